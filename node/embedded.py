@@ -104,6 +104,7 @@ class Peer:
             OSError: The data directory or a port is unavailable.
             DirectoryInUseError: Another peer is using the data directory.
             HandlerModuleError: A module in `modules` cannot be imported or has no handlers, or a start hook failed.
+                Only a peer without data raises this. Any other peer starts, logs the error and keeps trying.
             ValueError: A worker process needs a handler or hook that it cannot import.
             PluginError: An installed plugin is invalid.
         """

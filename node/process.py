@@ -74,17 +74,19 @@ def run(
     logging: LogSettings = DEFAULT_LOGGING,
     *,
     bootstrap: bool = False,
+    require_worker: bool = False,
     on_loaded: Callable[[], None] = tune_gc,
 ) -> int:
     """Run a peer until it is signalled or fails, and return the exit code. Raises StartupError.
 
-    `on_loaded` is called after the handlers and the data directory have been loaded, and before the ports are opened.
-    By default, it tunes the garbage collector.
+    See `Node.start` for `require_worker` and `on_loaded`, which tunes the garbage collector by default.
     """
     _raise_open_file_limit(config, peer_id)
     try:
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-            return runner.run(_run(config, peer_id, logging, bootstrap, on_loaded))
+            return runner.run(
+                _run(config, peer_id, logging, on_loaded, bootstrap=bootstrap, require_worker=require_worker)
+            )
     except DATA_DIRECTORY_ERRORS as error:
         hint = f"The log and snapshots in {config.peer(peer_id).data} were not modified."
         raise StartupError(peer_id, str(error), hint) from error
@@ -96,13 +98,19 @@ def run(
 
 
 async def _run(
-    config: ClusterConfig, peer_id: str, logging: LogSettings, bootstrap: bool, on_loaded: Callable[[], None]
+    config: ClusterConfig,
+    peer_id: str,
+    logging: LogSettings,
+    on_loaded: Callable[[], None],
+    *,
+    bootstrap: bool,
+    require_worker: bool,
 ) -> int:
     stop_requested = asyncio.ensure_future(_wait_for_stop_signal())
     await asyncio.sleep(0)  # Let that task install the signal handlers.
     node = Node(config, peer_id, logging=logging, bootstrap=bootstrap)
     node.on_state_replaced = collect_replaced_state
-    starting = asyncio.ensure_future(node.start(on_loaded))
+    starting = asyncio.ensure_future(node.start(on_loaded, require_worker=require_worker))
     await asyncio.wait([starting, stop_requested], return_when=FIRST_COMPLETED)
     if stop_requested.done() and starting.cancel():
         await asyncio.wait([starting])

@@ -4,12 +4,14 @@ Invariants:
 - All validation happens before the first port is opened or the first byte is written.
 - A disk error or an exception in `step()` is fatal. The peer logs it and exits with a non-zero code instead of
   retrying.
+- A peer that has data takes part in Raft even if no worker can start. It opens its session only when one has.
 - Unless handlers run in this process by request, it imports no handler module.
 - Shutdown is graceful: the peer stops claiming tasks, lets running ones finish for `timeouts.shutdown_s`, requeues the
   rest and transfers leadership. It takes at most five seconds longer than that.
 """
 
 import asyncio
+import os
 import sys
 from asyncio import FIRST_COMPLETED
 from collections.abc import Callable, Mapping, Sequence
@@ -31,12 +33,14 @@ from quorate.consensus.protocol.ports import Ports
 from quorate.consensus.protocol.rejections import expand_message
 from quorate.consensus.protocol.revocations import Certificate
 from quorate.consensus.raft import StartupRecovery
-from quorate.consensus.status import ReadinessCheck
+from quorate.consensus.raft.core.identity import NAME as IDENTITY_FILE
+from quorate.consensus.status import PeerStatus, ReadinessCheck
 from quorate.node.config import ClusterConfig
 from quorate.node.disk.backend import resolve_storage
 from quorate.node.driver import EventLoopDriver
 from quorate.node.handlers.registry import Definition, HandlerRegistry, HandlerSources, find_reference
 from quorate.node.history import SqliteHistory
+from quorate.node.history.database import FILE_NAME as HISTORY_FILE
 from quorate.node.history.failures import FailureQuery, FailureSummary
 from quorate.node.history.store import LIST_READERS
 from quorate.node.http import HttpServer, create_server
@@ -86,6 +90,8 @@ JOIN_POLL_INTERVAL_S = 0.5
 While a join token exists, the HTTPS port accepts connections without a client certificate, because a joining peer does
 not have one yet.
 """
+FIRST_WORKER_WAIT_S = 3.0
+"""How long a peer that has data waits for its first worker before it opens its ports without one."""
 STOP_HOOKS_S = 2.0
 """Minimum time for the workers' stop hooks at shutdown. They also get what the handlers leave of `shutdown_s`."""
 CLOSE_SESSION_S = 3.0
@@ -125,11 +131,10 @@ class Node:
         logging: LogSettings = DEFAULT_LOGGING,
         bootstrap: bool = False,
     ) -> None:
-        """Load plugins without opening ports or files. With `in_process`, also import the handlers.
+        """Load plugins without opening ports or files.
 
         Raises:
-            HandlerModuleError: A handler module cannot be imported.
-            DuplicateHandlerError: Two handlers have the same name and version.
+            DuplicateHandlerError: Two of the `handlers` have the same name and version.
             ValueError: A handler or hook is needed in a worker process, which cannot import it.
             PluginError: An installed plugin is invalid.
             ConfigError: The cluster file names a plugin that is not installed.
@@ -170,14 +175,17 @@ class Node:
         self.on_state_replaced: Callable[[], None] = lambda: None
         """Called soon after a snapshot from the leader has replaced the state machine."""
 
-    async def start(self, on_loaded: Callable[[], None] = lambda: None) -> StartupRecovery:
+    async def start(
+        self, on_loaded: Callable[[], None] = lambda: None, *, require_worker: bool = False
+    ) -> StartupRecovery:
         """Recover from disk and start serving. On failure, stop all started components and re-raise.
 
         Args:
             on_loaded: Called after the data directory has been read and before the ports are opened.
+            require_worker: Fail if the first worker fails, as a peer without data always does.
         """
         try:
-            return await self._start(on_loaded)
+            return await self._start(on_loaded, require_worker=require_worker)
         except BaseException:
             for cleanup in reversed(self._cleanups):
                 result = cleanup()
@@ -185,11 +193,11 @@ class Node:
                     await result
             raise
 
-    async def _start(self, on_loaded: Callable[[], None]) -> StartupRecovery:
+    async def _start(self, on_loaded: Callable[[], None], *, require_worker: bool) -> StartupRecovery:
         loop = self._loop
         self._tls = ReloadableTls(self.config, self.me.id) if self.config.tls is not None else None
         self._cleanups.append(lambda: self.pool.close(STOP_HOOKS_S))
-        await self.pool.open()
+        await self.pool.open(FIRST_WORKER_WAIT_S if _has_data(self.me.data) and not require_worker else None)
         self.disk = self._open_storage(self.me.data, loop, self._on_flushed, self._on_disk_error)
         self._cleanups.append(self.disk.close)
         self.history = SqliteHistory(self.me.data, loop, self._on_disk_error)
@@ -209,7 +217,7 @@ class Node:
         self.peer = Peer(self.settings, ports, bootstrap=self._bootstrap)
         self.peer.replica.on_frame_rejected = self.transport.log_rejected_frame
         recovery = self.peer.open()
-        self.startup = StartupReporter(recovery.kind, self.peer.status, self._catch_up_progress, self.peer.now)
+        self.startup = StartupReporter(recovery.kind, self._startup_status, self._catch_up_progress, self.peer.now)
         on_loaded()
         self.driver = EventLoopDriver(loop, self.peer, self._on_step_error)
         self._cleanups.append(self.driver.stop)
@@ -317,16 +325,23 @@ class Node:
         """Return the readiness checks that the consensus layer cannot perform, such as disk space and loop lag."""
         free, floor = self.disk.free_bytes(), self.config.limits.free_disk_bytes
         lag_ms = self._lag.max_recent_ms
-        worker_problem = self.pool.problem
         return {
             "start": self.startup.check,
             "admitted": check_admitted(self.transport.rejection_reason, is_leader=self.peer.raft.leading),
             "disk": ReadinessCheck(free >= floor, f"{free // MIB:,} MiB free (minimum {floor // MIB:,} MiB)"),
-            "workers": ReadinessCheck(not worker_problem, worker_problem or "able to run tasks"),
+            "workers": self._check_workers(),
             "loop": ReadinessCheck(
                 lag_ms < MAX_READY_LAG_MS, f"maximum event-loop lag {lag_ms:.0f} ms in the last {LAG_WINDOW_S:g} s"
             ),
         }
+
+    def _check_workers(self) -> ReadinessCheck:
+        problem = self.pool.problem
+        return ReadinessCheck(not problem, problem or "able to run tasks")
+
+    def _startup_status(self) -> PeerStatus:
+        status = self.peer.status()
+        return msgspec.structs.replace(status, checks={**status.checks, "workers": self._check_workers()})
 
     async def _wait_for_durable_incarnation(self) -> None:
         """Wait until the peer's incarnation number, which increases on every start, is on disk.
@@ -345,6 +360,8 @@ class Node:
 
     def _advertise_handlers(self) -> None:
         manifest, strategies = self.pool.manifest, self.settings.placement.plugins
+        if not manifest.traits:
+            return  # No worker has started. Advertising no handlers would delete the schedules that they declare.
         self._declarations.clear()
         self._declarations.update({declared.name: declared for declared in manifest.declarations})
         slots = min(self.pool.settings.max_threads, MAX_SLOTS)
@@ -505,6 +522,11 @@ class Node:
         await asyncio.wait([closed], timeout=timeout_s)
 
 
+def _has_data(directory: Path) -> bool:
+    """Return whether a quorum may depend on this peer. With a storage plugin, the directory has only the history."""
+    return any(os.path.exists(directory / name) for name in (IDENTITY_FILE, HISTORY_FILE))
+
+
 def _create_pool(
     config: ClusterConfig,
     settings: WorkerSettings,
@@ -516,15 +538,27 @@ def _create_pool(
     """Create a pool for the cluster file's modules and the handlers and hooks that an application passed."""
     _add_config_directory_to_path(config)
     sources = HandlerSources(config.modules, (), config.http_allow, config.builtin_shell)
-    registry = None
-    if in_process:
+    if not in_process:
+        references = tuple(map(find_reference, definitions))
+        return WorkerPool(msgspec.structs.replace(sources, references=references), settings, on_done)
+
+    def find_references(registry: HandlerRegistry) -> tuple[tuple[str, str], ...]:
+        """Worker processes run only isolated handlers, but need the hooks as well."""
+        try:
+            return tuple([find_reference(each) for each in definitions if _is_hook_or_isolated(each)])
+        except ValueError:
+            if any(handler.isolation == "process" for handler in registry):
+                raise
+            return ()
+
+    def load(on_step: Callable[[str], None]) -> HandlerRegistry:
         registry = HandlerRegistry(definitions)
-        registry.load_sources(sources)
-        # Worker processes then run only isolated handlers, but need the hooks as well.
-        has_isolated = any(handler.isolation == "process" for handler in registry)
-        definitions = [each for each in definitions if has_isolated and _is_hook_or_isolated(each)]
-    references = tuple([find_reference(definition) for definition in definitions])
-    return WorkerPool(msgspec.structs.replace(sources, references=references), settings, on_done, registry)
+        registry.load_sources(sources, on_step)
+        find_references(registry)  # The modules may have added the first isolated handler.
+        return registry
+
+    references = find_references(HandlerRegistry(definitions))
+    return WorkerPool(msgspec.structs.replace(sources, references=references), settings, on_done, load)
 
 
 def _is_hook_or_isolated(definition: Definition) -> bool:

@@ -1,6 +1,7 @@
 """The `@quorate.task` decorator, which declares a function as a handler.
 
-The decorator has no global registry. A peer finds handlers by scanning its configured modules.
+The decorator has no global registry. A handler belongs to the module whose import declares it, and a peer serves
+those of its configured modules.
 """
 
 import dataclasses
@@ -27,6 +28,7 @@ from quorate.scheduling.model.handler import (
     Handler,
     HandlerDefinition,
     Isolation,
+    record_in_module,
     signature_of,
 )
 from quorate.scheduling.model.islands import IslandRule
@@ -276,7 +278,9 @@ def task(  # noqa: PLR0913 - optional keyword arguments
         if cron is not None:
             schedules = declare_schedules(declared.name, cron, TaskFunction(function, declared).request)
             declared = dataclasses.replace(declared, schedules=schedules)
-        return TaskFunction(function, declared)
+        definition = TaskFunction(function, declared)
+        record_in_module(definition)
+        return definition
 
     if callable(name) or isinstance(name, classmethod):
         return declare(name)

@@ -2,13 +2,13 @@
 
 Invariants:
 - Each name and version identifies one handler.
-- A module that fails to import or has no handlers prevents startup, so a peer never runs with handlers missing.
+- A module that fails to import or has no handlers fails the whole worker, so no worker runs with handlers missing.
 """
 
 import importlib
 import sys
 import traceback
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
 from types import ModuleType
 from typing import TypeVar
@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from quorate.errors import QuorateError
 from quorate.node.handlers.builtin import builtin_handlers
 from quorate.scheduling.model.declaration import Declaration, declare
-from quorate.scheduling.model.handler import Handler, HandlerDefinition
+from quorate.scheduling.model.handler import Handler, HandlerDefinition, module_members
 from quorate.scheduling.model.hooks import Hook, Hooks
 from quorate.scheduling.model.rollout import FIRST_VERSION, oldest_version
 from quorate.scheduling.model.schedules import MAX_DECLARED
@@ -147,7 +147,7 @@ class HandlerRegistry:
             raise ValueError(f"the handlers declare {len(owners):,} schedules, expected at most {MAX_DECLARED:,}")
 
     def load(self, module: str) -> None:
-        """Import a module and register the handlers and hooks in it and in the submodules that it imports.
+        """Import a module and register the handlers and hooks that it and its imported submodules declare or import.
 
         If the module defines a function `__quorate_discover__`, the handlers and hooks that it returns are registered
         instead. Framework integrations use this to find tasks in other modules.
@@ -168,13 +168,18 @@ class HandlerRegistry:
         for declared in found:
             self.add(declared)
 
-    def load_sources(self, sources: HandlerSources) -> None:
-        """Register the built-in handlers and everything that `sources` names. Raises the same errors as `load`."""
+    def load_sources(self, sources: HandlerSources, on_step: Callable[[str], None] = lambda _step: None) -> None:
+        """Register the built-in handlers and everything that `sources` names. Raises the same errors as `load`.
+
+        `on_step` receives a description of each import before it begins.
+        """
         for handler in builtin_handlers(sources.http_allow, shell=sources.builtin_shell):
             self.add(handler)
         for module, name in sources.references:
+            on_step(f"importing the module {module!r}")
             self.add(_load_reference(module, name))
         for module in sources.modules:
+            on_step(f"importing the module {module!r}")
             self.load(module)
 
     def get(self, name: str, version: str = "") -> Handler | None:
@@ -281,7 +286,7 @@ def _find_handlers(module: ModuleType) -> Iterator[HandlerDefinition | Hook]:
     for name, loaded in sorted(sys.modules.items()):
         if name != module.__name__ and not name.startswith(prefix):
             continue
-        for value in vars(loaded).values():
+        for value in module_members(loaded):
             # `isinstance` would evaluate lazy proxy objects, such as Django's settings.
             if issubclass(type(value), HandlerDefinition | Hook):
                 yield value

@@ -31,6 +31,7 @@ from quorate.node.workers.ipc import (
     ToWorker,
     WorkerFailed,
     WorkerReady,
+    WorkerStarting,
     encode_frame,
 )
 from quorate.node.workers.output import capture_log_records, capture_printed_lines, install_record_factory
@@ -163,7 +164,7 @@ def main(socket_fd: int, memory_fd: int) -> None:
     install_record_factory()
     capture_log_records()
     try:
-        registry.load_sources(init.sources)
+        registry.load_sources(init.sources, lambda step: connection.send(WorkerStarting(os.getpid(), step), False))
         connection.reopen()
         runner = AttemptRunner(
             registry,

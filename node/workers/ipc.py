@@ -101,6 +101,13 @@ class StopWorker(msgspec.Struct, frozen=True, array_like=True, tag=True):
 # --- From a worker to the peer ---
 
 
+class WorkerStarting(msgspec.Struct, frozen=True, array_like=True, tag=True):
+    """The worker begins a step of its startup. `step` continues the sentence "the worker is"."""
+
+    pid: int
+    step: str
+
+
 class WorkerReady(msgspec.Struct, frozen=True, array_like=True, tag=True):
     """The worker has imported its modules and run its start hooks."""
 
@@ -155,7 +162,16 @@ class ProgressUpdate(msgspec.Struct, frozen=True, array_like=True, tag=True):
     progress: Progress
 
 
-FromWorker = WorkerReady | WorkerFailed | RetireWorker | AttemptFinished | HandlerRequest | LogGrown | ProgressUpdate
+FromWorker = (
+    WorkerStarting
+    | WorkerReady
+    | WorkerFailed
+    | RetireWorker
+    | AttemptFinished
+    | HandlerRequest
+    | LogGrown
+    | ProgressUpdate
+)
 ToWorker = RunAttempt | SetThreadLimit | SignalAttempt | HandlerResponse | LogFailure | OutboxDelivery | StopWorker
 
 _encode = msgspec.msgpack.Encoder().encode

@@ -21,7 +21,7 @@ from quorate.consensus.protocol.handler_rpc import AwaitGrant, GetDefaults, GetV
 from quorate.consensus.protocol.ports import ISOLATED_TASK
 from quorate.consensus.protocol.telemetry import Progress
 from quorate.node.handlers.effects import verify_child_effects, verify_child_request
-from quorate.node.handlers.registry import HandlerManifest, HandlerRegistry, HandlerSources, HandlerTraits
+from quorate.node.handlers.registry import HandlerManifest, HandlerSources, HandlerTraits
 from quorate.node.task_logs.files import LogId
 from quorate.node.workers.estimates import MAX_PREFETCH, HandlerEstimate, prefetch_count
 from quorate.node.workers.ipc import (
@@ -36,7 +36,7 @@ from quorate.node.workers.ipc import (
     WorkerSettings,
 )
 from quorate.node.workers.supervisor import WorkerSupervisor, wait_for_event
-from quorate.node.workers.worker import SATURATED_CPU, STALL_S, Worker, WorkerJob
+from quorate.node.workers.worker import SATURATED_CPU, STALL_S, RegistryLoader, Worker, WorkerJob
 from quorate.scheduling.model.hooks import OutboxDelivery
 from quorate.scheduling.model.task import Attempt, AttemptOutcome, Failed, Returned, Succeeded, TaskError, TaskId
 from quorate.scheduling.model.tracing import trace_log_fields
@@ -73,7 +73,7 @@ class WorkerPool:
         sources: HandlerSources,
         settings: WorkerSettings,
         on_done: OnDone,
-        local_registry: HandlerRegistry | None = None,
+        load_local: RegistryLoader | None = None,
     ) -> None:
         """Create the pool on the event-loop thread.
 
@@ -81,8 +81,8 @@ class WorkerPool:
             sources: What a worker process imports.
             settings: Limits of the pool and its workers.
             on_done: Called with the outcome of each attempt.
-            local_registry: Handlers to run in threads of this process. Only those with `isolation="process"` then use
-                worker processes.
+            load_local: Imports handlers to run in threads of this process. Only those with `isolation="process"` then
+                use worker processes.
         """
         self.settings = settings
         self.max_jobs = settings.max_threads + settings.max_async + 2 * MAX_PREFETCH
@@ -90,11 +90,11 @@ class WorkerPool:
         self.request_listener: RpcListener = _reject_request
         """Handles the RPC requests of running handlers."""
         self.manifest_listener: Callable[[], None] = lambda: None
-        """Called when a new worker has different handlers, because the modules have changed on disk."""
+        """Called when the first worker has started, and when a later one has different handlers."""
         self.log_size_listener: Callable[[LogId, int], None] = lambda _log, _size_bytes: None
         """Called when a worker has created or extended the log of an attempt."""
-        self.supervisor = WorkerSupervisor(sources, local_registry, settings, self)
-        self._in_process = local_registry is not None
+        self.supervisor = WorkerSupervisor(sources, load_local, settings, self)
+        self._in_process = load_local is not None
         self._on_done = on_done
         self._loop = asyncio.get_running_loop()
         self._jobs: dict[tuple[TaskId, int], WorkerJob] = {}
@@ -117,10 +117,10 @@ class WorkerPool:
     def manifest(self) -> HandlerManifest:
         return self.supervisor.manifest
 
-    async def open(self) -> None:
-        """Start the first worker and learn its handlers. Raises HandlerModuleError."""
-        await self.supervisor.start()
+    async def open(self, wait_s: float | None = None) -> None:
+        """Start the first worker. See `WorkerSupervisor.start`."""
         self._schedule_check()
+        await self.supervisor.start(wait_s)
 
     # --- The interface that the peer uses ---
 
@@ -193,6 +193,8 @@ class WorkerPool:
         if self._unavailable_reason():
             return 0
         traits = self.manifest.find(handler) or HandlerTraits(isolated=handler == ISOLATED_TASK)
+        if traits.isolated and not self.supervisor.can_isolate:
+            return 0
         if traits.is_async and not traits.isolated:
             return self._thread_jobs + self.settings.max_async
         prefetch = 0 if traits.isolated else self._prefetch(self._estimates.get(handler, NO_ESTIMATE))

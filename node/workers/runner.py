@@ -47,6 +47,7 @@ from quorate.node.workers.ipc import (
     StopWorker,
     ToWorker,
     WorkerSettings,
+    WorkerStarting,
 )
 from quorate.node.workers.shared_state import SharedState
 from quorate.node.workers.thread_pool import ThreadPool
@@ -134,9 +135,10 @@ class AttemptRunner:
     def start(self) -> None:
         """Run the start hooks and start the heartbeat. Raises HandlerModuleError if a hook fails."""
         for hook in self._registry.hooks.on_worker_start:
+            self._send(WorkerStarting(self._pid, f"running the start hook {hook.name}"), False)
             try:
                 self._run_hook(hook)
-            except (Exception, SystemExit) as error:
+            except BaseException as error:
                 log.exception("The start hook %s failed", hook.name)
                 self._loop.close()
                 raise HandlerModuleError(

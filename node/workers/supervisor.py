@@ -4,7 +4,7 @@ A shared worker runs many attempts at once. An isolated worker runs one attempt 
 
 Invariants:
 - There is always one shared worker that serves or is starting, except while the peer waits to retry a failed start.
-- A worker process that crashes, stops responding or ignores a timeout is replaced.
+- A worker process that crashes, hangs during startup, stops responding or ignores a timeout is replaced.
 - The number of workers is bounded.
 """
 
@@ -15,7 +15,7 @@ from typing import Protocol
 
 import structlog
 
-from quorate.node.handlers.registry import HandlerManifest, HandlerModuleError, HandlerRegistry, HandlerSources
+from quorate.node.handlers.registry import HandlerManifest, HandlerModuleError, HandlerSources
 from quorate.node.system.host import host_idle_s, is_process_stopped, process_memory_bytes
 from quorate.node.workers.ipc import (
     AttemptFinished,
@@ -27,9 +27,10 @@ from quorate.node.workers.ipc import (
     WorkerFailed,
     WorkerReady,
     WorkerSettings,
+    WorkerStarting,
 )
 from quorate.node.workers.scaling import ScaleUpTimer
-from quorate.node.workers.worker import STALL_S, LocalWorker, ProcessWorker, Worker
+from quorate.node.workers.worker import STALL_S, LocalWorker, ProcessWorker, RegistryLoader, Worker
 
 KILL_AFTER_S = 1.0
 """Time that a handler has to react to a timeout or, in an isolated worker, to any request to stop."""
@@ -39,10 +40,10 @@ IDLE_TIMEOUT_S = 30.0
 """Workers beyond the first are stopped after being idle for this long."""
 STOP_TIMEOUT_S = 10.0
 """Time allowed for the stop hooks of a worker that is replaced or no longer needed."""
-START_TIMEOUT_S = 60.0
-"""Minimum time allowed for a worker to start. The first worker has no limit, and a slow one extends this limit."""
+START_TIMEOUT_S = (20.0, 600.0)
+"""The first and the longest limit on `Worker.start_waited_s`. The limit doubles whenever a worker exceeds it."""
 SLOW_START_S = 10.0
-"""Interval between warnings while the peer waits for its first worker."""
+"""A warning is logged when a worker has been starting for this long."""
 RESTART_DELAY_S = (0.25, 10.0)
 """The first and the longest delay before a failed start is retried."""
 MAX_ABANDONED_THREADS = 8
@@ -76,42 +77,47 @@ class WorkerSupervisor:
     def __init__(
         self,
         sources: HandlerSources,
-        local_registry: HandlerRegistry | None,
+        load_local: RegistryLoader | None,
         settings: WorkerSettings,
         listener: SupervisorListener,
     ) -> None:
-        """Create a supervisor. With a `local_registry`, the shared worker runs in this process."""
+        """Create a supervisor. With `load_local`, the shared worker runs in this process."""
         self.workers: list[Worker] = []
         self.manifest = HandlerManifest()
+        """The handlers of the newest worker. It is empty until a worker has started."""
         self.restarts = dict.fromkeys(RESTART_REASONS, 0)
         """The number of workers that had to be replaced since the peer started, by reason."""
         self._sources = sources
-        self._local_registry = local_registry
+        self._load_local = load_local
         self._settings = settings
         self._listener = listener
-        self._max_shared = settings.max_processes if local_registry is None else 1
+        self._max_shared = settings.max_processes if load_local is None else 1
         self._scale_up = ScaleUpTimer(host_idle_s)
         self._lease_until = float("-inf")
-        self._started = asyncio.Event()
-        self._start_timeout_s = float("inf")
+        self._first_result = asyncio.Event()
+        self._is_required = False
+        """Whether a failed start prevents the peer from starting."""
+        self._start_timeout_s = START_TIMEOUT_S[0]
         self._start_problem = ""
+        self._isolated_start_failed = False
         self._restart_delay_s = 0.0
         self._restart_at = 0.0
-        self._served_at = time.monotonic()
+        self._served_at = float("-inf")
         """The last time at which a shared worker was serving."""
         self._stopping = False
         self._all_exited = asyncio.Event()
 
-    async def start(self) -> None:
-        """Start the first worker and wait until it is ready. Raises HandlerModuleError."""
-        began = time.monotonic()
+    async def start(self, wait_s: float | None) -> None:
+        """Start the first worker, and wait up to `wait_s` for it. `check` retries a start that fails or hangs.
+
+        Raises:
+            HandlerModuleError: `wait_s` is None, which requires a worker, and the worker failed.
+        """
+        self._is_required = wait_s is None
         self._spawn(isolated=False)
-        while not await wait_for_event(self._started, SLOW_START_S):
-            hint = "a handler module is still being imported, or a start hook has not returned"
-            log.warning("worker_start_slow", waited_s=round(time.monotonic() - began), hint=hint)
-        if self._start_problem:
+        await wait_for_event(self._first_result, wait_s)
+        if self._is_required:
             raise HandlerModuleError(self._start_problem)
-        self._start_timeout_s = max(START_TIMEOUT_S, 3 * (time.monotonic() - began))
 
     def stop_replacing(self) -> None:
         """Start no more workers, because the peer is shutting down."""
@@ -121,7 +127,7 @@ class WorkerSupervisor:
         """Stop all workers. Kill those that still run a handler, or whose stop hooks take longer than `timeout_s`."""
         self.stop_replacing()
         for worker in self.workers:
-            if worker.is_process and (worker.jobs or worker.abandoned or not worker.ready):
+            if not worker.ready or (worker.is_process and (worker.jobs or worker.abandoned)):
                 worker.kill("the peer is stopping")
             elif worker.stop_deadline is None:
                 worker.stop(time.monotonic() + timeout_s)
@@ -152,8 +158,18 @@ class WorkerSupervisor:
                 return ""
         if self._start_problem:
             return f"a worker failed to start: {self._start_problem}"
-        waited_s = time.monotonic() - self._served_at
-        return f"no worker has been available for {waited_s:.0f} s" if waited_s > self._settings.unresponsive_s else ""
+        now = time.monotonic()
+        if now - self._served_at <= self._settings.unresponsive_s:
+            return ""
+        for worker in self.workers:
+            if not worker.ready and not worker.isolated:
+                return f"a worker is still {worker.start_step} after {now - worker.created_at:.0f} s"
+        return "no worker is responding"
+
+    @property
+    def can_isolate(self) -> bool:
+        """Whether an isolated worker exists or can be expected to start."""
+        return not self._isolated_start_failed or bool(self.serving(isolated=True))
 
     def serving(self, *, isolated: bool) -> list[Worker]:
         return [worker for worker in self.workers if worker.serving and worker.isolated == isolated]
@@ -189,14 +205,14 @@ class WorkerSupervisor:
         if self._stopping or time.monotonic() < self._restart_at or len(self.workers) >= self._settings.max_workers:
             return
         worker: Worker
-        if self._local_registry is not None and not isolated:
-            worker = LocalWorker(self._local_registry, self._settings, self)
+        if self._load_local is not None and not isolated:
+            worker = LocalWorker(self._load_local, self._settings, self)
         else:
             import_path = [str(entry) for entry in sys.path]
             try:
                 worker = ProcessWorker(InitWorker(import_path, self._sources, self._settings, isolated), self)
             except OSError as error:
-                self._on_start_failed(f"cannot start a worker process: {error}")
+                self._on_start_failed(f"cannot start a worker process: {error}", isolated=isolated)
                 return
         worker.state.set_lease(self._lease_until)
         self.workers.append(worker)
@@ -206,7 +222,11 @@ class WorkerSupervisor:
     def check(self, now: float, elapsed_s: float, waiting_for_core: int) -> None:
         """Replace unhealthy workers, and adapt the number of workers to the load. The pool calls this periodically."""
         for worker in self.workers:
-            if worker.is_process and not worker.kill_reason:
+            if worker.kill_reason:
+                continue
+            if not worker.ready:
+                self._check_start(worker, now, elapsed_s)
+            elif worker.is_process:
                 self._check_process(worker, now, elapsed_s)
         shared = self.serving(isolated=False)
         if shared:
@@ -215,13 +235,32 @@ class WorkerSupervisor:
             if not worker.jobs and now - worker.active_at >= IDLE_TIMEOUT_S:
                 worker.retired = True
         self._ensure_shared()
+        if not self.can_isolate:
+            self.request_isolated(1)  # The peer claims no task that would ask for one.
         self._add_shared(now, elapsed_s, waiting_for_core)
 
+    def _check_start(self, worker: Worker, now: float, elapsed_s: float) -> None:
+        worker.sample_start(elapsed_s)
+        age_s = now - worker.created_at
+        if age_s >= SLOW_START_S and not worker.is_slow:
+            worker.is_slow = True
+            log.warning("worker_start_slow", waited_s=round(age_s), step=worker.start_step)
+        # A thread cannot be killed, and a second one would run the hooks concurrently on the same module globals.
+        if worker.is_process and worker.start_waited_s > self._start_timeout_s:
+            self._extend_start_timeout(2 * worker.start_waited_s)
+            self._abort_start(worker, f"it was still {worker.start_step} after {age_s:.0f} s", is_hung=True)
+
+    def _extend_start_timeout(self, timeout_s: float) -> None:
+        shortest_s, longest_s = START_TIMEOUT_S
+        self._start_timeout_s = min(longest_s, max(shortest_s, timeout_s))
+
+    def _abort_start(self, worker: Worker, problem: str, *, is_hung: bool = False) -> None:
+        self._on_start_failed(problem, isolated=worker.isolated, is_hung=is_hung)
+        worker.stop_deadline = time.monotonic()  # The exit that follows is not another failure.
+        worker.kill("it failed to start")
+
     def _check_process(self, worker: Worker, now: float, elapsed_s: float) -> None:
-        if not worker.ready:
-            if now - worker.created_at > self._start_timeout_s:
-                worker.kill(f"it did not start within {self._start_timeout_s:.0f} s")
-        elif worker.stop_deadline is not None:
+        if worker.stop_deadline is not None:
             if now >= worker.stop_deadline:
                 self._kill(worker, "its stop hooks or other threads did not finish in time")
         else:
@@ -302,22 +341,29 @@ class WorkerSupervisor:
                 self._listener.on_finished(worker, message)
             elif isinstance(message, HandlerRequest):
                 self._listener.on_request(worker, message)
+            elif isinstance(message, WorkerStarting):
+                worker.pid, worker.start_step = message.pid, message.step
             elif isinstance(message, WorkerReady):
                 self._on_ready(worker, message)
             elif isinstance(message, WorkerFailed):
-                self._on_start_failed(message.problem)
-                worker.stop_deadline = time.monotonic()  # The worker exits by itself, which is not another failure.
-                worker.kill("it failed to start")
+                self._abort_start(worker, message.problem)
             elif worker.is_process:
                 self._retire(worker, message.reason)
         self._check_memory(worker)
         self._listener.on_workers_changed()
 
     def _on_ready(self, worker: Worker, message: WorkerReady) -> None:
+        if worker.kill_reason:
+            return
         worker.ready, worker.pid, worker.active_at = True, message.pid, time.monotonic()
-        self._start_problem = ""
-        self._started.set()
-        if worker.isolated and self._local_registry is not None:
+        if self._start_problem:
+            log.info("worker_started", pid=worker.pid)
+        self._start_problem, self._is_required = "", False
+        self._isolated_start_failed &= not worker.isolated
+        self._served_at = self._served_at if worker.isolated else worker.active_at
+        self._extend_start_timeout(3 * worker.start_waited_s)
+        self._first_result.set()
+        if worker.isolated and self._load_local is not None:
             return  # This worker has only the handlers that cannot run in the application's process.
         if message.manifest != self.manifest:
             for other in self.workers:
@@ -332,15 +378,14 @@ class WorkerSupervisor:
             self._all_exited.set()
         if worker.stop_deadline is None and not self._stopping:
             if not worker.ready or (not worker.assigned_count and self._restart_delay_s):
-                self._on_start_failed(f"the worker process {description} during startup")
+                self._on_start_failed(f"the worker process {description} during startup", isolated=worker.isolated)
             elif not worker.kill_reason:
                 self.restarts["crashed"] += 1
                 log.warning("worker_died", pid=worker.pid, reason=f"the worker process {description}")
                 # A second worker that dies before it has run anything counts as a failed start.
                 self._restart_delay_s = 0.0 if worker.assigned_count else RESTART_DELAY_S[0]
         self._listener.on_worker_lost(worker, description)
-        if self._started.is_set():
-            self._ensure_shared()
+        self._ensure_shared()
         self._listener.on_workers_changed()
 
     def on_attempt_finished(self) -> None:
@@ -348,18 +393,20 @@ class WorkerSupervisor:
         if not self._start_problem:
             self._restart_delay_s = 0.0
 
-    def _on_start_failed(self, problem: str) -> None:
+    def _on_start_failed(self, problem: str, *, isolated: bool, is_hung: bool = False) -> None:
         first_s, longest_s = RESTART_DELAY_S
         self._start_problem = problem
+        self._isolated_start_failed |= isolated
         self._restart_delay_s = min(longest_s, max(first_s, 2 * self._restart_delay_s))
         self._restart_at = time.monotonic() + self._restart_delay_s
-        if self._started.is_set():
+        if is_hung or not self._is_required:
             self.restarts["start_failed"] += 1
             log.error("worker_start_failed", problem=problem, retry_in_s=self._restart_delay_s)
-        self._started.set()
+        if not is_hung:  # The worker may only have been slow, and the next one has more time.
+            self._first_result.set()
 
 
-async def wait_for_event(event: asyncio.Event, timeout_s: float) -> bool:
+async def wait_for_event(event: asyncio.Event, timeout_s: float | None) -> bool:
     """Wait for an event, and return whether it was set in time."""
     try:
         async with asyncio.timeout(timeout_s):

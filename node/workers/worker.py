@@ -8,6 +8,7 @@ Invariants:
 import asyncio
 import contextlib
 import contextvars
+import importlib
 import os
 import signal
 import site
@@ -17,6 +18,7 @@ import sys
 import threading
 import time
 from abc import ABC, abstractmethod
+from collections.abc import Callable
 from pathlib import Path
 from typing import Protocol, cast
 
@@ -24,7 +26,7 @@ import msgspec
 
 import quorate
 from quorate.consensus.protocol.telemetry import Progress
-from quorate.node.handlers.registry import HandlerModuleError, HandlerRegistry
+from quorate.node.handlers.registry import HandlerRegistry
 from quorate.node.system.host import process_cpu_s
 from quorate.node.workers import reaper
 from quorate.node.workers.ipc import (
@@ -38,6 +40,7 @@ from quorate.node.workers.ipc import (
     WorkerFailed,
     WorkerReady,
     WorkerSettings,
+    WorkerStarting,
     encode_frame,
 )
 from quorate.node.workers.output import capture_log_records, copy_printed_lines, install_record_factory
@@ -53,6 +56,12 @@ CPU_SAMPLE_S = 0.04
 SEND_BUFFER_BYTES = 4 * 1024 * 1024
 """A worker receives no further attempts while this much data waits to be sent to it."""
 EXIT_POLL_S = 0.005
+BUSY_START_CPU = 0.02
+BUSY_START_WEIGHT = 0.1
+"""While a starting worker uses at least `BUSY_START_CPU` of a core, only this share of the time counts as waiting."""
+
+RegistryLoader = Callable[[Callable[[str], None]], HandlerRegistry]
+"""Imports the handlers of an in-process worker. It passes a description of each step to its argument."""
 
 
 class WorkerJob:
@@ -124,6 +133,11 @@ class Worker(ABC):
         self.isolated = isolated
         self.pid = 0
         self.ready = False
+        self.start_step = "starting its interpreter"
+        self.is_slow = False
+        """Whether a warning about the slow start has been logged."""
+        self.start_waited_s = 0.0
+        """How long the worker has been starting. Computing counts less than waiting, because it is rarely a hang."""
         self.retired = False
         """Whether the worker receives no more attempts, and stops when it has finished the ones that it holds."""
         self.kill_reason = ""
@@ -231,6 +245,13 @@ class Worker(ABC):
             self.saturated = cpu_s - self._cpu_s >= SATURATED_CPU * (now - since)
             self.cpu_window, self._cpu_s = (since, now), cpu_s
 
+    def sample_start(self, elapsed_s: float) -> None:
+        """Update `start_waited_s`."""
+        cpu_s = process_cpu_s(self.pid) if self.pid else 0.0
+        is_busy = cpu_s - self._cpu_s >= BUSY_START_CPU * elapsed_s
+        self.start_waited_s += elapsed_s * (BUSY_START_WEIGHT if is_busy else 1.0)
+        self._cpu_s = cpu_s
+
     def stop(self, deadline: float) -> None:
         """Ask the worker to run its stop hooks and exit by `deadline`."""
         self.retired = True
@@ -331,31 +352,36 @@ class LocalWorker(Worker):
 
     is_process = False
 
-    def __init__(self, registry: HandlerRegistry, settings: WorkerSettings, listener: WorkerListener) -> None:
+    def __init__(self, load: RegistryLoader, settings: WorkerSettings, listener: WorkerListener) -> None:
         super().__init__(SharedState(), listener, isolated=False)
         install_record_factory()
         capture_log_records()
         copy_printed_lines()
-        self._registry = registry
-        self._runner = AttemptRunner(registry, settings, self.state, self._send_to_peer, isolated=False)
+        self._runner: AttemptRunner | None = None
         self._inbox: list[FromWorker] = []
         self._peer_variables = contextvars.copy_context()
         """The context of calls into the peer. With a handler's context, the peer would log as part of its task."""
         self._drain_scheduled = False
         self._exited = False
-        threading.Thread(target=self._serve, name="quorate-hooks", daemon=True).start()
+        threading.Thread(target=self._serve, args=(load, settings), name="quorate-hooks", daemon=True).start()
 
     def sample(self, now: float, elapsed_s: float) -> None:
         """Do nothing, because the peer can neither replace this worker nor add another."""
 
-    def _serve(self) -> None:
+    def _serve(self, load: RegistryLoader, settings: WorkerSettings) -> None:
         try:
-            self._runner.start()
-        except HandlerModuleError as error:
-            self._send_to_peer(WorkerFailed(str(error)), False)
+            importlib.invalidate_caches()  # A module that an earlier worker did not find may exist by now.
+            registry = load(lambda step: self._send_to_peer(WorkerStarting(os.getpid(), step), False))
+            runner = AttemptRunner(registry, settings, self.state, self._send_to_peer, isolated=False)
+            runner.start()
+        except BaseException as error:  # noqa: BLE001 - the peer reports it and tries again
+            self._send_to_peer(WorkerFailed(str(error) or type(error).__name__), False)
         else:
-            self._send_to_peer(WorkerReady(os.getpid(), self._registry.manifest()), False)
-            self._runner.serve()
+            self._runner = runner
+            if self.kill_reason:
+                runner.receive(StopWorker())
+            self._send_to_peer(WorkerReady(os.getpid(), registry.manifest()), False)
+            runner.serve()
         with contextlib.suppress(RuntimeError):  # The event loop may be closed.
             self._loop.call_soon_threadsafe(self._exit)
 
@@ -376,11 +402,12 @@ class LocalWorker(Worker):
             self._listener.on_messages(self, messages)
 
     def _transmit(self, messages: list[ToWorker]) -> None:
-        for message in messages:
-            self._runner.receive(message)
+        if self._runner is not None:
+            for message in messages:
+                self._runner.receive(message)
 
     def _kill(self) -> None:
-        self._runner.receive(StopWorker())
+        self._transmit([StopWorker()])
         self._loop.call_soon(self._exit)
 
     def _exit(self) -> None:

@@ -9,6 +9,7 @@ import re
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from types import FrameType, ModuleType
 from typing import Any, Literal, get_args
 
 from quorate.conversion.converter import Converter
@@ -23,6 +24,7 @@ NAME_PATTERN = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.:/-]{0,127}")
 NAME_DESCRIPTION = "1 to 128 letters, digits or `_.:/-`, starting with a letter, a digit or `_`"
 TIMEOUT_MAX_S = 366 * 24 * 3600.0
 PRIORITY_LIMIT = 100
+_DECLARED = "__quorate_declared__"
 
 Isolation = Literal["thread", "process"]
 
@@ -181,3 +183,26 @@ class HandlerDefinition:
     """Base class of decorated task functions. A peer finds the handlers in a module by this type."""
 
     handler: Handler
+
+
+def record_in_module(definition: object) -> None:
+    """Record a handler or hook in the module that is being imported, even if a class or a factory declares it."""
+    frame: FrameType | None = sys._getframe()
+    while frame is not None:
+        scope = frame.f_globals
+        if frame.f_code.co_name == "<module>" and scope.get("__spec__") is not None:
+            if scope["__name__"] != "__main__":  # The main script runs forever, so its list would only grow.
+                # Reloading a module keeps its globals, but replaces its spec.
+                if scope.get(_DECLARED, (None,))[0] is not scope["__spec__"]:
+                    scope[_DECLARED] = (scope["__spec__"], [])
+                scope[_DECLARED][1].append(definition)
+            return
+        frame = frame.f_back
+
+
+def module_members(module: ModuleType) -> list[Any]:
+    """Return the attributes of a module, and the handlers and hooks that were declared while it was imported."""
+    scope = vars(module)
+    declared = scope.get(_DECLARED, (None, []))[1]
+    own = set(map(id, declared))
+    return [*(value for value in list(scope.values()) if id(value) not in own), *declared]

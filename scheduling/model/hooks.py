@@ -1,6 +1,6 @@
 """User functions that run when a worker starts or stops, around attempts and submissions, and after outbox deliveries.
 
-Invariant: like handlers, hooks have no global registry. A worker finds them by scanning its handler modules.
+Invariant: like handlers, hooks have no global registry. Each belongs to the module that declares it.
 """
 
 import contextlib
@@ -14,7 +14,7 @@ from typing import Any, Literal
 
 import msgspec
 
-from quorate.scheduling.model.handler import signature_of
+from quorate.scheduling.model.handler import record_in_module, signature_of
 
 HookKind = Literal["on_worker_start", "on_worker_stop", "attempt_middleware", "submit_middleware", "on_outbox_delivery"]
 
@@ -69,6 +69,8 @@ class Hook:
         if is_middleware:
             wrap: Any = contextlib.asynccontextmanager if self.is_async else contextlib.contextmanager
             self._function = wrap(function)
+        if kind != "submit_middleware":  # One that has no name in its module is meant for a particular client.
+            record_in_module(self)
 
     def __call__(self, *args: Any) -> Any:
         return self._function(*args)
@@ -104,7 +106,7 @@ def on_worker_start(function: Callable[[], object]) -> Hook:
         function: A regular or `async def` function without parameters.
 
     Returns:
-        The hook. Assign it to a name in a handler module, as the decorator syntax does.
+        The hook.
 
     Raises:
         TypeError: The function is a generator or requires arguments.

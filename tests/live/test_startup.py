@@ -1,4 +1,4 @@
-"""Startup failures produce a clear error and a non-zero exit code, and leave the data unchanged."""
+"""Startup failures produce a clear error and leave the data unchanged. Those of workers do not stop a member."""
 
 import json
 import re
@@ -6,11 +6,14 @@ import shutil
 import signal
 import socket
 import subprocess
+import sys
+import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
 
+import quorate
 from tests.live.processes import LiveCluster
 from tests.polling import eventually
 
@@ -241,3 +244,80 @@ def test_open_file_limit_is_raised_at_startup(single_peer: LiveCluster) -> None:
     limits = Path(f"/proc/{single_peer.processes['a'].pid}/limits").read_text()
     soft, hard = re.findall(r"Max open files\s+(\d+)\s+(\d+)", limits)[0]
     assert int(soft) >= min(4_000, int(hard))
+
+
+NEEDS_DATABASE = """
+import pathlib, time, quorate
+
+def connect():
+    if pathlib.Path(__file__).with_name("down").exists():
+        {fault}
+
+{call}
+
+class Orders:
+    @staticmethod
+    @quorate.task("mine.save", cron="0 0 1 1 *")
+    def save(): return "saved"
+"""
+
+
+def test_members_without_workers_keep_the_quorum_and_their_schedules(tmp_path: Path) -> None:
+    source = NEEDS_DATABASE.format(fault="raise OSError('no database')", call="quorate.on_worker_start(connect)")
+    (tmp_path / "my_handlers.py").write_text(source)
+    with LiveCluster(tmp_path, more="modules: [my_handlers]\n").running() as cluster:
+        (tmp_path / "down").touch()
+        cluster.kill(*cluster.ids)
+        cluster.start()
+        for peer in cluster.ids:
+            request = (peer, "GET", "/v1/schedules")
+            eventually(lambda request=request: cluster.request(*request)[0] == 200, TIMEOUT_S)  # type: ignore[misc]
+        task = cluster.submit("b", "mine.save")
+        eventually(lambda: b"no database" in cluster.request("a", "GET", "/readyz")[1], TIMEOUT_S)
+        kinds = [problem["kind"] for problem in cluster.request("a", "GET", "/v1/health")[1]["problems"]]
+        assert "workers_unavailable" in kinds
+        assert "worker_start_failed" in cluster.log("a")
+        assert "mine.save" in str(cluster.request("a", "GET", "/v1/schedules")[1])
+        assert cluster.task("a", task)["attempt"] == 0
+        (tmp_path / "down").unlink()
+        cluster.wait_until_ready()
+        assert cluster.wait_for_task("a", task)["result"] == "saved"
+
+
+def test_member_with_a_hanging_import_accepts_tasks_and_stops_cleanly(stopped_peer: LiveCluster) -> None:
+    source = NEEDS_DATABASE.format(fault="time.sleep(3600)", call="connect()")
+    (stopped_peer.directory / "my_handlers.py").write_text(source)
+    (stopped_peer.directory / "down").touch()
+    stopped_peer.write_file("modules: [my_handlers]\n")
+    stopped_peer.start()
+    reason = "still importing the module 'my_handlers'"
+    eventually(lambda: reason in str(stopped_peer.request("a", "GET", "/readyz")[1]).replace("\\", ""), TIMEOUT_S)
+    stopped_peer.submit("a", "builtin.noop")
+    stopped_peer.signal("a", signal.SIGTERM)
+    assert stopped_peer.wait_for_exit("a") == 0, stopped_peer.log("a")
+
+
+def test_embedded_member_retries_its_import_and_waits_for_its_hook(
+    stopped_peer: LiveCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sys, "path", [*sys.path])
+    source = NEEDS_DATABASE.format(fault="raise OSError('no database')", call="connect()")
+    (stopped_peer.directory / "embedded_handlers.py").write_text(source)
+    (stopped_peer.directory / "down").touch()
+    stopped_peer.write_file("modules: [embedded_handlers]\n")
+    entered, release = threading.Event(), threading.Event()
+
+    @quorate.on_worker_start
+    def hang() -> None:
+        entered.set()
+        release.wait(TIMEOUT_S)
+
+    with quorate.Peer(stopped_peer.file, "a", [hang]):
+        eventually(lambda: b"no database" in stopped_peer.request("a", "GET", "/readyz")[1], TIMEOUT_S)
+        (stopped_peer.directory / "down").unlink()
+        assert entered.wait(TIMEOUT_S)
+        task = stopped_peer.submit("a", "builtin.noop")
+        assert not stopped_peer.is_ready("a")
+        release.set()
+        assert stopped_peer.wait_for_task("a", task)["state"] == "succeeded"
+    del sys.modules["embedded_handlers"]

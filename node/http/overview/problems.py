@@ -85,7 +85,10 @@ def _check_cluster(status: PeerStatus, machine: StateMachine) -> Iterator[Findin
 def _check_host(service: HttpService, status: PeerStatus) -> Iterator[Finding]:
     # The session and the other general checks fail as a consequence of a lost quorum.
     has_quorum = status.checks["quorum"].ok
-    for name, check in {**status.checks, **service.extra_checks()}.items():
+    checks = {**status.checks, **service.extra_checks()}
+    if "workers" in checks and not checks["workers"].ok:
+        checks.pop("session", None)  # A peer opens its session when its first worker has started.
+    for name, check in checks.items():
         if not check.ok and (has_quorum or name in _KIND_BY_CHECK):
             kind = _KIND_BY_CHECK.get(name, "not_ready")
             yield kind, f"The {name} check of peer {status.peer} fails: {check.detail}."

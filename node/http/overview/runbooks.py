@@ -70,7 +70,8 @@ RUNBOOKS: Final = {
         [
             _READ_LOG,
             Step("Check that the handler modules can be imported.", "quorate doctor CLUSTER_FILE --peer PEER"),
-            Step("Fix or roll back the code. The peer keeps trying to start its workers."),
+            Step("Restore the services that the start hooks need, or fix or roll back the code."),
+            Step("Do not restart the peer. It still votes and accepts tasks, and keeps trying to start a worker."),
         ],
     ),
     "not_ready": Runbook(

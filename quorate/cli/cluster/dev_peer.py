@@ -37,7 +37,8 @@ def main() -> int:
     configure_logging(DEFAULT_LOGGING)
     threading.Thread(target=_announce_when_ready, args=(arguments.port,), daemon=True).start()
     try:
-        return run(config, PEER, on_loaded=lambda: os.close(arguments.placeholder))
+        # No quorum depends on this peer, and a request that is sent during a reload must see the new handlers.
+        return run(config, PEER, require_worker=True, on_loaded=lambda: os.close(arguments.placeholder))
     except StartupError as error:
         click.echo(f"Error: {error}", err=True)
         return ExitCode.REJECTED

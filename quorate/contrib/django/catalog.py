@@ -14,7 +14,7 @@ from django.utils.module_loading import module_has_submodule
 
 from quorate.api.types import Identifier
 from quorate.contrib.django.api import Task
-from quorate.scheduling.model.handler import NAME_DESCRIPTION, NAME_PATTERN
+from quorate.scheduling.model.handler import NAME_DESCRIPTION, NAME_PATTERN, module_members
 
 _tasks: dict[str, Task] = {}
 
@@ -51,7 +51,7 @@ def module_attributes() -> Iterator[Any]:
     for package in packages:
         for name, module in sorted(sys.modules.copy().items()):
             if f"{name}.".startswith(f"{package}."):
-                yield from list(vars(module).values())
+                yield from module_members(module)
 
 
 def task_problem(task: Task) -> str:

@@ -1,5 +1,6 @@
 """Loading and registration of handlers."""
 
+import importlib
 import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -41,6 +42,32 @@ def test_load_registers_handlers_of_imported_submodules(write: Write) -> None:
     assert registry.names() == ("shopx.charge", "shopx.ship")
     assert registry.get("shopx.charge") is not None
     assert registry.get("shopx.unused") is None
+
+
+NOT_ATTRIBUTES = """
+import quorate, factoryx
+
+class Invoices:
+    @staticmethod
+    @quorate.task("x.static")
+    def send() -> None: ...
+
+    @staticmethod
+    @quorate.on_worker_start
+    def connect() -> None: ...
+
+for name in ("x.first", "x.second"):
+    factoryx.declare(name)
+"""
+
+
+def test_handlers_that_are_not_module_attributes_are_registered(write: Write) -> None:
+    write("factoryx", ONE.format(name="x.unlisted") + "def declare(name): q.task(name)(lambda: None)\n")
+    importlib.reload(importlib.import_module(write("classx", NOT_ATTRIBUTES)))
+    registry = HandlerRegistry()
+    registry.load("classx")
+    assert registry.names() == ("x.first", "x.second", "x.static")
+    assert [hook.name for hook in registry.hooks.on_worker_start] == ["Invoices.connect"]
 
 
 def test_reexported_handler_is_registered_once(write: Write) -> None:

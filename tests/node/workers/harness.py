@@ -146,6 +146,7 @@ async def pool_harness(
     processes: bool = False,
     registry: HandlerRegistry | None = None,
     modules: tuple[str, ...] = (handlers.__name__,),
+    wait_s: float | None = None,
     **settings: Any,
 ) -> AsyncIterator[PoolHarness]:
     """Open a pool whose shared workers run in this process or, with `processes`, in their own."""
@@ -154,12 +155,13 @@ async def pool_harness(
     if registry is None and not processes:
         registry = HandlerRegistry()
         registry.load_sources(sources)
+    load = None if registry is None else lambda _on_step: registry
     with tempfile.TemporaryDirectory() as directory:
         harness = PoolHarness(Path(directory))
-        harness.pool = WorkerPool(sources, WorkerSettings(**settings), harness.on_done, registry)
+        harness.pool = WorkerPool(sources, WorkerSettings(**settings), harness.on_done, load)
         harness.pool.supervisor.set_lease(float("inf"))
         try:
-            await harness.pool.open()
+            await harness.pool.open(wait_s)
             yield harness
         finally:
             harness.open_gates()

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from quorate.node.handlers.registry import HandlerModuleError
+from quorate.node.workers import supervisor
 from quorate.scheduling.model.task import AttemptOutcome, Failed, Returned
 from tests.node.workers.harness import PoolHarness, error_type, is_alive, pool_harness, value_of
 from tests.polling import eventually
@@ -279,7 +280,7 @@ def write(path: Path, source: str) -> None:
         ("import quorate\n@quorate.on_worker_start\ndef connect(): raise OSError('down')", "connect failed.*down"),
     ],
 )
-async def test_failure_of_the_first_worker_prevents_startup(module: Path, source: str, message: str) -> None:
+async def test_failure_of_a_required_first_worker_prevents_startup(module: Path, source: str, message: str) -> None:
     write(module, source)
     with pytest.raises(HandlerModuleError, match=message):
         async with pool_harness(processes=True, modules=("deployed",)):
@@ -301,3 +302,52 @@ async def test_pool_reports_a_problem_until_a_replacement_starts_and_then_serves
         await harness.wait_until(lambda: not harness.pool.problem, "a replacement has started")
         assert [name for names in advertised for name in names if name.startswith("m.")] == ["m.new"]
         assert value_of(await harness.run("m.new")) == "new"
+
+
+HOOK = """
+import os, time, quorate
+
+@quorate.on_worker_start
+def connect():
+    if os.path.exists(__file__ + ".down"):
+        {fault}
+
+@quorate.task("m.alone", isolation="process")
+def alone(): return "alone"
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("fault", "problem"),
+    [
+        ("raise KeyboardInterrupt", "the start hook connect failed"),
+        ("os._exit(3)", "ended with exit code 3 during startup"),
+        ("time.sleep(3600)", "it was still running the start hook connect"),
+        ("while True: pass", "it was still running the start hook connect"),
+    ],
+)
+async def test_first_worker_is_retried(module: Path, monkeypatch: pytest.MonkeyPatch, fault: str, problem: str) -> None:
+    monkeypatch.setattr(supervisor, "START_TIMEOUT_S", (0.2, 600.0))
+    write(module, MODULE.format(name="new") + HOOK.format(fault=fault))
+    write(down := module.with_suffix(".py.down"), "")
+    async with pool_harness(processes=True, modules=("deployed",), wait_s=0.0) as harness:
+        assert harness.pool.slots == 0
+        await harness.wait_until(lambda: problem in harness.pool.problem, "the worker has failed")
+        down.unlink()
+        await harness.wait_until(lambda: not harness.pool.problem, "a worker has started")
+        assert value_of(await harness.run("m.new")) == "new"
+
+
+@pytest.mark.slow
+async def test_isolated_handler_has_no_slots_while_its_workers_cannot_start(module: Path) -> None:
+    write(module, MODULE.format(name="new") + HOOK.format(fault="raise OSError"))
+    async with pool_harness(processes=True, modules=("deployed",)) as harness:
+        write(down := module.with_suffix(".py.down"), "")
+        attempt = harness.start("m.alone")
+        await harness.wait_until(lambda: not harness.pool.slots_for("m.alone"), "the worker has failed")
+        assert harness.pool.slots_for("m.new")
+        harness.pool.cancel(attempt.task, attempt.fence)
+        await harness.outcome(attempt)
+        down.unlink()
+        await harness.wait_until(lambda: harness.pool.slots_for("m.alone") > 0, "a worker has started")
