@@ -6,6 +6,7 @@ It implements idempotency keys, task states and error responses, and injects net
 import asyncio
 import itertools
 import json
+import socket
 import threading
 from collections import deque
 from collections.abc import Callable, Iterator
@@ -73,6 +74,7 @@ class FakeCluster:
         self._loop = asyncio.new_event_loop()
         self._changed: asyncio.Event = asyncio.Event()
         self._runners: dict[str, web.AppRunner] = {}
+        self._listeners: dict[str, socket.socket] = {}
         self._thread = threading.Thread(target=self._loop.run_forever, daemon=True)
 
     @property
@@ -134,14 +136,16 @@ class FakeCluster:
         server = web.Server(handle, handler_cancellation=True)
         runner = web.ServerRunner(server, shutdown_timeout=0.01)
         await runner.setup()
-        await web.TCPSite(runner, "127.0.0.1", 0).start()
+        self._listeners[peer.name] = socket.create_server(("127.0.0.1", 0))
+        await web.SockSite(runner, self._listeners[peer.name]).start()
         self._runners[peer.name] = runner  # type: ignore[assignment]  # both kinds of runner are cleaned up alike
         peer.url = f"http://127.0.0.1:{runner.addresses[0][1]}"
 
     async def _stop(self, peer: FakePeer) -> None:
         if runner := self._runners.pop(peer.name, None):
-            for site in list(runner.sites):
-                await site.stop()
+            # An asyncio server leaks a connection that it has accepted but not set up when it closes, so it must stop
+            # accepting first (https://github.com/python/cpython/issues/109564).
+            self._loop.remove_reader(self._listeners.pop(peer.name))
             for _ in range(ACCEPT_ITERATIONS):
                 await asyncio.sleep(0)
             await runner.cleanup()
