@@ -326,7 +326,8 @@ class AsyncClient(
     async def close(self) -> None:
         """Release this client's locks and close its connections.
 
-        Calls that are still waiting for a result or a lock raise an error. Submitted tasks keep running in the cluster.
+        Calls that are in progress or start later raise `ConnectError`, or `OutcomeUnknownError` if they may have been
+        applied. Submitted tasks keep running in the cluster.
         """
         await self._core.close()
 

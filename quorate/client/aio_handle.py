@@ -16,7 +16,7 @@ from quorate.client.read_ahead import ResultSlot
 from quorate.conversion.converter import Converter
 from quorate.conversion.durations import Duration, to_seconds
 from quorate.conversion.requests import find_converter
-from quorate.errors import ConflictError, ConnectError, TaskCancelledError, TaskFailedError
+from quorate.errors import ConflictError, TaskCancelledError, TaskFailedError
 from quorate.scheduling.model.task import State
 
 R = TypeVar("R")
@@ -144,17 +144,7 @@ class AsyncHandle(Generic[R]):
             raise TimeoutError(f"task {self.id} did not finish within {timeout} s") from None
 
     async def _wait_directly(self) -> None:
-        interrupt = asyncio.timeout(None)
-        try:
-            async with interrupt:
-                self._core.close_interrupts.add(interrupt)
-                info = await self._core.wait_directly(self.id, self._slot, None)
-        except TimeoutError:
-            if not interrupt.expired():
-                raise
-            raise ConnectError("the client was closed while waiting for this task") from None
-        finally:
-            self._core.close_interrupts.discard(interrupt)
+        info = await self._core.wait_directly(self.id, self._slot, None)
         if info is not None and _needs_watch(self):
             self._future, self._pid = asyncio.get_running_loop().create_future(), self._core.pid
             self._future.set_result(info)

@@ -74,8 +74,6 @@ class ClientCore:
         self._read_ahead = ReadAhead(self.transport)
         self.sessions = SessionPool(self.transport)
         self._direct_waits = 0
-        self.close_interrupts: set[asyncio.Timeout] = set()
-        """The scopes that `close` expires. A closed `AsyncClient` reconnects, so they would otherwise keep waiting."""
 
     def detect_fork(self) -> None:
         """In a forked child, start afresh without any effect on the parent's connections, sessions and locks.
@@ -89,14 +87,13 @@ class ClientCore:
             self._reset()
 
     async def close(self) -> None:
-        while self.close_interrupts:
-            self.close_interrupts.pop().reschedule(0)
         try:
             await self.sessions.close()
         finally:
+            await self.transport.close()
+            # This comes last, so that it also fails the waits that began while the transport was closing.
             for waiter in list(self._waiters.values()):
                 await waiter.close()
-            await self.transport.close()
 
     def set_middleware(self, middleware: Iterable[Hook]) -> None:
         """Set the submit middleware, or raise `TypeError` if an item is something else."""

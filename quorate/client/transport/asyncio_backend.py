@@ -1,6 +1,7 @@
 """The backend of `AsyncClient`, which uses asyncio and aiohttp."""
 
 import asyncio
+import io
 import socket
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from typing import Any, TypeVar, cast
@@ -22,6 +23,9 @@ from quorate.client.transport.backend import (
 
 T = TypeVar("T")
 
+MAX_SINGLE_WRITE_BYTES = 1024 * 1024
+"""A larger request body is sent in chunks. aiohttp would otherwise warn that it may block the event loop."""
+
 # aiohttp's own total timeout swallows a cancellation that coincides with it, so callers use asyncio's.
 _TIMEOUTS = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_S)
 
@@ -40,6 +44,7 @@ class AsyncioBackend(Backend):
         self._sessions: dict[tuple[int, str], aiohttp.ClientSession] = {}
         """The aiohttp sessions, keyed by their maximum number of connections (0 means unlimited) and shard."""
         self._tasks: set[asyncio.Task[None]] = set()
+        self._responses: set[aiohttp.ClientResponse] = set()
         self._loop: asyncio.AbstractEventLoop | None = None
         """The event loop to which the sessions belong."""
 
@@ -51,7 +56,7 @@ class AsyncioBackend(Backend):
             response = await self._session(0 if request.wait_s else MAX_CONNECTIONS, request.shard).request(
                 request.method,
                 URL(endpoint + request.target, encoded=True),  # do not normalize names such as `..`
-                data=request.body or None,
+                data=io.BytesIO(request.body) if len(request.body) > MAX_SINGLE_WRITE_BYTES else request.body or None,
                 headers=request.headers,
                 timeout=_TIMEOUTS,
                 allow_redirects=False,
@@ -63,7 +68,14 @@ class AsyncioBackend(Backend):
             raise UnreachableError(f"no connection within {CONNECT_S:g} s") from error
         except aiohttp.ClientError as error:
             raise ConnectionError(str(error)) from error
-        return _Response(response)
+        except asyncio.CancelledError:
+            # A closing connector cancels the requests that wait for a connection, which their callers did not ask for.
+            if self.is_closed and not cast("asyncio.Task[Any]", asyncio.current_task()).cancelling():
+                raise UnreachableError("the client is closed") from None
+            raise
+        if self.is_closed:
+            response.close()
+        return _Response(response, self._responses)
 
     async def resolve(self, host: str) -> set[str]:
         found = await asyncio.get_running_loop().getaddrinfo(host, None, type=socket.SOCK_STREAM)
@@ -104,16 +116,25 @@ class AsyncioBackend(Backend):
         callback()
 
     async def close(self) -> None:
+        self.is_closed = True
         await self.cancel(self._tasks)
+        # Closing a session does not wake the tasks that are reading its responses.
+        while self._responses:
+            self._responses.pop().close()
         opened, self._sessions = self._sessions, {}
         for session in opened.values():
+            # A graceful close would wait forever to send the rest of a request to a frozen peer.
+            for connection in cast(aiohttp.BaseConnector, session.connector)._acquired:
+                connection.abort()
             await session.close()
 
     def after_fork(self) -> None:
-        _inherited.extend((*self._sessions.values(), *self._tasks))
-        self._sessions, self._tasks = {}, set()
+        _inherited.extend((*self._sessions.values(), *self._tasks, *self._responses))
+        self._sessions, self._tasks, self._responses = {}, set(), set()
 
     def _session(self, connections: int, shard: str) -> aiohttp.ClientSession:
+        if self.is_closed:
+            raise UnreachableError("the client is closed")
         loop = asyncio.get_running_loop()
         if self._sessions and loop is not self._loop:
             raise RuntimeError(
@@ -133,8 +154,10 @@ class AsyncioBackend(Backend):
 
 
 class _Response:
-    def __init__(self, response: aiohttp.ClientResponse) -> None:
+    def __init__(self, response: aiohttp.ClientResponse, open_responses: set[aiohttp.ClientResponse]) -> None:
         self._response = response
+        self._open_responses = open_responses
+        open_responses.add(response)
         self.status = response.status
         self.headers = response.headers
 
@@ -145,4 +168,5 @@ class _Response:
             raise ConnectionError(str(error)) from error
 
     def close(self) -> None:
+        self._open_responses.discard(self._response)
         self._response.close()

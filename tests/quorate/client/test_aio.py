@@ -2,14 +2,19 @@
 
 import asyncio
 import inspect
+import socket
 from collections.abc import AsyncIterator
 
 import pytest
 
-from quorate import ConnectError, NotFoundError, State, TaskCancelledError, TaskFailedError
+from quorate import ConnectError, NotFoundError, OutcomeUnknownError, State, TaskCancelledError, TaskFailedError
 from quorate.client import aio, handle, sync
 from quorate.client.aio import AsyncClient
-from tests.quorate.fake_cluster import FakeCluster
+from quorate.client.transport import asyncio_backend
+from quorate.client.transport.asyncio_backend import AsyncioBackend
+from quorate.client.transport.http import STREAM_READ_TIMEOUT_S
+from tests.polling import wait_until
+from tests.quorate.fake_cluster import FakeCluster, slow_down
 
 
 @pytest.fixture
@@ -123,3 +128,80 @@ async def test_close_fails_pending_waits(cluster: FakeCluster) -> None:
     waiting = (await connected.submit("builtin.sleep")).future()
     await connected.close()
     assert isinstance(waiting.exception(), ConnectError)
+
+
+async def test_close_fails_write_in_progress_without_reconnecting(cluster: FakeCluster) -> None:
+    connected = AsyncClient(cluster.endpoints)
+    cluster.peers[0].script.append("freeze")
+    write = asyncio.create_task(connected.submit("builtin.noop"))
+    await wait_until(lambda: cluster.peers[0].requests)
+    await connected.close()
+    with pytest.raises(OutcomeUnknownError, match="closed during a request"):
+        await write
+    assert not cluster.tasks
+
+
+async def test_close_fails_request_that_waits_to_retry(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    connected = AsyncClient(cluster.endpoints[0])
+    cluster.peers[0].script.append(slow_down(1))
+    monkeypatch.setattr(AsyncioBackend, "sleep", lambda *_: connected.close())
+    with pytest.raises(ConnectError, match="closed"):
+        await connected.submit("builtin.noop")
+    assert not cluster.tasks
+
+
+async def test_close_fails_request_that_waits_for_a_connection(
+    cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(asyncio_backend, "MAX_CONNECTIONS", 1)
+    connected = AsyncClient(cluster.endpoints[0])
+    cluster.peers[0].script.append("freeze")
+    writes = asyncio.gather(connected.submit("builtin.noop"), connected.submit("builtin.noop"), return_exceptions=True)
+    await wait_until(lambda: cluster.peers[0].requests)
+    await connected.close()
+    assert [type(error) for error in await writes] == [OutcomeUnknownError, ConnectError]
+
+
+async def test_close_ends_event_stream(cluster: FakeCluster) -> None:
+    connected = AsyncClient(cluster.endpoints)
+    cluster.events.append(("1.0", {"task": "t"}))
+    events = connected.events()
+    await anext(events)
+    reading = asyncio.ensure_future(anext(events))
+    await connected.close()
+    with pytest.raises(ConnectError, match="closed"):
+        await asyncio.wait_for(reading, STREAM_READ_TIMEOUT_S / 4)
+
+
+async def test_close_does_not_wait_for_upload_to_frozen_peer() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as frozen:
+        frozen.setblocking(False)
+        connected = AsyncClient(f"127.0.0.1:{frozen.getsockname()[1]}")
+        write = asyncio.create_task(connected.submit_many([{"handler": "h", "args": ["x" * 100_000]}] * 200))
+        accepted, _ = await asyncio.get_running_loop().sock_accept(frozen)
+        with accepted:
+            await asyncio.get_running_loop().sock_recv(accepted, 1_000)
+            for _ in range(500):  # The client writes one chunk per iteration until the socket's buffer is full.
+                await asyncio.sleep(0)
+            await asyncio.wait_for(connected.close(), 10)
+            with pytest.raises(OutcomeUnknownError):
+                await write
+
+
+@pytest.mark.parametrize("iterations", range(12))
+async def test_close_fails_wait_that_begins_while_closing(cluster: FakeCluster, iterations: int) -> None:
+    connected = AsyncClient(cluster.endpoints)
+    task = await connected.submit("builtin.sleep")
+    closing = asyncio.create_task(connected.close())
+    for _ in range(iterations):
+        await asyncio.sleep(0)
+    with pytest.raises(ConnectError, match="closed"):
+        await asyncio.wait_for(task.future(), 10)
+    await closing
+
+
+async def test_closed_client_sends_no_request(cluster: FakeCluster, connected: AsyncClient) -> None:
+    await connected.close()
+    with pytest.raises(ConnectError, match="closed"):
+        await connected.submit("builtin.noop")
+    assert not cluster.tasks
