@@ -60,7 +60,7 @@ class PeerStatus(msgspec.Struct, frozen=True):
     skew_ms: int
     """This peer's wall clock minus the voters' median, as last measured by the leader."""
     stale_s: float
-    """The seconds since this peer last had contact with a leader or quorum."""
+    """The age of this peer's state in seconds. See `Replica.age_s`."""
     quarantined: str
     history_complete: bool
     live_tasks: int
@@ -88,7 +88,7 @@ def status_of(
 ) -> PeerStatus:
     raft, machine = replica.raft, replica.machine
     connected = set(raft.connected_peers())
-    stale_s = max(0.0, replica.now() - raft.leader_contact)
+    silent_s = max(0.0, replica.now() - raft.leader_contact)
     members = []
     links = leadership.leader.known_links()
     config = raft.config.members
@@ -117,7 +117,7 @@ def status_of(
     lag = raft.commit_index - raft.applied_index
     session_ok = execution.proctor.trusted(replica.now())
     checks = {
-        "quorum": _check_quorum(raft.leader, stale_s, islands.island.members),
+        "quorum": _check_quorum(raft.leader, silent_s, islands.island.members),
         "member": _check_membership(
             replica.settings.me,
             removed=raft.removed,
@@ -149,7 +149,7 @@ def status_of(
         voters=tuple(sorted(raft.config.voters)),
         members=tuple(members),
         skew_ms=leadership.leader.skew_ms,
-        stale_s=round(stale_s, 3),
+        stale_s=round(replica.age_s(), 3),
         quarantined=replica.divergence.quarantined,
         history_complete=replica.history_complete,
         live_tasks=len(machine.tasks),
@@ -160,13 +160,13 @@ def status_of(
     )
 
 
-def _check_quorum(leader: str | None, stale_s: float, island: tuple[str, ...]) -> ReadinessCheck:
+def _check_quorum(leader: str | None, silent_s: float, island: tuple[str, ...]) -> ReadinessCheck:
     contact = f"leader {leader or 'unknown'}, " + (
-        "no contact yet" if isinf(stale_s) else f"last contact {stale_s:.1f} s ago"
+        "no contact yet" if isinf(silent_s) else f"last contact {silent_s:.1f} s ago"
     )
     if island:
         return ReadinessCheck(False, f"no quorum; in a minority partition of {', '.join(island)}; {contact}")
-    return ReadinessCheck(leader is not None and stale_s < STALE_READY_S, contact)
+    return ReadinessCheck(leader is not None and silent_s < STALE_READY_S, contact)
 
 
 def _check_membership(me: str, *, removed: bool, member: bool, superseded: str) -> ReadinessCheck:

@@ -51,7 +51,7 @@ class TaskSubmitter:
         self._deferred = [item for item in self._deferred if item.deadline > now]
         self._replica.ticker.request_tick()
         for item in expired:
-            item.reply(_HISTORY_INCOMPLETE, 0)
+            item.reply(HISTORY_INCOMPLETE, 0)
 
     def wake_at(self) -> float:
         return min([item.deadline for item in self._deferred]) if self._deferred else float("inf")
@@ -61,7 +61,7 @@ class TaskSubmitter:
         if self._replica.history_complete:
             proceed()
         elif len(self._deferred) >= MAX_DEFERRED:
-            reply(_HISTORY_INCOMPLETE, 0)
+            reply(HISTORY_INCOMPLETE, 0)
         else:
             self._deferred.append(DeferredRequest(deadline, proceed, reply))
             self._replica.ticker.request_tick()
@@ -162,7 +162,7 @@ class TaskSubmitter:
         self._replica.propose(command, deadline, on_outcome)
 
 
-_HISTORY_INCOMPLETE = Refused(
+HISTORY_INCOMPLETE = Refused(
     "history_incomplete", "this peer is still fetching the task history; retry shortly or use another peer"
 )
 _SHARD_UNKNOWN = Refused("no_quorum", "this peer has not yet caught up with its shard; retry the request")

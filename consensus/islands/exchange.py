@@ -39,7 +39,8 @@ class ExchangeHost(Protocol):
 
     def now(self) -> float: ...
 
-    def handlers(self) -> tuple[str, ...]: ...
+    def handlers(self) -> tuple[str, ...]:
+        """Return the handlers that this peer offers to run. A paused peer offers none."""
 
     def other_peers(self) -> list[PeerId]:
         """Return the peers that should receive heartbeats."""
@@ -163,7 +164,8 @@ class IslandExchange:
 
     def on_assign(self, owner: PeerId, message: AssignTask) -> None:
         # The owner reassigns a task that this peer's heartbeats do not list.
-        if self._island.active and message.task.id not in self._unacked and self._runner.free_slots:
+        can_run = self._island.active and message.task.handler in self._island.handlers()
+        if can_run and message.task.id not in self._unacked and self._runner.free_slots:
             self._runner.enqueue(job_for(owner, message.task))
 
     # --- results

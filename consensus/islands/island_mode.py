@@ -5,28 +5,34 @@ Invariants:
 - A peer enters island mode after `island_after_s` without a quorum, unless the peers it can reach could elect a leader.
   It then treats its session as expired and notifies all running handlers.
 - Offline attempts start only in island mode, which ends as soon as a leader or a majority of voters is reachable.
+- A restarted peer enters island mode only after it has applied the entries that it knew to be committed.
+- A pause in the local log holds even if this peer has not learned that it was committed. A resume does not count until
+  it is applied.
 - A result is durable before it is reported, and results are uploaded in order (see `upload.py`).
 """
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
 
 from quorate.consensus.execution.attempts import AttemptManager
 from quorate.consensus.execution.proctor import Proctor
 from quorate.consensus.fsm import StateMachine
+from quorate.consensus.fsm.codec import read_command, read_entry
+from quorate.consensus.fsm.resources.pauses import pause_scopes
 from quorate.consensus.islands.continued_attempts import ContinuedAttempts
 from quorate.consensus.islands.exchange import IslandExchange
 from quorate.consensus.islands.offline_log import OfflineLog
 from quorate.consensus.islands.outbox import Outbox
 from quorate.consensus.islands.runner import NO_FENCE, OfflineJob, OfflineRunner
 from quorate.consensus.islands.view import HEARTBEAT_S, IslandView
+from quorate.consensus.protocol.commands import Pause
 from quorate.consensus.protocol.commands.reconciliation import OfflineResult
 from quorate.consensus.protocol.members import majority_of
 from quorate.consensus.protocol.messages import Message
 from quorate.consensus.protocol.ports import PeerId, Ports
 from quorate.consensus.replica.replica import Replica
 from quorate.scheduling.model import hlc
-from quorate.scheduling.model.task import AttemptOutcome, HlcTimestamp, NewTask, TaskId
+from quorate.scheduling.model.task import Attempt, AttemptOutcome, HlcTimestamp, NewTask, TaskId
 
 NO_TASKS: frozenset[TaskId] = frozenset()
 QUORUM_SUSPECT_S = 1.0
@@ -55,6 +61,8 @@ class Island:
         self.runner = OfflineRunner(self._me, self, self._on_job_done)
         self.exchange = IslandExchange(self._me, replica.proposer.incarnation, self, self._view, self.runner)
         self._stamp: HlcTimestamp = 0
+        self._pauses: set[tuple[str, str]] = set()
+        """The kind and name of each paused scope. The log does not change during island mode."""
         self._check_at = float("-inf")
 
     # --- used by the other components of the peer
@@ -137,7 +145,7 @@ class Island:
         without_quorum_s, after_s = self.without_quorum_s, self._replica.settings.island_after_s
         if without_quorum_s < QUORUM_SUSPECT_S or (self.active and self._can_elect(now)):
             self._leave(now)
-        elif not self.active and without_quorum_s >= after_s and not self._can_elect(now):
+        elif not (self.active or self._replica.raft.is_replaying or without_quorum_s < after_s or self._can_elect(now)):
             self._enter(now)
         if without_quorum_s < QUORUM_SUSPECT_S and not self.has_pending_work:
             self._check_at = now + QUORUM_SUSPECT_S - without_quorum_s
@@ -162,6 +170,7 @@ class Island:
 
     def _enter(self, now: float) -> None:
         self.active = True
+        self._pauses = {*self.machine.pauses, *_pauses_in(self._replica.raft.unapplied_entries())}
         self._proctor.distrust(now)
         self.offline_log.begin(self._replica.ports.clock.wall_ms() - round(self.without_quorum_s * 1000))
         self.exchange.assignments.begin(self._outbox.waiting_tasks())
@@ -198,7 +207,7 @@ class Island:
 
     def handlers(self) -> tuple[str, ...]:
         info = self._proctor.info
-        return () if info is None else info.handlers
+        return () if info is None or ("peer", self._me) in self._pauses else info.handlers
 
     def free_slots(self) -> int:
         """Return the number of worker slots that are available for running tasks without a quorum."""
@@ -211,9 +220,11 @@ class Island:
             return False
         if task.deadline_ms and task.deadline_ms <= self._replica.ports.clock.wall_ms():
             return False
-        pauses, queue = self._replica.machine.pauses, f"{task.namespace}/{task.queue}"
-        scopes = (("cluster", ""), ("namespace", task.namespace), ("queue", queue), ("handler", task.handler))
-        return not any(key in pauses for key in scopes)
+        return self._pauses.isdisjoint(pause_scopes(task.namespace, task.queue, task.handler))
+
+    def is_paused(self, attempt: Attempt) -> bool:
+        scopes = pause_scopes(attempt.namespace, attempt.queue, attempt.handler)
+        return not self._pauses.isdisjoint((*scopes, ("peer", self._me)))
 
     def rejecting_peers(self, handler: str, args: bytes) -> tuple[PeerId, ...]:
         return self._replica.machine.router.rejecting_peers(handler, args)
@@ -245,6 +256,13 @@ class Island:
             self.record_result(result, _noop)
         else:
             self._attempts.requeue_unfinished(job.task, job.fence)
+
+
+def _pauses_in(entries: Iterable[bytes]) -> Iterator[tuple[str, str]]:
+    for entry in filter(None, map(read_entry, entries)):
+        for op in entry.ops:
+            if isinstance(command := read_command(op.command), Pause):
+                yield command.kind, command.name
 
 
 def _noop() -> None:

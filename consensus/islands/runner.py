@@ -77,6 +77,9 @@ class RunnerHost(Protocol):
     def free_slots(self) -> int:
         """Return the number of worker slots that are not occupied by tasks claimed before the network partition."""
 
+    def is_paused(self, attempt: Attempt) -> bool:
+        """Return whether this peer knows of a pause that keeps it from starting the attempt."""
+
     def stamp(self) -> HlcTimestamp: ...
 
 
@@ -136,7 +139,7 @@ class OfflineRunner:
         for job in waiting:
             if job.not_before > now:
                 self._wake_at = min(self._wake_at, job.not_before)
-            elif free > 0:
+            elif free > 0 and not self._island.is_paused(job.attempt):
                 free -= 1
                 self._start(job)
 

@@ -88,6 +88,7 @@ class Raft(RaftView):
         self._leads = False
         self._commit_seen = 0
         self._save_commit_at = NEVER
+        self._check_at = -NEVER
         self._deferred_until = float("-inf")
         self._handlers: MessageHandlers = {}
 
@@ -105,6 +106,7 @@ class Raft(RaftView):
         """
         components, recovery = assemble(arguments=self, host=self, state=self)
         self._components, self._core = components, components.core
+        self._restored_commit = self.committed
         self._core.voters.addresses[self.me] = self.address
         self._core.contacts.leader_contact = lambda: self.leader_contact
         self._handlers = message_handlers(components)
@@ -348,6 +350,9 @@ class Raft(RaftView):
             if now >= self._save_commit_at:
                 self._save_commit_at = NEVER
                 self._core.log.save_commit()
+            if now >= self._check_at:
+                self._check_at = now + self.settings.heartbeat_s / 2
+                self._track_catch_up()
         elif self._identity_durable:
             self._step_bootstrap(components, self.clock.monotonic())
         self._core.gate.flush()
@@ -440,6 +445,7 @@ class Raft(RaftView):
         if self._leads:
             self.failpoints.hit("lead.end")
             self._led_until = self._components.replication.majority_heard_at(self.clock.monotonic())
+            self._components.follower.leader_commit = max(self.commit_index, self.first_of_term)
         self._leads = role == "leader"
         if role == "candidate":
             self._campaigned_at = self.clock.monotonic()

@@ -6,6 +6,7 @@ from quorate.consensus.protocol.lineage import Lineage
 from quorate.consensus.protocol.ports import Clock, PeerId
 from quorate.consensus.raft.components import RaftComponents
 from quorate.consensus.raft.core.context import RaftContext
+from quorate.consensus.raft.core.log import REGULAR
 from quorate.consensus.raft.core.state import RaftState
 from quorate.consensus.raft.progress import FollowerProgress
 
@@ -23,6 +24,11 @@ class RaftView(RaftState):
         """The time of the last contact with a quorum during this peer's previous leadership."""
         self._campaigned_at = float("-inf")
         """The time at which this peer last started an election. If it won, it had contact with a quorum after that."""
+        self._restored_commit = 0
+        """The commit index that this peer found on its disk at startup."""
+        self._was_current_at = float("-inf")
+        self._catch_up_goal = (float("inf"), float("-inf"))
+        """A commit index that this peer is applying its log up to, and a time at which that index was current."""
 
     def __getattr__(self, name: str) -> NoReturn:
         """Raise a clear error if the node is used before `open()`."""
@@ -60,9 +66,35 @@ class RaftView(RaftState):
     @property
     def is_caught_up(self) -> bool:
         """Whether this peer has applied all entries that were committed when it last heard from the leader."""
-        if self.leading:
-            return self.applied_index >= max(self.commit_index, self.first_of_term)
-        return self.applied_index >= self._components.follower.leader_commit
+        return self.applied_index >= self._leader_commit
+
+    @property
+    def _leader_commit(self) -> float:
+        return max(self.commit_index, self.first_of_term) if self.leading else self._components.follower.leader_commit
+
+    @property
+    def is_replaying(self) -> bool:
+        """Whether this peer is still applying the entries that it had committed before it restarted."""
+        return self.applied_index < self._restored_commit
+
+    @property
+    def current_at(self) -> float:
+        """The latest monotonic time at which the applied state is known to have been current, or minus infinity."""
+        return self.leader_contact if self.is_caught_up else self._was_current_at
+
+    def _track_catch_up(self) -> None:
+        """Advance `current_at` on a peer that is never quite caught up, because entries keep arriving."""
+        index, at = self._catch_up_goal
+        if self.applied_index >= index:
+            self._was_current_at = at
+        elif index != float("inf"):
+            return
+        self._catch_up_goal = self._leader_commit, self.leader_contact
+
+    def unapplied_entries(self) -> list[bytes]:
+        """Return the state machine's entries after the applied index, including those not known to be committed."""
+        entries = self._core.log.read(self.applied_index + 1, self.last_index - self.applied_index)
+        return [command[1:] for command, _, _ in entries if command[:1] == REGULAR]
 
     def backdate_leader_contact(self, seconds: float) -> None:
         """Add time that a simulator has skipped to the time without a leader."""

@@ -5,6 +5,7 @@ entry is committed, `Peer.apply`.
 """
 
 from collections.abc import Callable
+from math import inf
 
 from quorate.consensus.fsm import SnapshotRestore, StateMachine
 from quorate.consensus.fsm.snapshot import CorruptStateError
@@ -62,6 +63,7 @@ class Replica:
         self.settings = settings
         self.ports = ports
         self.now = ports.clock.monotonic
+        self._started_at = self.now()
         self.ticker = Ticker()
         self.machine = StateMachine()
         """The replicated state. Do not store a reference, because installing a snapshot replaces the object."""
@@ -214,6 +216,21 @@ class Replica:
             and self.backfill.complete
             and not (self.divergence.quarantined or self.superseded)
         )
+
+    def age_s(self) -> float:
+        """Return an upper bound of the time since this replica's state was current, or infinity if there is none.
+
+        A peer that has not caught up since it started relies on the timestamp of its last applied entry, unless its
+        wall clock is evidently wrong.
+        """
+        now, current_at = self.now(), self.raft.current_at
+        if current_at > -inf:
+            return max(0.0, now - current_at)
+        entry_age_ms = self.ports.clock.wall_ms() - hlc.wall_ms_of(self.machine.stamp)
+        uptime_s = now - self._started_at
+        if not self.machine.stamp or entry_age_ms + self.settings.max_skew_ms < uptime_s * 1000:
+            return inf
+        return max(uptime_s, entry_age_ms / 1000)
 
     def step_reads(self, leader: PeerId | None, now: float) -> None:
         """Answer the linearizable reads that the leader has confirmed.

@@ -30,7 +30,8 @@ async def prepare_read(service: HttpService, request: HttpRequest, consistency: 
         request.timeout_s()
         await request.permit.wait_for_read()
         status = service.peer.status()
-        return status.applied_index, {"Quorate-Stale-Seconds": f"{status.stale_s:.3f}"}
+        request.age_headers = {"Quorate-Stale-Seconds": f"{status.stale_s:.3f}"}
+        return status.applied_index, dict(request.age_headers)
     index = await service.gateway.read_index(request.timeout_s())
     await request.permit.wait_for_read()  # One confirmation from the leader releases all waiting reads at once.
     return index, {}

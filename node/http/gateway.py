@@ -29,6 +29,7 @@ from quorate.scheduling.model.task import NewTask, Task, TaskId
 T = TypeVar("T")
 
 GRACE_S: Final = 1.0
+REPLAY_POLL_S: Final = 0.02
 
 _TIMED_OUT: Final[tuple[Outcome, int]] = (Unknown("this peer did not process the request before the timeout"), 0)
 _WAKE_PHASES = frozenset({"ended", "parked"})
@@ -226,6 +227,15 @@ class PeerGateway:
         if index is None:
             raise no_quorum()
         return index
+
+    async def wait_for_replay(self, timeout_s: float) -> None:
+        """Wait until a restarted peer has the state that it had before, or raise `ProblemError` (503)."""
+        deadline = self._loop.time() + timeout_s
+        while self._peer.raft.is_replaying:
+            if self._loop.time() >= deadline:
+                detail = "this peer is still replaying its log after a restart; retry shortly or use another peer"
+                raise ProblemError(503, "starting", detail, retry_after_s=1)
+            await asyncio.sleep(REPLAY_POLL_S)
 
     async def _await_index(self, start: Callable[[Callable[[Outcome, int], None]], None], timeout_s: float) -> int:
         outcome, index = await self._await_outcome(start, timeout_s)

@@ -265,7 +265,7 @@ _RESPONSE_HEADERS: Final[dict[str, dict[str, Any]]] = {
     "Quorate-Stale-Seconds": {
         "type": "string",
         "pattern": r"^([0-9]+\.[0-9]+|inf)$",
-        "description": "Age of the state in a stale read, in seconds. `inf` if the peer has never reached a leader.",
+        "description": "Age of the state in a stale read, in seconds. `inf` if the peer cannot tell.",
     },
     "Preference-Applied": {"type": "string", "description": "The `wait` preference that the server applied."},
     "Idempotent-Replayed": {
@@ -307,7 +307,11 @@ _ERRORS: Final = {
     503: "The peer cannot serve the request, for example because it has no quorum; the request had no effect",
     504: "The request timed out; the outcome is unknown",
 }
-_ERROR_HEADERS: Final = {401: ("WWW-Authenticate",), **dict.fromkeys((429, 503, 504), ("Retry-After",))}
+_ERROR_HEADERS: Final = {
+    401: ("WWW-Authenticate",),
+    404: ("Quorate-Stale-Seconds",),
+    **dict.fromkeys((429, 503, 504), ("Retry-After",)),
+}
 
 _PATH: Final[dict[str, dict[str, Any]]] = {
     "id": {"type": "string", "description": "ID of the resource."},

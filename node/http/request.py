@@ -49,6 +49,7 @@ class HttpRequest:
         started: The time at which the request arrived, on the event loop's clock.
         permit: The request's share of the peer's capacity.
         applied_preference: Value for the `Preference-Applied` header. Empty unless the caller sent `Prefer: wait`.
+        age_headers: The headers that report the age of a stale read. A 404 response includes them too.
     """
 
     __slots__ = (
@@ -56,6 +57,7 @@ class HttpRequest:
         "_limits",
         "_permission",
         "_settings",
+        "age_headers",
         "applied_preference",
         "caller",
         "connection",
@@ -87,6 +89,7 @@ class HttpRequest:
         self._permission = endpoint.permission
         self.connection = cast(HttpConnection, raw.protocol)
         self.applied_preference = ""
+        self.age_headers: dict[str, str] | None = None
         self.query: dict[str, str] = {}
         self.query_string = query
         self._body: bytes | None = None

@@ -67,7 +67,7 @@ UNMATCHED_OPERATION: Final = "other"
 DASHBOARD_OPERATION: Final = "ui"
 """Metric label for all requests of the dashboard."""
 DIAGNOSTIC_OPERATIONS: Final = frozenset(endpoint.name for endpoint in (LIVEZ, READYZ, METRICS, OPENAPI))
-"""The only operations that a peer serves after its cluster was superseded."""
+"""The only operations that a peer serves while it replays its log, or after its cluster was superseded."""
 
 _UNAUTHENTICATED: Final = Caller(ANONYMOUS, UNLISTED)
 """The caller of a public endpoint, which has no permissions."""
@@ -311,12 +311,16 @@ class HttpServer:
         status = INTERNAL_ERROR.status
         try:
             await permit.wait_for_turn()
+            if self._service.peer.raft.is_replaying and route.endpoint.name not in DIAGNOSTIC_OPERATIONS:
+                await self._service.gateway.wait_for_replay(request.timeout_s())
             request.query = request.parse_query(route.endpoint.query)
             response = await self._route(route, request)
             status = response.status
             return response
         except ProblemError as problem:
             status = problem.status
+            if status == 404 and request.age_headers:
+                problem.headers = request.age_headers
             raise
         except AccessDeniedError as denial:
             status = 403

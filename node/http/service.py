@@ -10,10 +10,11 @@ from aiohttp import web
 from prometheus_client import CollectorRegistry
 
 from quorate.api.shards import ShardStatusInfo
+from quorate.consensus.intake.tasks import HISTORY_INCOMPLETE
 from quorate.consensus.peer import Peer
 from quorate.consensus.status import ReadinessCheck
 from quorate.node.admission.defaults import TaskDefaults
-from quorate.node.admission.errors import ProblemError, no_such_task
+from quorate.node.admission.errors import ProblemError, no_such_task, problem_from_outcome
 from quorate.node.http.event_frames import EventFrames
 from quorate.node.http.gateway import GroupWaiters, PeerGateway, ShutdownSignal, WaiterPool
 from quorate.node.http.group_outline import GroupOutlines
@@ -85,9 +86,15 @@ class HttpService:
         task = task or request.task_id
         found = self.peer.find(task)
         if found is None:
+            self.require_history()
             raise no_such_task(task)
         request.authorize_object(found.namespace)
         return found
+
+    def require_history(self) -> None:
+        """Raise `ProblemError` (503) if finished tasks may be missing from this peer's history."""
+        if not self.peer.replica.history_complete:
+            raise problem_from_outcome(HISTORY_INCOMPLETE)
 
     def require_member(self, peer_id: str, field: str) -> str:
         """Return `peer_id` if it is a cluster member, or raise `ProblemError` (404)."""

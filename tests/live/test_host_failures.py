@@ -4,9 +4,11 @@ import os
 import resource
 import shutil
 import signal
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
+from urllib.error import HTTPError
+from urllib.request import urlopen
 
 import pytest
 
@@ -190,6 +192,33 @@ def test_wiped_peer_catches_up_and_frozen_peer_does_not_block_others(cluster: Li
     finally:
         cluster.signal(frozen, signal.SIGCONT)
     eventually(lambda: cluster.is_ready(frozen), 30.0, "the resumed peer is ready again")
+
+
+def test_peer_that_restarts_without_a_quorum_keeps_pauses_and_stale_reads(cluster: LiveCluster) -> None:
+    assert cluster.request("a", "PUT", "/v1/kv/till", 7)[0] in (200, 201)
+    held = cluster.submit("a", "builtin.echo", held=True)
+    assert cluster.request("a", "POST", "/v1/pauses", {"kind": "queue", "name": "default/stopped"})[0] == 200
+    cluster.kill("a", "b", "c")
+    cluster.start("a")
+    eventually(lambda: cluster.request("a", "GET", "/livez")[0] == 200, 30.0, "the peer listens")
+    assert cluster.request("a", "GET", "/v1/kv/till?consistency=stale")[1]["value"] == 7
+    assert cluster.request("a", "GET", f"/v1/tasks/{held}?consistency=stale")[1]["state"] == "held"
+    with pytest.raises(HTTPError) as missing:
+        urlopen(f"{cluster.url('a')}/v1/kv/missing?consistency=stale")
+    with missing.value as response:
+        assert response.code == 404
+        assert 0 < float(response.headers["Quorate-Stale-Seconds"]) < 60
+
+    def offline_results(queue: str) -> Callable[[], Any]:
+        body = {"handler": "builtin.echo", "queue": queue, "island": "run"}
+        status, entry = cluster.request("a", "POST", "/v1/tasks?accept=local", body)
+        assert status == 202, entry
+        return lambda: cluster.request("a", "GET", f"/v1/outbox/{entry['number']}")[1].get("offline_results")
+
+    eventually(lambda: cluster.view("a")["island"], 30.0, "the peer is in island mode")
+    paused, later = offline_results("stopped"), offline_results("open")
+    eventually(later, 30.0, "the task in the other queue has run")
+    assert not paused()
 
 
 def test_peer_with_diverged_state_is_quarantined_and_recovers_after_its_data_is_wiped(tmp_path: Path) -> None:

@@ -69,12 +69,12 @@ def blocking_pauses(store: Store, task: Task) -> tuple[PauseRecord, ...]:
 
 
 def _keys(task: Task) -> tuple[tuple[str, str], ...]:
-    return (
-        ("cluster", ""),
-        ("namespace", task.namespace),
-        ("queue", f"{task.namespace}/{task.queue}"),
-        ("handler", task.current_handler),
-    )
+    return pause_scopes(task.namespace, task.queue, task.current_handler)
+
+
+def pause_scopes(namespace: str, queue: str, handler: str) -> tuple[tuple[str, str], ...]:
+    """Return the kind and name of each pause that would keep a task from starting on any peer."""
+    return ("cluster", ""), ("namespace", namespace), ("queue", f"{namespace}/{queue}"), ("handler", handler)
 
 
 def _pauses_of_all_peers(store: Store, task: Task) -> list[PauseRecord]:

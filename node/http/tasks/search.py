@@ -57,6 +57,8 @@ async def list_tasks(service: HttpService, request: HttpRequest) -> web.StreamRe
     before_seq = decode_cursor(query.get("cursor"))
     index, headers = await prepare_read(service, request, query.get("consistency"))
     found = await find_tasks(service, task_filter, before_seq, limit + 1)
+    if task_filter.state is None or task_filter.state in TERMINAL_STATES:
+        service.require_history()
     page = _encode_page(service, request, found[:limit])
     cursor = encode(encode_cursor(found[len(page) - 1].seq)) if len(found) > len(page) else b"null"
     positions = list_positions(service, request, found[: len(page)])

@@ -225,6 +225,7 @@ class FakeRaft:
     leader_contact = 0.0
     applied_index = 0
     removed = False
+    is_replaying = False
     lineage = Lineage()
 
     def __init__(self, membership: FakeMembership) -> None:
@@ -285,6 +286,7 @@ class FakePeer:
     id = ME
     cluster = "test"
     superseded = ""
+    history_complete = True
 
     def __init__(self, *, retained_events: int = 1_000) -> None:
         self.machine = LogHarness().machine

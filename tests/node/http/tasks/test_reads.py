@@ -38,6 +38,30 @@ async def test_only_stale_reads_succeed_without_quorum(site: Site, path: str) ->
         assert response.headers["Quorate-Stale-Seconds"] == "9.000"
 
 
+async def test_stale_read_of_unknown_task_reports_its_age(site: Site) -> None:
+    site.peer.quorum = False
+    async with site.http.get("/v1/tasks/01J00000000000000000000000?consistency=stale") as response:
+        assert (response.status, response.headers["Quorate-Stale-Seconds"]) == (404, "9.000")
+
+
+@pytest.mark.parametrize("path", ["/v1/tasks/01J00000000000000000000000", "/v1/tasks"])
+async def test_stale_read_does_not_omit_tasks_that_may_be_missing_from_the_history(site: Site, path: str) -> None:
+    site.peer.history_complete = False
+    status, data = await site.get(f"{path}?consistency=stale")
+    assert (status, data["type"].rpartition(":")[2]) == (503, "history_incomplete")
+
+
+async def test_requests_are_not_served_until_the_log_is_replayed(site: Site) -> None:
+    path = f"/v1/tasks/{site.peer.put()}?consistency=stale"
+    site.peer.raft.is_replaying = True
+    status, data = await site.get(path, Quorate_Timeout="0.05")
+    assert (status, data["outcome"]) == (503, "refused")
+    async with site.http.get("/livez") as response:
+        assert response.status == 200
+    site.peer.raft.is_replaying = False
+    assert (await site.get(path))[0] == 200
+
+
 async def test_unknown_task_returns_404(site: Site) -> None:
     for task in ("01J00000000000000000000000", "nothing", "%252e"):
         for path in (f"/v1/tasks/{task}", f"/v1/tasks/{task}/events", f"/v1/tasks/{task}/why"):
