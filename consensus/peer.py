@@ -420,7 +420,7 @@ class Peer:
         if applied.purged:
             replica.backfill.purge(index, applied.purged)
         if applied.changed_peers or applied.changed_clients:
-            replica.renewals.forget(applied.changed_clients)
+            replica.renewals.on_sessions_changed(applied.changed_clients, replica.now())
             self.leadership.leader.on_applied(applied)
         self.execution.attempts.on_events(applied.events)
         replica.waiters.on_events(applied.events)

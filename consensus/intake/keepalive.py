@@ -6,6 +6,8 @@ Invariants:
   than one busy client.
 - Each keepalive is answered by its own deadline. The shared message uses the latest deadline, so a short timeout does
   not affect other clients.
+- A session that the log records as silent is renewed through the log, because a later leader would continue from the
+  recorded rest of its TTL.
 """
 
 from functools import partial
@@ -15,9 +17,8 @@ from typing import NamedTuple
 
 import msgspec
 
-from quorate.consensus.protocol.commands import Done, Refused, Unknown
-from quorate.consensus.protocol.commands.coordination import SessionId
-from quorate.consensus.protocol.messages import MAX_KEEPALIVES
+from quorate.consensus.protocol.commands import Done, Outcome, Refused, RenewClientSessions, Unknown
+from quorate.consensus.protocol.commands.coordination import MAX_KEEPALIVES, SessionId
 from quorate.consensus.replica.keepalives import KeepaliveResult
 from quorate.consensus.replica.proposer import Reply
 from quorate.consensus.replica.replica import Replica
@@ -79,8 +80,19 @@ class KeepaliveBatcher:
         self._in_flight = {number: self._waiting.pop(number) for number in list(islice(self._waiting, MAX_KEEPALIVES))}
         self._in_flight_deadline = max(keepalive.deadline for keepalive in self._in_flight.values())
         sessions = tuple(dict.fromkeys(keepalive.session for keepalive in self._in_flight.values()))
-        on_done = partial(self._on_done, replica.cluster_time.elapsed())
+        on_done = partial(self._on_keepalive_done, sessions, replica.cluster_time.elapsed())
         replica.keepalives.send(replica.proposer.incarnation, sessions, self._in_flight_deadline, on_done)
+
+    def _on_keepalive_done(self, sessions: tuple[str, ...], sent_elapsed: int, result: KeepaliveResult) -> None:
+        silent = tuple(filter(self._replica.machine.coordination.is_silent, sessions))
+        if result != "confirmed" or not silent:
+            self._on_done(sent_elapsed, result)
+            return
+
+        def on_outcome(outcome: Outcome, _index: int) -> None:
+            self._on_done(sent_elapsed, "confirmed" if isinstance(outcome, Done) else "unanswered")
+
+        self._replica.propose_reserved(RenewClientSessions(silent), self._in_flight_deadline, on_outcome)
 
     def _on_done(self, sent_elapsed: int, result: KeepaliveResult) -> None:
         sent, self._in_flight = self._in_flight, {}

@@ -80,6 +80,7 @@ LEVELS: Mapping[int, FeatureLevel] = {
             commands.Resume,
             commands.SetPriority,
             commands.OpenClientSession,
+            commands.RenewClientSessions,
             commands.CloseClientSession,
             commands.Acquire,
             commands.Release,

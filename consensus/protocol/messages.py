@@ -30,7 +30,7 @@ from quorate.consensus.protocol.bounds import (
     StateHash,
     Term,
 )
-from quorate.consensus.protocol.commands.coordination import SessionId
+from quorate.consensus.protocol.commands.coordination import MAX_KEEPALIVES, SessionId
 from quorate.consensus.protocol.commands.reconciliation import OfflineResult
 from quorate.consensus.protocol.lineage import Lineage
 from quorate.consensus.protocol.members import ConfChange, ConfChangeRejection
@@ -43,8 +43,6 @@ from quorate.scheduling.placement.candidate import PeerLoad
 MAX_CHUNK_BYTES = 4 * 1024 * 1024
 MAX_UNASSIGNED = 128
 """The maximum number of tasks in one assignment request."""
-MAX_KEEPALIVES = 1_000
-"""The maximum number of client sessions in one `Keepalive`."""
 MAX_RENEWALS = 10_000
 """The maximum number of client session renewals in one `StatusReportReply`."""
 

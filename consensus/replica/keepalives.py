@@ -120,6 +120,8 @@ class ClientRenewals:
         self._machine = machine
         self._times: dict[str, int] = {}
         """Ordered by the time at which each renewal was recorded."""
+        self.silence_applied_at: dict[str, float] = {}
+        """The monotonic time at which this peer applied the latest `Silence` of each session that is still silent."""
 
     def record(self, renewals: Mapping[str, int]) -> None:
         coordination, times = self._machine().coordination, self._times
@@ -133,15 +135,27 @@ class ClientRenewals:
         recent = takewhile(lambda renewal: renewal[1] >= elapsed, reversed(self._times.items()))
         return dict(reversed(list(islice(recent, MAX_RENEWALS))))
 
-    def forget(self, names: Iterable[str]) -> None:
+    def on_sessions_changed(self, names: Iterable[str], now: float) -> None:
+        machine = self._machine()
         for name in names:
-            self._times.pop(name, None)
+            session = machine.coordination.renewable_session(name)
+            if session is None:
+                self._times.pop(name, None)
+            if session is None or session.silent_at is None:
+                self.silence_applied_at.pop(name, None)
+            elif session.silent_at == machine.elapsed:
+                self.silence_applied_at[name] = now
 
     def forget_ended(self) -> None:
         """Forget the sessions that are missing from the state, which a snapshot has replaced."""
-        self.forget(self._times.keys() - self._machine().coordination.sessions.keys())
+        sessions = self._machine().coordination.sessions
+        self._times = {name: elapsed for name, elapsed in self._times.items() if name in sessions}
+        self.silence_applied_at.clear()
 
     def expires_at(self, session: ClientSession) -> int:
         """Return the cluster monotonic time (ms) before which a session does not expire."""
-        renewed = max(self._machine().coordination.granted_at(session), self._times.get(session.id, 0))
-        return renewed + session.ttl_ms
+        granted_at = self._machine().coordination.granted_at(session)
+        if session.silent_at is not None:
+            # A new leader deducts the election, which cluster time omits, and logs the rest with its next entry.
+            return session.silent_at + (session.left_ms if granted_at <= session.silent_at else 0)
+        return max(granted_at, self._times.get(session.id, 0)) + session.ttl_ms

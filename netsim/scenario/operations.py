@@ -173,6 +173,7 @@ class LockParams(SessionParams, frozen=True, tag="lock"):
         max_hold_s: Time after which a token ring passes the token on.
         for_s: How long the client holds the lock.
         times: Number of consecutive acquisitions within one session.
+        is_revoked: Whether an operator forces a release as soon as the client has the lock.
     """
 
     kind: Literal["lock", "semaphore", "election", "membership", "ring"] = "lock"
@@ -186,6 +187,7 @@ class LockParams(SessionParams, frozen=True, tag="lock"):
     max_hold_s: Seconds = 1.0
     for_s: Seconds = 0.1
     times: Positive = 1
+    is_revoked: bool = False
 
 
 class BarrierParams(SessionParams, frozen=True, tag="barrier"):

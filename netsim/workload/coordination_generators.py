@@ -66,6 +66,8 @@ def _locks(rng: SeededEntropy, at: Time, _count: int, _conditions: Conditions) -
         )
     else:
         params, name = replace(params, kind="membership", for_s=5 * params.for_s), "crew"
+    if round(params.for_s * 1000) % 8 == 0:  # Some of these holders are too slow to confirm the revocation.
+        params = replace(params, is_revoked=True, for_s=4 * params.ttl_s if params.times == 1 else params.for_s)
     yield Operation(at=at, do="acquire", key=name, params=params)
 
 

@@ -150,10 +150,13 @@ class ForceReleaseRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=Tru
     Attributes:
         fence: Fencing token of the holder to remove. If omitted, all holders are removed.
         reason: Free-text reason, recorded for operators.
+        immediate: Admit the next waiter at once, although the holder may still be working. By default, the next waiter
+            is admitted when the holder has released the lock or its lease has ended.
     """
 
     fence: Fence | None = None
     reason: ShortText = ""
+    immediate: bool = False
 
 
 class GrantInfo(msgspec.Struct):
@@ -194,6 +197,7 @@ class HolderInfo(msgspec.Struct):
         principal: Principal that made the request.
         value: Value that the holder published.
         session_label: Display name of the client.
+        revoked: Whether an operator has forced a release, and the cluster is waiting for this holder to stop.
     """
 
     session: str
@@ -205,6 +209,7 @@ class HolderInfo(msgspec.Struct):
     principal: str
     value: Any = None
     session_label: str = ""
+    revoked: bool = False
 
 
 class BreakInfo(msgspec.Struct):
@@ -383,7 +388,7 @@ FORCE_RELEASE: Final[Mapping[PrimitiveKind, Endpoint[RevokedFencesInfo]]] = {
         "POST",
         f"/v1/{kind}s/{{name}}/force-release",
         f"{kind}_force_release",
-        "Forcibly remove one or all of the current holders",
+        "Revoke the grant of one or all of the current holders",
         RevokedFencesInfo,
         permission="operate",
         retry=RetrySafety.NOT_IDEMPOTENT,

@@ -27,10 +27,13 @@ class SessionRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     Attributes:
         ttl: Seconds after which the session expires unless it is renewed.
         label: Display name of the client.
+        renew_interval: Seconds between the client's renewals. Defaults to a third of `ttl`. Once a renewal is late by
+            half of this interval, a change of leader no longer restarts the TTL.
     """
 
     ttl: Ttl
     label: ShortText = ""
+    renew_interval: Annotated[float, Meta(gt=0, le=MAX_TTL_MS / 1000)] | None = None
 
 
 class BatchItemRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -76,6 +79,8 @@ class SessionInfo(msgspec.Struct):
         expires_in: Seconds until the session expires. To be safe, the client should measure this time from when it sent
             the request. The value can be too low for a second after a keepalive that went to another peer.
         acquisition_count: Number of primitives that the session holds or waits for.
+        revoked: Idempotency keys of the acquisitions that an operator has force-released. A renewal does not extend
+            them. Stop using them, and then release them.
     """
 
     id: str
@@ -83,6 +88,7 @@ class SessionInfo(msgspec.Struct):
     label: str
     expires_in: float
     acquisition_count: int
+    revoked: list[str]
 
 
 class AcquisitionInfo(msgspec.Struct):

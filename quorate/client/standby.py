@@ -254,7 +254,8 @@ class _CancelBeforeExpiry:
         self._watcher = asyncio.get_running_loop().create_task(self._watch())
 
     async def _watch(self) -> None:
-        while boottime_s() < self._leadership.trusted_until - self._cleanup_s:  # noqa: ASYNC110  # polls a clock
+        grant = self._leadership
+        while not grant.has_ended and boottime_s() < grant.trusted_until - self._cleanup_s:  # noqa: ASYNC110  # a clock
             await asyncio.sleep(POLL_INTERVAL_S)
         self._has_cancelled = True
         self._body.cancel()

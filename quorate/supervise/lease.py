@@ -21,7 +21,7 @@ class HeldLease(Protocol):
         """The fencing token, which is greater than that of every earlier holder."""
 
     def trusted_until(self) -> float:
-        """Return the lease deadline in CLOCK_BOOTTIME seconds. It is in the past once the lease has been revoked."""
+        """Return the lease deadline in CLOCK_BOOTTIME seconds. It is in the past once another may hold the lease."""
 
     def is_lost(self) -> bool:
         """Return whether the lease is permanently lost, in which case the supervised command must stop now."""

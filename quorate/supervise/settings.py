@@ -54,7 +54,7 @@ class StandbySettings:
         """The TTL of the active instance's lease, which is slightly shorter than `liveness_check_interval`.
 
         The active instance and the Raft leader may fail together if they share a host. The new Raft leader then
-        restarts all lease timers, so a standby takes over about a second late. The shorter TTL offsets part of that
+        restarts the lease timer, so a standby takes over about a second late. The shorter TTL offsets part of that
         delay.
         """
         return self.liveness_check_interval - ELECTION_ALLOWANCE_S

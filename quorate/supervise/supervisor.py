@@ -103,7 +103,7 @@ class _Supervision:
                 os.close(fd)
 
     def forward(self, number: int) -> None:
-        self._channel.send("signal", number)
+        self._channel.send("terminate" if number in (signal.SIGTERM, signal.SIGINT) else "signal", number)
 
     def watch(self) -> CommandOutcome:
         poll = select.poll()

@@ -8,8 +8,9 @@ Invariants:
   it exits.
 - The watchdog is started for every command, so it imports nothing from Quorate in order to start quickly.
 
-Messages are single lines on two pipes. The supervisor sends `until NS`, `signal N`, `stop` and `resume`. The watchdog
-sends `ack NS` (deadline received), `failed ERRNO` (the command did not start), `suspended` (by the terminal),
+Messages are single lines on two pipes. The supervisor sends `until NS`, `signal N`, `terminate N` (a signal that
+is followed by SIGKILL after the grace period), `stop` and `resume`. The watchdog sends
+`ack NS` (deadline received), `failed ERRNO` (the command did not start), `suspended` (by the terminal),
 `unkillable PID`, `ended STATUS` (the command exited with this wait status) and `stopped` (by the watchdog).
 """
 
@@ -173,6 +174,8 @@ class Watchdog:
         self._status: int | None = None
         """The wait status of the command's main process, if it exited on its own."""
         self._stopping_since: int | None = None
+        self._terminated_at: int | None = None
+        """When `terminate` first arrived. The command keeps its lease and its own exit status while it stops."""
         self._unkillable: set[int] = set()
         self._wakeup_fd, wake = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         signal.set_wakeup_fd(wake, warn_on_full_buffer=False)
@@ -256,7 +259,9 @@ class Watchdog:
             self._signal_all(signal.SIGTERM)
             # A stopped process handles SIGTERM only after it is continued.
             self._signal_all(signal.SIGCONT)
-        if self._stopping_since is not None and now >= self._kill_at(self._stopping_since):
+        if any(
+            since is not None and now >= self._kill_at(since) for since in (self._stopping_since, self._terminated_at)
+        ):
             self._signal_all(signal.SIGKILL)
 
     def _kill_at(self, stopping_since: int) -> int:
@@ -310,6 +315,9 @@ class Watchdog:
         elif message == "stop":
             self._must_stop = True
         elif message == "signal":
+            self._signal_group(number)
+        elif message == "terminate":
+            self._terminated_at = self._terminated_at or boottime_ns()
             self._signal_group(number)
         elif message == "resume":
             self._terminal.refresh()

@@ -5,6 +5,7 @@ Invariants:
 - A repeated request keeps its original place as a holder or waiter. A different request from the same owner acquires
   the lock reentrantly.
 - Only the owner can release a lock, and it must present the fencing token that it received with the lock.
+- A revoked holder keeps others out until it releases the lock or its lease ends, unless the operator asks otherwise.
 """
 
 from collections.abc import Callable
@@ -39,6 +40,7 @@ from quorate.consensus.protocol.commands.coordination import (
     OpenClientSession,
     Proclaim,
     Release,
+    RenewClientSessions,
     Withdraw,
 )
 
@@ -111,6 +113,8 @@ def result_of(store: Store, ticket: LockTicket) -> Done:
 
 def _reacquire(store: Store, command: Acquire, ticket: LockTicket) -> Applied:
     """Handle a request from an owner that already holds or waits for the lock: a retry or a reentrant acquire."""
+    if ticket.is_revoked:
+        return _reject_revoked(ticket)
     if command.key in ticket.keys:
         if command.key == ticket.keys[0] and not _is_same_request(store, command, ticket):
             return reject("key_reused", field="Idempotency-Key")
@@ -251,6 +255,8 @@ def proclaim(store: Store, command: Proclaim) -> Applied:
     ticket = _held_ticket(store, command)
     if isinstance(ticket, Refused):
         return ticket
+    if ticket.is_revoked:
+        return _reject_revoked(ticket)
     if store.live_bytes + len(command.data) - len(ticket.data) > store.bounds.live_bytes:
         return reject("too_many_bytes", field="data", limit=store.bounds.live_bytes)
     store.tickets.touch(ticket.number)
@@ -277,8 +283,25 @@ def force_release(store: Store, command: ForceRelease) -> Applied:
                 store.now.stamp, command.principal, command.reason, ticket.owner, ticket.fence, until
             )
             record_break(store, store.primitives.records[address], broken)
-            remove_ticket(store, ticket, "broken", command.reason)
+            is_in_use = len(result_of(store, ticket).value) > 1  # A request for several locks may still be waiting.
+            if command.is_immediate or not is_in_use:
+                remove_ticket(store, ticket, "broken", command.reason)
+            else:
+                _revoke(store, ticket)
     return Done(fences)
+
+
+def _revoke(store: Store, ticket: LockTicket) -> None:
+    store.tickets.touch(ticket.number)
+    store.detach_ticket(ticket)
+    ticket.is_revoked = True
+    store.attach_ticket(ticket)
+    if ticket.lease in store.client_sessions.records:
+        store.changed_clients.append(ticket.lease)
+
+
+def _reject_revoked(ticket: LockTicket) -> Refused:
+    return reject("not_held.revoked", field="owner", kind=ticket.kind, name=ticket.name)
 
 
 def _held_ticket(store: Store, command: Release | Proclaim) -> LockTicket | Refused:
@@ -343,6 +366,7 @@ def expire_one_break(store: Store) -> bool:
 
 APPLY: dict[type, Callable[[Store, Any], Applied]] = {
     OpenClientSession: sessions.open_session,
+    RenewClientSessions: sessions.renew_sessions,
     CloseClientSession: sessions.close_session,
     Acquire: acquire,
     Release: release,

@@ -1,7 +1,8 @@
 """Client sessions, and the release of locks when a session or attempt ends.
 
 Invariants:
-- The leader decides when a session expires (`leader/leases.py`). Keepalives do not change the replicated state.
+- The leader decides when a session expires (`leader/leases.py`). Keepalives do not change the replicated state,
+  unless the leader has logged that the session is silent.
 - Housekeeping releases the locks and lock requests of an ended session one at a time. The session record remains until
   then, so its ID cannot be reused early.
 - An attempt that reports its outcome releases its locks in the same log entry. The locks of an interrupted attempt are
@@ -13,8 +14,8 @@ from quorate.consensus.fsm.coordination.wait_queues import remove_ticket
 from quorate.consensus.fsm.records.locks import ClientSession, SessionState, attempt_lease
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.protocol.commands import Applied, Done, reject
-from quorate.consensus.protocol.commands.coordination import CloseClientSession, OpenClientSession
-from quorate.consensus.protocol.commands.entry import SessionRef
+from quorate.consensus.protocol.commands.coordination import CloseClientSession, OpenClientSession, RenewClientSessions
+from quorate.consensus.protocol.commands.entry import Expiry, SessionRef
 from quorate.consensus.protocol.events import ClientSessionEvent
 from quorate.scheduling.model.task import Task
 
@@ -38,11 +39,23 @@ def open_session(store: Store, command: OpenClientSession) -> Applied:
         _emit(store, "opened", session)
     # The client's locks and key-value entries rely on the current TTL, so reopening the session must not shorten it.
     minimum_ttl_ms = session.ttl_ms if store.lease_in_use(session.id) else 0
-    store.client_sessions.touch(session.id)
-    session.ttl_ms = max(command.ttl_ms, minimum_ttl_ms)
-    session.opened_index, session.opened_elapsed = store.now.index, store.now.elapsed
-    store.changed_clients.append(session.id)
+    _renew(store, session)
+    session.ttl_ms, session.renew_ms = max(command.ttl_ms, minimum_ttl_ms), command.renew_ms
     return DONE
+
+
+def renew_sessions(store: Store, command: RenewClientSessions) -> Applied:
+    for name in command.ids:
+        if (session := renewable(store, name)) is not None:
+            _renew(store, session)
+    return DONE
+
+
+def _renew(store: Store, session: ClientSession) -> None:
+    store.client_sessions.touch(session.id)
+    session.opened_index, session.opened_elapsed = store.now.index, store.now.elapsed
+    session.silent_at, session.left_ms = None, 0
+    store.changed_clients.append(session.id)
 
 
 def renewable(store: Store, name: str) -> ClientSession | None:
@@ -66,11 +79,26 @@ def close_session(store: Store, command: CloseClientSession) -> Applied:
     return DONE
 
 
-def expire(store: Store, expired: SessionRef) -> None:
-    """End a session whose keepalives have stopped, unless it has been closed or opened again in the meantime."""
-    session = store.client_sessions.records.get(expired.id)
-    if session is not None and session.state == "live" and session.opened_index == expired.opened_index:
-        _end(store, session, "expired")
+def expire(store: Store, expiry: Expiry) -> None:
+    """Apply what the leader's timers have decided about client sessions and revoked locks."""
+    for reference in expiry.clients:
+        if (session := _find_unchanged(store, reference)) is not None:
+            _end(store, session, "expired")
+    for silence in expiry.silent:
+        if (session := _find_unchanged(store, silence.session)) is not None:
+            store.client_sessions.touch(session.id)
+            session.silent_at, session.left_ms = store.now.elapsed, silence.left_ms
+            store.changed_clients.append(session.id)
+    for number in expiry.revoked:
+        if (ticket := store.tickets.records.get(number)) is not None and ticket.is_revoked:
+            remove_ticket(store, ticket, "released")
+
+
+def _find_unchanged(store: Store, reference: SessionRef) -> ClientSession | None:
+    """Return a session, unless it has been closed, opened again or renewed in the log since the leader decided."""
+    session = store.client_sessions.records.get(reference.id)
+    is_unchanged = session is not None and session.state == "live" and session.opened_index == reference.opened_index
+    return session if is_unchanged else None
 
 
 def _end(store: Store, session: ClientSession, state: SessionState) -> None:

@@ -211,8 +211,10 @@ def _remove_one(store: Store, ticket: LockTicket, kind: str, detail: str) -> Non
     store.detach_ticket(ticket)
     store.tickets.drop(ticket.number)
     store.lock_index.orphans.discard(ticket.number)
-    emit(store, kind, ticket, detail)
     primitive = store.primitives.records[ticket.address]
+    if ticket.is_revoked and kind == "released":
+        kind, detail = "broken", "" if primitive.broken is None else primitive.broken.reason
+    emit(store, kind, ticket, detail)
     if ticket.fence and ticket.delay_ms and kind == "lost":
         set_lock_delay(store, primitive, store.now.elapsed + ticket.delay_ms)
     close_if_idle(store, primitive)

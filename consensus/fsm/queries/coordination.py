@@ -28,6 +28,15 @@ class CoordinationQueries:
         """Return the cluster monotonic time (ms) at which opening a session or a new leader last gave it a full TTL."""
         return max(session.opened_elapsed, self._store.now.clients_renewed)
 
+    def is_silent(self, name: str) -> bool:
+        """Return whether a session can be renewed only through the log."""
+        session = self.renewable_session(name)
+        return session is not None and session.silent_at is not None
+
+    def revoked_from(self, session: str) -> list[LockTicket]:
+        """Return the records of the locks that an operator has revoked and that the session has yet to release."""
+        return [self._store.tickets.records[number] for number in self._store.lock_index.revoked.get(session, ())]
+
     def primitive(self, address: Address) -> Primitive | None:
         return self._store.primitives.records.get(address)
 

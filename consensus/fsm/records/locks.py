@@ -38,13 +38,19 @@ class ClientSession(msgspec.Struct, array_like=True, gc=False):
     id: str
     ttl_ms: Ms
     opened_index: Count
-    """The index of the log entry that last opened the session. An expiry must name it."""
+    """The index of the log entry that last opened or renewed the session. An expiry must name it."""
     opened_elapsed: Ms
     """The cluster monotonic time of that entry."""
     label: str
     principal: str
     since: HlcTimestamp
     state: SessionState = "live"
+    renew_ms: Ms = 0
+    """The interval between the client's keepalives, or 0 if it is unknown."""
+    silent_at: Ms | None = None
+    """The cluster monotonic time at which the leader last logged that keepalives are missing. None once they resume."""
+    left_ms: Ms = 0
+    """The rest of the TTL at `silent_at`."""
 
 
 class ForcedRelease(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -117,6 +123,8 @@ class LockTicket(msgspec.Struct, array_like=True, gc=False):
     """Names of the locks that the request acquires after this one."""
     hold_ms: Ms = 0
     """Maximum hold time, or 0 for no limit."""
+    is_revoked: bool = False
+    """Whether an operator has revoked the lock. It stays taken until the holder releases it or its lease ends."""
 
     @property
     def address(self) -> Address:
@@ -174,6 +182,8 @@ class LockIndex:
         """For each lock owner, the sorted numbers of its `LockTicket` records."""
         self.by_lease: dict[str, list[int]] = {}
         """Maps each client session or task attempt to the IDs of its lock records and barrier arrivals."""
+        self.revoked: dict[str, list[int]] = {}
+        """Maps each client session or task attempt to the IDs of its revoked lock records."""
         self.by_request: dict[int, list[int]] = {}
         """Maps the ID of each multi-lock request to the IDs of its `LockTicket` records, one per lock."""
         self.timeouts: UniqueSortedIndex[tuple[int, int]] = UniqueSortedIndex()
@@ -229,6 +239,8 @@ class LockIndex:
         self.by_identity[ticket.identity] = ticket.number
         insort(self.parties.setdefault(ticket.party, []), ticket.number)
         self.attach_to_lease(ticket.lease, ticket.number)
+        if ticket.is_revoked:
+            insort(self.revoked.setdefault(ticket.lease, []), ticket.number)
         if ticket.first != ticket.number or ticket.remaining:
             insort(self.by_request.setdefault(ticket.first, []), ticket.number)
 
@@ -254,6 +266,8 @@ class LockIndex:
         del self.by_identity[ticket.identity]
         _remove_number(self.parties, ticket.party, ticket.number)
         self.detach_from_lease(ticket.lease, ticket.number)
+        if ticket.is_revoked:
+            _remove_number(self.revoked, ticket.lease, ticket.number)
         if ticket.first in self.by_request:
             _remove_number(self.by_request, ticket.first, ticket.number)
 

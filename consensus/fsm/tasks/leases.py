@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from quorate.consensus.fsm.coordination.sessions import expire as expire_client
+from quorate.consensus.fsm.coordination.sessions import expire as expire_clients
 from quorate.consensus.fsm.records.core import HandlerRecord, PeerSession
 from quorate.consensus.fsm.resources import shards
 from quorate.consensus.fsm.store.store import Store
@@ -146,9 +146,8 @@ def expire(store: Store, expiry: Expiry) -> int:
 
     Return the number of housekeeping steps that this counts as: one per session, plus one per running attempt.
     """
-    for client in expiry.clients:
-        expire_client(store, client)
-    steps = len(expiry.clients)
+    expire_clients(store, expiry)
+    steps = len(expiry.clients) + len(expiry.revoked)
     if expiry.peer is None:
         return steps
     session = store.sessions.records.get(expiry.peer.id)

@@ -21,6 +21,7 @@ from quorate.consensus.protocol.commands.coordination import (
     OpenClientSession,
     Proclaim,
     Release,
+    RenewClientSessions,
     Withdraw,
 )
 from quorate.consensus.protocol.commands.entry import LogEntry, Op
@@ -97,7 +98,7 @@ Command = (
     | ResetBreaker
     | SetNamespace | Pause | Resume | SetPriority
     | OpenClientSession | CloseClientSession
-    | Acquire | Release | Withdraw | Proclaim | ForceRelease
+    | Acquire | Release | Withdraw | Proclaim | ForceRelease | RenewClientSessions
     | IdempotentCommand | ReservePermits
     | Arrive | Depart | CreateLatch | ResolveBarrier | OpenVote | CastVote | CloseVote
     | CreateJoinToken | RevokeJoinToken | Join
@@ -168,6 +169,7 @@ __all__ = [
     "Refused",
     "RejectCheckpoint",
     "Release",
+    "RenewClientSessions",
     "Requeue",
     "ReservePermits",
     "ResetBreaker",

@@ -9,6 +9,8 @@ from quorate.scheduling.model.task import Ms, Priority
 from quorate.scheduling.model.types import FencingToken
 
 DATA_BYTES_MAX = 4_096
+MAX_KEEPALIVES = 1_000
+"""The maximum number of client sessions that one message or command renews."""
 EXCLUSIVE = 0
 """The value of `Acquire.share` that requests exclusive access instead of a number of permits."""
 UNLIMITED = 1 << 40
@@ -39,6 +41,16 @@ class OpenClientSession(msgspec.Struct, frozen=True, array_like=True, forbid_unk
     label: Text = ""
     """A human-readable name for the client."""
     principal: Text = ""
+    renew_ms: Annotated[int, msgspec.Meta(ge=0, le=MAX_TTL_MS)] = 0
+    """The interval between the client's keepalives, or 0 if it is unknown."""
+
+
+class RenewClientSessions(
+    msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="renew_clients"
+):
+    """Give a full TTL to sessions that the log records as silent. Sessions that have ended are skipped."""
+
+    ids: Annotated[tuple[SessionId, ...], msgspec.Meta(max_length=MAX_KEEPALIVES)]
 
 
 class CloseClientSession(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="close_client"):
@@ -124,6 +136,7 @@ class ForceRelease(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_
     """Revoke a lock on an operator's request and record the reason.
 
     `fence` is the fencing token of the holder to revoke. If it is 0, up to 100 holders are revoked, oldest first.
+    A holder keeps others out until it releases the lock or its lease ends, unless `is_immediate` is set.
     Result: the revoked fencing tokens.
     """
 
@@ -133,3 +146,4 @@ class ForceRelease(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_
     fence: FencingToken
     reason: Text
     principal: Text
+    is_immediate: bool = False

@@ -31,11 +31,21 @@ class SessionRef(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fi
     opened_index: Count
 
 
+class Silence(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    """A client session that has missed a keepalive, with the rest of its TTL."""
+
+    session: SessionRef
+    left_ms: Ms
+
+
 class Expiry(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """The sessions whose keepalives have stopped. This is not a command, so only the leader can put it in the log."""
 
     peer: SessionRef | None = None
     clients: Annotated[tuple[SessionRef, ...], msgspec.Meta(max_length=MAX_EXPIRED_CLIENTS)] = ()
+    silent: Annotated[tuple[Silence, ...], msgspec.Meta(max_length=MAX_EXPIRED_CLIENTS)] = ()
+    revoked: Annotated[tuple[Count, ...], msgspec.Meta(max_length=MAX_EXPIRED_CLIENTS)] = ()
+    """The tickets of the revoked holders whose lease has ended although they still renew their sessions."""
 
 
 class LogEntry(msgspec.Struct, frozen=True, array_like=True):

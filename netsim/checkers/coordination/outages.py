@@ -1,11 +1,11 @@
 """Check that a period without a leader never causes a session to expire.
 
-Invariant: no client session expires within one TTL of a new leader's first log entry. The TTL is measured by the
-monotonic time that leaders record in log entries.
+Invariant: no client session expires within one TTL of a new leader's first log entry, unless the log shows that its
+keepalives had stopped. The TTL is measured by the monotonic time that leaders record in log entries.
 """
 
 from quorate.consensus.fsm.codec import read_command
-from quorate.consensus.protocol.commands import IdempotentCommand, OpenClientSession
+from quorate.consensus.protocol.commands import IdempotentCommand, OpenClientSession, RenewClientSessions
 from quorate.consensus.protocol.events import ClientSessionEvent
 from quorate.netsim.checkers.core.ledger import Ledger, LedgerChecker, LedgerEntry
 from quorate.netsim.scenario.violation import Violation
@@ -17,14 +17,19 @@ class SessionsSurviveOutage(LedgerChecker):
     def __init__(self, ledger: Ledger) -> None:
         super().__init__(ledger)
         self._ttls: dict[str, int] = {}
+        self._silent: set[str] = set()
+        """The sessions that were recorded as silent and have not been renewed since."""
 
     def read(self, entry: LedgerEntry) -> None:
+        self._silent.update(entry.silent)
         for logged in entry.commands:
             command = read_command(logged.command) if isinstance(logged, IdempotentCommand) else logged
             if isinstance(command, OpenClientSession):
                 self._ttls[command.id] = command.ttl_ms
+            elif isinstance(command, RenewClientSessions):
+                self._silent.difference_update(command.ids)
         for event in entry.events:
-            if isinstance(event, ClientSessionEvent) and event.kind == "expired":
+            if isinstance(event, ClientSessionEvent) and event.kind == "expired" and event.session not in self._silent:
                 age_ms = entry.elapsed - entry.renewed
                 if age_ms < self._ttls.get(event.session, 0):
                     text = (

@@ -36,6 +36,7 @@ from quorate.consensus.protocol.commands import (
     PurgeTasks,
     Reconcile,
     RejectCheckpoint,
+    RenewClientSessions,
     RestoreCheckpoint,
     Resume,
     ResumeSchedule,
@@ -47,6 +48,7 @@ from quorate.consensus.protocol.commands import (
     SetSchedule,
     TriggerSchedule,
 )
+from quorate.consensus.protocol.commands.entry import Expiry
 from quorate.consensus.protocol.events import Event, TaskEvent
 from quorate.netsim.checkers.core.checker import CheckTrigger
 from quorate.netsim.checkers.core.commits import CommitTracker
@@ -67,6 +69,7 @@ DECODED_COMMANDS = (
     OpenClientSession,
     OpenSession,
     OpenVote,
+    RenewClientSessions,
     Pause,
     PauseSchedule,
     PurgeTasks,
@@ -95,6 +98,7 @@ class _RawEntry(msgspec.Struct, frozen=True, array_like=True):
     stamp: int
     first_of_term: bool
     ops: list[Op]
+    expiry: Expiry | None = None
 
 
 class LedgerEntry(NamedTuple):
@@ -104,12 +108,14 @@ class LedgerEntry(NamedTuple):
         at: Log index.
         elapsed: Cluster monotonic time after the entry, in milliseconds.
         renewed: The value of `elapsed` at the current leader's first entry.
+        silent: The client sessions that this entry records as silent.
         wall_ms: Cluster wall-clock time after the entry.
     """
 
     at: int
     elapsed: int
     renewed: int
+    silent: list[str]
     wall_ms: int
     commands: list[Command]
     events: list[Event]
@@ -185,6 +191,7 @@ class Ledger:
         committed = self._commits.committed.get(index)
         raw = self._flushed.pop((index, committed.term), b"") if committed is not None else b""
         commands: list[Command] = []
+        silent: list[str] = []
         if raw[:1] == REGULAR:
             try:
                 entry = _read_entry(memoryview(raw)[1:])
@@ -195,10 +202,13 @@ class Ledger:
                 entry = None  # A malformed entry has no effect.
             if entry is not None:
                 self._advance_time(index, entry)
+                silent = [silence.session.id for silence in entry.expiry.silent] if entry.expiry else []
         events = self._events.pop(index, [])
-        if commands or events:
+        if commands or events or silent:
             tasks = [event for event in events if isinstance(event, TaskEvent)]
-            applied = LedgerEntry(index, self._elapsed, self._renewed, self._stamp >> 16, commands, events, tasks)
+            applied = LedgerEntry(
+                index, self._elapsed, self._renewed, silent, self._stamp >> 16, commands, events, tasks
+            )
             for read in self.readers:
                 read(applied)
 

@@ -11,7 +11,8 @@ Invariants:
 import math
 from functools import partial
 
-from quorate.consensus.protocol.commands import Acquire, Refused, Release
+from quorate.consensus.peer import Peer
+from quorate.consensus.protocol.commands import Acquire, ForceRelease, Refused, Release
 from quorate.consensus.protocol.commands.coordination import EXCLUSIVE, MEMBERS_MAX, UNLIMITED
 from quorate.consensus.replica.waiters import WaitResult
 from quorate.netsim.checkers.core.coordination_record import CoordinationRecord, ObservedAcquisition
@@ -140,7 +141,17 @@ class SimLockClient:
         self._acquisition.fences = fences
         self._record.grants.append((self._acquisition, fences))
         self._host.log(f"acquires {self._acquisition} (fence {', '.join(map(str, fences))})")
+        if self._params.is_revoked:
+            self._session.on_keepalive_reply = partial(self._notice_revocation, fences[0])
+            command = ForceRelease(self._acquisition.kind, NAMESPACE, self._acquisition.names[0], fences[0], "", "")
+            self._requester.call(f"force the release of {self._acquisition}", command, lambda _response: None)
         self._work(request, fences, WRITES)
+
+    def _notice_revocation(self, fence: int, peer: Peer) -> None:
+        """Stop extending a lock that a keepalive does not confirm. The client uses it for as long as is safe."""
+        held = peer.machine.coordination.held_by(self._session.name, len(self._acquisition.names))
+        if not any(ticket.fence == fence and not ticket.is_revoked for ticket in held):
+            self._held_until = min(self._held_until, self._session.valid_until)
 
     def _work(self, request: int, fences: list[int], remaining: int) -> None:
         params = self._params

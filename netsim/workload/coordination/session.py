@@ -8,7 +8,15 @@ from collections.abc import Callable
 
 import msgspec
 
-from quorate.consensus.protocol.commands import CloseClientSession, IdempotentCommand, OpenClientSession, Refused
+from quorate.consensus.peer import Peer
+from quorate.consensus.protocol.commands import (
+    CloseClientSession,
+    IdempotentCommand,
+    OpenClientSession,
+    Outcome,
+    Refused,
+)
+from quorate.consensus.replica.proposer import Reply
 from quorate.netsim.checkers.core.coordination_record import CoordinationRecord
 from quorate.netsim.workload.coordination.requester import ResponseCallback, SimRequester, SimResponse
 from quorate.scheduling.policy.lease import safe_lease_s
@@ -28,13 +36,15 @@ class SimSession:
         self._host = requester.host
         self._ttl_s = ttl_s
         self._on_lost = on_lost
-        self._valid_until = float("-inf")
+        self.on_keepalive_reply: Callable[[Peer], None] = lambda _peer: None
+        """Called with the peer that answers a keepalive, before the answer extends `valid_until`."""
+        self.valid_until = float("-inf")
         self._is_closed = False
         record.sessions[self.name] = self._assumes_valid
 
     @property
     def is_valid(self) -> bool:
-        return not self._is_closed and self._host.now() < self._valid_until
+        return not self._is_closed and self._host.now() < self.valid_until
 
     def _assumes_valid(self) -> bool:
         return self.is_valid and not self._host.is_dead
@@ -44,9 +54,9 @@ class SimSession:
             self._on_renewal(response)
             on_done()
 
-        command = IdempotentCommand(
-            self.name, msgspec.msgpack.encode(OpenClientSession(self.name, round(self._ttl_s * 1000)))
-        )
+        ttl_ms = round(self._ttl_s * 1000)
+        opening = OpenClientSession(self.name, ttl_ms, renew_ms=round(ttl_ms * RENEW_FRACTION))
+        command = IdempotentCommand(self.name, msgspec.msgpack.encode(opening))
         self._requester.call(f"open session {self.name}", command, lambda _response: self._renew(renewed))
 
     def close(self, on_done: Callable[[], None]) -> None:
@@ -59,11 +69,14 @@ class SimSession:
 
     def _renew(self, on_response: ResponseCallback) -> None:
         if not self._is_closed:
-            self._requester.send(
-                f"renew {self.name}",
-                lambda peer, deadline, reply: peer.intake.keepalives.renew(self.name, deadline, reply),
-                on_response,
-            )
+            self._requester.send(f"renew {self.name}", self._send_keepalive, on_response)
+
+    def _send_keepalive(self, peer: Peer, deadline: float, reply: Reply) -> None:
+        def on_outcome(outcome: Outcome, index: int) -> None:
+            self.on_keepalive_reply(peer)
+            reply(outcome, index)
+
+        peer.intake.keepalives.renew(self.name, deadline, on_outcome)
 
     def _on_renewal(self, response: SimResponse) -> None:
         if self._is_closed:
@@ -73,5 +86,5 @@ class SimSession:
             self._host.log("learns that its session has ended")
             self._on_lost()
             return
-        self._valid_until = max(self._valid_until, response.sent_at + safe_lease_s(self._ttl_s))
+        self.valid_until = max(self.valid_until, response.sent_at + safe_lease_s(self._ttl_s))
         self._host.after(self._ttl_s * RENEW_FRACTION, self._renew, self._on_renewal)

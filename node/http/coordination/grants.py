@@ -50,7 +50,7 @@ async def renew(kind: PrimitiveKind, service: HttpService, request: HttpRequest)
     held = [
         ticket
         for ticket in coordination.holders(address)
-        if ticket.party == (owner.session, owner.name) and body.fence in (None, ticket.fence)
+        if ticket.party == (owner.session, owner.name) and body.fence in (None, ticket.fence) and not ticket.is_revoked
     ]
     if not held:
         fence_text = "" if body.fence is None else f" with fence {body.fence}"
@@ -122,7 +122,7 @@ async def proclaim(kind: PrimitiveKind, service: HttpService, request: HttpReque
 async def force_release(kind: PrimitiveKind, service: HttpService, request: HttpRequest) -> web.StreamResponse:
     _, namespace, name = parse_address(request, kind)
     body = decode(await request.optional_json_body(), ForceReleaseRequest)
-    command = ForceRelease(kind, namespace, name, body.fence or 0, body.reason, request.principal)
+    command = ForceRelease(kind, namespace, name, body.fence or 0, body.reason, request.principal, body.immediate)
     outcome = await service.gateway.try_propose(command, request.timeout_s())
     if not isinstance(outcome, Done):
         raise problem_from_outcome(outcome)

@@ -79,4 +79,5 @@ def _render_holder(coordination: CoordinationQueries, ticket: LockTicket) -> Hol
         ticket.principal,
         msgspec.Raw(ticket.data) if ticket.data else None,
         "" if session is None else session.label,
+        ticket.is_revoked,
     )

@@ -39,7 +39,8 @@ async def open_session(service: HttpService, request: HttpRequest) -> web.Stream
         parse_namespace(request)
     key = request.idempotency_key()
     session = await derive_session_id(service, request, "key", key) if key else str(service.peer.new_id())
-    command = OpenClientSession(session, round(body.ttl * 1000), body.label, request.principal)
+    renew_ms = round((body.renew_interval or 0) * 1000)
+    command = OpenClientSession(session, round(body.ttl * 1000), body.label, request.principal, renew_ms)
     deadline = service.peer.now() + request.timeout_s()
     index = await service.gateway.propose(make_idempotent(request, command), request.timeout_s())
     if key:
@@ -73,7 +74,9 @@ async def get_session(service: HttpService, request: HttpRequest) -> web.StreamR
         AcquisitionInfo(ticket.kind, ticket.namespace, ticket.name, ticket.owner, ticket.fence or None, ticket.keys)
         for ticket in service.peer.machine.coordination.held_by(session, MAX_LISTED_ACQUISITIONS)
     ]
-    details = SessionDetailInfo(info.id, info.ttl, info.label, info.expires_in, info.acquisition_count, acquisitions)
+    details = SessionDetailInfo(
+        info.id, info.ttl, info.label, info.expires_in, info.acquisition_count, info.revoked, acquisitions
+    )
     return service.responses.json(encode(details), index=index, headers=headers)
 
 
@@ -107,13 +110,15 @@ def _render_session(service: HttpService, session: str) -> SessionInfo:
     record = coordination.sessions.get(session)
     if record is None or record.state != "live":
         raise no_session(session)
-    return SessionInfo(
-        session, record.ttl_ms / 1000, record.label, expires_in(service, record), coordination.ticket_count_of(session)
-    )
+    count = coordination.ticket_count_of(session)
+    revoked = [key for ticket in coordination.revoked_from(session) for key in ticket.keys]
+    return SessionInfo(session, record.ttl_ms / 1000, record.label, expires_in(service, record), count, revoked)
 
 
 def expires_in(service: HttpService, session: ClientSession, held: Sequence[LockTicket] = ()) -> float:
     """Return the seconds until the session expires or, if sooner, a lock in `held` reaches its maximum hold time."""
+    if any(ticket.is_revoked for ticket in held):
+        return 0.0
     replica = service.peer.replica
     deadlines = [replica.renewals.expires_at(session), *[ticket.until for ticket in held if ticket.hold_ms]]
     return max(0, min(deadlines) - replica.cluster_time.elapsed()) / 1000

@@ -47,17 +47,20 @@ def holder_commands(kind: PrimitiveKind, summary: str, find: Find) -> click.Grou
     @group.command(epilog=examples(f"coord {kind} force-release billing --reason stuck"))
     @click.argument("name")
     @click.option("--fence", type=click.IntRange(1), help="Evict only the holder that has this fencing token.")
+    @click.option("--immediate", is_flag=True, help="Do not wait for the holder to stop. It may still be running.")
     @REASON
     @NAMESPACE
     @with_connection
-    def force_release(connection: CliConnection, name: str, fence: int | None, reason: str, namespace: str) -> None:
+    def force_release(
+        connection: CliConnection, name: str, fence: int | None, immediate: bool, reason: str, namespace: str
+    ) -> None:
         """Force the current holder to release NAME.
 
-        The next waiter acquires it immediately, although the old holder may still be running. This is safe only if the
-        old holder has stopped, or if the protected resource rejects stale fencing tokens.
+        The next waiter acquires it when the holder has confirmed that it stopped, or when its lease has ended.
+        --immediate is safe only if the holder has stopped, or if the protected resource rejects stale fencing tokens.
         """
         with connection.client() as client:
-            fences = find(client, name, namespace).force_release(reason, fence=fence)
+            fences = find(client, name, namespace).force_release(reason, fence=fence, immediate=immediate)
         connection.output.record({"name": name, "fences": fences})
 
     return group

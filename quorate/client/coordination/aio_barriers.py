@@ -45,6 +45,9 @@ class _Participation:
     def end(self) -> None:
         """Do nothing, because the cluster decides how the loss of the session affects the barrier."""
 
+    def revoke(self) -> None:
+        """Do nothing, because only a lock can be revoked."""
+
     def detach(self) -> None:
         self.session.detach(self)
 

@@ -68,12 +68,15 @@ class AsyncLock(AsyncResource, Generic[G]):
         spec = self._spec
         return await self._transport.call(locks_api.GET[spec.kind], spec.names[0], query={"namespace": spec.namespace})
 
-    async def force_release(self, reason: str = "", *, fence: int | None = None) -> list[int]:
+    async def force_release(self, reason: str = "", *, fence: int | None = None, immediate: bool = False) -> list[int]:
         """Take the lock away from its current holders. This requires the `operate` permission.
+
+        The next waiter acquires the lock when the holder has released it or its lease has ended.
 
         Args:
             reason: Explanation to record for operators.
             fence: Evict only the holder with this fencing token.
+            immediate: Admit the next waiter at once, although the holder may still be working.
 
         Returns:
             The fencing tokens of the evicted holders.
@@ -81,7 +84,7 @@ class AsyncLock(AsyncResource, Generic[G]):
         Raises:
             ConflictError: There is no matching holder.
         """
-        spec, body = self._spec, ForceReleaseRequest(fence=fence, reason=reason)
+        spec, body = self._spec, ForceReleaseRequest(fence=fence, reason=reason, immediate=immediate)
         revoked = await self._transport.call(
             locks_api.FORCE_RELEASE[spec.kind], spec.names[0], body=body, query={"namespace": spec.namespace}
         )

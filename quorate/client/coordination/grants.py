@@ -42,10 +42,12 @@ class GrantBase:
     def trusted_until(self) -> float:
         """The time until which the lock is certain to be held, in CLOCK_BOOTTIME seconds.
 
-        Each session renewal extends it. It is 0 once the lock has been released or its loss is confirmed.
+        Each session renewal extends it. It is 0 once the lock has been released or its loss is confirmed. After
+        an operator has forced a release, it is the time by which the holder must have stopped.
         """
         acquisition = self._acquisition
-        return 0.0 if acquisition.has_ended else min(acquisition.session.trusted_until, acquisition.held_until)
+        is_gone = acquisition.has_ended and not acquisition.awaits_release
+        return 0.0 if is_gone else min(acquisition.session.trusted_until, acquisition.held_until)
 
     @property
     def lost(self) -> bool:
@@ -54,7 +56,7 @@ class GrantBase:
 
     @property
     def has_ended(self) -> bool:
-        """Whether the lock was released, or the cluster has confirmed that this client lost it."""
+        """Whether the lock was released, or the cluster has confirmed that this client lost it or must release it."""
         return self._acquisition.has_ended or self._acquisition.session.is_inherited
 
     def __repr__(self) -> str:

@@ -66,12 +66,15 @@ class Lock(BlockingWrapper[AsyncLock[AsyncGrant]], Generic[G]):
         """
         return self._call(lambda lock: lock.info())
 
-    def force_release(self, reason: str = "", *, fence: int | None = None) -> list[int]:
+    def force_release(self, reason: str = "", *, fence: int | None = None, immediate: bool = False) -> list[int]:
         """Take the lock away from its current holders. This requires the `operate` permission.
+
+        The next waiter acquires the lock when the holder has released it or its lease has ended.
 
         Args:
             reason: Explanation to record for operators.
             fence: Evict only the holder with this fencing token.
+            immediate: Admit the next waiter at once, although the holder may still be working.
 
         Returns:
             The fencing tokens of the evicted holders.
@@ -79,7 +82,7 @@ class Lock(BlockingWrapper[AsyncLock[AsyncGrant]], Generic[G]):
         Raises:
             ConflictError: There is no matching holder.
         """
-        return self._call(lambda lock: lock.force_release(reason, fence=fence))
+        return self._call(lambda lock: lock.force_release(reason, fence=fence, immediate=immediate))
 
     def __enter__(self) -> G:
         grant = self.acquire()

@@ -42,7 +42,7 @@ class Acquisition:
         self.fences: dict[str, int] = {}
         """Fencing tokens by lock name. Empty while the request waits."""
         self.held_until = float("inf")
-        """For a token ring, the `Backend.lease_time` at which this turn ends. Keepalives do not extend it."""
+        """The `Backend.lease_time` at which a turn in a token ring or a revoked lock ends, despite keepalives."""
         self._hold_s = float(spec.options.get("hold", 0))
         self.poll_interval_s = self._hold_s * POLL_HOLD_FRACTION or float("inf")
         self._backend = session.transport.backend
@@ -54,6 +54,8 @@ class Acquisition:
         self.has_ended = False
         """Whether the acquisition was released, abandoned or lost."""
         self.was_released = False
+        self.awaits_release = False
+        """Whether an operator has revoked the lock, and the cluster waits for this client to release it."""
 
     @property
     def is_held(self) -> bool:
@@ -64,8 +66,17 @@ class Acquisition:
         return self.spec.slots(self.owner, self.key)
 
     def end(self) -> None:
-        self.has_ended = True
+        self.has_ended, self.awaits_release = True, False
         self.fail(session_ended_error())
+
+    def revoke(self) -> None:
+        self.has_ended = self.awaits_release = True
+        self.held_until = min(self.held_until, self.session.trusted_until)
+        self.fail(self._revoked_error())
+
+    def _revoked_error(self) -> ConflictError:
+        detail = f"{self.spec} was force-released by an operator"
+        return ConflictError(409, {"type": "urn:quorate:problem:broken", "status": 409, "detail": detail})
 
     @property
     def is_trusted(self) -> bool:
@@ -89,11 +100,18 @@ class Acquisition:
             # The lease may have run out if this process was frozen after it got the lock.
             await self.session.ensure_trusted()
         except BaseException as error:
-            self.end()
-            self.session.detach(self)
-            if not isinstance(error, RequestRejectedError) or _may_be_queued(error):
-                self.session.run_in_background(self._withdraw)
+            self._abandon(error)
             raise
+        if self.awaits_release:
+            self._abandon(revoked := self._revoked_error())
+            raise revoked
+
+    def _abandon(self, error: BaseException) -> None:
+        may_be_queued = self.awaits_release or not isinstance(error, RequestRejectedError) or _may_be_queued(error)
+        self.end()
+        self.session.detach(self)
+        if may_be_queued:
+            self.session.run_in_background(self._withdraw)
 
     async def _wait_for_grant(self) -> dict[str, int]:
         with contextlib.suppress(TimeoutError):
@@ -158,7 +176,7 @@ class Acquisition:
             return True
         was_trusted, self.was_released = self.is_trusted, True
         released = [True]
-        if not self.has_ended:
+        if not self.has_ended or self.awaits_release:
             released = await self._backend.gather([partial(self._release, *item) for item in self.fences.items()])
         self.end()
         self.session.detach(self)

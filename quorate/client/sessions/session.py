@@ -6,6 +6,8 @@ Invariants:
   keeps running while the host is suspended.
 - If the cluster lists a lock request for the session that the client does not know, the client withdraws it. This
   happens when a request reaches the cluster after the caller has given up on it.
+- A keepalive never extends the lease of a lock that an operator has revoked. The lock stays attached until the
+  application releases it, which tells the cluster that the holder has stopped.
 - A forked child never renews, uses or closes a session of its parent.
 """
 
@@ -54,6 +56,9 @@ class SessionResource(Protocol):
 
     def end(self) -> None:
         """Mark this lock or request as lost, because the session ended or an operator forced its release."""
+
+    def revoke(self) -> None:
+        """Mark this lock as lost, although the cluster waits for its release."""
 
 
 class KeepaliveSession:
@@ -178,7 +183,8 @@ class KeepaliveSession:
             self._background_tasks.add(task)
 
     async def _open(self) -> None:
-        body = SessionRequest(self.ttl_s, self._backend.process_label())
+        interval_s = self._renew_interval_s if 0 < self._renew_interval_s < self.ttl_s else None
+        body = SessionRequest(self.ttl_s, self._backend.process_label(), interval_s)
         namespace = self._namespace
         query = {"namespace": None if namespace == DEFAULT_NAMESPACE else namespace}
         try:
@@ -255,6 +261,11 @@ class KeepaliveSession:
         sent_at = self._backend.lease_time()
         info = await self.transport.call(endpoint, self.id, **options)
         self.id = info.id
+        for key in info.revoked:
+            if key in self._resources:
+                self._resources[key].revoke()
+        if info.acquisition_count < len(self._held):
+            await self._reconcile()  # The new lease must not cover a lock that is gone.
         self.trusted_until = max(self.trusted_until, sent_at + safe_lease_s(self.ttl_s))
         return info.acquisition_count
 

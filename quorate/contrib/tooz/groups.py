@@ -107,7 +107,8 @@ class ToozGroups:
             for holder in self._holders(group):
                 if holder.owner == self._member:
                     membership = self._client.membership(group, namespace=self._namespace)
-                    membership.force_release("removed by another process with the same member ID", fence=holder.fence)
+                    reason = "removed by another process with the same member ID"
+                    membership.force_release(reason, fence=holder.fence, immediate=True)
                     return
         except (LeaseLostError, ConflictError, NotFoundError):
             pass

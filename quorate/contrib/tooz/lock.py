@@ -66,7 +66,7 @@ class QuorateLock(locking.Lock):
         with translate_errors():
             try:
                 lock = self._client().lock(encode_name(self.name), namespace=self._namespace)
-                return bool(lock.force_release(f"by {self._member}, through tooz"))
+                return bool(lock.force_release(f"by {self._member}, through tooz", immediate=True))
             except ConflictError:
                 return False
 

@@ -128,7 +128,8 @@ def _is_unchanged(session: KeepaliveSession, peer: Peer) -> bool:
     """Return whether the cluster has the session, with the locks that its client expects."""
     coordination = peer.machine.coordination
     is_live = coordination.renewable_session(session.id) is not None
-    return is_live and session.agrees_with(coordination.ticket_count_of(session.id))
+    is_revoked = bool(coordination.revoked_from(session.id))
+    return is_live and not is_revoked and session.agrees_with(coordination.ticket_count_of(session.id))
 
 
 def _postpone_last_polls(resources: Collection[object], seconds: float) -> None:

@@ -14,7 +14,9 @@ class FakeLeases:
 
     def on_applied(self, machine: StateMachine, change: ApplyResult) -> None:
         self.peers.update(dict.fromkeys(change.changed_peers, machine.elapsed))
-        self.clients.update(dict.fromkeys(change.changed_clients, machine.elapsed))
+        for name in change.changed_clients:
+            if (session := machine.coordination.sessions.get(name)) and session.opened_index == machine.index:
+                self.clients[name] = machine.elapsed
 
     def begin_term(self, elapsed: int) -> None:
         self.peers, self.clients = dict.fromkeys(self.peers, elapsed), dict.fromkeys(self.clients, elapsed)

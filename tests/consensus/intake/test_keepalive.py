@@ -5,8 +5,9 @@ from typing import cast
 
 from quorate.consensus.intake.keepalive import KeepaliveBatcher
 from quorate.consensus.protocol.commands import Done, Outcome, Refused, Unknown
+from quorate.consensus.protocol.commands.coordination import MAX_KEEPALIVES
 from quorate.consensus.protocol.failpoints import NO_FAILPOINTS
-from quorate.consensus.protocol.messages import MAX_KEEPALIVES, Keepalive, KeepaliveReply, Message
+from quorate.consensus.protocol.messages import Keepalive, KeepaliveReply, Message
 from quorate.consensus.raft import Raft
 from quorate.consensus.replica.keepalives import KeepaliveSender
 from quorate.consensus.replica.proposer import Reply
@@ -29,7 +30,9 @@ class IsolatedReplica:
         self.cluster_time = SimpleNamespace(elapsed=lambda: 0)
         self.renewals = SimpleNamespace(record=lambda _renewals: None)
         self.expired: set[str] = set()
-        coordination = SimpleNamespace(renewable_session=lambda name: None if name in self.expired else name)
+        coordination = SimpleNamespace(
+            renewable_session=lambda name: None if name in self.expired else name, is_silent=lambda _name: False
+        )
         self.machine = SimpleNamespace(coordination=coordination)
         self.keepalives = KeepaliveSender(cast(Raft, self.raft), self.ticker, self._send)
         self.batcher = KeepaliveBatcher(cast(Replica, self))

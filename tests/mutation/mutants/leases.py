@@ -2,6 +2,8 @@
 
 from quorate.consensus.execution.proctor import Proctor
 from quorate.consensus.fsm import StateMachine
+from quorate.consensus.fsm.coordination import locks, wait_queues
+from quorate.consensus.fsm.queries.coordination import CoordinationQueries
 from quorate.consensus.fsm.tasks import tombstones
 from quorate.consensus.leader import leader
 from quorate.consensus.leader.leases import LeaseTimers, LeaseTracker
@@ -150,3 +152,29 @@ def count_idle_time_twice(patch: Patcher) -> None:
 def skip_clock_checkpoints(patch: Patcher) -> None:
     """Never log the cluster monotonic time of an idle cluster, so that a restart of all peers resets its timers."""
     patch.setattr(leader, "CLOCK_CHECKPOINT_MS", 1 << 40)
+
+
+def renew_silent_session_in_memory(patch: Patcher) -> None:
+    """Confirm the keepalive of a session that the log records as silent, without renewing it in the log."""
+    patch.setattr(CoordinationQueries, "is_silent", always(False))
+
+
+def restart_silent_session_after_election(patch: Patcher) -> None:
+    """Give a full TTL to a session whose keepalives had stopped before the election."""
+    original = LeaseTracker.begin_term
+
+    def mutated(self: LeaseTracker, now: float) -> None:
+        original(self, now)
+        self._clients = LeaseTimers(self._replica.machine.coordination.sessions, now)
+
+    patch.setattr(LeaseTracker, "begin_term", mutated)
+
+
+def release_revoked_lock_at_once(patch: Patcher) -> None:
+    """Admit the next waiter as soon as an operator forces a release."""
+    patch.setattr(locks, "_revoke", lambda store, ticket: wait_queues.remove_ticket(store, ticket, "broken"))
+
+
+def wait_forever_for_revoked_holder(patch: Patcher) -> None:
+    """Leave a revoked lock with a holder that renews its session but never confirms."""
+    patch.setattr(LeaseTracker, "_time_revocations", always(None))

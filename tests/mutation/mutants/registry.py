@@ -160,6 +160,10 @@ _ALL = (
         leases.skip_client_renewal_after_election, "", ("leader_dies_after_confirming_keepalives",), (("locks", 0),)
     ),
     Mutant(leases.drop_client_timers_after_election, "", ("leader_dies_after_confirming_keepalives",)),
+    Mutant(leases.renew_silent_session_in_memory, "", ("silent_client_returns_before_election",)),
+    Mutant(leases.restart_silent_session_after_election, "", ("leaders_restart_while_client_is_dead",)),
+    Mutant(leases.release_revoked_lock_at_once, "", ("revoked_holder_keeps_renewing",), (("locks", 0),)),
+    Mutant(leases.wait_forever_for_revoked_holder, "", ("revoked_holder_keeps_renewing",)),
     Mutant(leases.count_leader_stalls_against_leases, "", ("frozen_leader_wakes_with_keepalive_waiting",)),
     Mutant(leases.log_every_keepalive, "", ("idle_cluster_appends_nothing",)),
     Mutant(leases.append_entries_to_delete_tombstones, "", ("idle_cluster_appends_nothing",)),

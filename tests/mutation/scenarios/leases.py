@@ -1,7 +1,7 @@
 """Scenarios for keepalives, session expiry and idle clusters."""
 
 from quorate.consensus.leader.leader import CLOCK_CHECKPOINT_MS
-from quorate.consensus.protocol.commands import Acquire, Command, OpenClientSession
+from quorate.consensus.protocol.commands import Acquire, Command, ForceRelease, OpenClientSession
 from quorate.consensus.protocol.ports import PeerId
 from quorate.scheduling.model.task import TaskId
 from tests.mutation.scenarios.harness import SETUP, ReplyRecorder, ScenarioCluster, require
@@ -18,8 +18,9 @@ def _propose(cluster: ScenarioCluster, peer_id: PeerId, command: Command) -> Non
     require(reply.done, SETUP, f"{command} was not applied: {reply.outcome}")
 
 
-def _hold_lock(cluster: ScenarioCluster, peer_id: PeerId) -> None:
-    _propose(cluster, peer_id, OpenClientSession(SESSION, round(TTL_S * 1000)))
+def _hold_lock(cluster: ScenarioCluster, peer_id: PeerId, renew_s: float = TTL_S) -> None:
+    """Acquire a lock. By default, its session expires without having been logged as silent."""
+    _propose(cluster, peer_id, OpenClientSession(SESSION, round(TTL_S * 1000), renew_ms=round(renew_s * 1000)))
     _propose(cluster, peer_id, Acquire("lock", "default", ("door",), SESSION, "", "key"))
 
 
@@ -64,7 +65,7 @@ def idle_cluster_appends_nothing() -> None:
     finished = cluster.submit(follower, [cluster.new_task(follower)])
     cluster.run_until(lambda: finished.done and cluster.ended_everywhere(finished.task), 5.0, "the task ends")
     _start_long_task(cluster, follower, 60.0)
-    _hold_lock(cluster, follower)
+    _hold_lock(cluster, follower, 1.0)
     _keep_alive(cluster, follower, 2)
 
     def writes() -> list[tuple[int, int]]:
@@ -133,6 +134,57 @@ def leader_dies_after_confirming_keepalives() -> None:
     require(_is_live(cluster, follower), "lease_safety", "the session expired within one TTL of a keepalive")
     cluster.run_until(lambda: not _is_live(cluster, follower), 10.0, "the session expires")
     cluster.run_until(lambda: leader not in cluster.peer(follower).machine.sessions, 10.0, "the old leader expires")
+    cluster.finish()
+
+
+def leaders_restart_while_client_is_dead() -> None:
+    """Restart the leader again and again while a client is silent. Its session must still expire on time."""
+    for restarts, late_s in ((1, 0.1), (5, 3.0)):
+        cluster = ScenarioCluster(180)
+        _propose(cluster, cluster.leader(), OpenClientSession(SESSION, 30_000, renew_ms=1_000))
+        opened_at = cluster.world.now
+        cluster.run(25.0 - 4.0 * restarts)
+        for _ in range(restarts):
+            leader, restarted_at = cluster.leader(), cluster.world.now
+            cluster.world.kill(leader)
+            cluster.run(2.0)
+            cluster.world.start(leader)
+            cluster.run(restarted_at + 4.0 - cluster.world.now)
+        cluster.run(opened_at + 29.9 - cluster.world.now)
+        require(_is_live(cluster, cluster.leader()), "lease_safety", "the session expired before its TTL")
+        cluster.run(0.1 + late_s)
+        require(not _is_live(cluster, cluster.leader()), "progress", f"{restarts} elections postponed the expiry")
+        cluster.finish()
+
+
+def silent_client_returns_before_election() -> None:
+    """Renew a session that the log records as silent, and kill the leader. The renewal must last a full TTL."""
+    cluster = ScenarioCluster(181)
+    leader = cluster.leader()
+    follower = cluster.others(leader)[0]
+    _hold_lock(cluster, follower, 1.0)
+    cluster.run(TTL_S - 0.5)
+    require(cluster.peer(follower).machine.coordination.sessions[SESSION].silent_at, SETUP, "no silence was logged")
+    reply = _send_keepalive(cluster, follower)
+    cluster.run_until(lambda: reply.done, 0.3, "the keepalive is confirmed")
+    cluster.world.kill(leader)
+    cluster.run(TTL_S - 0.3)
+    require(_is_live(cluster, follower), "lease_safety", "the session expired within one TTL of a keepalive")
+    cluster.finish()
+
+
+def revoked_holder_keeps_renewing() -> None:
+    """Force the release of a lock whose holder never confirms. The lock is free after one TTL, and no sooner."""
+    cluster = ScenarioCluster(182)
+    follower = cluster.others(cluster.leader())[0]
+    _hold_lock(cluster, follower)
+    _propose(cluster, follower, ForceRelease("lock", "default", "door", 0, "stuck", "ann"))
+    coordination = cluster.peer(follower).machine.coordination
+    _keep_alive(cluster, follower, 2)
+    cluster.run(0.9)
+    require(coordination.ticket_count, "lease_safety", "the lock was released before its holder's lease ended")
+    _keep_alive(cluster, follower, 1)
+    require(not coordination.ticket_count, "progress", "the revoked lock was not released")
     cluster.finish()
 
 

@@ -62,7 +62,9 @@ def test_mass_expiry_is_spread_over_log_entries() -> None:
     world = cluster()
     leader = leader_id(world)
     count = 2 * MAX_EXPIRED_CLIENTS + 1
-    replies = [propose(world, leader, OpenClientSession(f"s{number}", 2_000)) for number in range(count)]
+    replies = [
+        propose(world, leader, OpenClientSession(f"s{number}", 2_000, renew_ms=1_900)) for number in range(count)
+    ]
     assert wait_for_reply(world, replies[-1])
     peer = running(world, leader)
     index = peer.raft.last_index

@@ -112,7 +112,7 @@ class Network(AsyncioBackend):
             ]
             return {"cluster": "c", "shard": shard, "default": "office", "version": str(owners), "shards": shards}
         identifier = make_id(shard if self.is_sharded and "namespace" in request.query else "office")
-        return sessions_api.SessionDetailInfo(identifier, 10.0, "", 10.0, 0, [])
+        return sessions_api.SessionDetailInfo(identifier, 10.0, "", 10.0, 0, [], [])
 
     async def settle(self) -> None:
         """Let the background tasks finish, and forget the requests so far."""

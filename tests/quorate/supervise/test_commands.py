@@ -74,6 +74,15 @@ def test_signals_are_forwarded_to_command(candidate: Start) -> None:
         assert process.supervisor.stdout.readline().decode() == f"{name}\n"
 
 
+@pytest.mark.parametrize("kind", ["once", "standby"])
+def test_command_that_ignores_sigterm_is_killed_after_the_grace_period(candidate: Start, kind: str) -> None:
+    process = candidate("sh", "-c", "trap '' TERM; echo ready; exec sleep 600", kind=kind)
+    assert process.supervisor.stdout is not None
+    assert process.supervisor.stdout.readline() == b"ready\n"
+    process.supervisor.terminate()
+    assert process.exit_code() == 128 + signal.SIGKILL
+
+
 def test_background_processes_are_stopped_before_lease_release(candidate: Start, tmp_path: Path) -> None:
     script = (
         f"{sys.executable} -S {WRITER} {tmp_path} daemon & "

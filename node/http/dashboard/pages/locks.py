@@ -68,7 +68,7 @@ async def show_barrier(request: PageRequest) -> View:
 
 @action("release-lock")
 async def release_lock(request: PageRequest) -> Redirect:
-    """Remove the holder that the page showed. Its fencing token protects a later holder."""
+    """Evict the holder that the page showed. Its fencing token protects a later holder."""
     kind, name, fence = request.choose("kind", locks.FORCE_RELEASE), request.require("name"), request.require("fence")
     if not (fence.isascii() and fence.isdigit() and len(fence) <= 16):
         raise invalid_field("fence", f"got {fence[:20]!r}, expected a fencing token")
@@ -76,7 +76,7 @@ async def release_lock(request: PageRequest) -> Redirect:
     revoked = await request.api.send(locks.FORCE_RELEASE[kind], name, body, namespace=request.require("namespace"))
     if not revoked.fences:
         return Redirect(request.back, f"Fencing token {fence} no longer holds this {kind}.", failed=True)
-    return Redirect(request.back, f"The holder with fencing token {fence} was removed from {kind} {name}.")
+    return Redirect(request.back, f"The holder with fencing token {fence} was told to release {kind} {name}.")
 
 
 @action("release-barrier")

@@ -3,6 +3,7 @@
 from typing import Any
 
 import pytest
+from msgspec.msgpack import encode
 
 from quorate.consensus.fsm.coordination import wait_queues
 from quorate.consensus.fsm.records.locks import attempt_lease
@@ -17,6 +18,7 @@ from quorate.consensus.protocol.commands import (
     Withdraw,
 )
 from quorate.consensus.protocol.commands.coordination import UNLIMITED
+from quorate.consensus.protocol.commands.entry import Expiry, LogEntry
 from quorate.consensus.protocol.events import LockEvent
 from quorate.scheduling.model.effects import CustomEvent, StagedRelease
 from tests.consensus.fsm.coordination.builders import (
@@ -323,7 +325,7 @@ def test_handler_can_release_lock_atomically_with_commit_of_its_task_result(log:
         _, fence = acquire(log, lease, "door")
         acquire(log, "a", "door", key=f"{number}")
         if is_broken:
-            log.done(ForceRelease("lock", "default", "door", fence, "", "ann"))
+            log.done(ForceRelease("lock", "default", "door", fence, "", "ann", is_immediate=True))
         ops = (SetResult(b"1"), StagedRelease("lock", "default", "door", fence), CustomEvent("done"))
         result = log.done(Finish(id_of(number), log.task(number).fence, ops))
         assert result == (["staged_refused", "not_held"] if is_broken else [])
@@ -339,11 +341,31 @@ def test_acquire_rejects_reused_idempotency_key(log: LogHarness) -> None:
     log.rejected(acquire_command("a", "x", "y", share=1), "key_reused", "Idempotency-Key")
 
 
+@pytest.mark.parametrize("ending", ["release", "close", "lease", "immediate"])
+def test_revoked_holder_keeps_others_out_until_it_confirms_or_its_lease_ends(log: LogHarness, ending: str) -> None:
+    ticket, fence = acquire(log, "a", "door")
+    acquire(log, "b", "door")
+    log.done(ForceRelease("lock", "default", "door", 0, "stuck", "ann"))
+    log.rejected(acquire_command("a", "door"), "not_held", "owner")
+    assert held(log, "door") == ["a"]
+    check_invariants(log.machine)
+    if ending == "release":
+        release(log, "a", "door")
+    elif ending == "close":
+        end(log, "a")
+    elif ending == "lease":
+        log.raw(encode(LogEntry(log.elapsed, log.wall_ms << 16, False, [], Expiry(revoked=(ticket,)))))
+    else:
+        log.done(ForceRelease("lock", "default", "door", fence, "", "ann", is_immediate=True))
+    assert held(log, "door") == ["b"]
+    assert not log.machine.coordination.revoked_from("a")
+
+
 def test_audit_record_of_forced_lock_release_is_kept_for_one_week(log: LogHarness) -> None:
     _, fence = acquire(log, "a", "door")
     acquire(log, "b", "door")
     log.rejected(ForceRelease("lock", "default", "door", fence + 7, "", "ann"), "not_held", "fence")
-    assert log.done(ForceRelease("lock", "default", "door", fence, "stuck since noon", "ann")) == [str(fence)]
+    assert log.done(ForceRelease("lock", "default", "door", fence, "stuck since noon", "ann", True)) == [str(fence)]
     assert held(log, "door") == ["b"]
     end(log, "b")
     primitive = log.machine.coordination.primitive(("lock", "default", "door"))

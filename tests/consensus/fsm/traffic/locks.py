@@ -16,6 +16,7 @@ from quorate.consensus.protocol.commands import (
     OpenClientSession,
     Proclaim,
     Release,
+    RenewClientSessions,
     ReservePermits,
     Withdraw,
 )
@@ -33,7 +34,9 @@ def coordination_command(rng: Random, machine: StateMachine) -> Command:
     kind = rng.choice("bbbbeaaaaaaarrrrrwpxgggggvvtt")
     client = rng.choice(CLIENTS)
     if kind == "b":
-        return OpenClientSession(client, rng.choice((1_000, 5_000, 60_000)))
+        ttl_ms = rng.choice((1_000, 5_000, 60_000))
+        is_renewal = ttl_ms == 5_000 and client in machine.coordination.sessions
+        return RenewClientSessions((client,)) if is_renewal else OpenClientSession(client, ttl_ms)
     if kind == "e":
         return CloseClientSession(client)
     if kind == "t":
@@ -106,5 +109,5 @@ def _ticket_command(rng: Random, kind: str, ticket: LockTicket) -> Command:
     if kind == "p":
         return Proclaim(*address, ticket.lease, ticket.owner, fence, b'"here"')  # type: ignore[arg-type]
     if kind == "x":
-        return ForceRelease(*address, fence, "stuck", "ann")  # type: ignore[arg-type]
+        return ForceRelease(*address, fence, "stuck", "ann", ticket.number % 2 == 0)  # type: ignore[arg-type]
     return Release(*address, ticket.lease, ticket.owner, fence, rng.choice(("", ticket.keys[0])))  # type: ignore[arg-type]

@@ -179,6 +179,10 @@ async def test_client_notices_forced_release_of_its_lock_at_next_session_renewal
         return grant.lost
 
     await eventually_async(is_lost, 3)
+    assert [holder.revoked for holder in (await other.lock("door").info()).holders] == [True]
+    with pytest.raises(LeaseLostError):
+        await grant.release()
+    assert not (await other.lock("door").info()).holders
 
 
 async def test_client_releases_lock_acquired_by_delayed_duplicate_request(site: Site, client: AsyncClient) -> None:
@@ -349,5 +353,7 @@ async def test_cli_lists_and_force_releases_locks(
     assert (await run_cli("coord", "lock", "force-release", "door", "--fence", str(grant.fence), "--reason", "stuck"))[
         0
     ] == 0
+    assert holder_count(site) == 1
+    assert (await run_cli("coord", "lock", "force-release", "door", "--immediate"))[0] == 0
     assert (await run_cli("coord", "lock", "force-release", "door"))[0] == 4
     assert holder_count(site) == 0

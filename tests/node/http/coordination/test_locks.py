@@ -176,9 +176,11 @@ async def test_forced_release_is_recorded(site: Site) -> None:
     _, grant = await post(site, "locks/door/acquire", owner="me", ttl=10)
     status, response = await post(site, "locks/door/force-release", reason="host failure")
     assert (status, response) == (200, {"fences": [grant["fence"]]})
+    assert (await post(site, "locks/door/renew", owner="me", fence=grant["fence"]))[0] == 409
+    assert (await post(site, "locks/door/acquire", owner="you", ttl=10, wait=0))[0] == 409
+    assert (await post(site, "locks/door/release", owner="me"))[0] == 204
     _, door = await site.get("/v1/locks/door")
     assert (door["holders"], door["broken"]["reason"], door["broken"]["owner"]) == ([], "host failure", "me")
-    assert (await post(site, "locks/door/renew", owner="me", fence=grant["fence"]))[0] == 409
 
 
 async def test_renew_fails_after_lock_expires(site: Site) -> None:

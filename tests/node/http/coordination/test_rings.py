@@ -49,11 +49,11 @@ async def test_reported_ring_token_expiry_never_exceeds_maximum_hold_time(site: 
     assert (await post(site, "rings/round/renew", owner="a"))[1]["expires_in"] <= 1
 
 
-async def test_forced_release_passes_token_to_next_waiter(site: Site) -> None:
+async def test_immediate_forced_release_passes_token_to_next_waiter(site: Site) -> None:
     _, first = await post(site, "rings/round/take", owner="a", ttl=60)
     waiter = asyncio.create_task(post(site, "rings/round/take", owner="b", ttl=60, wait=60))
     await wait_until(lambda: site.peer.machine.coordination.waiting_count(("ring", "default", "round")) == 1)
-    assert (await post(site, "rings/round/force-release"))[1] == {"fences": [first["fence"]]}
+    assert (await post(site, "rings/round/force-release", immediate=True))[1] == {"fences": [first["fence"]]}
     assert (await waiter)[1]["fence"] > first["fence"]
     assert (await post(site, "rings/round/pass", owner="a", fence=first["fence"]))[0] == 409
 

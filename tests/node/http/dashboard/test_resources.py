@@ -120,7 +120,7 @@ async def test_lists_are_paged_across_namespaces(site: Site) -> None:
     assert await follow_pages(visitor, "locks?prefix=n03", lock_link) == addresses[3 :: size // 2]
 
 
-async def test_force_release_removes_only_the_holder_that_was_shown(site: Site) -> None:
+async def test_force_release_evicts_only_the_holder_that_was_shown(site: Site) -> None:
     await acquire(site, HOSTILE, "ann" + HOSTILE)
     await acquire(site, HOSTILE, "bob")
     visitor = Visitor(site)
@@ -128,8 +128,11 @@ async def test_force_release_removes_only_the_holder_that_was_shown(site: Site) 
     detail = await visitor.get(unescape(re.findall(r'href="(lock\?[^"]+)"', listing.html)[0]))
     assert re.search(r"Holders .* ann.* Waiters .* bob", detail.text)
     released = await visitor.press(detail, "Force release")
-    assert "was removed" in released.text
+    assert "was told to release" in released.text
+    assert re.search(r"Holders .* ann.* revoked .*Waiters .* bob", released.text, re.IGNORECASE)
     assert all("<script>alert" not in page.html for page in (listing, detail, released))
+    (lock,) = (await send(site, "GET", "/v1/locks"))["items"]
+    await site.http.delete(f"/v1/sessions/{lock['holders'][0]['session']}")
     assert 'role="alert">' in (await visitor.press(listing, "Force release")).html
     (lock,) = (await send(site, "GET", "/v1/locks"))["items"]
     assert [holder["owner"] for holder in lock["holders"]] == ["bob"]

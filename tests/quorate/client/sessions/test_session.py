@@ -23,7 +23,9 @@ TTL_S = 10.0
 
 
 def session_response(acquisition_count: int) -> ClientResponse:
-    return ClientResponse(200, {}, msgspec.json.encode(SessionDetailInfo("s", TTL_S, "", TTL_S, acquisition_count, [])))
+    return ClientResponse(
+        200, {}, msgspec.json.encode(SessionDetailInfo("s", TTL_S, "", TTL_S, acquisition_count, [], []))
+    )
 
 
 class SlowPeer(HttpTransport):
