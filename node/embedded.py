@@ -17,8 +17,9 @@ from quorate.node.config import ClusterConfig, load, validate
 from quorate.node.disk.lock import DirectoryInUseError, DirectoryLock
 from quorate.node.handlers.registry import Definition
 from quorate.node.server import Node
-from quorate.node.system.logs import configure_embedded_logging
+from quorate.node.system.logs import configure_embedded_logging, embedded_log_queue
 from quorate.node.system.private_files import create_private_directory
+from quorate.streams import open_closed_streams
 
 HOST_LOCK_DIRECTORY = "host"
 """Subdirectory of the data directory whose lock selects the process that hosts a shared peer."""
@@ -68,6 +69,7 @@ class Peer:
         bootstrap: bool = False,
         shared: bool = False,
     ) -> None:
+        open_closed_streams()
         self.config = validate(config, peer_id) if isinstance(config, ClusterConfig) else load(Path(config), peer_id)
         self.id = peer_id
         self._handlers = tuple(handlers)
@@ -161,6 +163,7 @@ class Peer:
                 await node.stop()
             finally:
                 self._release_host_lock()
+            await asyncio.to_thread(embedded_log_queue.drain)
 
     async def wait_for_failure(self) -> BaseException:
         """Wait until the peer hits a fatal error, such as a disk failure.

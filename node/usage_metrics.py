@@ -1,4 +1,4 @@
-"""Prometheus metrics for a peer's local resources: memory, disk space, worker processes and certificates."""
+"""Prometheus metrics for a peer's local resources: memory, disk space, worker processes, logs and certificates."""
 
 import os
 from collections.abc import Iterator
@@ -10,7 +10,9 @@ from quorate.consensus.peer import Peer
 from quorate.node.history import SqliteHistory
 from quorate.node.security.tls import ReloadableTls
 from quorate.node.system.host import process_memory_bytes
+from quorate.node.system.logs import embedded_log_queue
 from quorate.node.workers.supervisor import WorkerSupervisor
+from quorate.streams import count_dropped_lines
 
 
 class UsageMetrics(Collector):
@@ -32,6 +34,11 @@ class UsageMetrics(Collector):
         for reason, count in self._workers.restarts.items():
             restarts.add_metric([reason], count)
         yield restarts
+        yield CounterMetricFamily(
+            "quorate_log_lines_dropped",
+            "Lines of this peer and its workers that were dropped because the log collector had stalled or gone away",
+            value=count_dropped_lines() + embedded_log_queue.dropped_lines,
+        )
         expiry = GaugeMetricFamily(
             "quorate_certificate_expiry_timestamp_seconds",
             "Unix time at which the `peer` certificate in use or its `ca` expires; absent without TLS",

@@ -6,7 +6,7 @@ libraries that use `logging`. An embedded peer logs to the application's `quorat
 structlog is imported on first use, because it would add a third to the memory of an idle worker.
 
 Invariants:
-- A failed log write, such as a closed pipe or a full disk, drops the line and does not affect the peer.
+- A log write that fails or stalls, such as on a full disk or an unread pipe, drops lines and does not affect the peer.
 - An application's own log handlers and structlog configuration are never changed.
 - Tracebacks never contain local variables.
 """
@@ -17,10 +17,14 @@ import functools
 import logging
 import os
 import sys
+import threading
+from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Literal, TextIO, cast
 
 import msgspec
+
+from quorate.streams import BUFFER_BYTES, EXIT_STALL_S, relay_standard_streams
 
 if TYPE_CHECKING:
     from structlog.stdlib import BoundLogger
@@ -101,9 +105,15 @@ structlog_listeners: list[EventListener] = []
 
 def configure_logging(settings: LogSettings) -> None:
     """Configure logging for a standalone peer. Call this once at startup."""
+    for relay in relay_standard_streams(may_wait=False):
+        relay.on_resumed = _log_dropped_lines
     _configure_structlog(settings)
     logging.basicConfig(level=max(logging.WARNING, _level(settings)), handlers=[_handler(settings)], force=True)
     atexit.register(_discard_unwritable_output)
+
+
+def _log_dropped_lines(count: int) -> None:
+    get_structured_logger("quorate.peer").warning("log_lines_dropped", count=count, hint="check the log collector")
 
 
 def _discard_unwritable_output() -> None:
@@ -154,19 +164,95 @@ def get_structured_logger(name: str) -> "BoundLogger":
     return cast("BoundLogger", structlog.get_logger(name))
 
 
+class LogRecordQueue:
+    """Passes an embedded peer's records to the application's log handlers in a thread, because they may block."""
+
+    RECORD_BYTES = 1024
+    """The approximate size of a record without its message."""
+
+    def __init__(self) -> None:
+        self.dropped_lines = 0
+        self.reset()
+
+    def reset(self) -> None:
+        self._records: deque[logging.LogRecord] = deque()
+        self._size_bytes = 0
+        self._reported_lines = self.dropped_lines
+        self._lock = threading.RLock()
+        self._thread: threading.Thread | None = None
+
+    def put(self, record: logging.LogRecord) -> None:
+        with self._lock:
+            self._records.append(record)
+            self._size_bytes += self.RECORD_BYTES + len(record.msg)
+            while self._size_bytes > BUFFER_BYTES:
+                self._pop()
+                self.dropped_lines += 1
+            if self._thread is None:
+                with contextlib.suppress(RuntimeError):  # No thread is available. The next record tries again.
+                    thread = threading.Thread(target=self._handle_records, name="log-writer", daemon=True)
+                    thread.start()
+                    self._thread = thread
+
+    def drain(self) -> None:
+        """Wait briefly until the queued records have been handled."""
+        if (thread := self._thread) is not None:
+            thread.join(EXIT_STALL_S)
+
+    def _pop(self) -> logging.LogRecord:
+        record = self._records.popleft()
+        self._size_bytes -= self.RECORD_BYTES + len(record.msg)
+        return record
+
+    def _handle_records(self) -> None:
+        while True:
+            with self._lock:
+                if not self._records and self.dropped_lines > self._reported_lines:
+                    _log_dropped_lines(self.dropped_lines - self._reported_lines)
+                    self._reported_lines = self.dropped_lines
+                if not self._records:
+                    self._thread = None
+                    return
+                record = self._pop()
+            with contextlib.suppress(Exception):  # Log filters and handlers are user code.
+                logging.getLogger(record.name).handle(record)
+
+
+embedded_log_queue = LogRecordQueue()
+
+
+class _QueuedLogger(logging.Logger):
+    """Has the level of the application's logger of the same name, and queues its records for that logger."""
+
+    def __init__(self, name: str) -> None:
+        super().__init__(name)
+        self.parent = logging.getLogger(name)
+
+    def handle(self, record: logging.LogRecord) -> None:
+        embedded_log_queue.put(record)
+
+
 def configure_embedded_logging() -> None:
     """Route structlog events to `logging`, unless the application has configured structlog itself."""
     import structlog
 
     if structlog.is_configured():
         return
+    atexit.register(embedded_log_queue.drain)
+    os.register_at_fork(after_in_child=embedded_log_queue.reset)
+    standard = structlog.stdlib.LoggerFactory([__name__])
+
+    def create_logger(*args: str) -> logging.Logger:
+        is_peer = args and args[0].startswith("quorate.") and args[0] != "quorate.handler"
+        return _QueuedLogger(args[0]) if is_peer else standard(*args)
+
     text = structlog.dev.ConsoleRenderer(
         colors=False, exception_formatter=structlog.dev.plain_traceback, pad_event_to=0
     )
     structlog.configure(
         processors=[structlog.stdlib.filter_by_level, structlog.contextvars.merge_contextvars, text],
         wrapper_class=structlog.stdlib.BoundLogger,
-        logger_factory=structlog.stdlib.LoggerFactory(),
+        logger_factory=create_logger,
         cache_logger_on_first_use=False,
     )
 

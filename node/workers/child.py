@@ -38,6 +38,7 @@ from quorate.node.workers.output import capture_log_records, capture_printed_lin
 from quorate.node.workers.reaper import PR_SET_PDEATHSIG, STOP_SIGNALS, prctl
 from quorate.node.workers.runner import AttemptRunner
 from quorate.node.workers.shared_state import SharedState
+from quorate.streams import open_closed_streams
 
 READ_BYTES = 64 * 1024
 OOM_SCORE_ADJUSTMENT = 1_000
@@ -148,12 +149,12 @@ class StopSignals:
 
 def main(socket_fd: int, memory_fd: int) -> None:
     prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
+    open_closed_streams()
     with contextlib.suppress(OSError):
         Path("/proc/self/oom_score_adj").write_text(str(OOM_SCORE_ADJUSTMENT), "ascii")
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(line_buffering=True)  # Buffered lines would be lost if the worker is killed.
-    if sys.stderr is not None:
-        faulthandler.enable(sys.stderr.fileno(), all_threads=False)
+    faulthandler.enable(sys.stderr.fileno(), all_threads=False)
     connection, state = PeerConnection(socket_fd), SharedState(memory_fd)
     os.close(memory_fd)
     init = connection.read_init()

@@ -47,6 +47,7 @@ from quorate.node.workers.output import capture_log_records, copy_printed_lines,
 from quorate.node.workers.runner import AttemptRunner
 from quorate.node.workers.shared_state import SLOTS, SharedState, create_memory_file
 from quorate.scheduling.model.task import Attempt, TaskId
+from quorate.streams import child_output
 
 STALL_S = 1.0
 """A worker without a heartbeat for this long receives no attempts until it responds again."""
@@ -422,6 +423,8 @@ def _spawn(socket_fd: int, memory_fd: int) -> "subprocess.Popen[bytes]":
     return subprocess.Popen(
         [sys.executable, "-I", "-S", reaper.__file__, str(os.getpid()), *worker],
         stdin=subprocess.DEVNULL,
+        stdout=child_output(1),
+        stderr=child_output(2),
         pass_fds=(socket_fd, memory_fd),
         env=_environment(),
         # Ctrl-C and signals to the peer's process group must not reach the subprocesses of handlers.

@@ -10,6 +10,7 @@ import click
 from quorate.cli.common.connection import common_options
 from quorate.cli.common.errors import ExitCode, describe_error
 from quorate.cli.common.help import LazyGroup
+from quorate.streams import open_closed_streams
 
 SECTIONS = {
     "Run peers": ("cluster.init", "cluster.dev", "cluster.up", "cluster.peer"),
@@ -53,6 +54,7 @@ def quorate(**_options: Any) -> None:
 
 def main(args: Sequence[str] | None = None) -> int:
     """Run the command line and return its exit code."""
+    open_closed_streams()
     argv = list(sys.argv[1:] if args is None else args)
     try:
         code = quorate.main(argv, prog_name="quorate", standalone_mode=False)

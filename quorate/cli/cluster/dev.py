@@ -26,6 +26,7 @@ from quorate.cli.common.errors import CommandError, ExitCode
 from quorate.cli.common.help import examples
 from quorate.client.protocol.settings import DEFAULT_ENDPOINTS
 from quorate.launcher import ProcessLauncher
+from quorate.streams import relay_standard_streams
 
 HOST = "127.0.0.1"
 DEFAULT_PORT = urlsplit(DEFAULT_ENDPOINTS[0]).port
@@ -100,7 +101,7 @@ def _forward_output(process: subprocess.Popen[bytes]) -> None:
     assert process.stdout is not None
     with process.stdout:
         for line in process.stdout:
-            with contextlib.suppress(OSError):  # Keep reading after the terminal closes, or the peer would block.
+            with contextlib.suppress(OSError):  # The output may go to a full disk.
                 click.echo(line, nl=False, err=True)
 
 
@@ -198,5 +199,6 @@ def dev(modules: tuple[str, ...], port: int) -> int:
     import_path = list(dict.fromkeys([*roots, Path.cwd()]))
     watched = watched_directories(names, import_path)
     _listen(port).close()
+    relay_standard_streams(may_wait=True)
     with tempfile.TemporaryDirectory(prefix="quorate-dev-", ignore_cleanup_errors=True) as data:
         return DevServer(names, import_path, port, Path(data)).run(watched)

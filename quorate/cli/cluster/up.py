@@ -25,6 +25,7 @@ from quorate.launcher import ProcessLauncher, peer_command
 from quorate.node import reachability
 from quorate.node.config import ClusterConfig, PeerConfig, load
 from quorate.node.security import certs
+from quorate.streams import EXIT_STALL_S, relay_standard_streams
 
 COLOURS = ("cyan", "magenta", "yellow", "green", "blue", "red")
 KILL_AFTER_S = 8.0
@@ -49,6 +50,7 @@ class PeerSupervisor:
         """
         self._stopping = threading.Event()
         self._print_lock = threading.Lock()
+        self._forwarders: list[threading.Thread] = []
 
     def run(self) -> int:
         """Run until all peers have exited, and return the exit code."""
@@ -62,11 +64,15 @@ class PeerSupervisor:
             return self._stop()
         finally:
             self._processes.close()
+            for forwarder in self._forwarders:
+                forwarder.join(EXIT_STALL_S)
         return ExitCode.REJECTED if any(codes) else ExitCode.SUCCESS
 
     def _start(self, peer: str, colour: str) -> None:
         process = self._processes.start(peer, peer_command(self._file, peer))
-        threading.Thread(target=self._forward_output, args=(peer, process, colour), daemon=True).start()
+        forwarder = threading.Thread(target=self._forward_output, args=(peer, process, colour), daemon=True)
+        forwarder.start()
+        self._forwarders.append(forwarder)
 
     def _forward_output(self, peer: str, process: subprocess.Popen[bytes], colour: str) -> None:
         assert process.stdout is not None
@@ -162,7 +168,7 @@ class PeerSupervisor:
         return None
 
     def _print(self, text: str) -> None:
-        with self._print_lock:
+        with self._print_lock, contextlib.suppress(OSError):  # The output may go to a full disk.
             click.echo(text, err=True)
 
 
@@ -216,4 +222,5 @@ def up(file: Path) -> int:
     If the file has shards, the command waits until each has a leader and owns its namespaces, and then lists them.
     """
     config = load(file)
+    relay_standard_streams(may_wait=True)
     return PeerSupervisor(file, config).run()
