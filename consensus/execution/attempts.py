@@ -274,7 +274,7 @@ class AttemptManager:
         )
         if chosen:
             self._claim_in_flight = True
-            claims = [(task.id, task.attempt, task.current_handler) for task in chosen]
+            claims = [(task.id, task.started_attempts, task.current_handler) for task in chosen]
             self._claim(self._settings.me, claims, self._replica.propose_reserved, self._on_claim_resolved)
 
     def _on_claim_resolved(self) -> None:

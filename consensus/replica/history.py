@@ -92,6 +92,8 @@ class HistoryBackfill:
         self._now = ports.clock.monotonic
         self.complete = False
         """Whether the local history has no missing rows."""
+        self.vanished: dict[TaskId, None] = {}
+        """The awaited tasks that a snapshot has ended. Those that the complete history lacks have been purged."""
         self._complete_to = 0
         """The position, in order of task completion, up to which the local history contains every finished task."""
         self._target = 0
@@ -135,7 +137,15 @@ class HistoryBackfill:
         now = self._now()
         if all(now - self._incomplete_peers.get(peer, -inf) < INCOMPLETE_TTL_S for peer in others):
             self._complete_to = max(self._complete_to, self._target)
+        self._check_complete()
+
+    def _check_complete(self) -> None:
         self.complete = self._complete_to >= self._target
+        if self.complete:
+            vanished, self.vanished = self.vanished, {}
+            for task in vanished:
+                if task not in self._machine().tasks:
+                    self._reactor.wake(task, self._find(task))
 
     # --- local writes
 
@@ -218,9 +228,9 @@ class HistoryBackfill:
         awaited = set(self._reactor.awaited_tasks())
         for row in rows:
             if row.id in awaited and (found := self._find(row.id)) is not None and found.state in TERMINAL_STATES:
-                self._reactor.wake(found)
+                self._reactor.wake(row.id, found)
         self._complete_to = message.upto_end
-        self.complete = self._complete_to >= self._target
+        self._check_complete()
         self._last_source = None
         self._request_at = -inf
         self._ticker.request_tick()

@@ -22,7 +22,8 @@ from msgspec.structs import replace
 from quorate.consensus.protocol.events import Event, LockEvent, TaskEvent, ValueEvent
 from quorate.scheduling.model.task import TERMINAL_STATES, Task, TaskError, TaskId, TaskOptions
 
-TaskCallback = Callable[[Task], None]
+TaskCallback = Callable[[Task | None], None]
+"""Receives the ended task, or None if the task was purged before this peer learned its outcome."""
 
 
 class IndexedEvent(NamedTuple):
@@ -165,12 +166,12 @@ class Reactor:
     def awaited_tasks(self) -> list[TaskId]:
         return list(self._waiters)
 
-    def wake(self, task: Task) -> None:
-        """Wake the waiters of a task that this peer found to be finished in a snapshot or in fetched history."""
-        callbacks = self._waiters.pop(task.id, [])
+    def wake(self, task: TaskId, record: Task | None) -> None:
+        """Wake the waiters of a task that a snapshot or fetched history shows to be finished or purged."""
+        callbacks = self._waiters.pop(task, [])
         self._waiting -= len(callbacks)
         for callback in callbacks:
-            callback(task)
+            callback(record)
 
     def restart(self, index: int) -> None:
         """Clear the buffer after a snapshot install at `index`, and notify subscribers of the gap."""

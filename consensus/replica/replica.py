@@ -312,6 +312,7 @@ class Replica:
         A snapshot emits no events, so every waiting request is checked against the new state.
         """
         assert self._restored is not None
+        unfinished = [task for task in self.reactor.awaited_tasks() if task in self.machine.tasks]
         self.machine, self._restored = self._restored, None
         self._record_snapshot_size()
         self.reactor.restart(index)
@@ -323,9 +324,10 @@ class Replica:
         for task in self.reactor.awaited_tasks():
             found = self.find(task)
             if found is not None and found.state in TERMINAL_STATES:
-                self.reactor.wake(found)
+                self.reactor.wake(task, found)
         self.waiters.resync()
         self.renewals.forget_ended()
         self.on_snapshot_installed(self.machine)
+        self.backfill.vanished.update({task: None for task in unfinished if task not in self.machine.tasks})
         self.backfill.refresh()
         self.ticker.request_tick()

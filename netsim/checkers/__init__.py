@@ -40,7 +40,12 @@ from quorate.netsim.checkers.scheduling.placement import PlacementEnforced
 from quorate.netsim.checkers.scheduling.quotas import QuotasEnforced, ThrottlesEnforced
 from quorate.netsim.checkers.scheduling.rollouts import RolloutsEnforced
 from quorate.netsim.checkers.scheduling.schedules import OccurrenceOnce
-from quorate.netsim.checkers.tasks.attempts import IncreasingFences, OneHolder, WithdrawnNeverStarted
+from quorate.netsim.checkers.tasks.attempts import (
+    IncreasingAttempts,
+    IncreasingFences,
+    OneHolder,
+    WithdrawnNeverStarted,
+)
 from quorate.netsim.checkers.tasks.checkpoints import CheckpointResumes
 from quorate.netsim.checkers.tasks.claims import ClaimedInTime
 from quorate.netsim.checkers.tasks.dependencies import DependencyOrder
@@ -94,7 +99,7 @@ def all_checkers(world: World, record: ClientRecord) -> list[Checker]:
         OneResponse(world, record),
         ReadsSeeAcknowledged(event_log, record),
         Linearizable(record),
-        WaitersWoken(progress, event_log, record),
+        WaitersWoken(progress, event_log),
         ClaimedInTime(world),
         NoFalseAlarm(),
         RevocationsHold(world),
@@ -139,6 +144,7 @@ def _core_checkers(
         IncreasingFences(world, event_log),
         OneHolder(event_log),
         WithdrawnNeverStarted(world, event_log),
+        IncreasingAttempts(event_log),
         OneResult(world, event_log, record),
     ]
 
@@ -170,7 +176,7 @@ def application_checkers(world: World) -> list[Checker]:
         GroupOutcomeChecker(world, event_log),
         GroupConcurrency(world, event_log),
         WorkItemsOnce(world, event_log),
-        WaitersWoken(progress, event_log, record),
+        WaitersWoken(progress, event_log),
         ClaimedInTime(world),
         NoFalseAlarm(),
         ReplicasConverge(world),

@@ -334,7 +334,7 @@ class WaiterPool:
             remaining = len(tasks)
             done: asyncio.Future[None] = self._loop.create_future()
 
-            def on_ended(_task: Task) -> None:
+            def on_ended(_task: Task | None) -> None:
                 nonlocal remaining
                 remaining -= 1
                 if not remaining:

@@ -212,6 +212,11 @@ class Task(msgspec.Struct, array_like=True, gc=False):
     """Whether the latest attempt was claimed on behalf of its peer, which then needs a confirmation to start it."""
 
     @property
+    def started_attempts(self) -> int:
+        """The number of attempts, without a withdrawn claim. The next attempt reuses the number of that claim."""
+        return self.attempt - (self.delegated and not self.started_stamp)
+
+    @property
     def current_handler(self) -> str:
         """The handler of the current or next attempt. After the task has failed, this is its failure handler."""
         if self.runtime is None:

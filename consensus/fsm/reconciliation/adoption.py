@@ -96,7 +96,8 @@ def _begin(store: Store, task: Task, offline_result: OfflineResult) -> None:
     now = store.now
     now.fence += offline_result.attempts  # One token per attempt preserves `task.attempt <= task.fence`.
     # If the first attempt has a fencing token, it started before the network partition and is already counted.
-    task.attempt += offline_result.attempts - (1 if offline_result.fence else 0)
+    attempts = task.started_attempts + offline_result.attempts - (1 if offline_result.fence else 0)
+    task.attempt, task.delegated = max(task.attempt, attempts), False
     task.failures += offline_result.attempts - 1
     task.state, task.reason, task.pending_dependencies = RUNNING, "", 0
     task.peer, task.incarnation, task.fence, task.started_stamp = (

@@ -38,11 +38,11 @@ def claim(store: Store, command: Claim) -> Applied:
         task = tasks.get(task_id)
         if task is not None and task.state is BLOCKED:
             notify_early(store, task)
-        if task is None or task.state is not READY or task.attempt != attempts or session.running >= session.slots:
+        if task is None or task.state is not READY or task.started_attempts != attempts:
             fences.append("")
             continue
         version = command.versions.get(task_id, "")
-        if _is_blocked(store, task, session, version):
+        if session.running >= session.slots or _is_blocked(store, task, session, version):
             fences.append("")
             continue
         transitions.start(store, task, session.peer, session.incarnation)
@@ -71,5 +71,5 @@ def withdraw(store: Store, command: WithdrawClaim) -> Applied:
         store.sessions.touch(session.peer)
         session.missed_claim = True
     transitions.requeue(store, task, "withdrawn", command.reason)
-    task.attempt, task.started_stamp, task.delegated = task.attempt - 1, 0, False
+    task.started_stamp = 0  # `attempt` never decreases. See `Task.started_attempts`.
     return Done()

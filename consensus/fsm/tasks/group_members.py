@@ -157,9 +157,9 @@ def may_have_effects(task: Task) -> bool:
     """
     if task.state is SUCCEEDED:
         return True
-    if not task.attempt:
+    if not task.started_attempts:
         return False
-    was_lost = task.attempt > task.failures
+    was_lost = task.started_attempts > task.failures
     return was_lost or (task.error is not None and task.error.type in AMBIGUOUS_ERRORS)
 
 

@@ -127,7 +127,7 @@ def start(store: Store, task: Task, peer: str, incarnation: int) -> None:
     store.leave(task)
     now.fence += 1
     task.state, task.peer, task.incarnation = RUNNING, peer, incarnation
-    task.attempt, task.fence, task.started_stamp = task.attempt + 1, now.fence, now.stamp
+    task.attempt, task.fence, task.started_stamp = task.started_attempts + 1, now.fence, now.stamp
     if task.timeout_ms:
         task.due_ms, task.due_by_elapsed = now.elapsed + task.timeout_ms + store.bounds.attempt_grace_ms, True
     store.enter(task)

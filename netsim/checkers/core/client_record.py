@@ -130,7 +130,7 @@ class ObservedWait:
         self.calls = 0
         self.record: Task | None = None
 
-    def notify(self, record: Task) -> None:
+    def notify(self, record: Task | None) -> None:
         self.calls += 1
         self.record = record
 

@@ -6,6 +6,7 @@ Invariants:
 - A task is assigned only to a peer with an open session, and only while none of its attempts is running.
 - An attempt ends when its peer reports an outcome, when it times out or is cancelled, or when its peer's session ends.
 - A claim that is withdrawn never starts a handler.
+- A task's attempt number never decreases.
 """
 
 from quorate.consensus.protocol.events import SessionEvent, TaskEvent
@@ -62,6 +63,29 @@ class IncreasingFences:
             ordered = [fence for _, fence in sorted(by_attempt.items())]
             if ordered != sorted(set(ordered)):
                 raise Violation(self.name, f"the fencing tokens of task {task} do not increase: {ordered}")
+
+
+class IncreasingAttempts:
+    name = "increasing_attempts"
+    trigger = CheckTrigger.EVENTS
+
+    def __init__(self, event_log: MergedEventLog) -> None:
+        self._event_log = event_log
+        self._highest: dict[tuple[TaskId, int], int] = {}
+        """By task ID and submission number, because an outbox can submit an ID again after its task was purged."""
+
+    def step(self, host: SimHost) -> None:  # noqa: ARG002 - the check is cluster-wide
+        for index, event in self._event_log.tasks:
+            key = event.task, event.record.seq
+            highest = self._highest[key] = max(self._highest.get(key, 0), event.attempt)
+            # The record shows a change that follows the event in the same log entry.
+            lowest = min(event.attempt, event.record.attempt if event.kind == "withdrawn" else highest)
+            if lowest < highest:
+                text = f"log entry {index} lowers the attempt of task {event.task} from {highest} to {lowest}"
+                raise Violation(self.name, text)
+
+    def end(self) -> None:
+        """Do nothing. This checker has nothing left to verify when the simulation ends."""
 
 
 class OneHolder:

@@ -152,11 +152,11 @@ class WaitResults(LivenessChecker):
     def _check_late_wait(self, task: TaskId) -> None:
         for host in self._world.live():
             assert host.peer is not None
-            received: list[Task] = []
+            received: list[Task | None] = []
             host.peer.wait(task, received.append)()
             if task in self._record.purge_requested:
                 continue
-            if task in self._outcomes and [_outcome_of(item) for item in received] != self._outcomes[task][-1:]:
+            if task in self._outcomes and [_outcome_of(item) for item in received if item] != self._outcomes[task][-1:]:
                 raise Violation(
                     self.name,
                     (

@@ -1,13 +1,12 @@
 """Check that clients waiting for a task are woken.
 
 Invariant: a waiting client's callback is called exactly once, as soon as its peer learns from a log entry or a snapshot
-that the task has ended. If the task is already purged in that snapshot, there is no outcome, and the wait times out.
+that the task has ended. If the snapshot lacks the outcome, the peer learns it, or learns of a purge, from the history.
 """
 
 from collections.abc import Callable
 
 from quorate.netsim.checkers.core.checker import CheckTrigger
-from quorate.netsim.checkers.core.client_record import ClientRecord
 from quorate.netsim.checkers.core.event_log import MergedEventLog
 from quorate.netsim.checkers.core.progress import ProgressTracker
 from quorate.netsim.scenario.violation import Violation
@@ -22,8 +21,7 @@ class WaitersWoken:
     name = "waiters_woken"
     trigger = CheckTrigger.STATE_CHANGE
 
-    def __init__(self, progress: ProgressTracker, event_log: MergedEventLog, record: ClientRecord) -> None:
-        self._purge_requested = record.purge_requested
+    def __init__(self, progress: ProgressTracker, event_log: MergedEventLog) -> None:
         self._progress = progress
         self._event_log = event_log
         self._number = 0
@@ -68,8 +66,8 @@ class WaitersWoken:
         self._registered[host.id] = registered
 
     @staticmethod
-    def _make_waiter(waits: dict[TaskId, int], task: TaskId) -> Callable[[Task], None]:
-        def woken(_record: Task) -> None:
+    def _make_waiter(waits: dict[TaskId, int], task: TaskId) -> Callable[[Task | None], None]:
+        def woken(_record: Task | None) -> None:
             waits[task] += 1
 
         return woken
@@ -79,9 +77,9 @@ class WaitersWoken:
         assert peer is not None
         live = peer.machine.tasks
         for task in [task for task in waits if task not in live]:
-            calls = waits.pop(task)
-            is_purged = self._progress.current.restored and task in self._purge_requested and peer.find(task) is None
-            if calls > 1 or not (calls or is_purged):
+            if not waits[task] and not peer.replica.history_complete and peer.find(task) is None:
+                continue  # The peer is still fetching the history.
+            if (calls := waits.pop(task)) != 1:
                 raise Violation(
                     self.name,
                     (

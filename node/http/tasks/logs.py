@@ -47,8 +47,8 @@ async def get_logs(service: HttpService, request: HttpRequest) -> web.StreamResp
     task = service.require_task(request)
     records = find_attempts(task)
     if number is not None:
-        if number > task.attempt:
-            detail = f"attempt {number} not found; task {task.id} has started {task.attempt} so far"
+        if number > task.started_attempts:
+            detail = f"attempt {number} not found; task {task.id} has started {task.started_attempts} so far"
             raise ProblemError(404, "not_found", detail, field="attempt")
         records = {number: records.get(number, AttemptRecord("", 0))}
     # The task's record changes in place while the logs are fetched.
@@ -84,7 +84,7 @@ def find_attempts(task: Task) -> dict[int, AttemptRecord]:
     """Return the attempts that the task's timeline records, by number."""
     records: dict[int, AttemptRecord] = {}
     for event in read_timeline(task):
-        if event.kind == "running" and event.attempt <= task.attempt:
+        if event.kind == "running" and event.attempt <= task.started_attempts:
             records[event.attempt] = AttemptRecord(event.peer, wall_ms_of(event.stamp))
         elif event.kind == "reconciled":
             started = task.started_stamp if event.attempt == task.attempt else 0

@@ -8,6 +8,7 @@ Invariants:
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import aclosing
+from functools import partial
 
 from aiohttp import web
 
@@ -124,13 +125,13 @@ class _TaskWaitStream:
         unfinished = peer.machine.tasks
         for task in ids:
             if task in unfinished:
-                self._unsubscribers.append(peer.wait(task, self._on_task_ended))
+                self._unsubscribers.append(peer.wait(task, partial(self._on_task_ended, task)))
             else:
                 self._ended.append(task)
                 self._wakeup.set()
 
-    def _on_task_ended(self, task: Task) -> None:
-        self._ended.append(task.id)
+    def _on_task_ended(self, task: TaskId, _record: Task | None) -> None:
+        self._ended.append(task)
         self._wakeup.set()
 
     async def _write_ended(self, remaining: dict[TaskId, None]) -> None:

@@ -138,7 +138,7 @@ class LogHarness:
 
     def claim(self, number: int, peer: str = "a", incarnation: int = 1) -> int:
         """Claim a task and return its fencing token."""
-        claims = ((id_of(number), self.task(number).attempt),)
+        claims = ((id_of(number), self.task(number).started_attempts),)
         (fence,) = self.done(Claim(peer, incarnation, claims), peer, incarnation)
         assert fence, f"task {number} was not granted: {self.task(number)}"
         return int(fence)

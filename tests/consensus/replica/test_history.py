@@ -113,11 +113,11 @@ def test_lagging_peer_reports_only_the_range_of_history_rows_that_it_has() -> No
 
 def test_history_row_fetched_from_peer_wakes_request_waiting_for_that_task() -> None:
     replica = FakeReplica(ends=20, rows=10, tombstones=[])
-    woken: list[Task] = []
+    woken: list[Task | None] = []
     replica.reactor.wait(TaskId("t15"), woken.append)
     rows = [msgspec.msgpack.encode(row(end)) for end in range(11, 21)]
     replica.backfill.on_reply("b", HistoryReply(rows, 20))
-    assert [task.id for task in woken] == ["t15"]
+    assert [task and task.id for task in woken] == ["t15"]
     assert replica.backfill.complete
 
 

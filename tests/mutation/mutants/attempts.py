@@ -303,3 +303,9 @@ def share_pending_leader_probe(patch: Patcher) -> None:
         lead(self, now)
 
     patch.setattr(ReadIndexTracker, "_step_leader", mutated)
+
+
+def keep_waiting_for_purged_task(patch: Patcher) -> None:
+    """Do not wake the waiters of a task that ended and was purged before this peer installed a snapshot."""
+    wake = Reactor.wake
+    patch.setattr(Reactor, "wake", lambda self, task, record: record and wake(self, task, record))

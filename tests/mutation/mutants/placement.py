@@ -5,11 +5,11 @@ from collections.abc import Sequence
 from quorate.consensus.execution import attempts, delegation
 from quorate.consensus.execution.attempts import AttemptManager
 from quorate.consensus.execution.delegation import DelegatedClaims
-from quorate.consensus.fsm import StateMachine
+from quorate.consensus.fsm import StateMachine, dispatch
 from quorate.consensus.fsm.records.core import HandlerRecord
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import claims, leases, transitions
-from quorate.consensus.protocol.commands import PeerDescriptor
+from quorate.consensus.protocol.commands import Applied, Done, PeerDescriptor, WithdrawClaim
 from quorate.scheduling.model.task import NewTask, Task, TaskId
 from tests.mutation.mutants.replication import always
 from tests.mutation.patch import Patcher
@@ -18,6 +18,19 @@ from tests.mutation.patch import Patcher
 def start_without_confirmation(patch: Patcher) -> None:
     """Start an attempt that another peer claimed for this one without waiting for the leader's confirmation."""
     patch.setattr(DelegatedClaims, "await_confirmation", DelegatedClaims._start_if_current)
+
+
+def lower_attempt_on_withdrawal(patch: Patcher) -> None:
+    """Take a withdrawn claim off the task's attempt number."""
+
+    def mutated(store: Store, command: WithdrawClaim) -> Applied:
+        result = claims.withdraw(store, command)
+        if isinstance(result, Done):
+            task = store.tasks.records[command.task]
+            task.attempt, task.delegated = task.attempt - 1, False
+        return result
+
+    patch.setitem(dispatch.APPLY, WithdrawClaim, mutated)
 
 
 def confirm_unacknowledged_claims(patch: Patcher) -> None:

@@ -145,6 +145,7 @@ _ALL = (
     Mutant(attempts.drop_history_row, "", (), (("plain", 0),)),
     Mutant(attempts.drop_retry_timer, "", ("automatic_retry_after_backoff",), (("plain", 0),)),
     Mutant(attempts.lose_a_wakeup, "", ("waiters_on_every_peer",), (("plain", 0),)),
+    Mutant(attempts.keep_waiting_for_purged_task, "", ("awaited_task_is_purged_in_snapshot",)),
     Mutant(attempts.let_a_claim_overtake_its_submission, "", ("claim_follows_submission",)),
     Mutant(attempts.trust_the_session_twice_as_long, "", ("lease_holder_with_slow_clock",)),
     Mutant(attempts.ignore_the_clock_rate_bound, "", ("lease_holder_with_slow_clock",)),
@@ -272,6 +273,7 @@ _ALL = (
     Mutant(scheduler.ignore_precomputed_recovery, "", ("peer_dies_with_hold_on_loss_task",)),
     Mutant(scheduler.never_half_open, "", (), (("scheduling", 0),)),
     Mutant(scheduler.grant_while_a_breaker_is_open, "", (), (("scheduling", 0),)),
+    Mutant(placement.lower_attempt_on_withdrawal, "", ("chosen_peer_is_frozen",)),
     Mutant(placement.start_without_confirmation, "", ("chosen_peer_cannot_reply",)),
     Mutant(
         placement.confirm_unacknowledged_claims,

@@ -2,14 +2,15 @@
 
 from msgspec.structs import replace
 
-from quorate.consensus.protocol.commands import MakeReady
+from quorate.consensus.protocol.commands import Cancel, MakeReady, PurgeTasks
 from quorate.consensus.protocol.messages import AppendEntries, Forward, HistoryReply
 from quorate.consensus.protocol.ports import PeerId
+from quorate.netsim.checkers.tasks.waiters import SAMPLE_EVERY
 from quorate.netsim.runner.play import run_until_tombstones_deleted
 from quorate.netsim.world.workers import HANDLER
 from quorate.scheduling.model.task import NewTask, Retry, State, Succeeded, Task, TaskId
 from tests.mutation.patch import Patch
-from tests.mutation.scenarios.harness import ReplyRecorder, ScenarioCluster, require
+from tests.mutation.scenarios.harness import SETUP, ReplyRecorder, ScenarioCluster, require
 from tests.mutation.scenarios.interceptor import MessageInterceptor, pass_through
 
 LONG_RUN_S = (30.0, 31.0)
@@ -194,6 +195,35 @@ def waiters_on_every_peer() -> None:
         "waiter_wakeup",
         f"waiters were woken on {woken}, expected {list(cluster.ids)}",
     )
+    cluster.finish()
+
+
+def awaited_task_is_purged_in_snapshot() -> None:
+    """End and purge a task while a peer that waits for it is cut off. The wait must end when the peer catches up."""
+    cluster = ScenarioCluster(78, snapshot_entries=20, keep_entries=3)
+    leader = cluster.peer(cluster.leader())
+    lagging = cluster.peer(cluster.others(leader.id)[0])
+    cluster.write(leader.id, SAMPLE_EVERY - 1)  # The checker `waiters_woken` then also waits for the next task.
+    task = cluster.new_task(leader.id, held=True)
+    cluster.replies.remove(cluster.submit(leader.id, [task]))  # The final check must not look for the task.
+    cluster.run_until(lambda: task.id in lagging.machine.tasks, 5.0, "the task is replicated")
+    woken: list[Task | None] = []
+    lagging.wait(task.id, woken.append)
+    cluster.record.purge_requested.add(task.id)
+    with cluster.partition(lagging.id):
+        cluster.run(2.5)  # Wait until the old connection has closed.
+        leader.propose(Cancel(task.id, ""), leader.now() + 5.0, ReplyRecorder())
+        cluster.write(leader.id)
+        ended = leader.find(task.id)
+        assert ended is not None
+        leader.propose(
+            PurgeTasks(((task.id, ended.end_seq),), leader.machine.index), leader.now() + 5.0, ReplyRecorder()
+        )
+        cluster.write(leader.id, 60)
+        require(leader.find(task.id) is None, SETUP, "the task was not purged")
+    cluster.run_until(lambda: task.id not in lagging.machine.tasks, 20.0, "the peer installs a snapshot")
+    cluster.run(2.0)
+    require(woken == [None], "waiter_wakeup", f"the waiter received {woken}, expected no record")
     cluster.finish()
 
 

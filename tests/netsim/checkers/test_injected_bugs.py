@@ -387,6 +387,8 @@ INJECTED_BUGS = [
 ]
 
 DIRECTED = {
+    "increasing_attempts": "lower_attempt_on_withdrawal",
+    "waiters_woken": "keep_waiting_for_purged_task",
     "withdrawn_never_started": "start_without_confirmation",
     "revocations_hold": "trust_claimed_configuration",
     "voters_overlap": "change_membership_before_first_commit",

@@ -392,7 +392,7 @@ class FakePeer:
         ended = self.history.get(task)
         return None if ended is None or self.machine.is_purged(ended.end_seq) else ended
 
-    def wait(self, task: TaskId, woken: Callable[[Task], None]) -> Callable[[], None]:
+    def wait(self, task: TaskId, woken: Callable[[Task | None], None]) -> Callable[[], None]:
         found = self.find(task)
         if found is not None and found.state in TERMINAL_STATES:
             woken(found)

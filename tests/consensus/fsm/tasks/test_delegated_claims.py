@@ -21,12 +21,13 @@ def claimed_for_b(*, delegated: bool) -> LogHarness:
     return log
 
 
-def test_withdrawn_claim_counts_neither_as_an_attempt_nor_as_a_failure() -> None:
+def test_withdrawn_claim_keeps_its_attempt_number_for_the_next_claim_and_is_no_failure() -> None:
     log = claimed_for_b(delegated=True)
     fence = log.task(1).fence
     log.done(WithdrawClaim(id_of(1), fence, "no response"))
     task = log.task(1)
-    assert (task.state, task.peer, task.attempt, task.failures, task.peer_failures) == ("ready", "", 0, 0, 0)
+    assert (task.state, task.peer, task.attempt, task.failures, task.peer_failures) == ("ready", "", 1, 0, 0)
+    assert task.started_attempts == 0
     assert log.machine.sessions["b"].running == 0
     log.claim(1, "a")
     assert (task.attempt, task.delegated) == (1, False)

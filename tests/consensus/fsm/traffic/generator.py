@@ -212,7 +212,7 @@ class Traffic:
             if session is not None and eligible_only
             else machine.ready_head(("h", "g"), 4)
         )
-        return tuple([(task.id, task.attempt + (self.rng.random() < 0.1)) for task in ready])
+        return tuple([(task.id, task.started_attempts + (self.rng.random() < 0.1)) for task in ready])
 
     def finish(self) -> Finish | CommitResults:
         rng = self.rng
