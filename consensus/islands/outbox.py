@@ -7,6 +7,7 @@ Invariants:
   with its reason until an operator deletes it.
 - A task that ran during the network partition is not submitted to the cluster until its result has been uploaded.
 - This module delivers only to its own Raft group. The node delivers the entries for other shards.
+- An entry that may have reached its shard cannot be withdrawn. That is recorded on disk before the entry is sent.
 - A full outbox rejects submissions. Entry numbers are never reused.
 """
 
@@ -31,6 +32,8 @@ from quorate.scheduling.model.task import NewTask, TaskId
 PREFIX = "outbox-"
 LAST = "outbox.last"
 """The file that stores the highest outbox entry number, so that the numbers of deleted entries are not reused."""
+SENT = "outbox.sent"
+"""The file that stores the highest number of an entry that may have been sent."""
 MAGIC = b"QRTOUTB1"
 MAX_WAITING = 10_000
 """The maximum number of submissions that can wait in the outbox for delivery to the cluster."""
@@ -134,6 +137,8 @@ class Outbox:
         """The entries that are waiting for other shards, oldest first."""
         self.sending_remote: set[int] = set()
         """The numbers of the entries in `remote` that are being sent, and therefore cannot be deleted."""
+        self.maybe_delivered: set[int] = set()
+        """The numbers of the waiting entries that were sent with an unknown outcome, or possibly before a restart."""
         self._tasks: dict[TaskId, NewTask] = {}
         """The tasks that are still waiting in the outbox, by ID."""
         self._reconciled: set[TaskId] = set()
@@ -146,12 +151,13 @@ class Outbox:
         self._pause_until = 0.0
         self._full_until: dict[str, float] = {}
         """The retry time of each namespace that is over its quota."""
-        self._last = 0
-        if LAST in replica.ports.disk.names():
-            self._last = int(replica.ports.disk.read(LAST))
-        for name in sorted(replica.ports.disk.names()):
+        disk, names = replica.ports.disk, sorted(replica.ports.disk.names())
+        self._last_sent = int(disk.read(SENT)) if SENT in names else 0
+        self._last = max(self._last_sent, int(disk.read(LAST)) if LAST in names else 0)
+        for name in names:
             if name.startswith(PREFIX) and not name.endswith(".tmp"):
-                self._read(replica.ports.disk, name)
+                self._read(disk, name)
+        self.maybe_delivered.update(number for number in chain(self._waiting, self.remote) if number <= self._last_sent)
 
     def _read(self, disk: Disk, name: str) -> None:
         data = disk.read(name)
@@ -174,6 +180,7 @@ class Outbox:
         self._tasks.update({task.id: task for task in entry.tasks})
 
     def _dequeue(self, entry: OutboxEntry) -> None:
+        self.maybe_delivered.discard(entry.number)
         if self.remote.pop(entry.number, None) is not None:
             return
         self._waiting.remove(entry.number)
@@ -197,8 +204,13 @@ class Outbox:
         return sum(self._sizes.values())
 
     # --- accepting
-    def accept(self, tasks: Sequence[NewTask], reply: Reply, remote: RemoteSubmission | None = None) -> None:
-        """Store a submission, and reply with its entry number once it is durable."""
+    def accept(
+        self, tasks: Sequence[NewTask], reply: Reply, remote: RemoteSubmission | None = None, *, was_sent: bool = False
+    ) -> None:
+        """Store a submission, and reply with its entry number once it is durable.
+
+        `was_sent` says that the caller has already sent the submission with an unknown outcome.
+        """
         if self._replica.reject_submission_if_unavailable(reply):
             return
         # A dependency that this replica does not know is checked on delivery.
@@ -207,6 +219,8 @@ class Outbox:
             return
         duplicate = self._find_duplicate(tasks)
         if duplicate is not None:
+            if was_sent:
+                self._record_unknown_outcome(duplicate)
             self._replica.raft.write_durably([], lambda: reply(Done([str(duplicate)]), 0))
             return
         keyed = tuple(map(with_delivery_key, tasks))
@@ -220,6 +234,8 @@ class Outbox:
             return
         self._last = entry.number
         self.entries[entry.number], self._sizes[entry.number] = entry, len(data)
+        if was_sent:
+            self._record_unknown_outcome(entry.number)
 
         def on_durable() -> None:
             self._enqueue(entry)
@@ -249,6 +265,19 @@ class Outbox:
         return None
 
     # --- delivering
+    def record_sending(self, number: int, on_durable: Callable[[], None] = lambda: None) -> None:
+        """Record on disk that an entry may be sent. Send it only after that has been flushed."""
+        ops: list[DiskOp] = []
+        if number > self._last_sent:
+            # A long backlog shares these writes, although a restart then leaves a few unsent entries in doubt.
+            self._last_sent = min(self._last, number + (SAVE_BATCH if self.waiting > SAVE_BATCH else 0))
+            ops = _write_atomically(SENT, str(self._last_sent).encode())
+        self._replica.raft.write_durably(ops, on_durable)
+
+    def _record_unknown_outcome(self, number: int) -> None:
+        self.maybe_delivered.add(number)
+        self.record_sending(number)
+
     def step(self, now: float) -> None:
         if self._sending or not self._waiting or now < self._pause_until:
             return
@@ -265,6 +294,8 @@ class Outbox:
         def on_outcome(outcome: Outcome, _index: int) -> None:
             self._sending = 0
             self._replica.ticker.request_tick()
+            if isinstance(outcome, Unknown):
+                self.maybe_delivered.add(number)
             if isinstance(outcome, Refused) and outcome.reason in QUOTA_REJECTIONS:
                 self._back_off_namespaces(entry)
             elif isinstance(outcome, Unknown) or (
@@ -274,7 +305,9 @@ class Outbox:
             else:
                 self.settle(entry, outcome)
 
-        self._submitter.submit(entry.tasks, now + SEND_TIMEOUT_S, on_outcome)
+        self.record_sending(
+            number, lambda: self._submitter.submit(entry.tasks, self._replica.now() + SEND_TIMEOUT_S, on_outcome)
+        )
 
     def _can_send(self, entry: OutboxEntry, now: float) -> bool:
         if self._full_until and any(self._full_until.get(task.namespace, now) > now for task in entry.tasks):
@@ -368,10 +401,13 @@ class Outbox:
     def delete(self, number: int) -> bool:
         """Delete a submission from the outbox.
 
-        Return False if it does not exist, is being written to disk or delivered, or has a task that is running.
+        Return False if it does not exist, is being written to disk, may have been delivered, or has a task that is
+        running. The deletion is durable after the next flush.
         """
         entry = self.entries.get(number)
-        if entry is None or self._sending == number or number in self.sending_remote:
+        if entry is None or entry.state == "delivered" or number in self.maybe_delivered:
+            return False
+        if self._sending == number or number in self.sending_remote or not self._reconciled.isdisjoint(entry.ids):
             return False
         if entry.state == "waiting":
             if (number not in self._waiting and number not in self.remote) or self.island.holds_back(entry.ids):

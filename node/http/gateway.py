@@ -59,10 +59,21 @@ class PeerGateway:
         return self._await_outcome(lambda reply: self._peer.submit(tasks, deadline, reply), timeout_s)
 
     def submit_to_outbox(
-        self, tasks: Sequence[NewTask], timeout_s: float, remote: RemoteSubmission | None
+        self, tasks: Sequence[NewTask], timeout_s: float, remote: RemoteSubmission | None, *, was_sent: bool
     ) -> Awaitable[tuple[Outcome, int]]:
         """Store tasks in this peer's local outbox, from which they are submitted once their shard is available."""
-        return self._await_outcome(lambda reply: self._peer.islands.outbox.accept(tasks, reply, remote), timeout_s)
+        return self._await_outcome(
+            lambda reply: self._peer.islands.outbox.accept(tasks, reply, remote, was_sent=was_sent), timeout_s
+        )
+
+    async def flush(self, timeout_s: float) -> None:
+        """Wait until everything that this peer has written so far is on its own disk."""
+        raft = self._peer.raft
+        outcome, _ = await self._await_outcome(
+            lambda reply: raft.write_durably([], lambda: reply(Done(), 0)), timeout_s
+        )
+        if not isinstance(outcome, Done):
+            raise problem_from_outcome(outcome)
 
     def wake(self) -> None:
         """Schedule a call to `Peer.step()`, so that the peer processes its new input."""

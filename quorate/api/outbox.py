@@ -96,7 +96,7 @@ DELETE: Final = Endpoint(
     "DELETE",
     "/v1/outbox/{number}",
     "outbox_delete",
-    "Delete a submission from the outbox, withdrawing it if it has not been delivered",
+    "Withdraw a submission that cannot have reached the cluster, or delete a rejected one",
     bytes,
     permission="submit",
     retry=RetrySafety.NOT_IDEMPOTENT,

@@ -913,13 +913,13 @@ class OutboxEntries(BlockingWrapper[AsyncOutboxEntries]):
         return self._call(lambda target: target.get(number))
 
     def delete(self, number: int) -> None:
-        """Delete an outbox entry. If it has not been delivered to the cluster yet, this withdraws the submission.
+        """Withdraw a waiting outbox entry, or delete a rejected or unreadable one.
 
         Args:
             number: Entry number.
 
         Raises:
-            ConflictError: The entry is being delivered.
+            ConflictError: The entry may have reached the cluster.
         """
         return self._call(lambda target: target.delete(number))
 

@@ -255,6 +255,23 @@ def test_frozen_shard_gives_unknown_outcome_and_outbox_creates_no_duplicate(two:
     assert [task["id"] for task in listed] == stored.json()["ids"]
 
 
+@pytest.mark.parametrize("sent_by", ["request", "outbox"])
+def test_outbox_entry_that_was_sent_to_another_shard_cannot_be_withdrawn(two: ShardedCluster, sent_by: str) -> None:
+    two.start()
+    two.wait_until_ready()
+    assert two.send("b", "POST", "/v1/tasks", echo("default")).status_code == 201  # This opens a connection.
+    two.signal("a", signal.SIGSTOP)
+    if sent_by == "outbox":  # After a failed request, the peer stores a submission without trying to forward it.
+        assert two.send("b", "GET", "/v1/kv/k", headers={"Quorate-Timeout": "0.2"}).status_code == 503
+    sent = two.send("b", "POST", "/v1/tasks?accept=local", echo("default")).headers["Location"]
+    eventually((two.directory / "data/b/outbox.sent").exists, 30.0, "the entry is sent")
+    two.kill("a")
+    unsent = two.send("b", "POST", "/v1/tasks?accept=local", echo("default")).headers["Location"]
+    assert two.send("b", "DELETE", sent).status_code == 409
+    two.restart("b", two.describe())
+    assert [two.send("b", "DELETE", entry).status_code for entry in (sent, unsent)] == [409, 204]
+
+
 def test_stopping_peer_reports_the_forwarded_part_of_a_wait(two: ShardedCluster) -> None:
     two.start()
     two.wait_until_ready()

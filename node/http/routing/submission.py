@@ -66,18 +66,18 @@ async def _store_after_unknown(
     service: HttpService, request: HttpRequest, shard: str, submission: RemoteSubmission, unknown: ProblemError
 ) -> web.StreamResponse:
     try:
-        return await _store(service, request, shard, submission)
+        return await _store(service, request, shard, submission, was_sent=True)
     except ProblemError:
         raise unknown from None  # A rejection would wrongly imply that the other shard has not accepted the tasks.
 
 
 async def _store(
-    service: HttpService, request: HttpRequest, shard: str, submission: RemoteSubmission
+    service: HttpService, request: HttpRequest, shard: str, submission: RemoteSubmission, *, was_sent: bool = False
 ) -> web.StreamResponse:
     body = submission.body
     async with service.admission.admit_submission(count_tasks(body), len(body), request.timeout_s()):
         tasks = await _validate(service, request, shard, submission)
-        return await submit_to_outbox(service, request, tasks, submission)
+        return await submit_to_outbox(service, request, tasks, submission, was_sent=was_sent)
 
 
 async def _validate(

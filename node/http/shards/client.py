@@ -9,7 +9,7 @@ Invariants:
 
 import asyncio
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass
 from functools import partial
@@ -85,6 +85,7 @@ class ShardRequest:
         is_open_ended: Whether the response is a stream that may pause after `timeout_s`, such as an event stream.
         is_critical: Whether the request may exceed the usual limit on requests, as a keepalive must.
         url: The only peer to try, from `ShardClient.peers_of`. By default, all are tried.
+        before_send: Awaited once there is a connection, before the request is written to it.
     """
 
     method: str
@@ -97,6 +98,7 @@ class ShardRequest:
     is_open_ended: bool = False
     is_critical: bool = False
     url: str = ""
+    before_send: Callable[[], Awaitable[None]] | None = None
 
 
 class ShardStream:
@@ -267,6 +269,8 @@ class ShardClient:
         """Send a request and wait for the response headers. The caller must release the connection."""
         connection = await self._pool.acquire(url)
         try:
+            if request.before_send is not None:
+                await request.before_send()
             remaining_s = min(max(deadline - asyncio.get_running_loop().time(), MIN_TIMEOUT_S), MAX_TIMEOUT_S)
             if request.has_deadline:
                 headers["Quorate-Timeout"] = f"{remaining_s:.3f}"

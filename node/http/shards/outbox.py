@@ -20,7 +20,7 @@ from quorate.consensus.islands.outbox import OutboxEntry
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import Done, Refused
 from quorate.node.admission.errors import ProblemError
-from quorate.node.http.ports import Wake
+from quorate.node.http.gateway import PeerGateway
 from quorate.node.http.shards.client import ShardClient, ShardRequest, ShardResponse
 from quorate.node.http.shards.ownership import Ownership
 from quorate.node.http.shards.supervisor import start_supervised
@@ -34,6 +34,7 @@ BYTES_PER_S: Final = 50_000
 """The slowest link that a large submission is given time for."""
 PAUSE_S: Final = 0.5
 RETRY_STATUSES: Final = frozenset({401, 408, 429, 500, 502, 503, 504})
+NOT_DELIVERED_STATUSES: Final = frozenset({401, 429, 503})
 
 
 class _Accepted(msgspec.Struct):
@@ -50,9 +51,9 @@ def derive_ids(seed: TaskId, tag: str) -> Callable[[], TaskId]:
 
 
 class OutboxDelivery:
-    def __init__(self, peer: Peer, wake: Wake, ownership: Ownership, client: ShardClient) -> None:
+    def __init__(self, peer: Peer, gateway: PeerGateway, ownership: Ownership, client: ShardClient) -> None:
         self._peer = peer
-        self._wake = wake
+        self._gateway = gateway
         self._ownership = ownership
         self._client = client
         self._workers: dict[str, asyncio.Task[None]] = {}
@@ -92,8 +93,10 @@ class OutboxDelivery:
             outbox.sending_remote.add(entry.number)
             try:
                 outbox.settle(entry, await self._deliver(shard, entry))
-                self._wake()
+                self._gateway.wake()
             except ProblemError as problem:
+                if problem.status not in NOT_DELIVERED_STATUSES or problem.kind == "unknown":
+                    outbox.maybe_delivered.add(entry.number)
                 if problem.kind == "wrong_shard":
                     self._ownership.suspect(shard)
                 elif not problem.kind.startswith("quota"):
@@ -115,8 +118,13 @@ class OutboxDelivery:
             headers=headers | {name: value for name, value in optional.items() if value},
             body=submission.body,
             timeout_s=TIMEOUT_S + len(submission.body) / BYTES_PER_S,
+            before_send=partial(self._record_sending, entry.number),
         )
         return _to_outcome(await self._client.send(shard, request))
+
+    async def _record_sending(self, number: int) -> None:
+        self._peer.islands.outbox.record_sending(number)
+        await self._gateway.flush(TIMEOUT_S)
 
 
 def _quote(key: str) -> str:

@@ -38,7 +38,7 @@ class Sharding:
         self.settings = settings
         self.client = ShardClient(settings, peer.id, is_trusted)
         self.ownership = Ownership(peer, settings, gateway, history, self.client)
-        self.outbox = OutboxDelivery(peer, gateway.wake, self.ownership, self.client)
+        self.outbox = OutboxDelivery(peer, gateway, self.ownership, self.client)
         self.revocations = RevocationExchange(peer, gateway, self.ownership, self.client, requires_auth=requires_auth)
         self.ownership.fetch_revocations = self.revocations.exchange
 

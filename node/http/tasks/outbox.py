@@ -1,6 +1,6 @@
 """`POST /v1/tasks?accept=local` and `/v1/outbox`: accepts submissions locally while the peer has no quorum.
 
-Invariant: 201 means that a majority has stored the task, and 202 that only this peer has. The server responds with 202
+Invariant: 201 means that a majority has stored the task, and 202 that this peer has. The server responds with 202
 only if the caller opted in.
 """
 
@@ -37,10 +37,15 @@ def accepts_locally(query: dict[str, str]) -> bool:
 
 
 async def submit_to_outbox(
-    service: HttpService, request: HttpRequest, tasks: Sequence[NewTask], remote: RemoteSubmission | None = None
+    service: HttpService,
+    request: HttpRequest,
+    tasks: Sequence[NewTask],
+    remote: RemoteSubmission | None = None,
+    *,
+    was_sent: bool = False,
 ) -> web.Response:
     """Store the tasks in the outbox and respond with 202."""
-    outcome, _ = await service.gateway.submit_to_outbox(tasks, request.timeout_s(), remote)
+    outcome, _ = await service.gateway.submit_to_outbox(tasks, request.timeout_s(), remote, was_sent=was_sent)
     if not isinstance(outcome, Done):
         raise problem_from_outcome(outcome)
     entry = service.peer.islands.outbox.entries[int(outcome.value[0])]
@@ -71,20 +76,21 @@ async def get_entry(service: HttpService, request: HttpRequest) -> web.StreamRes
 
 @route(api.DELETE)
 async def delete_entry(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    """Delete a submission from this peer's outbox. If it has not reached the cluster yet, this withdraws it."""
+    """Delete a submission from this peer's outbox. If it cannot have reached the cluster, this withdraws it."""
     entry = _require_entry(service, request)
     request.caller.check_withdrawal(entry.principal, _namespaces_of(entry), "number")
+    timeout_s = request.timeout_s()
     if not service.peer.islands.outbox.delete(entry.number):
         raise ProblemError(
             409,
             "conflict",
             (
-                "it is too late to withdraw this submission from the outbox: it is being delivered to "
-                "the cluster, or its tasks have already started during a network partition"
+                "it is too late to withdraw this submission from the outbox: it may have reached the cluster, or its "
+                "tasks have started during a network partition; cancel the tasks once the entry is delivered"
             ),
             field="number",
         )
-    service.gateway.wake()
+    await service.gateway.flush(timeout_s)  # Otherwise a crash could bring the entry back.
     return service.responses.json(b"", status=204)
 
 

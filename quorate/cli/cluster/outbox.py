@@ -65,7 +65,7 @@ def list_entries(connection: CliConnection) -> None:
 def delete(connection: CliConnection, number: int) -> None:
     """Delete an entry from the peer's outbox.
 
-    If the entry has not been delivered to the cluster yet, its submission is withdrawn.
+    A waiting entry is withdrawn. The command fails if the entry may have reached the cluster.
     """
     with connection.client() as client:
         client.outbox.delete(number)

@@ -76,12 +76,12 @@ class AsyncOutboxEntries(AsyncResource):
         return await self._transport.call(outbox_api.GET, number)
 
     async def delete(self, number: int) -> None:
-        """Delete an outbox entry. If it has not been delivered to the cluster yet, this withdraws the submission.
+        """Withdraw a waiting outbox entry, or delete a rejected or unreadable one.
 
         Args:
             number: Entry number.
 
         Raises:
-            ConflictError: The entry is being delivered.
+            ConflictError: The entry may have reached the cluster.
         """
         await self._transport.call(outbox_api.DELETE, number)

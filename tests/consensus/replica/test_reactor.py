@@ -60,7 +60,7 @@ def test_installing_snapshot_notifies_only_subscribers_that_missed_events() -> N
 def test_buffer_does_not_retain_a_result_that_is_added_to_an_earlier_record() -> None:
     log, reactor = LogHarness(), Reactor(100, 1 << 20)
     log.open()
-    woken: list[Task] = []
+    woken: list[Task | None] = []
     reactor.wait(id_of(1), woken.append)
     for action in (lambda: log.submit(new(1)), lambda: log.claim(1), lambda: log.succeed(1, bytes(200_000))):
         action()
@@ -69,7 +69,7 @@ def test_buffer_does_not_retain_a_result_that_is_added_to_an_earlier_record() ->
     reactor.subscribe((0, 0), received.extend)
     assert [item.event.kind for item in received] == ["submitted", "running", "succeeded"]
     assert len(msgspec.msgpack.encode(received)) < 2_000
-    assert [task.result for task in woken] == [bytes(200_000)]
+    assert [task and task.result for task in woken] == [bytes(200_000)]
 
 
 def test_events_dropped_for_their_size_are_reported_as_a_gap() -> None:

@@ -150,6 +150,29 @@ def test_full_outbox_rejects_entries_until_one_is_deleted(
         assert running(world, island).islands.outbox.waiting == 2
 
 
+def test_entry_that_may_have_been_delivered_cannot_be_withdrawn() -> None:
+    world = cluster()
+    leader = leader_id(world)
+    site = others(world, leader)[0]
+    world.run(1.0)
+    world.network.stall(leader, site)
+    sent = outbox_entry(world, site, accept(world, site))
+    task = sent.ids[0]
+    assert world.run_until(lambda: running(world, leader).find(task) is not None, 1.0)
+    world.run(15.0)
+    unsent = outbox_entry(world, site, accept(world, site))
+    assert not running(world, site).islands.outbox.delete(sent.number)
+    with world.partition(site):
+        world.lose_power(site)
+        world.start(site)
+        world.run(3.0)
+        assert not running(world, site).islands.outbox.delete(sent.number)
+        assert running(world, site).islands.outbox.delete(unsent.number)
+    world.network.unstall(leader, site)
+    assert wait_until_drained(world, site)
+    assert not running(world, site).islands.outbox.delete(sent.number)
+
+
 def test_outbox_sequence_numbers_are_not_reused_after_restart() -> None:
     world = cluster()
     island = others(world, leader_id(world))[0]
