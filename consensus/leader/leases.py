@@ -242,6 +242,10 @@ class LeaseTracker:
             due = min(due, silence_at)
         return due + self._stalled_s
 
+    def peer_ttls_s(self) -> dict[str, float]:
+        """Return the time that each peer session has left unless it is renewed."""
+        return self._peers.remaining_s(self._running_time(self._replica.now()))
+
     def client_ttls_s(self) -> dict[str, float]:
         """Return the time that each client session has left unless it is renewed."""
         return self._clients.remaining_s(self._running_time(self._replica.now()))
@@ -258,6 +262,7 @@ class LeaseTracker:
     def take_expiry(self, now: float, index: int) -> Expiry:
         """Remove and return the overdue sessions for the log entry that the caller appends at `index`."""
         machine, running = self._replica.machine, self._running_time(now) + ROUNDING_S
+        self._replica.ports.failpoints.hit("lease.expire")
         self._expiry_index = index
         if peers := self._peers.take_overdue(running, 1):
             return Expiry(peer=SessionRef(peers[0], machine.sessions[peers[0]].opened_index))

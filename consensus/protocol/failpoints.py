@@ -97,6 +97,7 @@ FAILPOINTS: Mapping[str, str] = MappingProxyType(
         # coordination
         "keepalive.send": "client keepalives are received but not sent to the leader",
         "keepalive.accept": "the leader has received a keepalive but not confirmed its leadership",
+        "lease.expire": "the leader has decided to expire a session but not appended the entry",
         "waiter.wake": "a wait has ended, but the local waiter is not notified",
         # minority partitions
         "outbox.write": "an outbox entry is about to be written",

@@ -6,7 +6,7 @@ from quorate.consensus.protocol.lineage import Lineage
 from quorate.consensus.protocol.ports import Clock, PeerId
 from quorate.consensus.raft.components import RaftComponents
 from quorate.consensus.raft.core.context import RaftContext
-from quorate.consensus.raft.core.log import REGULAR
+from quorate.consensus.raft.core.log import REGULAR, RaftLog
 from quorate.consensus.raft.core.state import RaftState
 from quorate.consensus.raft.progress import FollowerProgress
 
@@ -35,6 +35,11 @@ class RaftView(RaftState):
         if name in ("_components", "_core"):
             raise RuntimeError("call Raft.open() first")
         raise AttributeError(name)
+
+    @property
+    def log(self) -> RaftLog:
+        """The entries in memory, which the simulator compares with the disk."""
+        return self._core.log
 
     @property
     def last_term(self) -> int:

@@ -15,14 +15,24 @@ from quorate.netsim.checkers.core.commits import CommitTracker, FlushedMajority
 from quorate.netsim.checkers.core.durable_log import DurableLogs
 from quorate.netsim.checkers.core.event_log import MergedEventLog
 from quorate.netsim.checkers.core.ledger import Ledger
-from quorate.netsim.checkers.core.liveness import SETTLE_WITHIN_S, HistoriesEqual, ReplicasConverge, TasksFinish
+from quorate.netsim.checkers.core.liveness import (
+    SETTLE_WITHIN_S,
+    HistoriesEqual,
+    ReplicasConverge,
+    TasksFinish,
+    detect_busy_loop,
+)
 from quorate.netsim.checkers.core.monitor import InvariantMonitor
 from quorate.netsim.checkers.core.progress import ProgressTracker
 from quorate.netsim.checkers.islands.conflicts import ConflictResolutionChecker
 from quorate.netsim.checkers.islands.offline import island_checkers
 from quorate.netsim.checkers.islands.reconciliation import OfflineResultsAccounted
 from quorate.netsim.checkers.raft.alarms import NoFalseAlarm
+from quorate.netsim.checkers.raft.configurations import ConfigurationInForce
+from quorate.netsim.checkers.raft.confirmations import LeadershipConfirmed
+from quorate.netsim.checkers.raft.durability import DurableClaims, EarnedQuorums, SentMessages
 from quorate.netsim.checkers.raft.elections import LeaderCompleteness, OneLeader
+from quorate.netsim.checkers.raft.leases import LeasesHonored, SessionsSettle
 from quorate.netsim.checkers.raft.log_consistency import LogMatching
 from quorate.netsim.checkers.raft.reads import ReadsSeeAcknowledged
 from quorate.netsim.checkers.raft.revocations import RevocationsHold
@@ -119,15 +129,34 @@ def all_checkers(world: World, record: ClientRecord) -> list[Checker]:
     ]
 
 
-def _core_checkers(
-    world: World,
-    record: ClientRecord,
-    progress: ProgressTracker,
-    event_log: MergedEventLog,
-    logs: DurableLogs,
-    commits: CommitTracker,
+def raft_checkers(world: World, record: ClientRecord) -> list[Checker]:
+    """Create the checkers for a scenario without tasks (`Conditions.raft_only`).
+
+    They include checkers that examine every step and message, and so report a bug before it loses data or a lease.
+    """
+    detect_busy_loop(world)
+    progress, logs, sent = ProgressTracker(), DurableLogs(world), SentMessages(world)
+    event_log, commits = MergedEventLog(), CommitTracker(progress, logs)
+    return [
+        *_log_checkers(world, progress, event_log, logs, commits),
+        DurableClaims(world, logs, sent),
+        EarnedQuorums(sent),
+        ConfigurationInForce(commits),
+        LeadershipConfirmed(record, commits, sent),
+        LeasesHonored(world, record, event_log),
+        Ledger(progress, event_log, logs, commits),
+        OneResponse(world, record),
+        NoFalseAlarm(),
+        RevocationsHold(world),
+        ReplicasConverge(world),
+        SessionsSettle(world),
+    ]
+
+
+def _log_checkers(
+    world: World, progress: ProgressTracker, event_log: MergedEventLog, logs: DurableLogs, commits: CommitTracker
 ) -> list[Checker]:
-    """Create the checkers for Raft, fencing tokens and results."""
+    """Create the checkers for the replicated log and state."""
     disks = DiskTracker()
     return [
         progress,
@@ -141,6 +170,20 @@ def _core_checkers(
         VotersCaughtUp(world, logs, commits, disks),
         EqualStates(progress),
         FullStates(world, progress),
+    ]
+
+
+def _core_checkers(
+    world: World,
+    record: ClientRecord,
+    progress: ProgressTracker,
+    event_log: MergedEventLog,
+    logs: DurableLogs,
+    commits: CommitTracker,
+) -> list[Checker]:
+    """Create the checkers for Raft, fencing tokens and results."""
+    return [
+        *_log_checkers(world, progress, event_log, logs, commits),
         IncreasingFences(world, event_log),
         OneHolder(event_log),
         WithdrawnNeverStarted(world, event_log),
@@ -243,4 +286,5 @@ __all__ = [
     "all_checkers",
     "application_checkers",
     "checkers_for_partial_run",
+    "raft_checkers",
 ]

@@ -62,6 +62,7 @@ FAULT_TEXT = {
     "kill_twice": "{on} is killed, and killed again during recovery",
     "version": "another version is installed on {on}",
     "transfer": "a leadership transfer starts",
+    "campaign": "a follower starts an election",
     "revoke": "{on} requests the revocation of a token",
     "impostor": "removed and unknown peers send forged messages to {on}",
     "member": "the role of {on} changes to {amount}",
@@ -96,6 +97,10 @@ AMOUNT_TEXT = {
 }
 """Text that is appended to a fault's description to show its size, such as " by 0.5 s", by fault kind."""
 CONTROL_TEXT = {
+    "open_session": "open the session {key}",
+    "keepalive": "renew the session {key}",
+    "close_session": "close the session {key}",
+    "reopen_peer_session": "open its own session again",
     "set_schedule": "set the schedule {key}",
     "delete_schedule": "delete the schedule {key}",
     "pause_schedule": "pause the schedule {key}",
@@ -194,9 +199,9 @@ class EventFormatter:
             kind, kind.replace("_", " ") + " of {on}"
         )
         text = text.format(on=on, to=to, amount=amount)
-        return text + (
-            AMOUNT_TEXT[kind].format(amount) if kind in AMOUNT_TEXT and isinstance(amount, int | float) else ""
-        )
+        if kind in AMOUNT_TEXT and isinstance(amount, int | float):
+            text += AMOUNT_TEXT[kind].format(amount)
+        return f"{text} (at {fields['when']})" if "when" in fields else text
 
     def describe_request(self, event: TraceEvent) -> str:
         """Describe a request, such as "a client asks c to submit k7"."""

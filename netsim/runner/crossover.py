@@ -19,10 +19,12 @@ from quorate.netsim.world.clock import SeededEntropy
 def pick_parents(rng: SeededEntropy, count: int) -> list[Profile]:
     """Pick `count` distinct scenario profiles to combine, excluding those that are already combinations.
 
-    Sharded profiles are excluded too. A seed selects its parents by position, so another candidate would change the
-    scenario of every seed that a test relies on.
+    Sharded profiles and those without tasks are excluded too. A seed selects its parents by position, so another
+    candidate would change the scenario of every seed that a test relies on.
     """
-    candidates = [p for p in PROFILES.values() if p.parent_count is None and not p.conditions.sharded]
+    candidates = [
+        p for p in PROFILES.values() if p.parent_count is None and not (p.conditions.sharded or p.conditions.raft_only)
+    ]
     return [candidates.pop(rng.below(len(candidates))) for _ in range(count)]
 
 

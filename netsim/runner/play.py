@@ -14,7 +14,7 @@ from contextlib import contextmanager
 import msgspec
 
 from quorate.consensus.protocol.commands import Claim
-from quorate.netsim.checkers import SETTLE_WITHIN_S, InvariantMonitor, all_checkers
+from quorate.netsim.checkers import SETTLE_WITHIN_S, InvariantMonitor, all_checkers, raft_checkers
 from quorate.netsim.runner.profiles import Profile
 from quorate.netsim.runner.swarm import expand_load, generate_scenario
 from quorate.netsim.scenario.scenario import Scenario
@@ -71,25 +71,41 @@ def run(seed: int, profile: Profile) -> RunReport:
     return outcome.report
 
 
+@contextmanager
+def _no_garbage_collection() -> Iterator[None]:
+    """Disable the cycle collector. A run creates few cycles, and collection costs about 10% of the time.
+
+    The collector is enabled only once the world is unreachable, so that one young collection frees all of it.
+    """
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        yield
+    finally:
+        if was_enabled:
+            gc.enable()
+
+
+@_no_garbage_collection()
 def play(scenario: Scenario, *, trace: Trace | None = None, observers: Sequence[Observer] = ()) -> RunOutcome:
     """Run a scenario. A failed check or an exception in a peer is returned as the outcome's `violation`."""
     scenario = expand_load(scenario)
     world = World(scenario.seed, conditions=scenario.conditions, trace=trace)
     clients = SimClients(world)
-    monitor = InvariantMonitor(world, all_checkers(world, clients.record))
+    create_checkers = raft_checkers if scenario.conditions.raft_only else all_checkers
+    monitor = InvariantMonitor(world, create_checkers(world, clients.record))
     world.watchers.append(monitor.step)
     violation: Violation | None = None
-    with _no_garbage_collection():
-        try:
-            for observe in observers:
-                observe(world)
-            _play(world, scenario, clients, monitor)
-        except Violation as error:
-            violation = error
-        except AssertionError as error:
-            violation = Violation("assertion", _last_lines(error))
-        except Exception as error:  # noqa: BLE001 - any exception in a peer is a bug to report
-            violation = Violation("no_exception", _last_lines(error))
+    try:
+        for observe in observers:
+            observe(world)
+        _play(world, scenario, clients, monitor)
+    except Violation as error:
+        violation = error
+    except AssertionError as error:
+        violation = Violation("assertion", _last_lines(error))
+    except Exception as error:  # noqa: BLE001 - any exception in a peer is a bug to report
+        violation = Violation("no_exception", _last_lines(error))
     if violation is not None:
         violation.at = world.now
         world.trace.record(world.now, "violation", check=violation.check, text=violation.text)
@@ -118,8 +134,9 @@ def _play(world: World, scenario: Scenario, clients: SimClients, monitor: Invari
         world.run(POLL_S)
     world.trace.record(world.now, "settled")
     monitor.end()
-    run_until_tombstones_deleted(world)
-    monitor.end()
+    if not scenario.conditions.raft_only:
+        run_until_tombstones_deleted(world)
+        monitor.end()
 
 
 def run_until_tombstones_deleted(world: World) -> None:
@@ -150,18 +167,6 @@ def _report(world: World, scenario: Scenario, clients: SimClients, monitor: Inva
         failpoints=dict(sorted(world.reached.items())),
         checks=monitor.check_counts(),
     )
-
-
-@contextmanager
-def _no_garbage_collection() -> Iterator[None]:
-    """Disable the cycle collector. A run creates few cycles, and collection costs about 10% of the time."""
-    was_enabled = gc.isenabled()
-    gc.disable()
-    try:
-        yield
-    finally:
-        if was_enabled:
-            gc.enable()
 
 
 def _last_lines(error: BaseException) -> str:

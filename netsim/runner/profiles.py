@@ -68,6 +68,8 @@ class Profile(msgspec.Struct, frozen=True, kw_only=True):
     """The environment settings that all scenarios generated from this profile share."""
     parent_count: tuple[int, int] | None = None
     """If set, each scenario combines several other profiles. This is their (minimum, maximum) number."""
+    seed_factor: int = 1
+    """How many seeds a soak test or a search for a mutant runs for each seed of a profile with the usual cost."""
 
 
 PROFILES = {
@@ -435,6 +437,21 @@ PROFILES = {
             snapshot_entries=FREQUENT_SNAPSHOTS,
             keep_entries=(5, 30),
             conditions=Conditions(sharded=True),
+        ),
+        Profile(
+            name="raft",
+            faults={},  # `aimed.py` generates the faults and operations.
+            seed_factor=50,
+            seconds=4.0,
+            rate=(4.0, 9.0),
+            fault_interval_s=(0.3, 0.9),
+            snapshot_entries=(4, 30),
+            keep_entries=(1, 6),
+            segment_bytes=(2_048, 8_192),
+            step_delay_s=(0.0, 0.03),
+            conditions=Conditions(
+                raft_only=True, heartbeat_s=0.3, election_s=(0.95, 1.35), session_ttl_s=1.6, drift=0.02, deadline_s=2.0
+            ),
         ),
         Profile(name="crossed", faults={}, parent_count=(2, 5), seconds=20.0, rate=(2.0, 8.0)),
     )

@@ -25,6 +25,7 @@ from quorate.netsim.runner.campaign import (
     profile_names,
     run,
 )
+from quorate.netsim.runner.profiles import PROFILES
 
 TABLE = Path(".soak/table.json")
 MAX_TABLE_BYTES = 64 * 1024 * 1024
@@ -93,7 +94,8 @@ def soak(
     """Run simulations with new seeds and add their results to the file at `path`.
 
     Yields each result together with the totals for the current code revision. Stops at the first failure, when
-    `should_continue` returns False, or when each scenario profile has run `goal` seeds on this revision.
+    `should_continue` returns False, or when each scenario profile has run `goal` seeds, times its
+    `seed_factor`, on this revision.
     """
     state = load(path)
     stats = state.commits.setdefault(commit, empty_stats())
@@ -117,7 +119,10 @@ def soak(
 
 def remaining_seeds(stats: CampaignStats, profiles: tuple[str, ...], goal: int) -> dict[str, int]:
     """Return the number of seeds that each profile still has to run. Empty `profiles` means all profiles."""
-    return {name: max(0, goal - stats.profiles.get(name, ProfileStats()).seeds) for name in profiles or profile_names()}
+    return {
+        name: max(0, goal * PROFILES[name].seed_factor - stats.profiles.get(name, ProfileStats()).seeds)
+        for name in profiles or profile_names()
+    }
 
 
 def _generate_jobs(remaining: dict[str, int], first: dict[str, int]) -> Iterator[CampaignJob]:
@@ -125,10 +130,11 @@ def _generate_jobs(remaining: dict[str, int], first: dict[str, int]) -> Iterator
 
     This keeps the profiles about equally covered if the soak test is interrupted.
     """
-    for left in range(max(remaining.values()), 0, -1):
-        yield from (
-            CampaignJob(name, first.get(name, 0) + count - left) for name, count in remaining.items() if count >= left
-        )
+    factors = {name: PROFILES[name].seed_factor for name in remaining}
+    for rounds in range(max(-(-count // factors[name]) for name, count in remaining.items()), 0, -1):
+        for name, count in remaining.items():
+            for left in range(min(count, rounds * factors[name]), (rounds - 1) * factors[name], -1):
+                yield CampaignJob(name, first.get(name, 0) + count - left)
 
 
 def scenario_jobs(first: int) -> list[CampaignJob]:

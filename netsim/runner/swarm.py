@@ -12,6 +12,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from quorate.consensus.protocol.levels import NEWEST
+from quorate.netsim.runner.aimed import generate_aimed_scenario
 from quorate.netsim.runner.crossover import combine_profiles, pick_parents
 from quorate.netsim.runner.profiles import Profile
 from quorate.netsim.scenario.scenario import Fault, Load, Operation, Scenario, peer_names
@@ -61,7 +62,8 @@ class FaultRanges(NamedTuple):
     is_cluster_wide: bool = False
 
 
-_POINTS = [point for point in FAILPOINT_ORDER if point not in ISLAND_FAILPOINTS]
+_POINTS = [point for point in FAILPOINT_ORDER if point not in (*ISLAND_FAILPOINTS, "lease.expire")]
+"""The failpoints that most workloads reach."""
 FAULT_RANGES: dict[str, FaultRanges] = {
     "partition": FaultRanges((0.3, 3.0), multi_target=True),
     "partial": FaultRanges((0.3, 3.0), has_other_side=True),
@@ -84,6 +86,7 @@ FAULT_RANGES: dict[str, FaultRanges] = {
     "kill_twice": FaultRanges((0.5, 2.0), lambda rng: round(rng.between(0.01, 0.4), 3)),
     "version": FaultRanges((0.05, 1.0), lambda rng: float(NEWEST - rng.with_probability(0.35))),
     "transfer": FaultRanges(None, is_cluster_wide=True),
+    "campaign": FaultRanges(None),
     "member": FaultRanges(None, lambda rng: ("voter", "voter", "nonvoter", "out")[rng.below(4)]),
     "revoke": FaultRanges(None),
     "impostor": FaultRanges(None),
@@ -112,6 +115,8 @@ def generate_scenario(seed: int, profile: Profile) -> Scenario:
         segment_bytes=_random_int(rng, profile.segment_bytes),
         step_delay_s=round(rng.between(*profile.step_delay_s), 5),
     )
+    if conditions.raft_only:
+        return generate_aimed_scenario(seed, profile, conditions, rng)
     rate = round(rng.between(*profile.rate), 1)
     return Scenario(
         name=f"{profile.name} {seed}",

@@ -39,6 +39,7 @@ from quorate.netsim.scenario.scenario import (
     MAX_PEERS,
     MAX_SECONDS,
     OUTBOX_OPERATIONS,
+    SESSION_OPERATIONS,
     SHARD_OPERATIONS,
     Conditions,
     Fault,
@@ -51,6 +52,7 @@ from quorate.netsim.scenario.scenario import (
 )
 from quorate.netsim.workload.dags import leaves
 from quorate.netsim.workload.generators import GENERATORS
+from quorate.netsim.world.failpoints import ALL_FAILPOINTS
 from quorate.netsim.world.faults.registry import FAULT_KINDS
 
 MAX_RATE = 10_000.0
@@ -68,6 +70,7 @@ OPERATIONS = (
     *CONTROL_OPERATIONS,
     *OUTBOX_OPERATIONS,
     *COORDINATION_OPERATIONS,
+    *SESSION_OPERATIONS,
 )
 PARAMS_TYPES: dict[str, type[msgspec.Struct]] = {
     "set_schedule": ScheduleParams,
@@ -114,6 +117,7 @@ def find_problems(scenario: Scenario) -> Iterator[ScenarioProblem]:
     yield from _check_conditions(scenario.conditions)
     yield from _check_versions(scenario)
     yield from _check_sharding(scenario)
+    yield from _check_raft_only(scenario)
     if scenario.load is not None:
         yield from _check_load(scenario.load, scenario.seconds)
     peers = peer_names(scenario.conditions.peers)
@@ -142,6 +146,9 @@ def _check_conditions(conditions: Conditions) -> Iterator[ScenarioProblem]:
     yield from _check_range("conditions.leader_min_tenure_s", conditions.leader_min_tenure_s, 0.0, MAX_SECONDS)
     yield from _check_range("conditions.drift", conditions.drift, 0.0, RATE_BOUND / 2)
     yield from _check_range("conditions.initial_level", conditions.initial_level, OLDEST, NEWEST)
+    yield from _check_range("conditions.heartbeat_s", conditions.heartbeat_s, 0.001, conditions.election_s[0] / 3.01)
+    yield from _check_range("conditions.election_s", conditions.election_s[1], conditions.election_s[0] + 0.001, 10.0)
+    yield from _check_range("conditions.session_ttl_s", conditions.session_ttl_s, 0.1, MAX_SECONDS)
     yield from _check_topology(conditions)
     for name in ("snapshot_entries", "keep_entries", "pending_ops", "segment_bytes", "events_kept", "tombstone_bytes"):
         yield from _check_range(f"conditions.{name}", getattr(conditions, name), 1, 1 << 40)
@@ -164,6 +171,13 @@ def _check_sharding(scenario: Scenario) -> Iterator[ScenarioProblem]:
         yield ScenarioProblem(
             "conditions.sharded", "the scenario moves namespaces, but has no shards", "set it to true"
         )
+
+
+def _check_raft_only(scenario: Scenario) -> Iterator[ScenarioProblem]:
+    unchecked = {operation.do for operation in scenario.operations} - {"read", *SESSION_OPERATIONS}
+    if scenario.conditions.raft_only and (unchecked or scenario.load is not None):
+        hint = f"remove `load`, and use only the operations read, {join_names(SESSION_OPERATIONS)}"
+        yield ScenarioProblem("conditions.raft_only", "the scenario has requests that would not be checked", hint)
 
 
 def _check_topology(conditions: Conditions) -> Iterator[ScenarioProblem]:
@@ -234,13 +248,16 @@ def _check_fault(path: str, fault: Fault, peers: tuple[str, ...]) -> Iterator[Sc
         yield from _check_unused_fields(path, fault)
     if fault.for_s is not None:
         yield from _check_range(f"{path}.for_s", fault.for_s, 0.0, MAX_SECONDS)
+    if fault.when and fault.when not in ALL_FAILPOINTS:
+        yield ScenarioProblem(f"{path}.when", f"got {fault.when!r}", "use the name of a failpoint, such as wal.append")
+    roles = (*ROLES, "trigger") if fault.when else ROLES
     for field in ("on", "to"):
         for name in getattr(fault, field):
-            if name not in peers and name not in ROLES:
+            if name not in peers and name not in roles:
                 yield ScenarioProblem(
                     f"{path}.{field}",
                     f"got {name!r}",
-                    f"use a peer ({join_names(peers)}) or a role ({join_names(ROLES)})",
+                    f"use a peer ({join_names(peers)}) or a role ({join_names(roles)})",
                 )
 
 

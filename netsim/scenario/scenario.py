@@ -46,6 +46,10 @@ class Conditions(_Data, frozen=True):
     """The timeout of every request."""
     drift: float = 0.0
     """How much faster or slower than simulation time a peer's clock may run, as a fraction (0.01 means 1%)."""
+    heartbeat_s: float = 0.1
+    election_s: tuple[float, float] = (0.6, 1.2)
+    session_ttl_s: float = 5.0
+    """The TTL of the peers' own sessions."""
     snapshot_entries: int = 400
     keep_entries: int = 100
     pending_ops: int = 6_000
@@ -79,6 +83,8 @@ class Conditions(_Data, frozen=True):
     """Whether to lose, duplicate and reorder individual frames, which TCP never does."""
     sharded: bool = False
     """Whether the peers form the default shard of a sharded cluster. The workload plays the other shards."""
+    raft_only: bool = False
+    """Whether to check only Raft and leases, but after every step and message. The scenario cannot contain tasks."""
 
 
 class Fault(_Data, frozen=True):
@@ -91,6 +97,8 @@ class Fault(_Data, frozen=True):
         to: The peers or roles on the other side of a network fault.
         for_s: Duration. None means until the cluster is healed.
         amount: A parameter whose meaning and unit depend on the kind.
+        when: A failpoint. If set, the fault starts as soon as any peer has passed that failpoint after the time `at`.
+            The role `trigger` then selects that peer.
     """
 
     at: float
@@ -99,6 +107,7 @@ class Fault(_Data, frozen=True):
     to: tuple[str, ...] = ()
     for_s: float | None = None
     amount: float | str | None = None
+    when: str = ""
 
 
 class TaskFlow(_Data, frozen=True, tag="task"):
@@ -141,7 +150,7 @@ class Operation(_Data, frozen=True):
     Attributes:
         at: Start time, in virtual seconds.
         do: `submit`, `cancel`, `retry`, `read` (a read index), `get` (one task), `list`, `wait` (for a task to end),
-            `subscribe` (to events), or a control, outbox or coordination operation.
+            `subscribe` (to events), or a control, outbox, coordination or session operation.
         via: The peer that receives the request, or `any`.
         key: The idempotency key of the task, or the name of the object that the operation targets.
         flow: The tasks to submit.
@@ -180,6 +189,8 @@ OUTBOX_OPERATIONS = ("submit_outbox",)
 """Operations that a peer accepts even without a quorum."""
 COORDINATION_OPERATIONS = ("acquire", "arrive", "count_down", "vote", "rate_limit", "increment")
 """Operations on locks, barriers, latches, votes, rate limiters and counters. The key is the primitive's name."""
+SESSION_OPERATIONS = ("open_session", "keepalive", "close_session", "reopen_peer_session")
+"""Single requests that are never retried. The key names a client session, or the peer's new version label."""
 
 
 class Load(_Data, frozen=True):

@@ -68,7 +68,7 @@ FAILPOINT_ORDER = (
     "send.append", "send.reject", "send.snapshot_chunk", "session.lost", "session.renew", "snapshot.begin",
     "snapshot.chunk", "snapshot.drop", "snapshot.rename", "snapshot.taken", "term.adopt", "term.save", "waiter.wake",
     "vote.request", "vote.count", "vote.grant", "vote.save", "work.done", "work.finish", "work.start",
-    "keepalive.accept",
+    "keepalive.accept", "lease.expire",
 )  # fmt: skip
 """All failpoints, in a fixed order so that a given seed always selects the same one.
 

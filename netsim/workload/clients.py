@@ -15,6 +15,7 @@ from quorate.netsim.scenario.scenario import (
     CONTROL_OPERATIONS,
     COORDINATION_OPERATIONS,
     OUTBOX_OPERATIONS,
+    SESSION_OPERATIONS,
     Flow,
     Operation,
     TaskFlow,
@@ -24,6 +25,7 @@ from quorate.netsim.workload.controls import ControlClient
 from quorate.netsim.workload.coordination import CoordinationClients
 from quorate.netsim.workload.dags import build_tasks
 from quorate.netsim.workload.outbox import SimOutboxClient
+from quorate.netsim.workload.sessions import send_session_request
 from quorate.netsim.workload.slow_clients import SlowClients, pick_live_host
 from quorate.netsim.world.clock import SeededEntropy
 from quorate.netsim.world.host import SimHost
@@ -156,6 +158,8 @@ class SimClients:
             self._slow.subscribe(operation, rng)
         elif do in COORDINATION_OPERATIONS:
             self._coordination.start(operation, rng)
+        elif do in SESSION_OPERATIONS:
+            send_session_request(self._world, self.record, operation, rng)
         elif do in OUTBOX_OPERATIONS:
             self._outbox.submit(operation, rng)
         elif do in CONTROL_OPERATIONS:

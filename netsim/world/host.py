@@ -187,6 +187,8 @@ class TracedFailpoints(SimFailpoints):
     def hit(self, point: str) -> None:
         # Hot path: most failpoints only need to be counted.
         self._reached[point] += 1
+        if point in self._world.aimed_faults:
+            self._world.trigger_faults(point, self._sim_host.id)
         if point in self._sim_host.watched_points:
             self._on_watched(point)
 

@@ -9,7 +9,7 @@ Invariants:
   accumulate.
 """
 
-from collections.abc import Container, Iterator, Mapping
+from collections.abc import Callable, Container, Iterator, Mapping
 from typing import Any, Protocol
 
 from quorate.consensus.protocol.lineage import Lineage
@@ -125,6 +125,8 @@ class SimNetwork:
             (a, b): SimLink(a, b, world.stream(f"link {a} {b}")) for a in world.ids for b in world.ids if a != b
         }
         self.dropped_connections = 0
+        self.send_watchers: list[Callable[[PeerId, PeerId, bytes], None]] = []
+        """Called with the source, the target and the frame whenever a peer sends on a connection."""
 
     # --- Sending
 
@@ -136,6 +138,8 @@ class SimNetwork:
             return False
         if self._world.trace.messages:
             self._world.trace_message(source, target, frame)
+        for watcher in self.send_watchers:
+            watcher(source, target, frame)
         if connection.half_open:
             return True  # The frame is silently lost, and the sender gets no reset.
         if link.blocked or link.stalled:

@@ -280,7 +280,7 @@ class World(ProcessLifecycle, FaultInjector):
                 self.install(peer_id, NEWEST)
             if host.peer is None and host.startup_error is None:
                 self.try_start(peer_id)
-        if self.conditions.spares:
+        if self.conditions.spares or self.conditions.raft_only:
             self._add_missing_members()
 
     def _add_missing_members(self) -> None:
@@ -290,7 +290,8 @@ class World(ProcessLifecycle, FaultInjector):
         if leader is not None and outside:
             leader.raft.change(ConfChange(outside[0], "voter"))
             self.wake(leader.id)
-        if outside:
+        # Aimed faults often leave a removal in flight, of which this leader may not know.
+        if outside or self.conditions.raft_only:
             self.after(OPERATOR_POLL_S, self._add_missing_members)
 
     # --- Queries

@@ -13,6 +13,7 @@ class CheckTrigger(Enum):
     keeps simulations fast.
     """
 
+    STEP = "every step"
     PERIODIC = "several times per virtual second"
     ROLE_CHANGE = "role or term of the peer changed"
     STATE_CHANGE = "role, term, commit index or state of the peer changed"

@@ -171,6 +171,19 @@ class NamespaceWrite(NamedTuple):
     at_response: OwnerRecord | None = None
 
 
+class LeaseGrant(NamedTuple):
+    """A confirmation that a session lasts until the simulation time `until`.
+
+    `applied` and `term` are the applied index and the term of the peer that gave the confirmation.
+    """
+
+    is_peer: bool
+    session: str
+    until: float
+    applied: int
+    term: int
+
+
 class ClientRecord:
     def __init__(self) -> None:
         self.streams: list[ObservedStream] = []
@@ -190,6 +203,7 @@ class ClientRecord:
         """Idempotency keys of tasks that a deadline may cancel without a client request."""
         self.purged: dict[TaskId, ObservedPurge] = {}
         """Tasks whose purge was acknowledged."""
+        self.lease_grants: list[LeaseGrant] = []
         self.coordination = CoordinationRecord()
         self.outbox_receipts: list[OutboxReceipt] = []
         self.outbox_keys: dict[TaskId, str] = {}

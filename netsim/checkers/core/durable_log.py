@@ -13,10 +13,12 @@ from quorate.consensus.storage.wal import segment_name, segment_number
 from quorate.consensus.storage.wal_format import (
     ENTRY,
     HEADER_BYTES,
+    INDEX,
     INDEX_TERM,
     RESET,
     SECTOR,
     TRUNCATE,
+    VOTE,
     SegmentHeader,
     WalRecord,
     read_header,
@@ -49,6 +51,8 @@ class DurableLog:
         self.entries: dict[int, EntryDigest] = {}
         self.last = FIRST_INDEX
         self.base: tuple[int, int] = (FIRST_INDEX, 0)
+        self.vote = (0, "")
+        """The highest term on the disk, and the candidate that the peer voted for in it, or ""."""
         self.snapshots: dict[int, int] = {}
         """Maps the index of each complete snapshot to its term."""
         self.covered = FIRST_INDEX
@@ -91,6 +95,7 @@ class DurableLog:
         self.wiped_logs.append(self.entries)
         self.entries, self.snapshots, self._segment_bases = {}, {}, {}
         self.last, self.base, self.covered = FIRST_INDEX, (FIRST_INDEX, 0), FIRST_INDEX
+        self.vote = (0, "")
 
     def on_flush(self, ops: Sequence[DiskOp]) -> None:
         for op in ops:
@@ -117,14 +122,15 @@ class DurableLog:
         last_header_offset = len(data) - HEADER_BYTES
         while offset <= last_header_offset:
             length, kind, mask = _LENGTH_KIND.unpack_from(data, offset)
-            if kind in (ENTRY, TRUNCATE, RESET):
-                payload_at = offset + HEADER_BYTES
-                payload = data[payload_at : payload_at + length] if not mask else _unmask(write, segment, offset)
+            payload_at = offset + HEADER_BYTES
+            payload = data[payload_at : payload_at + length] if not mask else _unmask(write, segment, offset)
+            if kind == ENTRY:
                 index, term = INDEX_TERM.unpack_from(payload)
-                if kind == ENTRY:
-                    self._append(index, term, payload[INDEX_TERM.size :])
-                else:
-                    self._truncate_or_reset(kind, index, term)
+                self._append(index, term, payload[INDEX_TERM.size :])
+            elif kind in (TRUNCATE, RESET):
+                self._truncate_or_reset(kind, *INDEX_TERM.unpack_from(payload))
+            elif kind == VOTE:
+                self.vote = max(self.vote, (INDEX.unpack_from(payload)[0], payload[INDEX.size :].decode()))
             offset += record_bytes(length)
 
     def _append(self, index: int, term: int, command: bytes) -> None:
@@ -171,6 +177,7 @@ class DurableLog:
         The header records the last log index at the time the segment was created. Any entries seen beyond that index
         came from an incomplete write and are dropped.
         """
+        self.vote = max(self.vote, (header.term, header.vote or ""))
         if segment not in self._segment_bases:
             self._rescan_files()
             if header.last_index < self.last:

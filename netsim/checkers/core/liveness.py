@@ -17,6 +17,22 @@ MAX_LAG_MS = 3_000
 """How far one replica of an idle cluster may lag behind another, measured by the time of its last applied entry."""
 MAX_LAG_ENTRIES = 3
 """A replica that lags by at most this many entries may exceed `MAX_LAG_MS`."""
+BUSY_LOOP_STEPS = 5_000
+"""If the peers run more event-loop iterations than this in 100 ms of simulated time, they are in a busy loop."""
+
+
+def detect_busy_loop(world: World) -> None:
+    """Make the simulation raise `Violation` if the peers run in a busy loop while simulated time barely advances."""
+    slot, steps = 0, 0
+
+    def count(_host: SimHost) -> None:
+        nonlocal slot, steps
+        now = int(world.now * 10.0)
+        slot, steps = now, steps + 1 if slot == now else 0
+        if steps >= BUSY_LOOP_STEPS:
+            raise Violation("progress", f"busy loop: {BUSY_LOOP_STEPS} steps within 100 ms")
+
+    world.watchers.append(count)
 
 
 class LivenessChecker:

@@ -2,8 +2,7 @@
 
 Each checker's `CheckTrigger` selects the iterations after which it runs.
 
-Invariant: checking is skipped only after an iteration that changed nothing and emitted no events. Such an iteration
-cannot have introduced a violation.
+Invariant: a checker is skipped only after an iteration that changed nothing that it examines.
 """
 
 from collections.abc import Callable, Sequence
@@ -37,6 +36,7 @@ class InvariantMonitor:
         self._on_role_change = self._steps(CheckTrigger.STATE_CHANGE, CheckTrigger.ROLE_CHANGE)
         self._on_events = self._steps(CheckTrigger.EVENTS)
         self._on_coordination_events = self._steps(CheckTrigger.EVENTS, CheckTrigger.COORDINATION_EVENTS)
+        self._on_step = self._steps(CheckTrigger.STEP)
         self._periodic = self._steps(CheckTrigger.PERIODIC)
         self._next_periodic_at = dict.fromkeys(world.ids, 0.0)
         # The number of times each trigger has fired.
@@ -51,6 +51,8 @@ class InvariantMonitor:
         return [checker.step for checker in self.checkers[2:] if checker.trigger in triggers]
 
     def step(self, host: SimHost) -> None:
+        for step in self._on_step:
+            step(host)
         if host.changed or self._event_log.pending:
             self._run_on_change(host)
         if self._world.now >= self._next_periodic_at[host.id]:
@@ -92,6 +94,7 @@ class InvariantMonitor:
     def check_counts(self) -> dict[str, int]:
         """Return the number of times each checker has run, by name."""
         counts = {
+            CheckTrigger.STEP: self._world.steps,
             CheckTrigger.PERIODIC: self._periodic_steps,
             CheckTrigger.ROLE_CHANGE: self._role_changes,
             CheckTrigger.STATE_CHANGE: self._changes,

@@ -1,8 +1,10 @@
-"""Inject faults at a scheduled time or for the duration of a `with` block."""
+"""Inject faults at a scheduled time, at a failpoint or for the duration of a `with` block."""
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, cast
+
+from msgspec.structs import replace
 
 from quorate.consensus.protocol.ports import PeerId
 from quorate.netsim.scenario.scenario import Fault
@@ -22,6 +24,8 @@ class FaultInjector:
     def __init__(self) -> None:
         self._active: list[ActiveFault] = []
         self._fault_count = 0
+        self.aimed_faults: dict[str, list[Fault]] = {}
+        """The faults that are waiting for a peer to pass a failpoint, by failpoint."""
 
     @property
     def active_faults(self) -> list[ActiveFault]:
@@ -43,15 +47,27 @@ class FaultInjector:
         return active
 
     def schedule_fault(self, fault: Fault) -> None:
-        """Schedule a fault for injection at `fault.at`."""
+        """Schedule a fault for injection at `fault.at`, or at the first `fault.when` after that time."""
+        cast("World", self).after(fault.at - self.now, self._aim if fault.when else self._inject_now, fault)
 
-        def inject_now() -> None:
-            self.inject(fault)
+    def _aim(self, fault: Fault) -> None:
+        self.aimed_faults.setdefault(fault.when, []).append(fault)
 
-        cast("World", self).after(fault.at - self.now, inject_now)
+    def trigger_faults(self, point: str, trigger: PeerId) -> None:
+        """Inject the faults that are aimed at a failpoint, once the peer that is passing it has returned."""
+        world = cast("World", self)
+        roles = {"trigger": [trigger], "others": [peer for peer in world.ids if peer != trigger]}
+        for fault in self.aimed_faults.pop(point):
+            on = tuple(peer for name in fault.on for peer in roles.get(name, [name]))
+            to = tuple(trigger if name == "trigger" else name for name in fault.to)
+            world.after(0.0, self._inject_now, replace(fault, on=on, to=to))
+
+    def _inject_now(self, fault: Fault) -> None:
+        self.inject(fault)
 
     def end_faults(self) -> None:
-        """End all active faults."""
+        """End all active faults, and discard those that are still waiting for a failpoint."""
+        self.aimed_faults.clear()
         faults, self._active = self._active, []
         for active in faults:
             active.end()

@@ -3,6 +3,7 @@
 from typing import TYPE_CHECKING
 
 from quorate.consensus.protocol.levels import NEWEST, OLDEST
+from quorate.consensus.protocol.messages import TimeoutNow
 from quorate.consensus.protocol.ports import PeerId
 from quorate.netsim.world.failpoints import ALL_FAILPOINTS
 from quorate.netsim.world.faults.base import EndFault, FaultKind, nothing_to_undo, resolve_peers
@@ -242,6 +243,26 @@ class TransferFault(FaultKind):
         if leader is None or not leader.raft.transfer(to[0] if to else None):
             return None
         world.wake(leader.id)
+        return nothing_to_undo
+
+
+class Campaign(FaultKind):
+    """Makes one of the targets start an election at once, as the delayed request of an abandoned transfer would.
+
+    Unlike a timeout, this replaces a leader while its flushes and messages are still in flight.
+    """
+
+    has_duration = False
+
+    def inject(self, world: "World") -> EndFault | None:
+        targets = self.targets(world)
+        rafts = [host.peer.raft for host in world.live() if host.peer is not None and host.id in targets]
+        followers = [(raft, raft.leader) for raft in rafts if raft.role == "follower" and raft.leader is not None]
+        if not followers:
+            return None
+        raft, leader = max(followers, key=lambda pair: (pair[0].last_term, pair[0].last_index + 2 * self.rng.random()))
+        world.wake(raft.me)
+        raft.receive(leader, TimeoutNow(raft.term))
         return nothing_to_undo
 
 

@@ -32,6 +32,7 @@ FAULT_KINDS: dict[str, type[FaultKind]] = {
     "kill_twice": processes.KillTwice,
     "version": processes.VersionChange,
     "transfer": processes.TransferFault,
+    "campaign": processes.Campaign,
     "overload": processes.Overload,
     "member": members.MembershipFault,
     "revoke": members.Revoke,
@@ -81,6 +82,8 @@ def trace_fields(fault: Fault, number: int) -> dict[str, str | int | float]:
         fields["to"] = ", ".join(fault.to)
     if fault.amount is not None:
         fields["amount"] = fault.amount
+    if fault.when:
+        fields["when"] = fault.when
     return fields
 
 

@@ -73,6 +73,7 @@ def run(  # noqa: PLR0917  # Click passes options by name.
 
     Each run simulates about 30 seconds of cluster time in about one second. A profile is a named mix of workload and
     faults. A failing run is reduced to a minimal example, printed and saved as a scenario file that reproduces it.
+    The profile `raft` tests only Raft and leases, in much shorter runs, so give it a thousand seeds or more.
 
     The output shows the runs per profile, the injected faults, the failpoints reached (places in the code where a crash
     can be injected) and how often each invariant was checked. Exits with code 7 if an invariant was violated.

@@ -1,14 +1,18 @@
-"""Tests for batching client keepalives."""
+"""Tests for batching client keepalives and for confirming them."""
 
 from types import SimpleNamespace
 from typing import cast
 
+import pytest
+
 from quorate.consensus.intake.keepalive import KeepaliveBatcher
+from quorate.consensus.leader.leases import LeaseTracker
 from quorate.consensus.protocol.commands import Done, Outcome, Refused, Unknown
 from quorate.consensus.protocol.commands.coordination import MAX_KEEPALIVES
 from quorate.consensus.protocol.failpoints import NO_FAILPOINTS
 from quorate.consensus.protocol.messages import Keepalive, KeepaliveReply, Message
 from quorate.consensus.raft import Raft
+from quorate.consensus.raft.read_index import IndexReply
 from quorate.consensus.replica.keepalives import KeepaliveSender
 from quorate.consensus.replica.proposer import Reply
 from quorate.consensus.replica.replica import Replica
@@ -146,3 +150,46 @@ def test_invalid_session_id_does_not_spoil_the_shared_message() -> None:
     peer.renew("not an ID")
     peer.run(STEP_S)
     assert (type(peer.outcomes["not an ID"][1]), peer.sent) == (Refused, {})
+
+
+@pytest.mark.parametrize("leader", [None, "c"])
+def test_unanswered_keepalive_is_not_confirmed_by_a_change_of_leader(leader: str | None) -> None:
+    peer = IsolatedReplica()
+    peer.renew("s")
+    peer.run(STEP_S)
+    peer.raft.leader, peer.raft.term = leader, 2
+    peer.run(TIMEOUT_S + STEP_S)
+    assert isinstance(peer.outcomes["s"][1], Unknown)
+
+
+@pytest.mark.parametrize(
+    ("is_leading", "term", "index", "is_answered"),
+    [
+        pytest.param(True, 1, 7, True, id="still the leader"),
+        pytest.param(True, 1, None, False, id="no quorum"),
+        pytest.param(False, 1, 7, False, id="stepped down"),
+        pytest.param(False, 2, None, False, id="deposed"),
+        pytest.param(False, 2, 7, False, id="confirmed by the next leader"),
+        pytest.param(True, 3, 7, False, id="elected again"),
+    ],
+)
+def test_leader_answers_keepalive_only_if_confirmed_in_the_term_in_which_it_arrived(
+    is_leading: bool, term: int, index: int | None, is_answered: bool
+) -> None:
+    reads: list[IndexReply] = []
+    replies: list[Message] = []
+    raft = SimpleNamespace(me="a", leading=True, term=1, commit_index=7, read_index=reads.append)
+    replica = SimpleNamespace(
+        raft=raft,
+        now=lambda: 0.0,
+        settings=SimpleNamespace(heartbeat_s=0.1),
+        ports=SimpleNamespace(failpoints=NO_FAILPOINTS),
+        machine=SimpleNamespace(sessions={}),
+        send=lambda _to, message: replies.append(message),
+    )
+    LeaseTracker(cast(Replica, replica)).on_keepalive("b", Keepalive(1, 1))
+    assert not replies
+    raft.leading, raft.term = is_leading, term
+    (on_confirmed,) = reads
+    on_confirmed(index)
+    assert replies == ([KeepaliveReply(1, 1, 7)] if is_answered else [])

@@ -12,6 +12,7 @@ from multiprocessing import get_context
 
 import msgspec
 
+from quorate.netsim.checkers.core.liveness import detect_busy_loop
 from quorate.netsim.runner.play import play
 from quorate.netsim.runner.profiles import PROFILES
 from quorate.netsim.runner.swarm import generate_scenario
@@ -19,7 +20,7 @@ from quorate.netsim.scenario.violation import Violation
 from tests.mutation.mutants.registry import MUTANTS, Mutant
 from tests.mutation.patch import Patch
 from tests.mutation.scenarios import SCENARIOS
-from tests.mutation.scenarios.harness import SETUP, detect_busy_loop
+from tests.mutation.scenarios.harness import SETUP
 
 SEEDS = 20
 """Number of random seeds to try for each simulation profile (a mix of workloads and faults)."""
@@ -88,7 +89,7 @@ def _search_each(
 def search(name: str, seeds: int) -> MutantResult:
     """Look for a run that detects the mutant: random simulations from seed 0 upwards, then scripted scenarios."""
     mutant = MUTANTS[name]
-    candidates = [(profile, seed) for profile, _ in mutant.seeds for seed in range(seeds)]
+    candidates = [(profile, seed) for profile, _ in mutant.seeds for seed in _seeds_of(profile, seeds)]
     return _run_until_caught(mutant, [*candidates, *((scenario, None) for scenario in mutant.scenarios)])
 
 
@@ -97,8 +98,12 @@ def catch(name: str, seeds: int = SEEDS) -> MutantResult:
     mutant = MUTANTS[name]
     known: list[tuple[str, int | None]] = [(scenario, None) for scenario in mutant.scenarios]
     known += mutant.seeds
-    others = [(profile, seed) for profile, first in mutant.seeds for seed in range(seeds) if seed != first]
+    others = [(profile, seed) for profile, first in mutant.seeds for seed in _seeds_of(profile, seeds) if seed != first]
     return _run_until_caught(mutant, [*known, *others])
+
+
+def _seeds_of(profile: str, seeds: int) -> range:
+    return range(seeds * PROFILES[profile].seed_factor)
 
 
 def _run_until_caught(mutant: Mutant, candidates: Sequence[tuple[str, int | None]]) -> MutantResult:

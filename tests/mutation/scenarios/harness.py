@@ -14,6 +14,7 @@ from quorate.consensus.protocol.levels import OLDEST
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.replica.settings import LeadershipSettings, PeerSettings
 from quorate.netsim.checkers import SETTLE_WITHIN_S, ClientRecord, InvariantMonitor, checkers_for_partial_run
+from quorate.netsim.checkers.core.liveness import detect_busy_loop
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.workers import HANDLER, SimWorkers
@@ -24,27 +25,12 @@ from quorate.scheduling.model.task import TERMINAL_STATES, NewTask, Task, TaskId
 STARTUP_TIMEOUT_S = 15.0
 SETUP = "directed"
 """The check name that is reported when a scenario's setup fails. Such a failure does not count as detecting a bug."""
-BUSY_LOOP_STEPS = 5_000
-"""If the peers run more event-loop iterations than this in 100 ms of simulated time, they are in a busy loop."""
 
 
 def require(condition: object, check: str, text: str) -> None:
     """Raise `Violation`, labelled with the name of the failed check, if the condition is false."""
     if not condition:
         raise Violation(check, text)
-
-
-def detect_busy_loop(world: World) -> None:
-    """Make the simulation raise `Violation` if the peers run in a busy loop while simulated time barely advances."""
-    slot, steps = 0, 0
-
-    def count(_machine: SimHost) -> None:
-        nonlocal slot, steps
-        now = int(world.now * 10.0)
-        slot, steps = now, steps + 1 if slot == now else 0
-        require(steps < BUSY_LOOP_STEPS, "progress", f"busy loop: {BUSY_LOOP_STEPS} steps within 100 ms")
-
-    world.watchers.append(count)
 
 
 class ReplyRecorder:

@@ -12,7 +12,7 @@ import pytest
 from msgspec.structs import replace
 
 from quorate.consensus.protocol.commands import Done
-from quorate.netsim.checkers import ClientRecord, all_checkers
+from quorate.netsim.checkers import ClientRecord, all_checkers, raft_checkers
 from quorate.netsim.checkers.core.checker import CheckTrigger
 from quorate.netsim.checkers.core.event_log import MergedEventLog
 from quorate.netsim.checkers.raft.reads import ReadsSeeAcknowledged
@@ -42,6 +42,7 @@ from tests.mutation.mutants import (
     events,
     groups,
     handlers,
+    in_flight,
     islands,
     leases,
     membership,
@@ -397,6 +398,19 @@ DIRECTED = {
 }
 """Maps checkers to injected bugs that only a scripted scenario, which delays specific messages, can expose."""
 
+RAFT_ONLY = {
+    "durable_claims": in_flight.count_truncated_entries_as_flushed,
+    "earned_quorums": replication.commit_old_term_entries_by_count,
+    "configuration_in_force": in_flight.keep_configuration_at_truncation_point,
+    "leadership_confirmed": in_flight.confirm_pending_keepalives_on_step_down,
+    "leases_honored": in_flight.expire_reopened_client_session,
+    "sessions_settle": leases.never_expire_a_session,
+}
+"""Maps the checkers that only the `raft` profile uses to injected bugs."""
+EVERY_CHECKER = {
+    checker.name for create in (all_checkers, raft_checkers) for checker in create(World(1), ClientRecord())
+}
+
 
 COORDINATION_CHECKERS = {
     checker.name
@@ -442,8 +456,8 @@ def test_resource_rejects_write_from_lock_holder_with_stale_fencing_token() -> N
 
 
 def test_every_checker_is_tested_with_an_injected_bug() -> None:
-    injected = {injected.checker for injected in INJECTED_BUGS} | DIRECTED.keys()
-    assert {checker.name for checker in all_checkers(World(1), ClientRecord())} == injected
+    injected = {injected.checker for injected in INJECTED_BUGS} | DIRECTED.keys() | RAFT_ONLY.keys()
+    assert injected == EVERY_CHECKER
 
 
 def test_docs_list_every_checker_with_the_injected_bugs_that_it_detects() -> None:
@@ -451,9 +465,18 @@ def test_docs_list_every_checker_with_the_injected_bugs_that_it_detects() -> Non
     rows = re.findall(r"^\| (`[^|]*) \| [^|]* \| (`[^|]*) \|$", guide, re.MULTILINE)
     documented = {frozenset(re.findall(r"`(\w+)`", names)): set(re.findall(r"`(\w+)`", bugs)) for names, bugs in rows}
     injected = [(injected.checker, injected.bug.__name__) for injected in INJECTED_BUGS] + list(DIRECTED.items())
-    for checker in all_checkers(World(1), ClientRecord()):
-        (names,) = [names for names in documented if checker.name in names]
-        assert documented[names] == {bug for name, bug in injected if name in names}, checker.name
+    injected += [(checker, bug.__name__) for checker, bug in RAFT_ONLY.items()]
+    for checker in EVERY_CHECKER:
+        (names,) = [names for names in documented if checker in names]
+        assert documented[names] == {bug for name, bug in injected if name in names}, checker
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("checker", RAFT_ONLY)
+def test_raft_profile_detects_bug_with_the_expected_checker(checker: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    RAFT_ONLY[checker](monkeypatch)
+    violations = (play(generate_scenario(seed, PROFILES["raft"])).violation for seed in range(500))
+    assert next((violation.check for violation in violations if violation is not None), None) == checker
 
 
 @pytest.mark.parametrize("checker", DIRECTED)

@@ -2,12 +2,13 @@
 
 import pytest
 
-from quorate.consensus.protocol.codec import encode_message
+from quorate.consensus.protocol.codec import decode_message, encode_message
 from quorate.consensus.protocol.commands import Command, Limits, OpenClientSession
 from quorate.consensus.protocol.commands.entry import MAX_EXPIRED_CLIENTS
-from quorate.consensus.protocol.messages import Keepalive
+from quorate.consensus.protocol.messages import AppendEntries, Keepalive, KeepaliveReply, Message, ReadIndexRequest
 from quorate.consensus.replica.settings import PeerSettings
 from quorate.netsim.runner.play import run_until_tombstones_deleted
+from quorate.netsim.scenario.scenario import Fault
 from quorate.netsim.world.world import World
 from tests.mutation.scenarios.harness import ScenarioCluster
 from tests.netsim.cluster import (
@@ -111,3 +112,29 @@ def test_peer_that_cannot_hear_the_leader_expires_after_one_ttl() -> None:
     assert follower not in leader.machine.sessions
     scenario.world.network.unstall(leader.id, follower)
     scenario.finish()
+
+
+def test_keepalive_is_not_confirmed_by_a_leader_that_was_replaced_before_it_asked_the_quorum() -> None:
+    """The old leader passes its pending read to the new one, whose timers have not seen the keepalive."""
+    world = cluster(peers=5)
+    old = leader_id(world)
+    holder, *majority = others(world, old)
+    sent: list[Message] = []
+    world.network.send_watchers.append(lambda source, _, frame: sent.extend([decode_message(frame)] * (source == old)))
+    for peer in world.ids:
+        if peer != old:
+            world.network.stall(peer, old)
+    world.inject(Fault(at=world.now, do="campaign", on=tuple(majority)))
+    assert world.run_until(lambda: leader_id(world) != old, 0.1)
+    world.run(0.1)
+    deposed, successor = running(world, old), running(world, leader_id(world)).raft
+    assert deposed.raft.leading
+    sent.clear()
+    deposed.on_frame(holder, encode_message(Keepalive(deposed.machine.sessions[holder].incarnation, 10**6)))
+    deposed.on_frame(successor.me, encode_message(AppendEntries(successor.term, 1, 0, 0, 0, 0, [])))
+    for peer in world.ids:
+        if peer != old:
+            world.network.unstall(peer, old)
+    world.run(1.0)
+    assert any(isinstance(message, ReadIndexRequest) for message in sent)
+    assert not any(isinstance(message, KeepaliveReply) for message in sent)

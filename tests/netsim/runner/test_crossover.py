@@ -20,7 +20,8 @@ def test_every_workload_is_combined_with_every_fault() -> None:
         assert scenario.load is not None
         covered.update((work, fault.do) for work in scenario.load.controls for fault in scenario.faults)
     unsharded = GENERATORS.keys() - PROFILES["shards"].controls.keys()
-    assert not {(work, kind) for work in unsharded for kind in FAULT_KINDS} - covered
+    kinds = FAULT_KINDS.keys() - {"campaign"}  # Only the profile without tasks forces elections.
+    assert not {(work, kind) for work in unsharded for kind in kinds} - covered
 
 
 def test_merging_simulation_profiles_prefers_the_first_when_their_settings_conflict() -> None:

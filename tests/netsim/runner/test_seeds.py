@@ -25,12 +25,13 @@ ESSENTIAL = {
     "pipelining",
     "plain",
     "power",
+    "raft",
     "failing-disks",
     "slow-disks",
     "versions",
 }
 """The simulation profiles that run the most seeds, because each targets a distinct failure mode."""
-SEEDS = {profile: 20 if profile in ESSENTIAL else 5 for profile in sorted(PROFILES)}
+SEEDS = {profile: 20 if profile in ESSENTIAL else 5 for profile in sorted(PROFILES)} | {"raft": 100}
 
 
 def profile_param(profile: str, *values: object, slow: bool = True) -> object:
@@ -55,7 +56,8 @@ def run_seed(profile: str, seed: int) -> JobResult:
 def test_seed_passes_all_checkers(profile: str, seed: int) -> None:
     result = run_seed(profile, seed)
     assert result.check == OK, f"{result.text}\nquorate netsim replay {seed} --profile {profile}"
-    assert result.failpoints["claim.grant"] > 0, "no task was started"
+    if not PROFILES[profile].conditions.raft_only:
+        assert result.failpoints["claim.grant"] > 0, "no task was started"
 
 
 @pytest.mark.parametrize("profile", [profile_param(profile) for profile in SEEDS])

@@ -7,6 +7,7 @@ import pytest
 
 from quorate.netsim.runner import campaign, soak
 from quorate.netsim.runner.campaign import CampaignJob, JobResult
+from quorate.netsim.runner.profiles import PROFILES
 
 
 @pytest.fixture(autouse=True)
@@ -95,3 +96,11 @@ def test_soak_ends_when_every_profile_has_run_the_target_number_of_seeds(tmp_pat
 
     assert played() == [("five", 0), ("plain", 2), ("five", 1)]
     assert played() == []
+
+
+def test_soak_runs_more_seeds_of_a_fast_profile_in_each_round(tmp_path: Path) -> None:
+    path, factor = tmp_path / "table.json", PROFILES["raft"].seed_factor
+    soak.save(path, soak.SoakTable(next_seed={"raft": 10}))
+    results = [result for result, _ in soak.soak(path, "one", 1, lambda: True, ("plain", "raft"), goal=2)]
+    assert [result.profile for result in results] == ["plain", *["raft"] * factor] * 2
+    assert [result.seed for result in results if result.profile == "raft"] == [*range(10, 10 + 2 * factor)]

@@ -1,0 +1,124 @@
+"""Check the leader's timers and expiries against the leases that peers and clients were granted.
+
+Invariants:
+- An expiry ends a session only if the leader decided it after every lease on that session had run out. In particular,
+  it does not end a session that was opened again, or renewed, while the expiry was in flight.
+- A leader that has applied its whole log has a timer for every session, and no timer ends before a lease.
+"""
+
+from functools import partial
+
+from quorate.consensus.peer import Peer
+from quorate.consensus.protocol.events import ClientSessionEvent, SessionEvent
+from quorate.consensus.raft.core.log import RaftLog
+from quorate.netsim.checkers.core.checker import CheckTrigger
+from quorate.netsim.checkers.core.client_record import ClientRecord, LeaseGrant
+from quorate.netsim.checkers.core.event_log import MergedEventLog
+from quorate.netsim.checkers.core.liveness import LivenessChecker
+from quorate.netsim.scenario.violation import Violation
+from quorate.netsim.world.host import NEVER, SimHost
+from quorate.netsim.world.world import World
+
+SessionKey = tuple[bool, str]
+"""Whether a session belongs to a peer, and its name."""
+
+
+class LeasesHonored:
+    name = "leases_honored"
+    trigger = CheckTrigger.STEP
+
+    def __init__(self, world: World, record: ClientRecord, event_log: MergedEventLog) -> None:
+        self._world = world
+        self._grants = record.lease_grants
+        self._event_log = event_log
+        self._appended_at: dict[tuple[int, int], float] = {}
+        """The time at which a leader appended each entry, by index and term."""
+        self._ends: dict[SessionKey, dict[int, float]] = {}
+        """The log index of each end of a session, with the time of the decision if it was an expiry."""
+        self._grants_checked = 0
+        self._timers_checked: tuple[int, int] = (0, 0)
+        world.start_watchers.append(self._watch)
+
+    def _watch(self, host: SimHost) -> None:
+        assert host.peer is not None
+        host.peer.execution.proctor.on_lease_changed = partial(self._on_peer_lease, host, host.peer)
+
+    def _on_peer_lease(self, host: SimHost, peer: Peer, valid_until: float) -> None:
+        until = host.clock.world_time(valid_until)
+        self._grants.append(LeaseGrant(True, host.id, until, peer.machine.index, peer.raft.term))
+
+    def step(self, host: SimHost) -> None:
+        assert host.peer is not None
+        raft, now = host.peer.raft, self._world.now
+        if raft.leading:
+            index = raft.last_index
+            while index >= raft.first_of_term and (index, raft.term) not in self._appended_at:
+                self._appended_at[index, raft.term] = now
+                index -= 1
+        if self._event_log.pending:
+            self._record_ends(raft.log)
+        if self._grants_checked < len(self._grants):
+            self._check_grants()
+        state = (raft.applied_index, len(self._grants))
+        is_idle = (
+            raft.leading and raft.first_of_term < host.peer.machine.index and raft.applied_index == raft.last_index
+        )
+        if is_idle and state != self._timers_checked:
+            self._timers_checked = state
+            self._check_timers(host, host.peer)
+
+    def _record_ends(self, log: RaftLog) -> None:
+        for index, _, event in (indexed for _, events in self._event_log.pending for indexed in events):
+            if isinstance(event, SessionEvent | ClientSessionEvent) and event.kind not in ("opened", "renewed"):
+                key = (True, event.peer) if isinstance(event, SessionEvent) else (False, event.session)
+                if index not in self._ends.setdefault(key, {}):
+                    term = log.term_at(index) if log.has(index) and event.kind == "expired" else 0
+                    self._ends[key][index] = self._appended_at.get((index, term), NEVER)
+                    self._grants_checked = 0
+
+    def _check_grants(self) -> None:
+        for grant in self._grants[self._grants_checked :]:
+            index, decided_at = self._end_of(grant)
+            if decided_at < grant.until:
+                text = f"log entry {index} expires session {grant.session}, but it was appended"
+                raise Violation(self.name, f"{text} {grant.until - decided_at:.3f} s before the end of a lease")
+        self._grants_checked = len(self._grants)
+
+    def _end_of(self, grant: LeaseGrant) -> tuple[int, float]:
+        """Return the index and decision time of the session's first end after a grant, or (0, infinity)."""
+        ends = self._ends.get((grant.is_peer, grant.session), {})
+        return next((end for end in ends.items() if end[0] > grant.applied), (0, NEVER))
+
+    def _check_timers(self, host: SimHost, leader: Peer) -> None:
+        machine, leases = leader.machine, leader.leadership.leader.leases
+        timers = {(True, name): left_s for name, left_s in leases.peer_ttls_s().items()}
+        timers |= {(False, name): left_s for name, left_s in leases.client_ttls_s().items()}
+        sessions = {(True, name) for name in machine.sessions}
+        sessions |= {(False, name) for name in machine.coordination.sessions}
+        for _, name in sorted(sessions - timers.keys()):
+            raise Violation(self.name, f"leader {host.id} has no timer for session {name}, which will never expire")
+        for grant in [grant for grant in self._grants if grant.until > self._world.now]:
+            left_s = timers.get((grant.is_peer, grant.session))
+            if left_s is None or grant.term > leader.raft.term or self._end_of(grant)[0]:
+                continue
+            if (early_s := grant.until - host.clock.world_time(leader.now() + left_s)) > 0:
+                text = f"the timer of leader {host.id} for session {grant.session} ends {early_s:.3f} s before a lease"
+                raise Violation(self.name, text)
+
+    def end(self) -> None:
+        """Do nothing. This checker has nothing left to verify when the simulation ends."""
+
+
+class SessionsSettle(LivenessChecker):
+    """After healing, every peer has a valid lease, and the sessions that no client renews have expired."""
+
+    name = "sessions_settle"
+
+    def outstanding(self) -> str:
+        for host in self._world.live():
+            assert host.peer is not None
+            if not host.peer.execution.proctor.trusted(host.peer.now()):
+                return f"peer {host.id} has no valid session"
+            for session in host.peer.machine.coordination.sessions:
+                return f"session {session} has not expired on peer {host.id}"
+        return ""

@@ -1,0 +1,164 @@
+"""Generate short scenarios without tasks, whose faults are aimed at Raft and lease operations in flight.
+
+A scenario is a series of episodes. Each waits for an operation to reach a failpoint and then applies one or two
+disruptions. It often aims a further disruption at a consequence of the first, such as an election or a truncation.
+
+Invariant: every disruption can meet every moment. The tables below describe no particular bug.
+"""
+
+from collections.abc import Iterator, Sequence
+from typing import TypeVar
+
+from msgspec.structs import replace
+
+from quorate.netsim.runner.profiles import Profile
+from quorate.netsim.scenario.scenario import Conditions, Fault, Operation, Scenario, peer_names
+from quorate.netsim.world.clock import SeededEntropy
+from quorate.netsim.world.faults.registry import FAULT_KINDS
+
+T = TypeVar("T")
+Weighted = Sequence[tuple[float, T]]
+
+START_S = 1.0
+"""Faults and operations start after this time, at about which the first leader is elected."""
+KEEP_PROBABILITY = 0.7
+"""Probability that a seed uses a given moment or disruption (swarm testing)."""
+DURATIONS_S: Weighted[tuple[float, float]] = ((2, (0.03, 0.8)), (1, (0.8, 2.5)))
+"""Short disruptions reorder operations. Long ones also outlast leases and election timeouts."""
+SESSIONS = ("s1", "s2")
+
+MOMENTS: Weighted[str] = (
+    (3, "batch.propose"), (2, "wal.append"), (1, "flush.submit"), (1, "flush.done"), (1, "commit.advance"),
+    (4, "member.change"), (2, "lease.expire"), (3, "keepalive.accept"), (1, "read.confirm"), (1, "session.renew"),
+)  # fmt: skip
+"""The failpoints at which an episode can begin."""
+CONSEQUENCES: Weighted[str] = (
+    (3, "lead.begin"), (1, "lead.stamp"), (1, "lead.end"), (1, "vote.grant"), (1, "vote.request"), (2, "wal.truncate"),
+    (1, "send.reject"), (1, "member.promote"), (2, "lease.expire"), (1, "session.lost"), (1, "snapshot.rename"),
+    (1, "install.rename"), (1, "install.done"),
+)  # fmt: skip
+"""The failpoints that a cluster tends to reach only after a disruption."""
+
+
+def _fault(do: str, on: str, to: str = "") -> Fault:
+    """Return a template. `one` stands for a random peer and `some` for all peers but one."""
+    return Fault(at=0.0, do=do, on=(on,) if on else (), to=(to,) if to else ())
+
+
+CAMPAIGN = _fault("campaign", "all")
+DISRUPTIONS: Weighted[tuple[Fault, ...]] = (
+    # A new leader replaces the entries that the old one could not replicate.
+    (4, (_fault("stall", "leader"), CAMPAIGN)),
+    (3, (_fault("stall", "leader"), _fault("disk_slow", "leader"), CAMPAIGN)),
+    (2, (_fault("stall", "leader", "some"), _fault("disk_slow", "one"), CAMPAIGN)),
+    # The old leader does not learn that it was replaced.
+    (2, (_fault("partition", "leader"), CAMPAIGN)),
+    (2, (_fault("freeze", "leader"), CAMPAIGN)),
+    (2, (_fault("starve", "leader"), CAMPAIGN)),
+    (1, (CAMPAIGN,)),
+    (1, (_fault("transfer", ""),)),
+    # Entries stay uncommitted.
+    (3, (_fault("disk_slow", "others"),)),
+    (2, (_fault("stall", "others", "trigger"),)),
+    (1, (_fault("stall", "trigger"),)),
+    (1, (_fault("disk_slow", "trigger"),)),
+    (1, (_fault("partition", "one"),)),
+    (1, (_fault("drop", "trigger"),)),
+    (1, (_fault("stale_frames", "one"),)),
+    (1, (_fault("power", "trigger"),)),
+    (0.5, (_fault("kill", "trigger"),)),
+)
+OPERATIONS: Weighted[str] = (
+    (5, "open_session"), (4, "keepalive"), (0.3, "close_session"), (2, "reopen_peer_session"), (2, "read"),
+)  # fmt: skip
+ROLES: Weighted[str] = ((3, "nonvoter"), (1, "voter"), (1, "out"))
+TOPOLOGIES: Weighted[tuple[int, int]] = ((14, (3, 0)), (1, (2, 0)), (2, (4, 1)), (1, (4, 0)), (2, (5, 0)))
+"""The numbers of peers and spares. Small clusters are preferred because they run faster."""
+
+
+def generate_aimed_scenario(seed: int, profile: Profile, conditions: Conditions, rng: SeededEntropy) -> Scenario:
+    """Generate a scenario for a profile with `Conditions.raft_only`."""
+    peers, spares = _pick(rng, TOPOLOGIES)
+    conditions = replace(
+        conditions,
+        peers=peers,
+        spares=spares,
+        delay_s=(0.0005, _log_uniform(rng, 0.001, 0.05)),
+        flush_s=(0.001, _log_uniform(rng, 0.002, 0.15)),
+    )
+    ids = peer_names(peers)
+    operations = tuple(
+        _operation(rng, at, ids) for at in _times(rng, 1.0 / rng.between(*profile.rate), profile.seconds)
+    )
+    moments, disruptions = _subset(rng, MOMENTS), _subset(rng, DISRUPTIONS)
+    # A wiped disk also changes the configuration. Together with a removal, it could destroy a majority of the disks.
+    change = _fault("wipe" if rng.with_probability(0.1) else "member", "one")
+    faults: list[Fault] = []
+    for at in _times(rng, rng.between(*profile.fault_interval_s), profile.seconds):
+        moment = _pick(rng, moments)
+        faults += _disrupt(rng, at, moment, _pick(rng, disruptions), ids)
+        if rng.with_probability(0.3):
+            faults += _disrupt(rng, at, moment, _pick(rng, disruptions), ids)
+        if rng.with_probability(0.5):
+            faults += _disrupt(rng, at, _pick(rng, CONSEQUENCES), _pick(rng, disruptions), ids)
+        if moment == "member.change" or rng.with_probability(0.2):
+            when = "" if moment == "member.change" else _pick(rng, (*MOMENTS, *CONSEQUENCES))
+            faults += _disrupt(rng, at, when, (change,), ids)
+    return Scenario(
+        name=f"{profile.name} {seed}",
+        seed=seed,
+        seconds=profile.seconds,
+        conditions=conditions,
+        faults=tuple(faults),
+        operations=operations,
+    )
+
+
+def _disrupt(
+    rng: SeededEntropy, at: float, when: str, templates: Sequence[Fault], ids: tuple[str, ...]
+) -> Iterator[Fault]:
+    one, for_s = ids[rng.below(len(ids))], _log_uniform(rng, *_pick(rng, DURATIONS_S))
+    sides: dict[tuple[str, ...], tuple[str, ...]] = {
+        ("one",): (one,),
+        ("some",): tuple(peer for peer in ids if peer != one),
+    }
+    for template in templates:
+        kind = FAULT_KINDS[template.do]
+        yield replace(
+            template,
+            at=at,
+            when=when,
+            on=sides.get(template.on, template.on),
+            to=sides.get(template.to, template.to),
+            for_s=for_s if kind.has_duration else None,
+            amount=_pick(rng, ROLES) if template.do == "member" else for_s if kind.bounds else None,
+        )
+
+
+def _operation(rng: SeededEntropy, at: float, ids: tuple[str, ...]) -> Operation:
+    do = _pick(rng, OPERATIONS)
+    key = {"read": "", "reopen_peer_session": f"v{at}"}.get(do, SESSIONS[rng.below(len(SESSIONS))])
+    return Operation(at=at, do=do, via=ids[rng.below(len(ids))], key=key)
+
+
+def _times(rng: SeededEntropy, mean_gap_s: float, seconds: float) -> Iterator[float]:
+    at = START_S
+    while (at := at + rng.random() * 2.0 * mean_gap_s) < seconds:
+        yield round(at, 4)
+
+
+def _log_uniform(rng: SeededEntropy, low: float, high: float) -> float:
+    return round(float(low * (high / low) ** rng.random()), 4)
+
+
+def _subset(rng: SeededEntropy, choices: Weighted[T]) -> Weighted[T]:
+    return [choice for choice in choices if rng.with_probability(KEEP_PROBABILITY)] or choices
+
+
+def _pick(rng: SeededEntropy, choices: Weighted[T]) -> T:
+    point = rng.random() * sum(weight for weight, _ in choices)
+    for weight, choice in choices:
+        point -= weight
+        if point < 0:
+            return choice
+    return choices[0][1]
