@@ -135,7 +135,10 @@ class Proctor:
         replica = self._replica
         id_key = b"" if replica.machine.id_key else replica.ports.id_key
         ttl_ms = int(self._settings.session_ttl_s * 1000)
-        shard = self._settings.shard_identity
+        shard = self._settings.shard_identity(replica.raft.lineage.root)
+        if shard is not None and not replica.raft.bootstrapped:  # The Raft group has no ID yet.
+            self._on_renewal(now, info, is_renewed=False)
+            return
         command = OpenSession(self._settings.me, replica.proposer.incarnation, ttl_ms, info, id_key, shard)
 
         def on_outcome(outcome: Outcome, _index: int) -> None:

@@ -211,6 +211,7 @@ MESSAGES: Final[Mapping[str, str]] = {
     "too_many_locks": "the limit of {locks} locks or {tickets} holders and waiters is reached; retry later",
     "too_many_members": "a group can have at most {limit} members",
     "too_many_namespaces": "the limit of {limit} configured namespaces is reached; reset unused ones to their defaults",
+    "too_many_namespaces.shards": "the cluster has had too many shards (limit: {limit:,})",
     "too_many_namespaces.transfers": ("cannot record the owners of more than {limit} namespaces"),
     "too_many_pauses": (
         "at most {limit} namespaces, queues, handlers and peers can be paused at once; resume some first"
@@ -251,7 +252,8 @@ MESSAGES: Final[Mapping[str, str]] = {
     ),
     "version_mismatch.config": "config {name!r} has version {actual}, expected {expected}",
     "window": "operation {number} is {limit} or more ahead of the peer's oldest pending operation; retry later",
-    "wrong_shard": ("the new default shard {shard!r} has not yet reached all other shards; retry shortly"),
+    "wrong_shard.group": "another Raft group serves shard {shard!r}; see docs/operations/sharding.md",
+    "wrong_shard.new": ("the new default shard {shard!r} has not yet reached all other shards; retry shortly"),
 }
 
 _ESCAPE: Final = re.compile(r"\\(?:[\\'nrt]|x[0-9a-f]{2}|u[2f][0-9a-f]{3})")

@@ -79,9 +79,8 @@ class PeerSettings(msgspec.Struct, frozen=True, kw_only=True):
     recoveries: Mapping[str, RecoveryStrategy] = MappingProxyType({})
     """Recovery strategies by failure type. Other failure types use the built-in rule."""
 
-    @property
-    def shard_identity(self) -> ShardIdentity | None:
-        return None if self.shard_map is None else ShardIdentity(self.shard, self.shard_map.default)
+    def shard_identity(self, group_id: str) -> ShardIdentity | None:
+        return None if self.shard_map is None else ShardIdentity(self.shard, self.shard_map.default, group_id)
 
     @property
     def shard_tag(self) -> str:

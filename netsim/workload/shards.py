@@ -23,6 +23,7 @@ from quorate.consensus.protocol.commands import (
     PurgeTasks,
     RecordOwners,
     SetSchedule,
+    ShardGroup,
     Submit,
     TransferNamespace,
 )
@@ -150,8 +151,9 @@ class ShardClient:
             to = OTHER_SHARDS[1] if record.owner == OTHER_SHARDS[0] and rng.with_probability(0.3) else LOCAL_SHARD
             self._remote[namespace] = OwnerRecord(namespace, to, record.epoch + 1, peer.wall_ms(), fence, version)
             self._sent.append(self._remote[namespace])
-        if record is not None:
-            self._propose(peer, RecordOwners((record,)))
+        if record is not None and (local := peer.machine.shards.local) is not None:
+            # Another shard may also name an unrelated group. It comes too late to replace this one.
+            self._propose(peer, RecordOwners((record,), (local.group, ShardGroup(LOCAL_SHARD, "unrelated"))))
 
 
 def _task(task: TaskId, namespace: str, behavior: HandlerBehavior) -> NewTask:

@@ -261,6 +261,7 @@ _RESPONSE_HEADERS: Final[dict[str, dict[str, Any]]] = {
     "Quorate-Leader": {"type": "string", "description": "The leader of the shard that served the request, if known."},
     "Quorate-Forwarded-By": {"type": "string", "description": "The peer that forwarded the request to another shard."},
     "Quorate-Peer-Key": {"type": "string", "description": "Hash of the key that identifies a peer without TLS."},
+    "Quorate-Shard-Group": {"type": "string", "description": "The Raft group of the shard that a peer asked about."},
     "Quorate-Index": {"type": "integer", "description": "Log index of the state that the response reflects."},
     "Quorate-Stale-Seconds": {
         "type": "string",

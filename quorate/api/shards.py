@@ -20,6 +20,12 @@ FORWARDED_HEADER: Final = "Quorate-Forwarded-By"
 PRINCIPAL_HEADER: Final = "Quorate-Principal"
 """The caller for which a peer sends a request, as JSON. It is accepted only from an authenticated peer."""
 
+GROUP_HEADER: Final = "Quorate-Shard-Group"
+"""In a request to `/livez`, a shard name. In the response, the Raft group that the peer has recorded for that shard.
+
+It needs no credentials, because the peers of a group that was replaced are no longer in the other cluster files.
+"""
+
 ShardState = Literal["ok", "no_quorum", "unreachable"]
 
 
@@ -95,6 +101,20 @@ class OwnerInfo(msgspec.Struct):
     version: int
 
 
+class ShardGroupInfo(msgspec.Struct):
+    """The Raft group that serves a shard.
+
+    Attributes:
+        shard: Shard name.
+        id: The ID that the group got when it was bootstrapped. A recovery or restore keeps it.
+        generation: Increases with each recovery or restore. The group with the highest generation serves the shard.
+    """
+
+    shard: str
+    id: str
+    generation: int
+
+
 class OwnershipInfo(msgspec.Struct):
     """What a shard has recorded about the owners of namespaces.
 
@@ -105,6 +125,8 @@ class OwnershipInfo(msgspec.Struct):
         owners: The namespaces that have been transferred. All others belong to the default shard.
         requested: The namespaces that the responding peer's cluster file assigns to its shard, but that it lacks.
         occupied: The namespaces that the shard cannot give up, each with a kind of data that it holds.
+        group: The responding Raft group. Null if the cluster is not sharded.
+        groups: The Raft group that serves each shard.
     """
 
     cluster: str
@@ -113,6 +135,8 @@ class OwnershipInfo(msgspec.Struct):
     owners: Sequence[OwnerInfo]
     requested: Sequence[str]
     occupied: Mapping[str, str]
+    group: ShardGroupInfo | None = None
+    groups: Sequence[ShardGroupInfo] = ()
 
 
 class ShardStatusInfo(msgspec.Struct):

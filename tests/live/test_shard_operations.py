@@ -7,9 +7,11 @@ import signal
 import sys
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
 
+import httpx
 import pytest
 
 from quorate.cli.app import main
@@ -188,6 +190,47 @@ def test_recover_counts_only_its_shard_and_can_start_without_the_others(tmp_path
         cluster.start("d")
         cluster.wait_until_ready("d")
         cluster.submit("d", "builtin.noop", namespace="north")
+
+
+@pytest.mark.parametrize(("shard", "namespace"), [("north", "north"), ("office", "default")])
+def test_new_peers_serve_a_shard_only_after_a_recovery(tmp_path: Path, shard: str, namespace: str) -> None:
+    cluster = ShardedCluster(tmp_path, {"office": "a", "north": "bc"})
+    cluster.shards["north"] = "b"
+    old, other = ("b", "a") if shard == "north" else ("a", "b")
+    for peer in "ab":
+        cluster.use_file(peer, cluster.describe())
+    cluster.shards[shard] = "c"
+    cluster.use_file("c", cluster.describe())
+
+    def call(peer: str, action: str, **body: object) -> httpx.Response:
+        return cluster.send(peer, "POST", f"/v1/locks/till/{action}?namespace={namespace}", {"owner": peer, **body})
+
+    with ExitStack() as stack:
+        stack.callback(cluster.stop)
+        cluster.start("a", "b")
+        cluster.wait_until_ready("a", "b")
+        fence = call(old, "acquire", ttl=600).json()["fence"]
+        cluster.restart(other, cluster.describe())
+        cluster.start("c")
+        for peer in ("c", other):
+            eventually(partial(reports_replacement, cluster, peer), 30.0, f"{peer} reports the second group")
+        assert call("c", "acquire", ttl=600).json()["type"].endswith("wrong_shard")
+        assert call(old, "renew").status_code == 200
+
+        cluster.kill("c")
+        assert main(["recover", str(cluster.file_of("c")), "c", "--yes"]) == 0
+        cluster.start("c")
+        cluster.wait_until_ready("c")
+        assert call("c", "acquire", ttl=600).json()["fence"] > fence + (1 << 40)
+        eventually(partial(reports_replacement, cluster, old), 30.0, "the old group stops")
+        assert call(old, "renew").json()["type"].endswith("wrong_shard")
+        eventually(lambda: not cluster.problems(other) + cluster.problems("c"), 30.0, "the problems are resolved")
+
+
+def reports_replacement(cluster: ShardedCluster, peer: str) -> bool:
+    with suppress(httpx.TransportError):
+        return any("quorate recover" in problem for problem in cluster.problems(peer))
+    return False
 
 
 def test_peer_joins_the_shard_of_its_token_and_member_commands_find_it(tmp_path: Path, capsys: Capture) -> None:

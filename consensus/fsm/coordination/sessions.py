@@ -12,6 +12,7 @@ Invariants:
 from quorate.consensus.fsm.coordination.barriers import remove_party
 from quorate.consensus.fsm.coordination.wait_queues import remove_ticket
 from quorate.consensus.fsm.records.locks import ClientSession, SessionState, attempt_lease
+from quorate.consensus.fsm.store.ownership import is_replaced
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.protocol.commands import Applied, Done, reject
 from quorate.consensus.protocol.commands.coordination import CloseClientSession, OpenClientSession, RenewClientSessions
@@ -61,7 +62,9 @@ def _renew(store: Store, session: ClientSession) -> None:
 def renewable(store: Store, name: str) -> ClientSession | None:
     """Return a session if a keepalive may renew it."""
     session = store.client_sessions.records.get(name)
-    return None if session is None or session.state != "live" or _predates_recovery(store, session) else session
+    if session is None or session.state != "live" or _predates_recovery(store, session) or is_replaced(store):
+        return None
+    return session
 
 
 def _predates_recovery(store: Store, session: ClientSession) -> bool:

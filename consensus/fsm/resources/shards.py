@@ -7,6 +7,8 @@ Invariants:
 - Only the owner of a namespace creates the record of its next epoch, so at most one shard owns it at any time.
 - A shard accepts no write to a namespace that it does not own, and transfers no namespace that holds data.
 - The fencing tokens and key-value versions of a namespace keep increasing across a transfer.
+- A shard is served by the Raft group that the other shards first recorded for it, until a group takes over through a
+  recovery or restore. That group issues higher fencing tokens. A group that learns of its replacement serves nothing.
 """
 
 from collections.abc import Iterable
@@ -14,6 +16,7 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from quorate.consensus.fsm.records.shards import ShardRecord
+from quorate.consensus.fsm.recovery import FALLBACK_JUMP, TOKENS_PER_MS, token_floor
 from quorate.consensus.fsm.store.ownership import check_owned
 from quorate.consensus.fsm.store.purged import is_purged, is_retained
 from quorate.consensus.fsm.store.store import Store
@@ -24,14 +27,16 @@ from quorate.consensus.protocol.commands import (
     Done,
     OwnerRecord,
     RecordOwners,
+    ShardGroup,
     ShardIdentity,
     TransferNamespace,
     reject,
 )
-from quorate.consensus.protocol.commands.shards import MAX_EPOCH, MAX_OWNER_RECORDS
+from quorate.consensus.protocol.commands.shards import MAX_EPOCH, MAX_GROUPS, MAX_OWNER_RECORDS
 
 MAX_INHERITED_TOKEN = TOKEN_CEILING - (1 << 46)
 """The highest token that a shard takes over from another. It leaves enough tokens for the shard's own use."""
+MAX_GENERATION = 1 << 47
 
 
 def identify(store: Store, identity: ShardIdentity) -> None:
@@ -41,15 +46,28 @@ def identify(store: Store, identity: ShardIdentity) -> None:
     """
     if not store.shard.records:
         is_active = identity.name != identity.default or bool(store.handlers.records)
-        store.shard.put("", ShardRecord(identity.name, identity.default, is_active))
+        group = ShardGroup(identity.name, identity.group_id)
+        store.shard.put("", ShardRecord(identity.name, identity.default, group, is_active))
 
 
 def activate(store: Store, command: ActivateShard) -> Applied:
     local = store.shard.records.get("")
     if local is None:
         return reject("not_sharded")
-    store.shard.put("", replace(local, is_active=True, recovery_ms=max(local.recovery_ms, command.recovery_ms)))
+    if command.recovery_ms > local.recovery_ms:
+        local = _take_over(store, local, command.recovery_ms)
+    store.shard.put("", replace(local, is_active=True))
     return Done()
+
+
+def _take_over(store: Store, local: ShardRecord, recovery_ms: int) -> ShardRecord:
+    """Make a recovered group replace the known group of its shard, even one that was recovered with a later clock."""
+    known = local.groups.get(local.name, local.group).generation
+    generation = recovery_ms if recovery_ms > known else min(known + FALLBACK_JUMP // TOKENS_PER_MS, MAX_GENERATION)
+    now, group = store.now, replace(local.group, generation=generation)
+    now.fence, now.version = max(now.fence, token_floor(generation)), max(now.version, token_floor(generation))
+    groups = {**local.groups, local.name: group}
+    return replace(local, group=group, groups=groups, recovery_ms=recovery_ms, is_replaced=False)
 
 
 def find_data(store: Store, namespace: str) -> str:
@@ -102,6 +120,16 @@ def record_owners(store: Store, command: RecordOwners) -> Applied:
         return reject("not_sharded")
     if len(store.owners.records.keys() | {record.namespace for record in command.owners}) > MAX_OWNER_RECORDS:
         return reject("too_many_namespaces.transfers", limit=MAX_OWNER_RECORDS)
+    groups = dict(local.groups)
+    for group in command.groups:
+        if group.replaces(groups.get(group.shard)):
+            groups[group.shard] = group
+    if len(groups) > MAX_GROUPS:
+        return reject("too_many_namespaces.shards", limit=MAX_GROUPS)
+    if groups != local.groups:
+        store.shard.put(
+            "", replace(local, groups=groups, is_replaced=groups.get(local.name, local.group) != local.group)
+        )
     for record in command.owners:
         if record.epoch > _epoch_of(store, record.namespace):
             _put_owner(store, record)

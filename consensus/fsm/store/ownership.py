@@ -6,6 +6,11 @@ from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.protocol.commands import Refused, reject
 
 
+def is_replaced(store: Store) -> bool:
+    """Return whether another Raft group is known to serve this group's shard."""
+    return bool(store.shard.records) and store.shard.records[""].is_replaced
+
+
 def check_owned(store: Store, namespaces: Iterable[str]) -> Refused | None:
     """Return a rejection unless this shard owns all the namespaces. An unsharded cluster owns every namespace."""
     local = store.shard.records.get("")
@@ -16,6 +21,8 @@ def check_owned(store: Store, namespaces: Iterable[str]) -> Refused | None:
         owner = local.default if record is None else record.owner
         if owner != local.name:
             return reject("cross_shard", field="namespace", namespace=namespace, owner=owner, shard=local.name)
+        if local.is_replaced:
+            return reject("wrong_shard.group", shard=local.name)
         if not local.is_active:
-            return reject("wrong_shard", shard=local.name)
+            return reject("wrong_shard.new", shard=local.name)
     return None

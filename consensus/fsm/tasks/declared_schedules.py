@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from quorate.consensus.fsm.records.schedules import ScheduleRecord, ScheduleSource
-from quorate.consensus.fsm.store.ownership import check_owned
+from quorate.consensus.fsm.store.ownership import check_owned, is_replaced
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.tables import encode
 from quorate.consensus.fsm.tasks.schedules import MAX_SCHEDULES
@@ -37,6 +37,8 @@ def check_capacity(store: Store, declared: Sequence[DeclaredSchedule]) -> Refuse
 
 def declare(store: Store, peer: str, declared: Sequence[DeclaredSchedule]) -> None:
     """Replace the set of schedules that a peer declares. Withhold those in namespaces that this shard does not own."""
+    if is_replaced(store):
+        return  # Keep the schedules, because a recovery can make this group serve them again.
     owned = [schedule for schedule in declared if check_owned(store, (schedule.namespace,)) is None]
     specs = {(schedule.namespace, schedule.name): schedule.spec for schedule in owned}
     for schedule in _declared_by(store, peer):

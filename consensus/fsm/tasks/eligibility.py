@@ -9,6 +9,7 @@ from collections.abc import Callable
 from quorate.consensus.fsm.records.core import PeerSession
 from quorate.consensus.fsm.resources import breakers, namespaces, pauses
 from quorate.consensus.fsm.store import capacity, versions
+from quorate.consensus.fsm.store.ownership import is_replaced
 from quorate.consensus.fsm.store.store import Store
 from quorate.scheduling.model.task import Task
 
@@ -48,6 +49,8 @@ def class_blocking_reason(store: Store, task: Task, session: PeerSession | None)
 
     Unlike the version check, the result holds for all tasks that share this task's queue, handler and requirements.
     """
+    if store.shard.records and is_replaced(store):
+        return "wrong_shard"
     if task.options is None and session is not None:
         is_unrestricted = not (store.pauses.records or store.namespaces.records or store.breaker_index.tripped)
         return "" if is_unrestricted else _plain_blocking_reason(store, task, session)

@@ -60,6 +60,7 @@ from quorate.consensus.protocol.commands.shards import (
     ActivateShard,
     OwnerRecord,
     RecordOwners,
+    ShardGroup,
     ShardIdentity,
     TransferNamespace,
 )
@@ -190,6 +191,7 @@ __all__ = [
     "SetResult",
     "SetRollout",
     "SetSchedule",
+    "ShardGroup",
     "ShardIdentity",
     "Slots",
     "SnoozeAttempt",

@@ -6,9 +6,12 @@ Invariants:
   namespace that holds data nor accepts a write afterwards.
 - The shard acknowledges no write that was both sent and answered while another shard owned the namespace.
 - The fencing tokens and key versions of a namespace increase, whichever shard issues them.
+- Only a higher generation replaces the recorded Raft group of the shard. A group that has learned of its replacement
+  issues no fencing token or key version.
 """
 
 from quorate.consensus.peer import Peer
+from quorate.consensus.protocol.commands import ShardGroup
 from quorate.consensus.protocol.events import Event, LockEvent, TaskEvent, ValueEvent
 from quorate.netsim.checkers.core.checker import CheckTrigger
 from quorate.netsim.checkers.core.client_record import ClientRecord
@@ -26,6 +29,8 @@ class NamespaceOwnership:
         self._event_log = event_log
         self._record = record
         self._index = self._writes_read = self._tokens_read = 0
+        self._group: ShardGroup | None = None
+        self._is_replaced = False
         self._epochs: dict[str, int] = {}
         self._highest: dict[tuple[str, str], int] = {}
         """The highest token that any shard has issued, by namespace and kind of token."""
@@ -41,6 +46,14 @@ class NamespaceOwnership:
         if host.peer.machine.index > self._index:
             self._index = host.peer.machine.index
             self._check_owners(host, host.peer)
+            self._check_group(host.peer)
+
+    def _check_group(self, peer: Peer) -> None:
+        local = peer.machine.shards.local
+        group = None if local is None else local.groups.get(local.name)
+        if group != self._group and (group is None or not group.replaces(self._group)):
+            raise Violation(self.name, f"at log index {self._index}, the group {group} has replaced {self._group}")
+        self._group, self._is_replaced = group, local is not None and group not in (None, local.group)
 
     def _check_owners(self, host: SimHost, peer: Peer) -> None:
         owners = peer.machine.shards.owners
@@ -64,6 +77,8 @@ class NamespaceOwnership:
             self._check_tokens(f"log entry {index}", event.namespace, "key version", event.version, event.version)
 
     def _check_tokens(self, issuer: str, namespace: str, kind: str, first: int, last: int) -> None:
+        if self._is_replaced and issuer != "another shard":
+            raise Violation(self.name, f"{issuer} issues {kind} {first}, although another group serves the shard")
         highest = self._highest.get((namespace, kind), 0)
         if first <= highest:
             raise Violation(

@@ -14,6 +14,7 @@ from aiohttp import web
 
 from quorate.api import cluster as api
 from quorate.api.cluster import ClusterInfo, MemberInfo, RegionInfo
+from quorate.api.shards import GROUP_HEADER
 from quorate.consensus.status import MemberStatus, ReadinessCheck
 from quorate.node.admission.errors import invalid_field
 from quorate.node.http.fanout.status import fetch_statuses, select_shards, spans_shards
@@ -56,6 +57,8 @@ async def get_livez(service: HttpService, request: HttpRequest) -> web.StreamRes
     response = _health_response(service, {"loop": ReadinessCheck(True, "running")}, request.query)
     if service.shards.enabled and request.raw.scheme == "http":
         response.headers[KEY_HEADER] = hash_token(service.shards.client.keys.key)
+    if (shard := request.raw.headers.get(GROUP_HEADER)) is not None:
+        response.headers[GROUP_HEADER] = service.shards.ownership.describe_group(shard)
     return response
 
 

@@ -46,6 +46,8 @@ async def route_to_shard(service: HttpService, route: Route, request: HttpReques
         return await route.handler(service, request)
     shard = await _choose_shard(service, endpoint, request, subjects)
     if shard == shards.local:
+        if subjects.ids and shards.ownership.is_replaced:
+            raise shards.ownership.reject("")
         return await _serve(service, route, request, subjects)
     if request.is_forwarded:
         raise _already_forwarded(shards.local, shard)

@@ -281,15 +281,19 @@ class ShardClient:
             raise
 
     async def _fetch_key_hash(self, url: str) -> str:
+        return await self.fetch_public_header(url, KEY_HEADER, {})
+
+    async def fetch_public_header(self, url: str, name: str, headers: dict[str, str]) -> str:
+        """Return a header of a peer's response to `/livez`, or "". The outcome does not affect other requests."""
         request = ShardRequest(method="GET", target="/livez", headers={}, timeout_s=CONNECT_TIMEOUT_S)
         try:
             connection, response = await self._request(
-                url, request, {}, asyncio.get_running_loop().time() + request.timeout_s
+                url, request, headers, asyncio.get_running_loop().time() + request.timeout_s
             )
         except (NotSentError, OSError):
             return ""
         self._pool.release(connection)
-        return response.headers.get(KEY_HEADER, "")
+        return response.headers.get(name, "")
 
     def _prefer_leader(self, shard: str, leader: str) -> None:
         """Try a new leader first, which saves a hop. Do so only once, because this peer may be unable to reach it."""

@@ -7,7 +7,9 @@ Invariants:
 - A namespace is transferred only if it is empty and the cluster files of both shards ask for the transfer.
 - A recovery or restore can lose a transfer. Until the shard has read the other shards' records again, it therefore
   serves no request for a namespace and transfers none.
-- Otherwise, a peer whose file and log agree sends nothing to other shards.
+- The records name the Raft group of each shard. A group that has the name of another one serves nothing until it is
+  recovered, and the other one serves nothing once it has learned of that recovery.
+- Otherwise, peers whose files and logs agree exchange only a small request every few seconds.
 """
 
 import asyncio
@@ -20,11 +22,11 @@ import msgspec
 import structlog
 
 from quorate.api import shards as api
-from quorate.api.shards import OwnerInfo, OwnershipInfo
+from quorate.api.shards import GROUP_HEADER, OwnerInfo, OwnershipInfo, ShardGroupInfo
 from quorate.consensus.fsm import SeqRange, TaskFilter
 from quorate.consensus.fsm.records.shards import ShardRecord
 from quorate.consensus.peer import Peer
-from quorate.consensus.protocol.commands import ActivateShard, OwnerRecord, RecordOwners, TransferNamespace
+from quorate.consensus.protocol.commands import ActivateShard, OwnerRecord, RecordOwners, ShardGroup, TransferNamespace
 from quorate.consensus.status import ReadinessCheck
 from quorate.node.admission.errors import ProblemError, no_quorum
 from quorate.node.http.gateway import PeerGateway
@@ -40,8 +42,13 @@ TRANSFER_WAIT_S: Final = 2.0
 TRANSFER_POLL_S: Final = 0.02
 REPORT_AFTER_S: Final = 5.0
 """A difference is logged as an error once it has lasted this long, because it is normal just after a start."""
+GROUP_CHECK_INTERVAL_S: Final = 2.0
 MAX_PROBLEMS: Final = 20
 GUIDE: Final = "see docs/operations/sharding.md"
+REPLACEMENT_REMEDY: Final = (
+    "list the peers of that group in the cluster file or, to replace the group and give up its data, stop it and run "
+    f"`quorate recover` on a new peer; {GUIDE}"
+)
 
 log = structlog.get_logger("quorate.peer")
 
@@ -64,7 +71,10 @@ class Ownership:
         """Commits the revocations of a shard, or raises `ProblemError`. `Sharding` sets it."""
         self._suspects: set[str] = set()
         self._lagging: set[str] = set()
-        """The shards that have received a namespace but, according to their latest report, do not know it."""
+        """The shards that, as far as is known, have not recorded this group or a namespace that they received."""
+        self._strangers: set[str] = set()
+        """The shards whose listed peers are, according to their latest report, not the group that serves the shard."""
+        self._group_checks = 0
         self._wakeup = asyncio.Event()
         self._cached_for: ShardRecord | None = None
         self._differences: list[str] = []
@@ -75,6 +85,11 @@ class Ownership:
     @property
     def record(self) -> ShardRecord | None:
         return self._peer.machine.shards.local
+
+    @property
+    def is_replaced(self) -> bool:
+        """Whether another Raft group serves this shard."""
+        return self.record is not None and self.record.is_replaced
 
     @property
     def local(self) -> str:
@@ -148,7 +163,12 @@ class Ownership:
         if not self._is_serving(record):
             return [self._describe_inactive()]
         self._refresh()
-        return [self._describe(namespace) for namespace in self._differences[:MAX_PROBLEMS]]
+        strangers = [
+            f"the peers that the cluster file of {self._peer.id} lists for shard {shard!r} are not the Raft group that "
+            f"serves it; {REPLACEMENT_REMEDY}"
+            for shard in sorted(self._strangers)
+        ]
+        return [*strangers, *map(self._describe, self._differences[:MAX_PROBLEMS])]
 
     def check_ready(self) -> ReadinessCheck:
         """Fail while a new shard has nothing to serve. A later conflict does not take a peer out of service."""
@@ -169,7 +189,14 @@ class Ownership:
             raise no_quorum()
         owners = [OwnerInfo(*msgspec.structs.astuple(entry)) for entry in shards.owners.values()]
         occupied = {name: kind for name, kind in self._occupied.items() if self._recorded(name) == record.name}
-        return OwnershipInfo(self._peer.cluster, record.name, record.default, owners, self._requested(), occupied)
+        groups = [_render_group(group) for group in {record.name: record.group, **record.groups}.values()]
+        names = self._peer.cluster, record.name, record.default
+        return OwnershipInfo(*names, owners, self._requested(), occupied, _render_group(record.group), groups)
+
+    def describe_group(self, shard: str) -> str:
+        """Return the value of `GROUP_HEADER` for a peer that asks which Raft group serves its shard."""
+        group = None if self.record is None else self.record.groups.get(shard)
+        return msgspec.json.encode((self._peer.cluster, group)).decode()
 
     # --- Comparing the file with the log ---
 
@@ -179,7 +206,7 @@ class Ownership:
         return recoveries[-1].at_ms if recoveries else 0
 
     def _is_serving(self, record: ShardRecord) -> bool:
-        return record.is_active and record.recovery_ms >= self._recovery_ms()
+        return record.is_active and not record.is_replaced and record.recovery_ms >= self._recovery_ms()
 
     def _recorded(self, namespace: str) -> str:
         shards = self._peer.machine.shards
@@ -239,6 +266,12 @@ class Ownership:
         return f"{conflict}; restart all peers with the same file; {GUIDE}"
 
     def _describe_inactive(self) -> str:
+        record = self.record
+        if record is not None and record.is_replaced and record.recovery_ms >= self._recovery_ms():
+            return (
+                f"another Raft group serves shard {self.local!r}, so the group of peer {self._peer.id} serves nothing; "
+                f"{REPLACEMENT_REMEDY}"
+            )
         kind = "recovered" if self._recovery_ms() else "new default"
         waiting = (
             f"the {kind} shard {self.local!r} serves requests once it has reached every other shard, or after a start "
@@ -270,13 +303,44 @@ class Ownership:
             with suppress(TimeoutError):
                 await asyncio.wait_for(self._wakeup.wait(), interval_s - MIN_INTERVAL_S)
 
+    async def watch_group(self) -> None:
+        """Check that this group still serves its shard, until the task is cancelled."""
+        while True:
+            await asyncio.sleep(GROUP_CHECK_INTERVAL_S)
+            if self._peer.raft.leading:
+                with suppress(ProblemError):
+                    await self.check_group()
+
+    async def check_group(self) -> None:
+        """Ask the default shard which group serves this shard. The default shard asks the others in turn."""
+        record = self.record
+        if record is None or not (others := sorted(self._settings.peers.keys() - {record.name})):
+            return
+        self._group_checks += 1
+        shard = record.default if record.default in others else others[self._group_checks % len(others)]
+        answers = await asyncio.gather(*[self._ask_for_group(url, record.name) for url in self._client.peers_of(shard)])
+        for group in [group for cluster, group in answers if cluster == self._peer.cluster]:
+            if record.group.replaces(group):
+                self._lagging.add(shard)
+                self.suspect(shard)
+            elif group is not None and group.replaces(record.groups.get(group.shard)):
+                await self._gateway.propose(RecordOwners((), (group,)), TIMEOUT_S)
+
+    async def _ask_for_group(self, url: str, shard: str) -> tuple[str, ShardGroup | None]:
+        """Return the cluster name of another peer, or "" if it is unavailable, and the group that it has recorded."""
+        answer = await self._client.fetch_public_header(url, GROUP_HEADER, {GROUP_HEADER: shard})
+        try:
+            return msgspec.json.decode(answer, type=tuple[str, ShardGroup | None])
+        except msgspec.DecodeError:
+            return "", None
+
     async def resolve(self) -> None:
         """Take one step towards the cluster file. Raise `ProblemError` if this shard rejects it or has no quorum."""
         record = self.record
         if record is None or self._peer.superseded:
             return
         moves = {name: (self._recorded(name), self._wanted(name)) for name in self._movable()}
-        shards, self._suspects = self._suspects, set()
+        shards, self._suspects = self._suspects | self._strangers, set()
         shards |= {wanted if owner == record.name else owner for owner, wanted in moves.values()}
         is_serving = self._is_serving(record)
         if not is_serving:
@@ -291,11 +355,16 @@ class Ownership:
         reports = {shard: report for shard, report in found.items() if report is not None}
         accepted = {shard: report for shard, report in reports.items() if self._accept(shard, report, record)}
         await self._copy_reports(list(accepted.values()), self._settings.peers.keys() - {record.name, *others}, record)
-        if not is_serving and len(accepted) == len(reports if self._settings.bootstrap else others):
+        groups = (self.record or record).groups
+        self._strangers = {shard for shard, report in accepted.items() if report.group != _render_group(groups[shard])}
+        if not is_serving:
+            is_complete = len(accepted) == len(reports if self._settings.bootstrap else others)
+            if not is_complete or (self.is_replaced and record.recovery_ms >= self._recovery_ms()):
+                return
             await self._gateway.propose(ActivateShard(self._recovery_ms()), TIMEOUT_S)
-        elif not is_serving:
-            return
-        await self._move(moves, accepted)
+            self._lagging.update(accepted)
+            self._suspects.update(accepted)
+        await self._move(moves, {shard: report for shard, report in accepted.items() if shard not in self._strangers})
 
     async def _move(self, moves: Mapping[str, tuple[str, str]], reports: Mapping[str, OwnershipInfo]) -> None:
         requested = {shard: set(report.requested) for shard, report in reports.items()}
@@ -328,6 +397,10 @@ class Ownership:
                 f"the cluster files conflict: the peers listed for shard {shard!r} are shard {report.shard!r} of "
                 f"cluster {report.cluster!r} with the default shard {report.default!r}, expected {record.default!r}"
             )
+        elif self._is_serving(record) and record.name in record.groups and _names_rival(report, record.group):
+            self._errors[shard] = f"shard {shard!r} has recorded another Raft group for shard {record.name!r}"
+        elif shard not in {group.shard for group in report.groups}:
+            self._errors[shard] = f"shard {shard!r} did not name its Raft group"
         return shard not in self._errors
 
     async def _copy_reports(self, reports: list[OwnershipInfo], unasked: set[str], record: ShardRecord) -> None:
@@ -345,17 +418,23 @@ class Ownership:
             reports += [report for shard, report in found if report is not None and self._accept(shard, report, record)]
         infos = sorted((info for report in reports for info in report.owners), key=lambda info: info.epoch)
         latest = {info.namespace: info.epoch for info in infos}
+        # If the reports disagree within a generation, a group that is not this one comes first and therefore stays.
+        groups = [ShardGroup(*msgspec.structs.astuple(info)) for report in reports for info in report.groups]
+        groups = sorted(dict.fromkeys(groups), key=lambda group: group == record.group)
         for report in reports:
-            await self._copy_owners(report, latest)
+            await self._copy_owners(report, latest, groups)
 
     def _is_newer(self, info: OwnerInfo) -> bool:
         known = self._peer.machine.shards.owners.get(info.namespace)
         return known is None or info.epoch > known.epoch
 
-    async def _copy_owners(self, report: OwnershipInfo, latest: Mapping[str, int]) -> None:
+    async def _copy_owners(self, report: OwnershipInfo, latest: Mapping[str, int], groups: list[ShardGroup]) -> None:
         known, epochs = self._peer.machine.shards.owners, {info.namespace: info.epoch for info in report.owners}
         self._lagging.discard(report.shard)
-        if any(entry.owner == report.shard and entry.epoch > epochs.get(name, 0) for name, entry in known.items()):
+        is_behind = any(
+            entry.owner == report.shard and entry.epoch > epochs.get(name, 0) for name, entry in known.items()
+        )
+        if is_behind or self.is_replaced:  # The other shard reports a stranger once it has read its records.
             self._lagging.add(report.shard)
         newer = tuple(
             OwnerRecord(*msgspec.structs.astuple(info))
@@ -364,8 +443,10 @@ class Ownership:
         )
         if any(record.owner == self.local for record in newer):
             await self.fetch_revocations(report.shard)  # They must apply before this shard serves a namespace.
-        if newer:
-            await self._gateway.propose(RecordOwners(newer), TIMEOUT_S)
+        recorded = {} if self.record is None else self.record.groups
+        news = tuple(group for group in groups if group.replaces(recorded.get(group.shard)))
+        if newer or news:  # One command, so that this group never owns a namespace that was given to another group.
+            await self._gateway.propose(RecordOwners(newer, news), TIMEOUT_S)
 
     async def _find_data(self, namespace: str) -> str:
         """Return a kind of data that the namespace holds in the state or the history, or ""."""
@@ -381,3 +462,14 @@ class Ownership:
         if kind != self._occupied.get(namespace, ""):
             self._occupied = {name: found for name, found in {**self._occupied, namespace: kind}.items() if found}
             self._cached_for = None
+
+
+def _render_group(group: ShardGroup) -> ShardGroupInfo:
+    return ShardGroupInfo(group.shard, group.id, group.generation)
+
+
+def _names_rival(report: OwnershipInfo, own: ShardGroup) -> bool:
+    """Return whether a report assigns this shard to an unrelated group that has not replaced this one."""
+    return any(
+        (info.shard, info.generation) == (own.shard, own.generation) and info.id != own.id for info in report.groups
+    )

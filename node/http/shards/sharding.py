@@ -34,7 +34,7 @@ class Sharding:
         requires_auth: bool,
     ) -> None:
         self._peer = peer
-        self._task: asyncio.Task[None] | None = None
+        self._tasks: list[asyncio.Task[None]] = []
         self.settings = settings
         self.client = ShardClient(settings, peer.id, is_trusted)
         self.ownership = Ownership(peer, settings, gateway, history, self.client)
@@ -81,14 +81,17 @@ class Sharding:
 
     def start(self) -> None:
         if self.settings.map is not None:
-            self._task = start_supervised(self.ownership.run, "shard ownership")
+            self._tasks = [
+                start_supervised(self.ownership.run, "shard ownership"),
+                start_supervised(self.ownership.watch_group, "shard group"),
+            ]
             self._peer.islands.outbox.on_remote_entry = self.outbox.start
             for entry in self._peer.islands.outbox.remote.values():
                 self.outbox.start(entry)
 
     def stop(self) -> None:
-        if self._task is not None:
-            self._task.cancel()
+        for task in self._tasks:
+            task.cancel()
         self.outbox.stop()
         self.revocations.stop()
         self.client.close()

@@ -27,6 +27,7 @@ def recover(file: Path, peer_id: str, yes: bool) -> None:
     FILE is the cluster file, and ID names a surviving peer. Stop that peer and run this command on its host.
     Acknowledged writes that never reached this peer are lost. The other peers must rejoin with empty data directories,
     and they vote again once they have caught up. In a sharded cluster, this recovers only the shard of that peer.
+    It also confirms that a new Raft group replaces the group that served the shard before.
     """
     from quorate.node.admin.restore import read_last_entry
     from quorate.node.admin.restore import recover as force_new_cluster
@@ -63,6 +64,8 @@ def _require_quorum_loss(config: ClusterConfig, peer_id: str) -> None:
     from quorate.node import reachability
 
     reachable, group = [], config.group_of(peer_id)
+    if len(group) == 1 and config.shard_of(peer_id):
+        return  # This peer cannot have lost its quorum, so it is replacing the earlier group of its shard.
     credentials = reachability.load_credentials(config, peer_id)
     for peer in group:
         if peer.id == peer_id:

@@ -267,6 +267,8 @@ _ALL = (
     Mutant(shards.transfer_namespace_with_keys, "", (), (("shards", 0),)),
     Mutant(shards.transfer_namespace_with_locks, "", (), (("shards", 0),)),
     Mutant(shards.transfer_namespace_with_schedules, "", (), (("shards", 1),)),
+    Mutant(shards.start_tasks_in_replaced_group, "", ("group_is_replaced_while_tasks_wait",)),
+    Mutant(shards.accept_unrelated_group, "", ("group_is_replaced_while_tasks_wait",)),
     Mutant(shards.accept_stale_owner_record, "", (), (("shards", 0),)),
     Mutant(shards.ignore_inherited_fencing_token, "", (), (("shards", 0),)),
     Mutant(shards.ignore_inherited_key_version, "", (), (("shards", 0),)),

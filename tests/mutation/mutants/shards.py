@@ -6,7 +6,7 @@ from quorate.consensus.fsm import dispatch
 from quorate.consensus.fsm.reconciliation import upload
 from quorate.consensus.fsm.resources import kv, shards
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.fsm.tasks import submit
+from quorate.consensus.fsm.tasks import eligibility, submit
 from quorate.consensus.protocol.commands import (
     Acquire,
     Applied,
@@ -129,3 +129,22 @@ def transfer_without_fencing_token(patch: Patcher) -> None:
 def import_offline_task_into_foreign_namespace(patch: Patcher) -> None:
     """Import a task that ran in a minority partition without checking that this shard still owns its namespace."""
     patch.setattr(upload, "check_owned", always(None))
+
+
+def start_tasks_in_replaced_group(patch: Patcher) -> None:
+    """Keep starting tasks although another Raft group serves the shard."""
+    patch.setattr(eligibility, "is_replaced", always(False))
+
+
+def accept_unrelated_group(patch: Patcher) -> None:
+    """Let a Raft group of the same generation replace the recorded group of a shard."""
+    record_owners = shards.record_owners
+
+    def mutated(store: Store, command: RecordOwners) -> Applied:
+        local = store.shard.records[""]
+        if local.groups and command.groups:
+            store.shard.put("", replace(local, groups={}))
+            command = replace(command, groups=command.groups[-1:])
+        return record_owners(store, command)
+
+    patch.setattr(shards, "record_owners", mutated)

@@ -79,7 +79,7 @@ def certificates(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Cluste
 def create_peer(shard: str) -> FakePeer:
     peer = FakePeer()
     info = peer.machine.sessions[peer.id].info
-    peer._apply(OpenSession(peer.id, 1, SESSION_MS, info, shard=ShardIdentity(shard, OWNER)))
+    peer._apply(OpenSession(peer.id, 1, SESSION_MS, info, shard=ShardIdentity(shard, OWNER, "first")))
     peer.id = PEER_IDS[shard]
     return peer
 

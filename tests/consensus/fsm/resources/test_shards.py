@@ -38,7 +38,7 @@ WRITES: dict[str, c.Command] = {
 def start(name: str, log: LogHarness | None = None, schedules: tuple[DeclaredSchedule, ...] = ()) -> LogHarness:
     log = log or LogHarness()
     info = c.PeerDescriptor("", 10, ("h",), schedules=schedules)
-    log.done(c.OpenSession("a", 1, TTL_MS, info, shard=c.ShardIdentity(name, "office")), "a")
+    log.done(c.OpenSession("a", 1, TTL_MS, info, shard=c.ShardIdentity(name, "office", "first")), "a")
     log.done(c.OpenClientSession("session", 60_000))
     return log
 

@@ -13,6 +13,7 @@ from typing import Any, cast
 import msgspec
 import pytest
 
+from quorate.consensus.fsm.recovery import FIRST_TOKEN
 from quorate.consensus.protocol.commands import (
     ChangeValue,
     Command,
@@ -37,7 +38,8 @@ class Shard:
     def __init__(self, cluster: "Cluster", name: str, default: str) -> None:
         self.cluster, self.name, self.default = cluster, name, default
         self.log = LogHarness()
-        self.log.done(OpenSession("p", 1, 1 << 30, PeerDescriptor("", 1, ("h",)), shard=ShardIdentity(name, default)))
+        identity = ShardIdentity(name, default, f"group-{cluster.tick()}")
+        self.log.done(OpenSession("p", 1, 1 << 30, PeerDescriptor("", 1, ("h",)), shard=identity))
         self.finished: set[str] = set()
         """The namespaces that have tasks in the history."""
         self.raft = SimpleNamespace(lineage=Lineage())
@@ -81,6 +83,13 @@ class Shard:
         report = msgspec.json.encode(self.cluster[shard].ownership.report())
         await self.cluster.pause()
         return ShardResponse(200, {}, report)
+
+    def peers_of(self, shard: str) -> list[str]:
+        return [shard]
+
+    async def fetch_public_header(self, shard: str, name: str, headers: dict[str, str]) -> str:
+        is_reachable = self.cluster.down.isdisjoint([shard, self.name])
+        return self.cluster[shard].ownership.describe_group(headers[name]) if is_reachable else ""
 
     async def resolve(self) -> None:
         with suppress(ProblemError):
@@ -190,6 +199,7 @@ async def test_namespace_with_data_stays_with_its_owner(kind: str) -> None:
 
 async def test_stale_peer_follows_the_log_and_does_not_undo_the_move() -> None:
     cluster = Cluster()
+    await cluster.settle()
     stale = cluster["office"].ownership, cluster["north"].ownership
     await cluster.deploy({"bakery": "north"}, "office", "north")
     assert cluster.routes("bakery") == ["north", "north", "office"]
@@ -239,6 +249,7 @@ async def restore_office_before_transfer(namespaces: Mapping[str, str], *, boots
     """Move `bakery` to north, and then return the office to its state before the move while north is unreachable."""
     cluster, earlier = Cluster(), Cluster()
     await earlier.settle()
+    await cluster.settle()
     await cluster.deploy({"bakery": "north"}, "office", "north")  # South does not learn of the move.
     cluster.down = {"north"}
     cluster["office"].restore(earlier["office"].log, namespaces, bootstrap=bootstrap)
@@ -289,3 +300,73 @@ async def test_wiped_shard_with_an_old_file_does_not_take_back_a_namespace_that_
     assert cluster.owners("bakery") == ["south"]
     assert north.log.machine.shards.local is not None
     assert north.log.machine.shards.local.revision == 1  # It did not own the namespace in between.
+
+
+FILE = {"bakery": "north"}
+NAMESPACE_OF = {"north": "bakery", "office": "default"}
+
+
+async def replace_group(cluster: Cluster, name: str, *, bootstrap: bool = False) -> tuple[Shard, Shard]:
+    """List a new Raft group for a shard. The old one keeps running, but no other shard can reach it."""
+    await cluster.deploy(FILE)
+    old, new = cluster[name], Shard(cluster, name, "office")
+    cluster[name] = new
+    new.restart(FILE, bootstrap=bootstrap)
+    await cluster.settle()
+    return old, new
+
+
+def next_version(shard: Shard, namespace: str) -> int:
+    return int(shard.log.done(ChangeValue(PutValue(namespace, "k", b"1")))[0])
+
+
+@pytest.mark.parametrize("bootstrap", [False, True])
+@pytest.mark.parametrize("name", NAMESPACE_OF)
+async def test_unrelated_group_serves_a_shard_only_after_a_recovery(name: str, bootstrap: bool) -> None:
+    cluster, namespace = Cluster(), NAMESPACE_OF[name]
+    old, new = await replace_group(cluster, name, bootstrap=bootstrap)
+    await old.ownership.check_group()
+    assert (old.owns(namespace), new.owns(namespace), new.ownership.find(namespace)) == (True, False, None)
+    assert not new.ownership.check_ready().ok
+    assert all("quorate recover" in shard.ownership.problems()[0] for shard in cluster.values())
+
+    new.restore(new.log, FILE)
+    await cluster.settle()
+    for _ in NAMES:
+        await old.ownership.check_group()
+    assert (old.owns(namespace), old.ownership.find(namespace)) == (False, None)
+    assert cluster.routes(namespace) == [name] * 3
+    assert next_version(new, namespace) > FIRST_TOKEN
+    assert not any(shard.ownership.problems() for shard in cluster.values())
+
+
+async def test_namespace_is_not_transferred_to_an_unrelated_group() -> None:
+    cluster = Cluster()
+    await replace_group(cluster, "north")
+    await cluster.deploy({**FILE, "dairy": "north"})
+    assert cluster.owners("dairy") == ["office"]
+
+
+async def test_bootstrapped_default_shard_stops_when_it_learns_of_the_original_group() -> None:
+    cluster = Cluster()
+    await cluster.deploy(FILE)
+    new = cluster["office"] = Shard(cluster, "office", "office")
+    cluster.down = {"north", "south"}
+    new.restart({}, bootstrap=True)
+    await cluster.settle()
+    assert new.owns("default")
+    cluster.down = set()
+    await new.ownership.check_group()
+    assert not new.owns("default")
+
+
+async def test_recovery_replaces_a_group_that_was_recovered_with_a_clock_in_the_future() -> None:
+    cluster = Cluster()
+    await cluster.deploy(FILE)
+    cluster["north"].raft.lineage = Lineage().descendant(cluster.tick() + 10**12, "p", "")
+    old, new = await replace_group(cluster, "north")
+    new.restore(new.log, FILE)
+    await cluster.settle()
+    assert next_version(new, "bakery") > next_version(old, "bakery") + 10**9
+    await old.ownership.check_group()
+    assert not old.owns("bakery")
