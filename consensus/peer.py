@@ -233,7 +233,6 @@ class Peer:
         self._handlers[type(message)](peer, message)
 
     def on_flushed(self, ticket: int) -> None:
-        self.replica.disk.flushed()
         self.raft.flushed(ticket)
 
     def on_work_done(self, task: TaskId, fence: int, outcome: AttemptOutcome) -> None:

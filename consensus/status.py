@@ -131,6 +131,12 @@ def status_of(
             not replica.divergence.quarantined,
             replica.divergence.quarantined or "this peer's state matches the majority's",
         ),
+        "flush": ReadinessCheck(
+            not raft.is_disk_hung,
+            f"a write to the data disk has not completed for {raft.flush_ms / 1000:,.1f} s"
+            if raft.is_disk_hung
+            else "the data disk is completing writes",
+        ),
         "history": ReadinessCheck(
             replica.history_complete,
             "complete" if replica.history_complete else "missing task history is being fetched from another peer",

@@ -171,6 +171,7 @@ class Node:
         self._cleanups: list[Callable[[], object]] = []
         self._stopping = False
         self._quarantine_logged = False
+        self._is_disk_hung = False
         self._snapshots_installed = 0
         self.on_state_replaced: Callable[[], None] = lambda: None
         """Called soon after a snapshot from the leader has replaced the state machine."""
@@ -247,6 +248,7 @@ class Node:
         self._call_every(PRUNE_INTERVAL_S, self._prune_history)
         self._call_every(JOIN_POLL_INTERVAL_S, self._update_join_access)
         self._call_every(POLL_INTERVAL_S, self._log_quarantine)
+        self._call_every(POLL_INTERVAL_S, self._log_disk_state)
         self._call_every(POLL_INTERVAL_S, self._report_replaced_state)
         self._lag.start(loop)
         for warning in self.config.warnings:
@@ -454,6 +456,15 @@ class Node:
                 ),
             )
 
+    def _log_disk_state(self) -> None:
+        was_hung, self._is_disk_hung = self._is_disk_hung, self.peer.raft.is_disk_hung
+        if self._is_disk_hung and not was_hung:
+            log.error(
+                "disk_hung", hint="this peer is not ready until its writes complete; see docs/operations/restarts.md"
+            )
+        elif was_hung and not self._is_disk_hung:
+            log.info("disk_recovered")
+
     def _on_superseded(self) -> None:
         log.error(
             "cluster_superseded",
@@ -504,8 +515,9 @@ class Node:
         await self.transport.close()
         self._list_threads.shutdown(wait=False, cancel_futures=True)
         self._task_logs.close()
-        self.history.close()
-        self.disk.close()
+        if not self.peer.raft.is_disk_hung:  # Closing would wait for the writes. The directory stays locked until exit.
+            self.history.close()
+            self.disk.close()
         log.info("stopped", peer=self.me.id)
 
     async def _close_session(self, timeout_s: float) -> None:

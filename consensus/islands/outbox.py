@@ -51,6 +51,7 @@ TRANSIENT_REJECTIONS = frozenset(
     {
         "cluster_superseded",
         "disk_full",
+        "disk_hung",
         "history_incomplete",
         "no_quorum",
         "overloaded",

@@ -16,13 +16,12 @@ from quorate.consensus.fsm.machine import ApplyResult
 from quorate.consensus.leader.clock import LeaderClock, SkewTracker
 from quorate.consensus.leader.leases import LeaseTracker
 from quorate.consensus.leader.pacing import BulkPacer, CommitDelay
-from quorate.consensus.leader.transfer import TransferPolicy
+from quorate.consensus.leader.transfer import LeaderHealth, TransferPolicy
 from quorate.consensus.protocol import codec
 from quorate.consensus.protocol.commands import Claim, Limits, Outcome, SetLimits
 from quorate.consensus.protocol.messages import Forward, ForwardRejected, StatusReport, StatusReportReply
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.replica.batch import OpBatch, QueuedOp
-from quorate.consensus.replica.health import LeaderHealth
 from quorate.consensus.replica.proposer import PendingOp
 from quorate.consensus.replica.replica import Replica
 from quorate.scheduling.model.hlc import wall_ms_of

@@ -2,9 +2,9 @@
 
 from quorate.consensus.execution.load import LoadMeter
 from quorate.consensus.leader.leader import Leader
+from quorate.consensus.leader.transfer import LeaderHealth
 from quorate.consensus.protocol.messages import StatusReport
 from quorate.consensus.protocol.ports import PeerId
-from quorate.consensus.replica.health import LeaderHealth
 from quorate.consensus.replica.replica import Replica
 
 REPORT_INTERVAL_S = 1.0
@@ -13,7 +13,6 @@ REPORT_INTERVAL_S = 1.0
 class StatusReporter:
     def __init__(self, replica: Replica, local_leader: Leader, meter: LoadMeter) -> None:
         self._replica = replica
-        self._disk = replica.disk
         self._local_leader = local_leader
         self._meter = meter
         self._leader: PeerId | None = None
@@ -32,7 +31,7 @@ class StatusReporter:
         self._leader, self._due, self._next_at = leader, now + REPORT_INTERVAL_S, now + REPORT_INTERVAL_S
         if leader is None:
             return
-        health = LeaderHealth(self._disk.take_flush_ms(now), int(lag_s * 1000))
+        health = LeaderHealth(self._replica.raft.sustained_flush_ms, int(lag_s * 1000))
         load = self._meter.load(now, leader)
         if leader == self._replica.settings.me:
             self._local_leader.on_own_report(health, load, now)

@@ -5,7 +5,7 @@ Invariants:
 - A stopping or draining leader transfers immediately. A leader that is slow or in a less preferred region first serves
   for `min_tenure_s`, which prevents flapping.
 - A leader counts as slow only after several seconds of bad reports, and transfers only to a much healthier peer. If all
-  peers are slow, the leader does not change.
+  peers are slow, the leader does not change. A disk that stops altogether is handled by `raft/disk_watchdog.py`.
 - A manual transfer succeeds when the requesting peer sees the new leader. The leader rejects a target that cannot take
   over quickly.
 - An operator's transfer request is not resent to the same leader, because every transfer attempt blocks writes.
@@ -14,11 +14,12 @@ Invariants:
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
+import msgspec
+
 from quorate.consensus.execution.drain import is_drained
 from quorate.consensus.protocol.commands import Done, Outcome, Refused, Unknown
 from quorate.consensus.protocol.messages import TransferLeader, TransferLeaderReply
 from quorate.consensus.protocol.ports import PeerId
-from quorate.consensus.replica.health import LeaderHealth
 from quorate.consensus.replica.proposer import Reply
 from quorate.consensus.replica.replica import Replica
 
@@ -32,6 +33,13 @@ REPORT_TTL_S = 3.0
 MIN_IMPROVEMENT = 4.0
 MAX_SUCCESSOR_LAG = 1_000
 """The maximum replication lag of a successor, in entries. Writes are blocked while it catches up."""
+
+
+class LeaderHealth(msgspec.Struct, frozen=True):
+    """A peer's disk latency and event-loop lag in milliseconds, which show whether it is fast enough to lead."""
+
+    flush_ms: int = 0
+    loop_lag_ms: int = 0
 
 
 class HealthSample(NamedTuple):

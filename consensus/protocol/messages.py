@@ -149,6 +149,8 @@ class AppendEntriesReply(msgspec.Struct, frozen=True, array_like=True, tag="ar")
     state_hash: StateHash
     is_waiting: bool = True
     """Whether the follower's clients are waiting for commits. If not, the leader may briefly defer its updates."""
+    flush_ms: Count = 0
+    """The duration of the follower's last disk flush, or the age of an unfinished write if that is greater."""
 
 
 class SnapshotChunk(msgspec.Struct, frozen=True, array_like=True, tag="sc"):

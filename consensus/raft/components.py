@@ -38,6 +38,7 @@ from quorate.consensus.raft.core.settings import RaftSettings
 from quorate.consensus.raft.core.state import RaftCounters, RaftState
 from quorate.consensus.raft.core.voters import VoterEligibility
 from quorate.consensus.raft.core.wire import RaftWire
+from quorate.consensus.raft.disk_watchdog import DiskWatchdog
 from quorate.consensus.raft.election import ElectionManager
 from quorate.consensus.raft.follower import RaftFollower
 from quorate.consensus.raft.read_index import ReadIndexTracker
@@ -86,6 +87,7 @@ class RaftComponents(msgspec.Struct, frozen=True):
     transfer: LeadershipTransfer
     confchange: ConfChanger
     hashes: StateHashCollector
+    disk_watchdog: DiskWatchdog
 
     @property
     def busy(self) -> bool:
@@ -192,7 +194,9 @@ def _connect(
         gate.write(write_identity(changed))
 
     voters = VoterEligibility(identity, log, roster, save)
-    gate = FlushGate(arguments.disk, wal, log, wire.send, arguments.failpoints, first, voters.record_flush)
+    gate = FlushGate(
+        arguments.disk, arguments.clock, wal, log, wire.send, arguments.failpoints, first, voters.record_flush
+    )
     core = RaftContext(
         cluster=arguments.cluster,
         settings=arguments.settings,
@@ -233,6 +237,7 @@ def _connect(
         transfer=transfer,
         confchange=ConfChanger(core, replication, transfer),
         hashes=StateHashCollector(roster, arguments.state_hash, arguments.on_hashes),
+        disk_watchdog=DiskWatchdog(core, replication),
     )
 
 

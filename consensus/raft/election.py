@@ -41,7 +41,11 @@ class ElectionManager:
 
     def may_campaign(self) -> bool:
         """Return whether PySyncObj may start an election now that its timer has expired."""
-        return self._won_term == self._state.term + 1 and self._voters.can_campaign and not self.withdrawn
+        return self._won_term == self._state.term + 1 and self._is_fit_to_lead
+
+    @property
+    def _is_fit_to_lead(self) -> bool:
+        return self._voters.can_campaign and not self.withdrawn and not self._state.is_disk_hung
 
     def run_pre_vote(self, now: float) -> bool:
         """Start or retry the pre-vote, and return whether it has been won."""
@@ -51,7 +55,7 @@ class ElectionManager:
     def _start_pre_vote(self, now: float) -> None:
         """Start a pre-vote round, unless the previous one is still open."""
         state = self._state
-        if now < self._retry_at or not self._voters.can_campaign or self.withdrawn:
+        if now < self._retry_at or not self._is_fit_to_lead:
             return
         self._retry_at = now + self._engine.random_timeout()
         self._round_term = state.term + 1
@@ -63,7 +67,7 @@ class ElectionManager:
 
     def wake_at(self) -> float:
         """Return the next election timeout of a peer that is not the leader."""
-        if self.withdrawn or not self._voters.can_campaign:
+        if not self._is_fit_to_lead:
             return float("inf")
         election_at = self._state.election_at
         return election_at if election_at > self._retry_at else self._retry_at
@@ -121,7 +125,7 @@ class ElectionManager:
     def on_timeout_now(self, sender: PeerId, message: TimeoutNow) -> None:
         """Campaign immediately for a leadership transfer, skipping the pre-vote that the followers would deny."""
         state = self._state
-        if message.term == state.term and sender == state.leader and self._voters.voter:
+        if message.term == state.term and sender == state.leader and self._voters.voter and not state.is_disk_hung:
             self._failpoints.hit("transfer.receive")
             self._won_term = state.term + 1
             self._engine.call_election()

@@ -159,4 +159,5 @@ class RaftFollower:
             hash_index=index,
             state_hash=state_hash,
             is_waiting=self.is_waiting(),
+            flush_ms=self._state.flush_ms,
         )

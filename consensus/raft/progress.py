@@ -1,6 +1,7 @@
 """The leader's replication state for each follower."""
 
 from collections import deque
+from math import inf
 
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.raft.core.pysyncobj_adapter import Engine
@@ -15,6 +16,7 @@ class FollowerProgress:
         floor: The first epoch of this connection and term. All older replies are dropped.
         confirmed: Whether the follower has accepted an append in this epoch, which enables pipelining.
         is_waiting: Whether the follower needs every update at once.
+        flush_ms: The disk latency that the follower last reported in this term and connection, or infinity.
     """
 
     __slots__ = (
@@ -26,6 +28,7 @@ class FollowerProgress:
         "connected",
         "epoch",
         "floor",
+        "flush_ms",
         "identity",
         "inflight",
         "inflight_bytes",
@@ -44,6 +47,7 @@ class FollowerProgress:
         self.connected = False
         self.voter = False
         self.is_waiting = True
+        self.flush_ms = inf
         self.inflight: deque[tuple[int, int]] = deque()
         """The last index and the size of each unacknowledged append."""
         self.inflight_bytes = 0
@@ -76,6 +80,7 @@ class FollowerProgress:
     def restart(self, last_index: int) -> None:
         """Discard everything in flight after a new connection or term."""
         self.transfer = None
+        self.flush_ms = inf
         self._engine.next_index[self._peer] = last_index + 1
         self.new_epoch()
         self.floor = self.epoch

@@ -238,6 +238,8 @@ class Raft(RaftView):
         """Record that a disk batch is durable."""
         if self._components.core.gate.flushed(ticket):
             self._components.core.counters.flushes += 1
+            if self.is_disk_hung:
+                self._check_at = -NEVER
             if self._components.follower.ack_pending:
                 self._components.follower.send_ack(self.clock.monotonic())
 
@@ -269,6 +271,10 @@ class Raft(RaftView):
     def set_waiting_check(self, is_waiting: Callable[[], bool]) -> None:
         """Set the function that tells the leader whether this peer needs to learn of each commit at once."""
         self._components.follower.is_waiting = is_waiting
+
+    def watch_other_writes(self, due_at: Callable[[], float]) -> None:
+        """Make writes outside Raft count towards a hung disk. See `DiskWatchdog.other_write_due_at`."""
+        self._components.disk_watchdog.other_write_due_at = due_at
 
     @property
     def accepting(self) -> bool:
@@ -346,13 +352,14 @@ class Raft(RaftView):
             raise RuntimeError(f"entry {components.applier.running} could not be applied; this peer has stopped")
         if self._bootstrapped:
             now = self.clock.monotonic()
+            if now >= self._check_at:
+                self._check_at = now + self.settings.heartbeat_s / 2
+                components.disk_watchdog.check(now)
+                self._track_catch_up()
             self._step_member(components, now)
             if now >= self._save_commit_at:
                 self._save_commit_at = NEVER
                 self._core.log.save_commit()
-            if now >= self._check_at:
-                self._check_at = now + self.settings.heartbeat_s / 2
-                self._track_catch_up()
         elif self._identity_durable:
             self._step_bootstrap(components, self.clock.monotonic())
         self._core.gate.flush()

@@ -218,7 +218,7 @@ class Replication:
             self._counters.malformed += 1
             return False
         progress.confirmed = progress.confirmed or current
-        progress.applied = message.applied
+        progress.applied, progress.flush_ms = message.applied, message.flush_ms
         if message.is_waiting and not progress.is_waiting:
             self._last_broadcast = None
         progress.is_waiting = message.is_waiting

@@ -56,6 +56,11 @@ class RaftView(RaftState):
         return self._core.gate.flushing
 
     @property
+    def sustained_flush_ms(self) -> int:
+        """The duration of the fastest of the last few flushes, which one slow flush does not affect."""
+        return int(min(self._core.gate.recent_flushes_s) * 1000)
+
+    @property
     def log_bytes(self) -> int:
         """The number of WAL bytes written since the last snapshot."""
         return self._components.compaction.log_bytes

@@ -30,6 +30,8 @@ from quorate.scheduling.model.task import TERMINAL_STATES, Task, TaskId
 PAGE_BYTES = 1024 * 1024
 MAX_UNWRITTEN_MS = 7_500
 """How long a finished task may wait to be written to the history before this peer stops applying log entries."""
+WRITE_GRACE_S = 5.0
+"""How much longer than a log flush a history write may take, because no request waits for it."""
 REQUEST_RETRY_S = 1.0
 BACKLOG_POLL_S = 0.05
 INCOMPLETE_TTL_S = 30.0
@@ -103,6 +105,8 @@ class HistoryBackfill:
         """The time at which each peer last reported that its own history is incomplete."""
         self._unwritten: deque[tuple[int, int]] = deque()
         """The index and timestamp of each log entry whose finished tasks are not on disk yet, oldest first."""
+        self._written_at = -inf
+        """The time at which the history last made progress or had nothing to write."""
         self.refresh()
 
     def refresh(self) -> None:
@@ -150,6 +154,9 @@ class HistoryBackfill:
     # --- local writes
 
     def on_rows_appended(self, index: int, elapsed: int) -> None:
+        self._forget_written()
+        if not self._unwritten:
+            self._written_at = self._now()
         self._unwritten.append((index, elapsed))
         self._ports.history.prune(self._machine().history_floor())
 
@@ -162,14 +169,22 @@ class HistoryBackfill:
         unwritten = self._unwritten
         if not unwritten:
             return True
-        history = self._ports.history
-        durable = history.readable_index()
-        while unwritten and unwritten[0][0] <= durable:
-            unwritten.popleft()
+        self._forget_written()
         if not unwritten:
             return True
         waiting_ms = self._machine().elapsed - unwritten[0][1]
         return waiting_ms < MAX_UNWRITTEN_MS and not self._is_backlog_full()
+
+    def write_due_at(self) -> float:
+        """Return the time by which the history should have written more rows, or infinity if none are waiting."""
+        self._forget_written()
+        return self._written_at + WRITE_GRACE_S if self._unwritten else inf
+
+    def _forget_written(self) -> None:
+        unwritten, durable = self._unwritten, self._ports.history.readable_index()
+        while unwritten and unwritten[0][0] <= durable:
+            unwritten.popleft()
+            self._written_at = self._now()
 
     def _is_backlog_full(self) -> bool:
         history, settings = self._ports.history, self._settings

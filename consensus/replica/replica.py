@@ -18,7 +18,6 @@ from quorate.consensus.raft import Raft, StartupRecovery
 from quorate.consensus.raft.snapshot_install import SnapshotSink
 from quorate.consensus.replica.cluster_time import ClusterTime
 from quorate.consensus.replica.divergence import DivergenceDetector
-from quorate.consensus.replica.health import TimedDisk
 from quorate.consensus.replica.history import HistoryBackfill, HistoryGatedSnapshot, find_task
 from quorate.consensus.replica.keepalives import ClientRenewals, KeepaliveSender
 from quorate.consensus.replica.proposer import Forwarder, Proposer, Reply
@@ -35,6 +34,7 @@ from quorate.scheduling.placement.candidate import PeerLoad
 
 MAX_REASON_LENGTH = 300
 """The reason for rejecting a frame can quote its contents, so it is shortened."""
+DISK_HUNG = Refused("disk_hung", "this peer's data disk is not completing writes; use another peer")
 
 
 class Replica:
@@ -79,7 +79,6 @@ class Replica:
         self.stopping = False
         self.superseded = ""
         """The explanation for clients if a recovery or a restore has replaced this cluster, and otherwise empty."""
-        self.disk = TimedDisk(ports.disk, ports.clock)
         self._restore: SnapshotRestore | None = None
         self._shard_tag = settings.shard_tag
         self._restored: StateMachine | None = None
@@ -93,7 +92,7 @@ class Replica:
             settings=settings.raft,
             clock=ports.clock,
             entropy=ports.entropy,
-            disk=self.disk,
+            disk=ports.disk,
             send=self.send,
             apply=apply,
             can_apply=can_apply,
@@ -131,6 +130,7 @@ class Replica:
         self.backfill = HistoryBackfill(
             settings, ports, self.raft, self.reactor, self.ticker, lambda: self.machine, self.send
         )
+        self.raft.watch_other_writes(self.backfill.write_due_at)
         self.raft.when_members_change(self.ticker.request_tick)
         return recovery
 
@@ -154,7 +154,12 @@ class Replica:
     @property
     def serving(self) -> bool:
         """Whether this peer may start attempts."""
-        return not (self.stopping or self.divergence.quarantined or self.superseded)
+        return not (self.stopping or self.divergence.quarantined or self.superseded or self.raft.is_disk_hung)
+
+    @property
+    def is_stalled_follower(self) -> bool:
+        """Whether a hung disk keeps this peer from applying the entries that the others may be committing."""
+        return self.raft.is_disk_hung and not self.raft.leading
 
     def supersede(self, reason: str) -> None:
         """Leave the cluster for good, and fail the requests that are waiting for it."""
@@ -186,7 +191,7 @@ class Replica:
         return False
 
     def reject_write_if_unavailable(self, reply: Reply) -> bool:
-        """Reply with a rejection and return True if this peer is stopping, has diverged or was superseded."""
+        """Reply with a rejection and return True if this peer is stopping, stalled, diverged or superseded."""
         if self.superseded:
             reply(Refused("cluster_superseded", self.superseded), 0)
             return True
@@ -195,6 +200,9 @@ class Replica:
             return True
         if self.stopping:
             reply(Refused("stopping", "this peer is shutting down; use another peer"), 0)
+            return True
+        if self.is_stalled_follower:
+            reply(DISK_HUNG, 0)
             return True
         return False
 

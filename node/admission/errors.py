@@ -135,6 +135,7 @@ _REJECTIONS: Final[dict[str, tuple[int, int]]] = {
     "history_incomplete": (503, 1),
     "too_many_proposers": (503, 1),
     "disk_full": (503, 30),
+    "disk_hung": (503, 1),
     "no_session": (404, 0),
     "session_closing": (503, 1),
     "too_many_permits": (400, 0),

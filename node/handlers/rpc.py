@@ -72,4 +72,4 @@ def to_error(response: RpcResponse) -> OperationFailedError:
     )
 
 
-_TRANSIENT_REASONS = frozenset({"no_quorum", "overloaded", "window", "quarantined", "superseded"})
+_TRANSIENT_REASONS = frozenset({"disk_hung", "no_quorum", "overloaded", "window", "quarantined", "superseded"})

@@ -20,6 +20,7 @@ from quorate.consensus.protocol.events import GroupEvent
 from quorate.consensus.protocol.members import ConfChange
 from quorate.consensus.protocol.revocations import Revocation, RevocationChange
 from quorate.consensus.replica.reactor import IndexedEvent
+from quorate.consensus.replica.replica import DISK_HUNG
 from quorate.consensus.replica.waiters import WaitResult
 from quorate.node.admission.errors import ProblemError, no_quorum, problem_from_outcome
 from quorate.node.http.ports import Wake
@@ -231,6 +232,8 @@ class PeerGateway:
 
     async def read_index(self, timeout_s: float) -> int:
         """Wait until the local replica can serve a linearizable read, and return the read index."""
+        if self._peer.replica.is_stalled_follower:
+            raise problem_from_outcome(DISK_HUNG)
         future: asyncio.Future[int | None] = self._loop.create_future()
         self._peer.read(self._peer.now() + timeout_s, lambda index: _resolve(future, index))
         self._wake()

@@ -52,6 +52,24 @@ for name in ("fdatasync", "fsync", "pwritev"):
     setattr(OsFileSystem, name, breakable(getattr(OsFileSystem, name)))
 """
 
+HANGING_DISK = """
+# Block every flush while the file HUNG_FLAG exists.
+import os, time
+from quorate.node.disk.directory import AioFsync
+from quorate.node.disk.writer import OsFileSystem
+
+def hanging(function):
+    def call(*args):
+        while os.path.exists(os.environ["HUNG_FLAG"]):
+            time.sleep(0.02)
+        return function(*args)
+    return staticmethod(call)
+
+AioFsync.open = classmethod(lambda cls: None)
+for name in ("fdatasync", "fsync", "pwritev"):
+    setattr(OsFileSystem, name, hanging(getattr(OsFileSystem, name)))
+"""
+
 FREQUENT_COMPARISONS = """
 from quorate.consensus.replica import divergence
 divergence.COMPARE_INTERVAL = 20
@@ -111,6 +129,33 @@ def test_fsync_error_stops_only_the_affected_peer(tmp_path: Path) -> None:
         assert cluster.wait_for_exit("b") == EXIT_FATAL
         cluster.start("b")
         cluster.wait_until_ready("b")
+    finally:
+        cluster.stop()
+
+
+def test_leader_with_hung_disk_steps_down_and_recovers_with_its_disk(tmp_path: Path) -> None:
+    cluster = LiveCluster(tmp_path)
+    try:
+        for peer in cluster.ids:
+            cluster.start_patched(peer, HANGING_DISK, env={"HUNG_FLAG": str(tmp_path / f"hung-{peer}")})
+        cluster.wait_until_ready()
+        for stops in (False, True):
+            hung = str(eventually(cluster.leader, 10.0, "there is a leader"))
+            flag = tmp_path / f"hung-{hung}"
+            flag.touch()
+            cluster.submit(next(peer for peer in cluster.ids if peer != hung), "builtin.noop")
+            assert cluster.leader() != hung
+            assert b"[-]flush failed" in cluster.request(hung, "GET", "/readyz")[1]
+            assert "disk_hung" in str(cluster.request(hung, "GET", "/v1/health")[1])
+            for method, body in (("POST", {"handler": "builtin.noop"}), ("GET", None)):
+                status, problem = cluster.request(hung, method, "/v1/tasks", body)
+                assert (status, problem["title"]) == (503, "Disk hung")
+            if stops:
+                cluster.signal(hung, signal.SIGTERM)
+                assert cluster.wait_for_exit(hung) == 0
+            else:
+                flag.unlink()
+                cluster.wait_until_ready()
     finally:
         cluster.stop()
 

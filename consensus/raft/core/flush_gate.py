@@ -9,21 +9,24 @@ Invariants:
 
 from collections import deque
 from collections.abc import Callable, Sequence
+from math import inf
 
 from quorate.consensus.protocol.failpoints import Failpoints
 from quorate.consensus.protocol.messages import RaftMessage
-from quorate.consensus.protocol.ports import Disk, DiskOp, PeerId, Remove, Sync, Write
+from quorate.consensus.protocol.ports import Clock, Disk, DiskOp, PeerId, Remove, Sync, Write
 from quorate.consensus.raft.core.log import RaftLog
 from quorate.consensus.storage.wal import WriteAheadLog, segment_number
 from quorate.consensus.storage.wal_format import Position
 
 Callback = Callable[[], object]
+RECENT_FLUSHES = 4
 
 
 class FlushGate:
     def __init__(
         self,
         disk: Disk,
+        clock: Clock,
         wal: WriteAheadLog,
         log: RaftLog,
         send: Callable[[PeerId, RaftMessage], object],
@@ -37,6 +40,11 @@ class FlushGate:
         end position of the write-ahead log, and may return extra disk operations that save this position.
         """
         self._disk = disk
+        self._monotonic = clock.monotonic
+        self.flushing_since = inf
+        """The time at which the flush in progress began, or infinity."""
+        self.recent_flushes_s = deque([0.0], maxlen=RECENT_FLUSHES)
+        """The durations of the last few flushes, oldest first."""
         self._hit = failpoints.hit
         self._wal = wal
         self._log = log
@@ -103,6 +111,7 @@ class FlushGate:
         self._ticket += 1
         self._in_flight = (self._ticket, self._staged)
         self._staged += 1
+        self.flushing_since = self._monotonic()
         self._log.on_flush_started()
         self._hit("flush.submit")
         self._disk.submit(self._ticket, ops)
@@ -117,6 +126,8 @@ class FlushGate:
         self._hit("flush.done")
         durable = self._in_flight[1]
         self._in_flight = None
+        self.recent_flushes_s.append(self._monotonic() - self.flushing_since)
+        self.flushing_since = inf
         self._wal.flushed()
         self._log.flushed()
         while self._waiting and self._waiting[0][0] <= durable:

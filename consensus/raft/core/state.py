@@ -64,6 +64,10 @@ class RaftState:
         """The cluster's commit index as known here. It can exceed `flushed_index`."""
         self.commit_index = 0
         self.applied_index = 0
+        self.flush_ms = 0
+        """The duration of the last disk flush, or the age of an unfinished write if that is greater."""
+        self.is_disk_hung = False
+        """Whether a write has been outstanding for too long. See `disk_watchdog.py`."""
 
     def flushed_to(self, index: int) -> None:
         self.flushed_index = index

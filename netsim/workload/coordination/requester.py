@@ -21,6 +21,7 @@ TRANSIENT_REJECTIONS = frozenset(
     {
         "acknowledged",
         "session_closing",
+        "disk_hung",
         "no_quorum",
         "overloaded",
         "quarantined",

@@ -25,6 +25,7 @@ MAX_LISTED_NAMES: Final = 3
 _KIND_BY_CHECK: Final = {
     "state": "quarantined",
     "disk": "disk_full",
+    "flush": "disk_hung",
     "loop": "loop_lag",
     "workers": "workers_unavailable",
 }

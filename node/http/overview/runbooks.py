@@ -53,6 +53,16 @@ RUNBOOKS: Final = {
             Step("To keep fewer finished tasks, lower `limits.history_bytes` in the cluster file."),
         ],
     ),
+    "disk_hung": Runbook(
+        "Disk is not completing writes",
+        "critical",
+        "restarts.md",
+        [
+            Step("Look for I/O errors and blocked tasks on the peer's host.", "journalctl -k --since=-15min"),
+            Step("Restore the disk or its connection. The peer then catches up without a restart."),
+            Step("If the disk has failed, replace it and start the peer with an empty data directory."),
+        ],
+    ),
     "loop_lag": Runbook(
         "Event loop is lagging",
         "critical",

@@ -33,7 +33,16 @@ MAX_REFS: Final = 100_000
 RESPONSE_BUFFER_BYTES: Final = 16 * 1024 * 1024
 """Buffer size for clients that send the whole request before reading the response."""
 BATCH_WIDE_REJECTIONS: Final = frozenset(
-    {"no_quorum", "overloaded", "stopping", "quarantined", "cluster_superseded", "disk_full", "history_incomplete"}
+    {
+        "no_quorum",
+        "overloaded",
+        "stopping",
+        "quarantined",
+        "cluster_superseded",
+        "disk_full",
+        "disk_hung",
+        "history_incomplete",
+    }
 )
 """Rejection reasons that apply to any submission, so retrying the batch's tasks one at a time would not help."""
 

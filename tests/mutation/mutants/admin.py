@@ -4,11 +4,11 @@ from msgspec.structs import replace
 
 from quorate.consensus.admin.backup import BackupCallback, BackupService
 from quorate.consensus.execution.attempts import AttemptManager
-from quorate.consensus.leader.transfer import ManualTransfers, PendingTransfer, TransferPolicy
+from quorate.consensus.leader.transfer import LeaderHealth, ManualTransfers, PendingTransfer, TransferPolicy
 from quorate.consensus.protocol.commands import Done, Outcome
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.raft.compaction import Compaction
-from quorate.consensus.replica.health import LeaderHealth, TimedDisk
+from quorate.consensus.raft.view import RaftView
 from quorate.consensus.replica.settings import LeadershipSettings
 from tests.mutation.mutants.replication import always
 from tests.mutation.patch import Patcher
@@ -16,7 +16,7 @@ from tests.mutation.patch import Patcher
 
 def ignore_slow_disk(patch: Patcher) -> None:
     """Report zero disk latency in the health data that decides whether to replace the leader."""
-    patch.setattr(TimedDisk, "take_flush_ms", always(0))
+    patch.setattr(RaftView, "sustained_flush_ms", 0)
 
 
 def ignore_event_loop_lag(patch: Patcher) -> None:

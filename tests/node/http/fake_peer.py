@@ -287,6 +287,7 @@ class FakePeer:
     cluster = "test"
     superseded = ""
     history_complete = True
+    is_stalled_follower = False
 
     def __init__(self, *, retained_events: int = 1_000) -> None:
         self.machine = LogHarness().machine

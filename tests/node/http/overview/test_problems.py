@@ -108,6 +108,7 @@ async def test_lost_quorum_is_visible_to_everyone(site: Site) -> None:
         ("state", "quarantined"),
         ("disk", "disk_full"),
         ("loop", "loop_lag"),
+        ("flush", "disk_hung"),
         ("workers", "workers_unavailable"),
         ("history", "not_ready"),
     ],
