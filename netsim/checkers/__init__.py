@@ -30,6 +30,7 @@ from quorate.netsim.checkers.islands.reconciliation import OfflineResultsAccount
 from quorate.netsim.checkers.raft.alarms import NoFalseAlarm
 from quorate.netsim.checkers.raft.configurations import ConfigurationInForce
 from quorate.netsim.checkers.raft.confirmations import LeadershipConfirmed
+from quorate.netsim.checkers.raft.disks import CommitsRemembered, HungDiskNoticed
 from quorate.netsim.checkers.raft.durability import DurableClaims, EarnedQuorums, SentMessages
 from quorate.netsim.checkers.raft.elections import LeaderCompleteness, OneLeader
 from quorate.netsim.checkers.raft.leases import LeasesHonored, SessionsSettle
@@ -45,7 +46,7 @@ from quorate.netsim.checkers.scheduling.deadlines import DeadlinesEnforced
 from quorate.netsim.checkers.scheduling.declared_schedules import DeclaredSchedules
 from quorate.netsim.checkers.scheduling.fairness import NoStarvation
 from quorate.netsim.checkers.scheduling.ownership import NamespaceOwnership
-from quorate.netsim.checkers.scheduling.pauses import PausesEnforced
+from quorate.netsim.checkers.scheduling.pauses import OfflinePausesEnforced, PausesEnforced
 from quorate.netsim.checkers.scheduling.placement import PlacementEnforced
 from quorate.netsim.checkers.scheduling.quotas import QuotasEnforced, ThrottlesEnforced
 from quorate.netsim.checkers.scheduling.rollouts import RolloutsEnforced
@@ -112,6 +113,8 @@ def all_checkers(world: World, record: ClientRecord) -> list[Checker]:
         WaitersWoken(progress, event_log),
         ClaimedInTime(world),
         NoFalseAlarm(),
+        HungDiskNoticed(world),
+        CommitsRemembered(world),
         RevocationsHold(world),
         NamespaceOwnership(event_log, record),
         ReplicasConverge(world),
@@ -124,6 +127,7 @@ def all_checkers(world: World, record: ClientRecord) -> list[Checker]:
         *scheduling_checkers(world, record, ledger),
         *coordination_checkers(world, record, event_log, ledger),
         *island_checkers(world, record),
+        OfflinePausesEnforced(world, ledger, logs, commits),
         OfflineResultsAccounted(world, ledger),
         ConflictResolutionChecker(world, ledger),
     ]

@@ -16,6 +16,7 @@ from quorate.netsim.world.clock import SeededEntropy
 from quorate.netsim.world.failpoints import Killed
 
 SECTOR = 512
+HANG_POLL_S = 0.05
 
 
 class SimFile:
@@ -74,8 +75,9 @@ class SimDisk:
     `before_op` is called before each operation and may kill the process.
     """
 
-    def __init__(self, schedule: CallLater, entropy: SeededEntropy) -> None:
+    def __init__(self, schedule: CallLater, entropy: SeededEntropy, now: Callable[[], float] = float) -> None:
         self._schedule = schedule
+        self._now = now
         self._entropy = entropy
         self.before_op: Callable[[DiskOp], None] = _ignore_op
         self.flush_listeners: list[Callable[[Sequence[DiskOp]], None]] = []
@@ -87,6 +89,10 @@ class SimDisk:
         self.flush_s = (0.0002, 0.001)
         self.added_s: list[float] = []
         """Extra flush latency from each active fault."""
+        self.hangs = 0
+        """Number of active faults that keep flushes from completing."""
+        self.last_flush_s = 0.0
+        self._started_at = 0.0
         self.free = 1 << 40
         self.full = 0
         """Number of active faults that make file creation fail with ENOSPC."""
@@ -105,6 +111,11 @@ class SimDisk:
         self._boot_id += 1
         self._queue.clear()
         self._done, self._failed = done, failed
+
+    @property
+    def flushing_since(self) -> float:
+        """The time at which the flush in progress began, or infinity."""
+        return self._started_at if self._queue else float("inf")
 
     # --- Disk port
 
@@ -141,6 +152,7 @@ class SimDisk:
                 file.name_synced = True
 
     def _start(self) -> None:
+        self._started_at = self._now()
         low, high = self.flush_s
         duration_s = low + (high - low) * self._entropy.random()
         if self.added_s:
@@ -150,6 +162,10 @@ class SimDisk:
     def _finish(self, boot_id: int) -> None:
         if boot_id != self._boot_id or not self._queue:
             return
+        if self.hangs:
+            self._schedule(HANG_POLL_S, self._finish, boot_id)
+            return
+        self.last_flush_s = self._now() - self._started_at
         ticket, ops = self._queue[0]
         reason, self.fail_next = self.fail_next, None
         if reason is None and self.full and any(type(op) is Create for op in ops):

@@ -5,6 +5,7 @@ Only its observable behavior is simulated: rows are readable at once and become 
 
 from collections.abc import Callable, Iterable, Sequence
 
+from quorate.netsim.world.disk import HANG_POLL_S
 from quorate.scheduling.model.task import Task, TaskId
 
 
@@ -14,6 +15,8 @@ class SimHistory:
     def __init__(self, schedule: Callable[[float, Callable[[], None]], None]) -> None:
         self._schedule = schedule
         self.flush_s = 0.02
+        self.hangs = 0
+        """Number of active faults that keep rows from becoming durable."""
         self._rows: dict[int, Task] = {}
         self._by_id: dict[TaskId, Task] = {}
         self._by_key: dict[tuple[str, str], Task] = {}
@@ -43,7 +46,9 @@ class SimHistory:
         self._reindex()
 
     def wipe(self) -> None:
+        hangs = self.hangs
         self.__init__(self._schedule)  # type: ignore[misc]  # resets every attribute
+        self.hangs = hangs
 
     def _reindex(self) -> None:
         self._by_id = {row.id: row for _, row in sorted(self._rows.items())}
@@ -65,6 +70,9 @@ class SimHistory:
 
     def _flush(self, boot_id: int) -> None:
         if boot_id != self._boot_id:
+            return
+        if self.hangs:
+            self._schedule(HANG_POLL_S, lambda: self._flush(boot_id))
             return
         self._flushing = False
         self._durable_end = self._last_end

@@ -41,7 +41,7 @@ class SimHost:
 
     def __init__(self, world: "World", peer_id: PeerId) -> None:
         self.id = peer_id
-        self.disk = SimDisk(world.after, world.stream(f"disk {peer_id}"))
+        self.disk = SimDisk(world.after, world.stream(f"disk {peer_id}"), lambda: world.now)
         self.history = SimHistory(world.after)
         self.clock = VirtualClock(world)
         self.zones: Zones = only_utc

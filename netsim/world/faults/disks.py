@@ -63,6 +63,23 @@ class DiskSlow(FaultKind):
         return restore if disks else None
 
 
+class DiskHang(FaultKind):
+    """Keeps flushes from completing until the fault ends. With `amount: history`, only the task history hangs."""
+
+    choices = frozenset(("all", "history"))
+
+    def inject(self, world: "World") -> EndFault | None:
+        hosts = [world.hosts[peer] for peer in self.targets(world)]
+
+        def add_hangs(count: int) -> None:
+            for host in hosts:
+                host.history.hangs += count
+                host.disk.hangs += 0 if self.fault.amount == "history" else count
+
+        add_hangs(1)
+        return (lambda: add_hangs(-1)) if hosts else None
+
+
 class DiskError(FaultKind):
     """Fails the next flush with EIO, which stops the peer. It restarts with a healthy disk after `for_s`."""
 

@@ -76,6 +76,20 @@ class PowerLossAll(KillAll):
         world.lose_power(peer)
 
 
+class RestartAlone(FaultKind):
+    """Cuts the power of all peers. The targets restart at once, and the others when the fault ends."""
+
+    def inject(self, world: "World") -> EndFault | None:
+        first = self.targets(world)
+        restarts = PendingRestarts(world, list(world.ids))
+        for peer in world.ids:
+            world.keep_down(peer)
+            world.lose_power(peer)
+        for peer in first:
+            restarts.restart(peer)
+        return restarts.restart_all
+
+
 class PendingRestarts:
     """Tracks stopped peers so that each one is restarted exactly once."""
 

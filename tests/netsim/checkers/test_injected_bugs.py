@@ -38,6 +38,7 @@ from tests.mutation.mutants import (
     attempts,
     catch,
     coordination,
+    disks,
     effects,
     events,
     groups,
@@ -54,6 +55,7 @@ from tests.mutation.mutants import (
     shards,
     submissions,
 )
+from tests.mutation.scenarios.disks import HUNG_FOLLOWER, HUNG_LEADER, RESTART_AFTER_PAUSE
 from tests.netsim.checkers import bugs
 
 
@@ -381,6 +383,10 @@ INJECTED_BUGS = [
     InjectedBug("rate_limits_enforced", coordination.discard_rate_limiter_state, COORDINATION),
     InjectedBug("waiters_served", coordination.skip_next_waiter_on_release, ONE_LOCK),
     InjectedBug("waiters_served", coordination.skip_lock_waiter_wakeup, ONE_LOCK),
+    InjectedBug("hung_disk_noticed", disks.keep_leading_with_hung_disk, HUNG_LEADER),
+    InjectedBug("hung_disk_noticed", disks.stay_ready_with_hung_disk, HUNG_FOLLOWER),
+    InjectedBug("commits_remembered", disks.forget_commit_index, RESTART_AFTER_PAUSE),
+    InjectedBug("offline_pauses_enforced", disks.ignore_unapplied_pauses, RESTART_AFTER_PAUSE),
     InjectedBug("outbox_delivered", islands.keep_outbox_in_memory, ISLANDS),
     InjectedBug("island_runs_once", islands.assign_island_work_on_every_peer, ISLANDS),
     InjectedBug("island_runs_once", islands.enter_island_mode_early, ISLANDS),
