@@ -19,6 +19,8 @@ CHUNK_BYTES = 64 * 1024
 QUEUED_CHUNKS = 64
 MAX_CONNECTIONS = 64
 """Maximum number of connections through one proxy. Two peers need only one, but dead connections may linger."""
+ACCEPT_ITERATIONS = 5
+"""Event-loop iterations after which an accepted connection has reached its handler."""
 _RESET_ON_CLOSE = struct.pack("ii", 1, 0)
 
 
@@ -74,7 +76,12 @@ class LinkProxy:
         self.port = self._server.sockets[0].getsockname()[1]
 
     async def close(self) -> None:
-        if self._server is not None:
+        if self._server is not None and self._server.is_serving():
+            # An asyncio server leaks a connection that it has accepted but not set up when it closes, so it must stop
+            # accepting first (https://github.com/python/cpython/issues/109564).
+            asyncio.get_running_loop().remove_reader(self._server.sockets[0])
+            for _ in range(ACCEPT_ITERATIONS):
+                await asyncio.sleep(0)
             self._server.close()
         self.drop()
         serving = list(self._serving)

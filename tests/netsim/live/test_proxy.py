@@ -97,6 +97,18 @@ async def test_open_link_forwards_both_directions_in_order(link: LinkProxy) -> N
     connection.writer.close()
 
 
+@pytest.mark.parametrize("iterations", range(8))
+async def test_close_ends_connection_at_any_stage_of_accepting(link: LinkProxy, iterations: int) -> None:
+    await link.add(HoldTraffic())
+    with socket.create_connection(("127.0.0.1", link.port)) as connection:
+        connection.setblocking(False)
+        for _ in range(iterations):
+            await asyncio.sleep(0)
+        await link.close()
+        with pytest.raises(ConnectionResetError):
+            await asyncio.wait_for(asyncio.get_running_loop().sock_recv(connection, 1), 5.0)
+
+
 async def test_proxy_delivers_buffered_data_after_link_is_unblocked(link: LinkProxy, echo: Echo) -> None:
     connection = await dial(link)
     assert await connection.round_trip(b"before") == b"BEFORE"
