@@ -15,6 +15,7 @@ import pytest
 from pysyncobj import SyncObj, SyncObjConf, batteries
 
 from quorate.consensus.protocol import codec
+from quorate.netsim.live.network.ports import free_ports
 from tests.consensus.raft.lab import LabCluster
 from tests.consensus.raft.solo import SoloRaft
 from tests.consensus.raft.stock import StockPeer
@@ -52,8 +53,7 @@ def malicious_pickle(directory: Path) -> bytes:
 
 def test_pysyncobj_executes_code_from_unauthenticated_connection(tmp_path: Path) -> None:
     # See defect "j" in consensus/DESIGN.md.
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        port = probe.getsockname()[1]
+    (port,) = free_ports(1)
     stock = SyncObj(f"127.0.0.1:{port}", [], SyncObjConf(autoTick=False))
     stock.doTick(0.0)
     target = tmp_path / "created by an attacker"

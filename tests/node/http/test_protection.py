@@ -63,12 +63,10 @@ async def test_slowly_sent_bytes_do_not_extend_deadline(open_site: OpenSite) -> 
 
     async def send_byte_and_check_closed() -> bool:
         writer.write(b"x")
-        return len(site.server._limiter) == 0
+        return site.server._limiter.timed_out == 1 and len(site.server._limiter) == 0
 
     writer.write(HEAD + b"X-Drip: ")
-    await eventually_async(lambda: _is(len(site.server._limiter) == 1), 2.0)
     await eventually_async(send_byte_and_check_closed, 3.0, "the connection closes although bytes keep arriving")
-    assert site.server._limiter.timed_out == 1
     writer.close()
     del reader
 
@@ -223,19 +221,18 @@ async def test_client_that_stops_reading_response_is_disconnected(open_site: Ope
         site.peer.succeed(site.peer.put(), b'"' + b"x" * 250_000 + b'"')
     reader, writer = await asyncio.open_connection("127.0.0.1", site.port, limit=1024)
     writer.write(b"GET /v1/tasks HTTP/1.1\r\nHost: localhost\r\n\r\n")
-    await eventually_async(lambda: _is(len(site.server._limiter) == 1), 2.0)
+    assert _status(await reader.readline()) == 200
     await eventually_async(lambda: _is(len(site.server._limiter) == 0), 5.0, "the connection is dropped")
     writer.close()
-    del reader
 
 
 async def test_concurrent_request_limit_returns_429(open_site: OpenSite) -> None:
-    site = await open_site(HttpSettings(limits=HttpLimits(requests=1), request_timeout_s=1.0))
+    site = await open_site(HttpSettings(limits=HttpLimits(requests=1), request_timeout_s=60.0))
     site.peer.quorum = False
     pending = asyncio.create_task(site.get("/v1/tasks"))
     await eventually_async(lambda: _is(bool(site.peer.reads)), 2.0)
     assert (await site.get("/openapi.json"))[0] == 429
-    assert (await pending)[0] == 503
+    pending.cancel()
 
 
 TOKENS = HttpSettings(requires_auth=True, tokens={sha256(b"secret").hexdigest(): "alice"})

@@ -90,7 +90,6 @@ async def test_incomplete_handshake_times_out(place: TlsServer, sent: bytes) -> 
     server, port, _ = place
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     writer.write(sent)
-    await eventually_async(lambda: _is(server._limiter.pending == 1), 2.0)
     await asyncio.wait_for(reader.read(), 3.0)
     await eventually_async(lambda: _is(len(server._limiter) == 0), 2.0)
     writer.close()

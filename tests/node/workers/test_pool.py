@@ -11,7 +11,7 @@ import pytest
 
 from quorate.node.system.clock import BOOT_CLOCK
 from quorate.node.workers.ipc import FromWorker
-from quorate.scheduling.model.task import Failed, Returned
+from quorate.scheduling.model.task import Returned
 from tests.node.workers.harness import PoolHarness, error_type, pool_harness, value_of
 
 OpenPool = Callable[..., AbstractAsyncContextManager[PoolHarness]]
@@ -126,14 +126,18 @@ async def test_timeout_does_not_affect_other_attempts(open_pool: OpenPool) -> No
         assert value_of(await harness.outcome(unlimited))
 
 
-async def test_queue_time_does_not_count_toward_timeout() -> None:
+async def test_queue_time_does_not_count_toward_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("quorate.node.workers.pool.WORKER_WAIT_S", (60.0, 60.0))
+    monkeypatch.setattr("quorate.node.workers.pool.NO_PROGRESS_S", 60.0)
     async with pool_harness(max_threads=1) as harness:
         harness.start_gated()
-        second = harness.start("t.add", {"a": 1}, timeout_s=0.05)
-        expired_at = time.monotonic() + 0.15
+        second = harness.start_gated("closed", timeout_s=0.2)
+        expired_at = time.monotonic() + 0.3
         await harness.wait_until(lambda: time.monotonic() > expired_at, "it has queued longer than its timeout")
-        harness.open_gates()
-        assert not isinstance(await harness.outcome(second), Failed)
+        unblocked_at = time.monotonic()
+        harness.gate().touch()
+        assert error_type(await harness.outcome(second)) == "TimeoutError"
+        assert time.monotonic() - unblocked_at >= 0.2
 
 
 async def test_in_process_pool_refuses_work_while_too_many_timed_out_handlers_run(

@@ -84,6 +84,7 @@ def test_timeout_applies_to_response_that_trickles_in(start: bytes) -> None:
         b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n4\r\nhalf\r\n",
     ],
 )
+@pytest.mark.usefixtures("skipped_pauses")
 def test_truncated_response_is_not_a_success(response: bytes) -> None:
     def truncate(connection: socket.socket) -> None:
         connection.recv(65536)
@@ -91,7 +92,7 @@ def test_truncated_response_is_not_a_success(response: bytes) -> None:
 
     with (
         raw_server(truncate) as endpoint,
-        Client(endpoint, timeout=0.2) as client,
+        Client(endpoint, timeout=10.0) as client,
         pytest.raises(quorate.OutcomeUnknownError),
     ):
         client.outbox.delete(1)

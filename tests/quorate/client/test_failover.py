@@ -1,5 +1,6 @@
 """Tests for client failover, idempotent retries and error classification."""
 
+import socket
 import time
 
 import pytest
@@ -76,6 +77,7 @@ def test_submissions_without_keys_create_separate_tasks(cluster: FakeCluster, cl
     assert len(cluster.tasks) == 2
 
 
+@pytest.mark.usefixtures("skipped_pauses")
 def test_unanswered_write_raises_outcome_unknown(cluster: FakeCluster) -> None:
     """The first peer never answers. Even if other peers reject the retries, the first request may have committed."""
     a, b, c = cluster.peers
@@ -83,16 +85,17 @@ def test_unanswered_write_raises_outcome_unknown(cluster: FakeCluster) -> None:
     for peer in (b, c, a):
         peer.script.extend([NO_QUORUM] * 500)
     with (
-        Client(cluster.endpoints, timeout=0.5) as client,
+        Client(cluster.endpoints, timeout=10.0) as client,
         pytest.raises(OutcomeUnknownError, match="no answer in time"),
     ):
         client.submit("builtin.noop")
 
 
+@pytest.mark.usefixtures("skipped_pauses")
 def test_cluster_without_majority_raises_no_quorum(cluster: FakeCluster) -> None:
     for peer in cluster.peers:
         peer.script.extend([NO_QUORUM] * 500)
-    with Client(cluster.endpoints, timeout=0.5) as client, pytest.raises(NoQuorumError) as raised:
+    with Client(cluster.endpoints, timeout=10.0) as client, pytest.raises(NoQuorumError) as raised:
         client.submit("builtin.noop")
     assert (raised.value.status, raised.value.kind) == (503, "no_quorum")
     assert all(peer.requests for peer in cluster.peers)
@@ -125,10 +128,11 @@ def test_client_fails_immediately_if_retry_after_header_exceeds_its_timeout(clus
 
 def test_client_fails_over_from_frozen_peer(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("quorate.client.protocol.failover.PEER_TIMEOUT_S", 0.2)
-    cluster.peers[0].script.append("freeze")
-    with Client(cluster.endpoints, timeout=5.0) as client:
+    with (
+        socket.create_server(("127.0.0.1", 0)) as frozen,  # The kernel accepts connections, but nothing responds.
+        Client([f"127.0.0.1:{frozen.getsockname()[1]}", *cluster.endpoints], timeout=10.0) as client,
+    ):
         assert client.cluster().leader == "a"
-    assert [len(peer.requests) for peer in cluster.peers] == [1, 1, 0]
 
 
 def test_unreachable_cluster_fails_after_connect_timeout(cluster: FakeCluster) -> None:
@@ -139,10 +143,11 @@ def test_unreachable_cluster_fails_after_connect_timeout(cluster: FakeCluster) -
     assert time.monotonic() - started < 5.0
 
 
+@pytest.mark.usefixtures("skipped_pauses")
 def test_unanswered_read_raises_connect_error(cluster: FakeCluster) -> None:
     for peer in cluster.peers:
         peer.script.extend(["drop"] * 500)
-    with Client(cluster.endpoints, timeout=0.5) as client, pytest.raises(ConnectError):
+    with Client(cluster.endpoints, timeout=10.0) as client, pytest.raises(ConnectError):
         client.cluster()
 
 

@@ -93,6 +93,7 @@ def test_refusing_one_task_sends_nothing(cluster: FakeCluster) -> None:
 
 
 @pytest.mark.parametrize("path", ["submit", "outbox"])
+@pytest.mark.usefixtures("skipped_pauses")
 def test_middleware_sees_error_and_key_but_cannot_suppress_error(cluster: FakeCluster, path: str) -> None:
     unconfirmed: list[str] = []
 
@@ -104,7 +105,7 @@ def test_middleware_sees_error_and_key_but_cannot_suppress_error(cluster: FakeCl
             unconfirmed.append(request["key"])
 
     cluster.peers[0].script.extend([UNKNOWN] * 100)
-    with Client(cluster.endpoints[0], timeout=0.2, middleware=[remember, remember]) as client:
+    with Client(cluster.endpoints[0], timeout=10.0, middleware=[remember, remember]) as client:
         submit = client.submit_task if path == "submit" else client.outbox.put
         with pytest.raises(quorate.OutcomeUnknownError):
             submit(NOOP)

@@ -148,18 +148,24 @@ async def test_ndjson_reports_503_per_line_without_quorum(site: Site) -> None:
 async def test_wait_streams_each_task_as_it_finishes(site: Site) -> None:
     first, second, third = (site.peer.put() for _ in range(3))
     site.peer.succeed(second, b"2")
-    body = {"ids": [first, second, third, "01J00000000000000000000000"], "wait": 0.5}
+    body = {"ids": [first, second, third, "01J00000000000000000000000"], "wait": 60}
     async with site.http.post("/v1/tasks/wait", json=body) as response:
         assert response.status == 200
         lines = [json.loads(await response.content.readline()) for _ in range(2)]
         assert (lines[0]["id"], lines[0]["result"]) == (second, 2)
         assert (lines[1]["id"], lines[1]["status"]) == ("01J00000000000000000000000", 404)
         site.peer.fail(first)
-        line = json.loads(await asyncio.wait_for(response.content.readline(), 0.4))
+        line = json.loads(await asyncio.wait_for(response.content.readline(), 30))
         assert (line["id"], line["state"]) == (first, "failed")
-        line = json.loads(await response.content.readline())
-        assert (line["id"], line["state"]) == (third, "ready"), "a timeout returns the current state"
-        assert await response.content.readline() == b""
+        site.peer.succeed(third)
+        assert json.loads(await response.content.read())["id"] == third
+    assert not site.peer.reactor.waiting
+
+
+async def test_wait_returns_current_state_at_its_timeout(site: Site) -> None:
+    task = site.peer.put()
+    status, line = await site.post("/v1/tasks/wait", {"ids": [task], "wait": 0.05})
+    assert (status, line["id"], line["state"]) == (200, task, "ready")
     assert not site.peer.reactor.waiting
 
 
