@@ -76,6 +76,9 @@ class VersionedValue(NamedTuple):
 class Recorder(Protocol):
     """Keeps the log and the progress of one attempt."""
 
+    def is_attributable(self) -> bool:
+        """Return whether the calling thread or asyncio task certainly works for the attempt's namespace."""
+
     def record_text(self, at_ms: int, level: LineLevel, source: str, text: str) -> None:
         """Append one or more lines to the log."""
 
@@ -347,7 +350,8 @@ class Context:
         """
         amounts = _to_amount("done", done), None if total is None else _to_amount("total", total)
         if self.recorder is not None:
-            text = str(message)[:MAX_PROGRESS_MESSAGE_CHARS].encode(errors="replace").decode()
+            text = str(message) if self.recorder.is_attributable() else ""
+            text = text[:MAX_PROGRESS_MESSAGE_CHARS].encode(errors="replace").decode()
             self.recorder.record_progress(Progress(*amounts, text, self._now_ms()))
 
     @property

@@ -21,6 +21,8 @@ FRAME_MAX_BYTES = 1024 * 1024 * 1024
 _HEADER_BYTES = 4
 DELIVERIES_MAX = 10_000
 """Maximum number of outbox deliveries that wait for their hooks, in the peer and in a worker. Others are dropped."""
+NAMESPACE_WORKERS = 4
+"""The number of shared workers beyond `max_processes` that may be started to keep namespaces apart."""
 
 T = TypeVar("T")
 
@@ -43,7 +45,7 @@ class WorkerSettings(msgspec.Struct, frozen=True):
     @property
     def max_workers(self) -> int:
         """The limit on all workers: an isolated one for each thread, the shared ones and their replacements."""
-        return self.max_threads + 2 * self.max_processes
+        return self.max_threads + 2 * self.max_processes + NAMESPACE_WORKERS
 
 
 # --- From the peer to a worker ---

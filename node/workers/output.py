@@ -115,20 +115,26 @@ class LineBuffer:
     def __init__(self, source: str, on_line: Callable[[str], None] = lambda _line: None) -> None:
         self._source = source
         self._on_line = on_line
-        self._unfinished: dict[Context, str] = {}
+        self._unfinished: dict[tuple[Context, bool], str] = {}
+        """The text after the last newline, by attempt and by whether it may appear in the attempt's log."""
 
     def write(self, context: Context, text: str) -> None:
-        *lines, rest = (self._unfinished.pop(context, "") + text).split("\n")
+        key = (context, context.recorder is not None and context.recorder.is_attributable())
+        *lines, rest = (self._unfinished.pop(key, "") + text).split("\n")
         if len(rest) >= LINE_MAX_CHARS:
             lines.append(rest)
         elif rest:
-            self._unfinished[context] = rest
+            self._unfinished[key] = rest
         for line in lines:
             self._emit(context, line)
 
     def finish_line(self, context: Context) -> None:
-        if rest := self._unfinished.pop(context, ""):
+        if not self._unfinished:
+            return
+        if rest := self._unfinished.pop((context, True), ""):
             self._emit(context, rest)
+        if rest := self._unfinished.pop((context, False), ""):
+            self._on_line(rest)
 
     def clear(self) -> None:
         self._unfinished.clear()

@@ -244,17 +244,26 @@ class WorkerPool:
         queue, self._queue = sorted(self._queue, key=lambda job: -max(0, job.attempt.priority)), []
         free_async = self.settings.max_async - self._async_jobs + sum([not job.needs_thread for job in queue])
         may_prefetch, waiting_for_isolated = True, 0
-        shared, can_grow = self.supervisor.serving(isolated=False), self.supervisor.can_grow
+        serving = self.supervisor.serving(isolated=False)
+        waiting_namespaces: set[str] = set()
         for job in queue:
             if job.stop_reason:
                 self._report(job, Returned(job.stop_reason))
                 continue
             worker = None
-            if not job.needs_thread:
-                worker = _choose_shared(job, shared, can_grow=False) if free_async > 0 else None
+            shared = self.supervisor.select_shared(job, serving)
+            if serving and not shared and not job.isolated:
+                waiting_namespaces.add(job.attempt.namespace)
+            elif not job.needs_thread:
+                worker = _choose_shared(shared) if free_async > 0 else None
                 free_async -= 1
             elif free_threads > 0:
-                worker = self._find_isolated() if job.isolated else _choose_shared(job, shared, can_grow=can_grow)
+                wants_own_core = job.may_need_core and self.supervisor.can_grow(len(shared))
+                worker = (
+                    self.supervisor.find_isolated(job)
+                    if job.isolated
+                    else _choose_shared(shared, wants_own_core=wants_own_core)
+                )
                 # An attempt that waits for an isolated worker keeps its thread, so that others cannot starve it.
                 free_threads -= worker is not None or job.isolated
                 waiting_for_isolated += worker is None and job.isolated
@@ -262,7 +271,7 @@ class WorkerPool:
                     worker.thread_limit += 1
             elif may_prefetch:
                 if not job.isolated and not job.may_need_core:
-                    worker = _choose_shared(job, [each for each in shared if each.thread_limit], can_grow=False)
+                    worker = _choose_shared([each for each in shared if each.thread_limit])
                 # Later attempts must not overtake one that waits for a thread.
                 may_prefetch = worker is not None and not waiting_for_isolated
             if worker is None:
@@ -271,10 +280,8 @@ class WorkerPool:
                 worker.assign(job)
                 self.supervisor.recycle_if_used_up(worker)
         self.supervisor.request_isolated(waiting_for_isolated)
-
-    def _find_isolated(self) -> Worker | None:
-        idle = (worker for worker in self.supervisor.serving(isolated=True) if not worker.jobs and not worker.abandoned)
-        return next(idle, None)
+        if waiting_namespaces:
+            self.supervisor.request_shared(len(waiting_namespaces))
 
     def _take_back(self, job: WorkerJob) -> bool:
         """Move an attempt that has not started from its worker to the queue. Return False if it has started."""
@@ -519,7 +526,7 @@ class WorkerPool:
         return not self._jobs or await wait_for_event(self._idle, timeout_s)
 
 
-def _choose_shared(job: WorkerJob, workers: list[Worker], *, can_grow: bool) -> Worker | None:
+def _choose_shared(workers: list[Worker], *, wants_own_core: bool = False) -> Worker | None:
     """Choose the shared worker with the least CPU-bound work. Ties go to the oldest, so that the others can stop.
 
     While another worker could be started, two attempts that may be CPU-bound do not share a worker, because an attempt
@@ -528,7 +535,7 @@ def _choose_shared(job: WorkerJob, workers: list[Worker], *, can_grow: bool) -> 
     candidates = [worker for worker in workers if worker.has_room and not worker.retired]
     if len(candidates) > 1:
         candidates.sort(key=lambda worker: (worker.core_jobs, len(worker.jobs) if worker.saturated else 0))
-    if not candidates or (can_grow and job.may_need_core and candidates[0].core_jobs):
+    if not candidates or (wants_own_core and candidates[0].core_jobs):
         return None
     return candidates[0]
 

@@ -5,9 +5,12 @@ The same class runs in a worker process and, for an embedded peer, in the applic
 Invariants:
 - Every `RunAttempt` is answered by exactly one `AttemptFinished`.
 - An attempt learns of an expired lease from this host's clock, without a message from the peer.
+- A thread or asyncio task that a handler starts inherits its context, but may serve other attempts. What it logs
+  reaches the attempt's log only while the attempt runs, and only if the process has seen no other namespace.
 - The heartbeat stops while a thread holds the GIL, or while async attempts wait for a blocked event loop.
 """
 
+import asyncio
 import contextvars
 import inspect
 import itertools
@@ -16,9 +19,9 @@ import os
 import queue
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -58,11 +61,18 @@ from quorate.scheduling.model.task import Attempt, Failed, Returned, TaskError, 
 HEARTBEAT_S = 0.2
 RPC_GRACE_S = 2.0
 """Seconds that a handler keeps waiting after its request's timeout, so that the peer can report the timeout itself."""
+WITHHELD_NOTICE = (
+    "Lines from other threads and asyncio tasks are omitted, because this worker has also run tasks of another "
+    "namespace. They are in the peer's output."
+)
 
 Send = Callable[[FromWorker, bool], None]
 """Sends a message to the peer from any thread. If the flag is true, the message may wait briefly to join a batch."""
 
 log = logging.getLogger("quorate.worker")
+
+_namespaces: set[str] = set()
+"""Up to two of the namespaces whose attempts this process has received. Embedded peers in one process share them."""
 
 
 class ActiveAttempt(NamedTuple):
@@ -70,12 +80,18 @@ class ActiveAttempt(NamedTuple):
     attempt: Attempt
     handler: Handler
     context: Context
+    channel: "AttemptChannel"
 
 
 class AttemptChannel:
     """The `RpcChannel` and the `Recorder` of one attempt."""
 
+    thread: int | None = None
+    """The thread that runs the handler, if it is synchronous."""
+    task: "asyncio.Task[Any] | None" = None
+    """The asyncio task that runs the handler, if it is async."""
     _writer: LogWriter | None = None
+    _has_withheld = False
 
     def __init__(self, runner: "AttemptRunner", attempt: Attempt) -> None:
         self._runner = runner
@@ -84,7 +100,24 @@ class AttemptChannel:
     def call(self, request: RpcRequest) -> RpcResponse:
         return self._runner.call_peer(self._attempt, request)
 
+    def is_attributable(self) -> bool:
+        if len(_namespaces) < 2 or threading.get_ident() == self.thread:
+            return True
+        try:
+            return self.task is not None and asyncio.current_task() is self.task
+        except RuntimeError:  # This thread has no event loop.
+            return False
+
+    async def adopt(self, awaitable: Awaitable[Any]) -> Any:
+        """Await the coroutine that a synchronous handler has returned, as a part of that handler."""
+        self.task = asyncio.current_task()
+        return await awaitable
+
     def record_text(self, at_ms: int, level: LineLevel, source: str, text: str) -> None:
+        if not self.is_attributable():
+            if self._has_withheld:
+                return
+            self._has_withheld, level, source, text = True, "warning", log.name, WITHHELD_NOTICE
         if self._runner.is_forked:
             return  # A child would repeat the parent's line numbers, and could inherit the writer's lock.
         if self._writer is None and (writer := self._runner.create_log_writer(self._attempt)) is not None:
@@ -205,12 +238,14 @@ class AttemptRunner:
             self._send(AttemptFinished(slot, Returned(f"the worker has no handler {attempt.handler}")), True)
             return
         context = Context(attempt, self._settings.staging)
-        context.channel = context.recorder = AttemptChannel(self, attempt)
+        if len(_namespaces) < 2:
+            _namespaces.add(attempt.namespace)
+        context.channel = context.recorder = channel = AttemptChannel(self, attempt)
         context.hooks = self._registry.hooks
         context.find_handler = self._registry.get
         if attempt.fence:  # An attempt without a fencing token started without a lease.
             context.lost = LeaseSignal(context.notifier, self._state.lease_remaining_s)
-        active = self._active[slot] = ActiveAttempt(slot, attempt, handler, context)
+        active = self._active[slot] = ActiveAttempt(slot, attempt, handler, context, channel)
         if handler.is_async:
             self._async_slots.add(slot)
             self._loop.spawn(self._run_async, active)
@@ -220,20 +255,27 @@ class AttemptRunner:
     # --- Attempts ---
 
     def _run(self, active: ActiveAttempt) -> None:
-        slot, attempt, handler, context = active
+        slot, attempt, handler, context, channel = active
         if not self._begin(active):
             return
+        channel.thread = threading.get_ident()
         cpu_s = time.thread_time()
         # Context variables that a handler sets must not be visible to the next attempt on this thread.
         outcome = contextvars.copy_context().run(
-            invoke_handler, handler, attempt, context, self._settings.result_max_bytes, self._loop.run
+            invoke_handler,
+            handler,
+            attempt,
+            context,
+            self._settings.result_max_bytes,
+            lambda coroutine: self._loop.run(channel.adopt(coroutine)),
         )
         ran_ms, cpu_ms = (time.monotonic() - context.started_at) * 1000, (time.thread_time() - cpu_s) * 1000
         self._finish(AttemptFinished(slot, outcome, ran_ms, cpu_ms, self._is_signalled()), self._threads.has_queued)
 
     async def _run_async(self, active: ActiveAttempt) -> None:
-        slot, attempt, handler, context = active
+        slot, attempt, handler, context, channel = active
         if self._begin(active):
+            channel.task = asyncio.current_task()
             outcome = await invoke_async_handler(handler, attempt, context, self._settings.result_max_bytes)
             self._finish(AttemptFinished(slot, outcome, signalled=self._is_signalled()), len(self._async_slots) > 1)
 
@@ -249,8 +291,8 @@ class AttemptRunner:
     def _finish(self, message: AttemptFinished, batch: bool) -> None:
         if os.getpid() != self._pid:
             os._exit(0)  # The handler called `os.fork()` and returned in the child as well.
-        # A background task that the handler started keeps its context, and may go on to serve other tenants.
-        self._active.pop(message.slot).context.recorder = None
+        active = self._active.pop(message.slot)
+        active.context.recorder = active.channel.task = None
         self._async_slots.discard(message.slot)
         try:
             self._send(message, batch)

@@ -18,6 +18,7 @@ import structlog
 from quorate.node.handlers.registry import HandlerManifest, HandlerModuleError, HandlerSources
 from quorate.node.system.host import host_idle_s, is_process_stopped, process_memory_bytes
 from quorate.node.workers.ipc import (
+    NAMESPACE_WORKERS,
     AttemptFinished,
     FromWorker,
     HandlerRequest,
@@ -30,14 +31,14 @@ from quorate.node.workers.ipc import (
     WorkerStarting,
 )
 from quorate.node.workers.scaling import ScaleUpTimer
-from quorate.node.workers.worker import STALL_S, LocalWorker, ProcessWorker, RegistryLoader, Worker
+from quorate.node.workers.worker import STALL_S, LocalWorker, ProcessWorker, RegistryLoader, Worker, WorkerJob
 
 KILL_AFTER_S = 1.0
 """Time that a handler has to react to a timeout or, in an isolated worker, to any request to stop."""
 SHARED_KILL_AFTER_S = 5.0
 """Time that the other attempts of a worker have to finish after one attempt has ignored its timeout."""
-IDLE_TIMEOUT_S = 30.0
-"""Workers beyond the first are stopped after being idle for this long."""
+NAMESPACE_IDLE_TIMEOUT_S = 600.0
+"""The idle timeout of a worker that was started for a namespace, whose next task would have to wait for another."""
 STOP_TIMEOUT_S = 10.0
 """Time allowed for the stop hooks of a worker that is replaced or no longer needed."""
 START_TIMEOUT_S = (20.0, 600.0)
@@ -174,10 +175,34 @@ class WorkerSupervisor:
     def serving(self, *, isolated: bool) -> list[Worker]:
         return [worker for worker in self.workers if worker.serving and worker.isolated == isolated]
 
+    def can_grow(self, suitable: int) -> bool:
+        """Return whether another shared worker is starting or could be started for an attempt that `suitable` suit."""
+        return not self._start_problem and suitable < self._max_shared and self._spare_shared > 0
+
     @property
-    def can_grow(self) -> bool:
-        """Whether another shared worker is starting or could be started."""
-        return not self._start_problem and len(self.serving(isolated=False)) < self._max_shared
+    def _spare_shared(self) -> int:
+        limit = self._max_shared + (NAMESPACE_WORKERS if self._load_local is None else 0)
+        return limit - len(self.serving(isolated=False))
+
+    def select_shared(self, job: WorkerJob, serving: list[Worker]) -> list[Worker]:
+        """Return the workers that may take an attempt. If there are none, `request_shared` can start one."""
+        suitable = [worker for worker in serving if worker.suits(job)]
+        if suitable or (self.can_grow(0) and len(self.workers) < self._settings.max_workers):
+            return suitable
+        return [worker for worker in serving if not worker.is_reserved] or serving[-1:]
+
+    def request_shared(self, count: int) -> None:
+        """Start workers for `count` namespaces that no serving worker suits."""
+        for _ in range(min(count, self._spare_shared) - self._count_starting(isolated=False)):
+            if (worker := self._spawn(isolated=False)) is not None:
+                worker.idle_timeout_s = NAMESPACE_IDLE_TIMEOUT_S
+
+    def find_isolated(self, job: WorkerJob) -> Worker | None:
+        """Return an idle isolated worker. One that does not suit the attempt is used only if no other should start."""
+        idle = [worker for worker in self.serving(isolated=True) if not worker.jobs and not worker.abandoned]
+        suitable = next((worker for worker in idle if not job.is_async or worker.suits(job)), None)
+        is_full = len(idle) >= NAMESPACE_WORKERS or len(self.workers) >= self._settings.max_workers
+        return suitable or (idle[-1] if idle and (is_full or self._isolated_start_failed) else None)
 
     def request_isolated(self, count: int) -> None:
         """Start workers for `count` attempts that wait for an isolated worker, but at most one per core at a time."""
@@ -191,8 +216,13 @@ class WorkerSupervisor:
     def _add_shared(self, now: float, elapsed_s: float, waiting: int) -> None:
         """Add shared workers if all are CPU-bound and have attempts to share, and `ScaleUpTimer` agrees."""
         serving = self.serving(isolated=False)
+        # An idle worker that is reserved for another namespace cannot relieve the busiest one.
+        busiest = max(serving, key=lambda worker: (worker.saturated, len(worker.jobs)), default=None)
+        if busiest is not None and (job := next(iter(busiest.jobs.values()), None)) is not None:
+            serving = [worker for worker in serving if worker is busiest or worker.suits(job)]
         excess = waiting + sum([max(0, len(worker.jobs) - 1) for worker in serving])
-        wanted = min(excess, len(serving), self._max_shared - len(serving)) - self._count_starting(isolated=False)
+        wanted = min(excess, len(serving), self._max_shared - len(serving), self._spare_shared)
+        wanted -= self._count_starting(isolated=False)
         has_demand = wanted > 0 and all(worker.saturated for worker in serving)
         if self._scale_up.update(now, elapsed_s, has_demand=has_demand):
             for _ in range(wanted):
@@ -201,9 +231,9 @@ class WorkerSupervisor:
     def _count_starting(self, *, isolated: bool) -> int:
         return sum([not worker.ready and worker.isolated == isolated for worker in self.workers])
 
-    def _spawn(self, *, isolated: bool) -> None:
+    def _spawn(self, *, isolated: bool) -> Worker | None:
         if self._stopping or time.monotonic() < self._restart_at or len(self.workers) >= self._settings.max_workers:
-            return
+            return None
         worker: Worker
         if self._load_local is not None and not isolated:
             worker = LocalWorker(self._load_local, self._settings, self)
@@ -213,9 +243,10 @@ class WorkerSupervisor:
                 worker = ProcessWorker(InitWorker(import_path, self._sources, self._settings, isolated), self)
             except OSError as error:
                 self._on_start_failed(f"cannot start a worker process: {error}", isolated=isolated)
-                return
+                return None
         worker.state.set_lease(self._lease_until)
         self.workers.append(worker)
+        return worker
 
     # --- Health ---
 
@@ -232,7 +263,7 @@ class WorkerSupervisor:
         if shared:
             self._served_at = now
         for worker in (*shared[1:], *self.serving(isolated=True)):
-            if not worker.jobs and now - worker.active_at >= IDLE_TIMEOUT_S:
+            if not worker.jobs and now - worker.active_at >= worker.idle_timeout_s:
                 worker.retired = True
         self._ensure_shared()
         if not self.can_isolate:

@@ -57,6 +57,8 @@ CPU_SAMPLE_S = 0.04
 SEND_BUFFER_BYTES = 4 * 1024 * 1024
 """A worker receives no further attempts while this much data waits to be sent to it."""
 EXIT_POLL_S = 0.005
+IDLE_TIMEOUT_S = 30.0
+"""Workers beyond the first are stopped after being idle for this long."""
 BUSY_START_CPU = 0.02
 BUSY_START_WEIGHT = 0.1
 """While a starting worker uses at least `BUSY_START_CPU` of a core, only this share of the time counts as waiting."""
@@ -149,6 +151,11 @@ class Worker(ABC):
         """The queued and running attempts, by slot."""
         self.abandoned: dict[int, tuple[WorkerJob, float]] = {}
         """Attempts that were reported as ended while their handlers kept running, and the time of the report."""
+        self.namespace: str | None = ""
+        """The namespace of all attempts so far. It is "" before the first attempt, and None if there were several."""
+        self.is_reserved = False
+        """Whether the worker has run an async handler, and should therefore stay with its one namespace."""
+        self.idle_timeout_s = IDLE_TIMEOUT_S
         self.assigned_count = 0
         self.thread_jobs = 0
         """The number of `jobs` that need a thread."""
@@ -183,7 +190,16 @@ class Worker(ABC):
 
     # --- Attempts ---
 
+    def suits(self, job: WorkerJob) -> bool:
+        """Return whether the attempt can run here without putting an async handler beside another namespace.
+
+        In a worker with several namespaces, task logs omit the lines of the asyncio tasks that handlers start.
+        """
+        return self.namespace in ("", job.attempt.namespace) or not (job.is_async or self.is_reserved)
+
     def assign(self, job: WorkerJob) -> None:
+        self.namespace = job.attempt.namespace if self.namespace in ("", job.attempt.namespace) else None
+        self.is_reserved = self.namespace is not None and (self.is_reserved or job.is_async)
         if not self._free_slots:
             self._free_slots.append(self._next_slot)
             self._next_slot += 1

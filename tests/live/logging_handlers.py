@@ -76,3 +76,29 @@ def gated(gate: str) -> None:
     while not Path(gate).exists() and context.sleep(0.02):
         continue
     log.info("end %d", context.attempt)
+
+
+batch: "asyncio.Queue[tuple[str, asyncio.Event]]" = asyncio.Queue()
+senders: list["asyncio.Task[None]"] = []
+
+
+async def send_batches() -> None:
+    while True:
+        item, sent = await batch.get()
+        log.warning("sending %s", item)
+        sys.stdout.write(f"sent {item} ")
+        quorate.current().progress(1, 2, item)
+        sent.set()
+
+
+@quorate.task("logs.batched")
+async def batched(item: str, gate: str) -> None:
+    """Pass an item to a background task that the first attempt in the process starts, as batching clients do."""
+    if not senders:
+        senders.append(asyncio.create_task(send_batches()))
+    batch.put_nowait((item, sent := asyncio.Event()))
+    await sent.wait()
+    await asyncio.gather(asyncio.to_thread(log.warning, "gathered %s", item))
+    sys.stdout.write(f"own {item}\n")
+    while not await asyncio.to_thread(os.path.exists, gate):  # noqa: ASYNC110 - the test is another process
+        await asyncio.sleep(0.02)

@@ -1,8 +1,10 @@
 """Task logs and progress, read through real peers other than the one that ran the attempt."""
 
 import json
+import re
 import signal
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -13,6 +15,8 @@ from quorate.cli import main
 from quorate.node.handlers.context import current_or_none
 from quorate.node.task_logs.files import LogId
 from quorate.node.task_logs.store import TaskLogStore
+from quorate.node.workers.ipc import NAMESPACE_WORKERS
+from quorate.node.workers.runner import WITHHELD_NOTICE
 from tests.live import logging_handlers as handlers
 from tests.live.processes import LiveCluster
 from tests.polling import eventually
@@ -83,6 +87,24 @@ def test_lines_after_the_end_of_an_attempt_are_not_recorded(shared: LiveCluster,
     first = run_on_b(shared, "logs.leak")
     assert shared.task("a", run_on_b(shared, "logs.leak"))["result"] == 1
     assert texts(client, first) == []
+
+
+def test_shared_background_task_does_not_log_another_namespace(tmp_path: Path) -> None:
+    """Each namespace has a worker until the limit is reached. The last ones share a worker and its background task."""
+    names = [f"tenant{number}" for number in range(NAMESPACE_WORKERS + 2)]
+    gate, tasks = tmp_path / "gate", {}
+    config = f"modules: [{handlers.__name__}]\nworkers: {{processes: 1}}\n"
+    with LiveCluster(tmp_path, "a", config).running() as cluster, quorate.Client([cluster.url("a")]) as client:
+        for name in names:
+            tasks[name] = cluster.submit("a", "logs.batched", namespace=name, args=[name, str(gate)])
+            eventually(partial(lambda name: f"own {name}" in " ".join(texts(client, tasks[name])), name), 60)
+        gate.touch()
+        cluster.wait_for_tasks("a", tasks.values())
+        logs = {name: texts(client, task) for name, task in tasks.items()}
+    for name in names:
+        assert set(re.findall(r"tenant\d", " ".join(logs[name]))) == {name}
+    assert all(f"gathered {name}" in logs[name] for name in names[:-1])
+    assert logs[names[-1]] == [WITHHELD_NOTICE, f"own {names[-1]}"]
 
 
 def test_silent_task_creates_no_file(shared: LiveCluster, client: quorate.Client) -> None:

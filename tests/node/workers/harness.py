@@ -114,6 +114,7 @@ def make_attempt(
     clock_offset_ms: int | None = None,
     isolated: bool = False,
     fence: int | None = None,
+    namespace: str = "shop",
 ) -> Attempt:
     task = f"01J00000000000000000{number:06d}"
     return Attempt(
@@ -126,7 +127,7 @@ def make_attempt(
         timeout_ms=round(timeout_s * 1000),
         deadline_ms=deadline_ms,
         results={TaskId(name): msgspec.json.encode(value) for name, value in (results or {}).items()},
-        namespace="shop",
+        namespace=namespace,
         queue="default",
         version=version,
         principal="ann",

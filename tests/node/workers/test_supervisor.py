@@ -131,7 +131,7 @@ async def test_long_attempt_is_requeued_when_its_worker_ignores_a_timeout(monkey
 async def test_cpu_bound_attempts_get_more_workers_which_stop_when_idle(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("quorate.node.workers.worker.SATURATED_CPU", 0.001)  # The host may be busy.
     monkeypatch.setattr("quorate.node.workers.worker.CPU_SAMPLE_S", 0.5)
-    monkeypatch.setattr("quorate.node.workers.supervisor.IDLE_TIMEOUT_S", 1.0)
+    monkeypatch.setattr("quorate.node.workers.worker.IDLE_TIMEOUT_S", 1.0)
     async with pool_harness(processes=True, max_processes=2) as harness:
         attempts = [harness.start_gated(handler="t.spin") for _ in range(4)]
         await harness.wait_until_started(*attempts)
@@ -248,6 +248,22 @@ def test_worker_that_holds_the_gil_and_its_descendants_end_with_a_killed_peer(tm
         finally:
             peer.kill()
     eventually(lambda: not any(map(is_alive, pids)), 20, "all processes have ended")
+
+
+# --- Namespaces ---
+
+
+@pytest.mark.slow
+async def test_async_handlers_of_different_namespaces_use_different_workers() -> None:
+    async with pool_harness(processes=True) as harness:
+        synchronous = [harness.start_gated(namespace=name) for name in ("shop", "vault")]
+        await harness.wait_until_started(*synchronous)
+        attempts = [harness.start_gated(handler="t.async_gate", namespace=name) for name in ("shop", "vault", "shop")]
+        await harness.wait_until_started(*attempts)
+        shop, vault, shop_again = map(harness.pid_of, attempts)
+        (mixed,) = set(map(harness.pid_of, synchronous))
+        assert shop == shop_again
+        assert len({mixed, shop, vault}) == 3
 
 
 # --- Startup ---
