@@ -18,15 +18,17 @@ from quorate.api.endpoint import Endpoint
 from quorate.errors import QuorateError
 from quorate.node.admin.http_client import HttpReply, send_request
 from quorate.node.config import Address, ClusterConfig, PeerConfig
-from quorate.node.config.certificate import CertificateIdentity, UntrustedCertificateError
+from quorate.node.config.certificate import CLOCK_OR_RENEW_HINT, CertificateIdentity, UntrustedCertificateError
 from quorate.node.security import certs
 from quorate.node.security.tls import ReloadableTls, verify_peer
+from quorate.tls_errors import REMOTE_CLOCK_HINT, explain_validity_error
 
 T = TypeVar("T")
 
 TIMEOUT_S = 2.0
 FETCH_TIMEOUT_S = 5.0
 """Longer than the time that a peer waits for an unreachable shard."""
+NO_CREDENTIALS_FIX = "fix this host's certificate or clock; if it has no certificate, run `quorate certs create FILE`"
 
 
 class ProbeError(Exception):
@@ -111,7 +113,7 @@ def probe_raft(config: ClusterConfig, peer: PeerConfig, credentials: ProbeCreden
         if credentials.raft is None:
             raise ProbeSkippedError(
                 f"the peer is reachable, but its certificate was not checked: {credentials.error}",
-                "run `quorate certs create FILE`",
+                NO_CREDENTIALS_FIX,
             )
         try:
             with credentials.raft.wrap_socket(connection) as secured:
@@ -119,9 +121,8 @@ def probe_raft(config: ClusterConfig, peer: PeerConfig, credentials: ProbeCreden
         except TimeoutError as failure:
             raise UnreachableError(f"no TLS handshake within {TIMEOUT_S:g} s") from failure
         except (OSError, UntrustedCertificateError) as failure:
-            raise ProbeError(
-                f"the TLS handshake failed: {failure}", "use certificates from the same CA on both peers"
-            ) from failure
+            fix = "use certificates from the same CA on both peers"
+            raise _to_probe_error("the TLS handshake failed", failure, peer.raft, fix) from failure
     if identity != CertificateIdentity("peer", peer.id):
         message = f"the server at this address identifies as {identity.role} {identity.id!r}, expected peer {peer.id!r}"
         raise ProbeError(message, "check that peer's certificate and its address in the cluster file")
@@ -133,7 +134,7 @@ def probe_http(config: ClusterConfig, peer: PeerConfig, credentials: ProbeCreden
     _connect(peer.http).close()
     if config.tls is not None and credentials.http is None:
         raise ProbeSkippedError(
-            f"the peer is reachable, but no request was sent: {credentials.error}", "run `quorate certs create FILE`"
+            f"the peer is reachable, but no request was sent: {credentials.error}", NO_CREDENTIALS_FIX
         )
     sent_at_ms = time.time() * 1000
     try:
@@ -141,9 +142,9 @@ def probe_http(config: ClusterConfig, peer: PeerConfig, credentials: ProbeCreden
     except TimeoutError as failure:
         raise UnreachableError(f"no response within {TIMEOUT_S:g} s") from failure
     except (OSError, http.client.HTTPException, UntrustedCertificateError) as failure:
-        raise ProbeError(
-            f"the HTTP request failed: {failure}", "check the peer's `http` address and the TLS settings of both peers"
-        ) from failure
+        fix = "check the peer's `http` address and the TLS settings of both peers"
+        fix += f"; {REMOTE_CLOCK_HINT}" if config.tls is not None else ""
+        raise _to_probe_error("the HTTP request failed", failure, peer.http, fix) from failure
     half_rtt_ms = (time.time() * 1000 - sent_at_ms) / 2
     lines = response.body.decode(errors="replace").splitlines()
     return HttpProbe(
@@ -174,6 +175,12 @@ def fetch(config: ClusterConfig, peer: PeerConfig, credentials: ProbeCredentials
     is_denied = response.status in (401, 403)
     fix = "set QUORATE_TOKEN to an administrator's token" if is_denied else "see that peer's log"
     raise ProbeSkippedError(f"the request for {endpoint.path} got status {response.status}", fix)
+
+
+def _to_probe_error(subject: str, failure: Exception, address: Address, fix: str) -> ProbeError:
+    if explanation := explain_validity_error(failure, (address.host, address.port)):
+        return ProbeError(f"{subject}: {explanation}", CLOCK_OR_RENEW_HINT)
+    return ProbeError(f"{subject}: {failure}", fix)
 
 
 def _parse_offset(response: HttpReply, local_ms: float, half_rtt_ms: float) -> ClockOffset | None:

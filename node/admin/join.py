@@ -25,6 +25,7 @@ from quorate.node.config import Address
 from quorate.node.config.certificate import UntrustedCertificateError
 from quorate.node.security import certs
 from quorate.node.system.private_files import PUBLIC_MODE, write_file
+from quorate.tls_errors import explain_validity_error
 
 CLUSTER_FILE: Final = "cluster.yaml"
 JOIN_STATE_FILE: Final = "join.json"
@@ -229,6 +230,8 @@ def _call_peer(
     except UntrustedCertificateError as error:
         raise JoinError(f"{endpoint}: {error}", "Check the address. The token was not sent.") from error
     except (http.client.HTTPException, ssl.SSLError, ConnectionResetError, BrokenPipeError) as failure:
+        if explanation := explain_validity_error(failure, (address.host, address.port)):
+            raise _RetryableError(explanation) from failure
         # A Raft port closes or resets the connection, depending on how much of the request it has read.
         raise _RetryableError(f"{str(failure) or type(failure).__name__} ({WRONG_PORT_HINT})") from failure
     except OSError as failure:

@@ -19,6 +19,8 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
+from quorate.tls_errors import format_time
+
 MAX_PEM_BYTES = 256 * 1024
 
 
@@ -89,6 +91,9 @@ class CertificateBundle(msgspec.Struct, frozen=True):
 
 
 REISSUE_HINT = "run `quorate certs create FILE` (or `certs rotate` if a CA exists) and copy the files to this peer"
+CLOCK_OR_RENEW_HINT = (
+    "correct the clock if it is wrong; otherwise run `quorate certs rotate FILE` and copy the new files"
+)
 
 
 def read_bundle(ca: Path, cert: Path, key: Path) -> CertificateBundle | list[CertificateProblem]:
@@ -116,23 +121,28 @@ def validate_bundle(
         )
     if not any(_is_issuer(issuer, leaf) for issuer in [*bundle.ca, *bundle.chain[1:]]):
         problems.append(CertificateProblem("cert", "the certificate was not issued by `ca`", REISSUE_HINT))
-    if now < leaf.not_valid_before_utc:
-        fix = "check whether this host's clock is behind"
-        problems.append(
-            CertificateProblem(
-                "cert", f"the certificate is valid only from {_format_time(leaf.not_valid_before_utc)}", fix
-            )
-        )
-    if now >= leaf.not_valid_after_utc:
-        fix = "run `quorate certs rotate FILE` and copy the new files to this peer"
-        problems.append(
-            CertificateProblem("cert", f"the certificate expired on {_format_time(leaf.not_valid_after_utc)}", fix)
-        )
+    issuers = [ca for ca in bundle.ca if any(_is_issuer(ca, issued) for issued in bundle.chain)]
+    if message := describe_invalid_period(leaf, now):
+        problems.append(CertificateProblem("cert", f"the certificate {message}", CLOCK_OR_RENEW_HINT))
+    elif issuers and all(describe_invalid_period(ca, now) for ca in issuers):
+        message = f"the CA certificate {describe_invalid_period(issuers[0], now)}"
+        problems.append(CertificateProblem("ca", message, "correct the clock if it is wrong; otherwise replace the CA"))
     problems += _check_identity(leaf, cluster, expected)
     if expected.role == "peer" and not _allows_server_and_client_auth(leaf):
         message = "the certificate's extended key usage lacks server or client authentication; a peer needs both"
         problems.append(CertificateProblem("cert", message, REISSUE_HINT))
     return problems
+
+
+def describe_invalid_period(certificate: x509.Certificate, now: datetime) -> str:
+    """Return the predicate of a sentence that says why a certificate is not valid at `now`, or "" if it is valid."""
+    start, end = certificate.not_valid_before_utc, certificate.not_valid_after_utc
+    if start <= now < end:
+        return ""
+    return (
+        f"{'is not yet valid' if now < start else 'has expired'}: it is valid from {format_time(start)} until "
+        f"{format_time(end)}, but this host's time is {format_time(now)}, and its clock may be wrong"
+    )
 
 
 def expiry_times(bundle: CertificateBundle) -> dict[str, datetime]:
@@ -233,7 +243,3 @@ def _public_bytes(key: object) -> bytes:
         serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
     )
     return encoded
-
-
-def _format_time(timestamp: datetime) -> str:
-    return timestamp.strftime("%Y-%m-%d %H:%M UTC")

@@ -52,9 +52,9 @@ def _warn_expiry(config: ClusterConfig, peer_id: str) -> Iterator[ConfigProblem]
     result = _read_bundle(config.tls.for_peer(peer_id))
     if (
         isinstance(result, certificate.CertificateBundle)
-        and (days := certificate.days_left(result.chain[0], certificate.now_utc())) < EXPIRY_WARNING_DAYS
+        and 0 <= (days := certificate.days_left(result.chain[0], certificate.now_utc())) < EXPIRY_WARNING_DAYS
     ):
-        message = f"the certificate expires in {max(days, 0)} days"
+        message = f"the certificate expires in {days} days"
         yield config.source.problem(
             "tls.cert", message, "run `quorate certs rotate FILE`; peers reload the files automatically"
         )

@@ -15,8 +15,10 @@ from quorate.node.admission.errors import ProblemError
 from quorate.node.http.connection_limits import TOO_MANY_FILES, ConnectionLimiter, ConnectionSlot
 from quorate.node.http.response import serialize_problem
 from quorate.node.system.accepted_socket import AcceptedSocket
+from quorate.tls_errors import explain_validity_error
 
 TLS_SHUTDOWN_TIMEOUT_S: Final = 1.0
+TLS_WARNING_INTERVAL_S: Final = 60.0
 BACKLOG: Final = 1024
 ACCEPT_BATCH_SIZE: Final = 64
 PAUSE_S: Final = 0.2
@@ -46,6 +48,7 @@ class HttpListener:
         self._handshakes: set[asyncio.Task[None]] = set()
         self._pauses: dict[socket.socket, asyncio.TimerHandle] = {}
         self._spare: int | None = None
+        self._next_tls_warning_at = float("-inf")
 
     async def listen(self, host: str, port: int) -> int:
         """Start listening and return the bound port. Raise an `OSError` that names the address on failure."""
@@ -157,8 +160,12 @@ class HttpListener:
             await accepted.connect(
                 lambda: self._protocol_factory(slot), self._tls, self._handshake_s, TLS_SHUTDOWN_TIMEOUT_S
             )
-        except OSError:  # Failed handshakes are routine and are not logged. `ssl.SSLError` is an `OSError`.
+        except OSError as error:  # Includes `ssl.SSLError`.
             self._limiter.release(slot)
+            # Other failures are routine. This one may be the fault of this host, and the client receives no reason.
+            if (reason := explain_validity_error(error)) and self._loop.time() >= self._next_tls_warning_at:
+                self._next_tls_warning_at = self._loop.time() + TLS_WARNING_INTERVAL_S
+                log.warning("tls.client_rejected", reason=reason)
 
     def _pause(self, listening: socket.socket) -> None:
         self._loop.remove_reader(listening)

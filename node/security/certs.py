@@ -4,6 +4,7 @@ Peers do not need the CA key to run. Store it on a peer only if that peer should
 
 Invariants:
 - `create` and `add` never overwrite a file. `rotate` keeps the CA and replaces each other file atomically.
+- No certificate outlives its CA.
 - Private keys are created with mode 0600.
 """
 
@@ -12,7 +13,7 @@ import os
 from base64 import urlsafe_b64encode
 from collections.abc import Iterable
 from contextlib import suppress
-from datetime import timedelta
+from datetime import datetime, timedelta
 from ipaddress import ip_address
 from pathlib import Path
 
@@ -26,6 +27,7 @@ from quorate.node.config import ClusterConfig, ConfigError, TlsConfig
 from quorate.node.config.certificate import (
     CertificateIdentity,
     UntrustedCertificateError,
+    describe_invalid_period,
     identity_uri,
     now_utc,
     parse_identity,
@@ -33,9 +35,11 @@ from quorate.node.config.certificate import (
 )
 from quorate.node.config.model import Address
 from quorate.node.system.private_files import PRIVATE_MODE, PUBLIC_MODE, write_file
+from quorate.tls_errors import format_time
 
-CA_DAYS = 3_650
-LEAF_DAYS = 365
+CA_DAYS = 7_300
+LEAF_DAYS = 3_650
+"""The default lifetimes are long, because an unattended site has nobody to renew a certificate. Revoke one instead."""
 BACKDATED = timedelta(hours=1)
 """Certificates are backdated by this amount to tolerate clock skew."""
 
@@ -68,17 +72,19 @@ def default_paths(directory: Path) -> TlsConfig:
     return TlsConfig(directory / "ca.pem", directory / "{id}.pem", directory / "{id}.key")
 
 
-def create(config: ClusterConfig, directory: Path) -> list[Path]:
+def create(config: ClusterConfig, directory: Path, days: int | None = None, ca_days: int | None = None) -> list[Path]:
     """Create a CA, and a certificate and key for every peer and for the client `admin`. Return the new files.
 
+    `days` and `ca_days` are the lifetimes. The default of each is adjusted to fit the other.
+
     Raises:
-        CertsError: One of the files already exists.
+        CertsError: One of the files already exists, or `days` exceeds `ca_days`.
     """
     _check_names(config)
     ca_key = ec.generate_private_key(ec.SECP256R1())
-    ca = _create_ca(config.cluster, ca_key)
+    ca = _create_ca(config.cluster, ca_key, ca_days or max(CA_DAYS, days or 0))
     files = {directory / "ca.pem": _pem(ca), directory / "ca.key": _key_pem(ca_key)}
-    files |= _issue_all(config, directory, ca, ca_key)
+    files |= _issue_all(config, directory, ca, ca_key, _choose_expiry(ca, days, LEAF_DAYS))
     existing = [path.name for path in files if os.path.lexists(path)]
     if existing:
         raise CertsError(
@@ -89,33 +95,33 @@ def create(config: ClusterConfig, directory: Path) -> list[Path]:
     return list(files)
 
 
-def rotate(config: ClusterConfig, directory: Path) -> list[Path]:
+def rotate(config: ClusterConfig, directory: Path, days: int | None = None) -> list[Path]:
     """Reissue all certificates and keys with the existing CA, and return the files. Running peers reload them.
 
-    The replaced certificates stay valid until they expire or are revoked.
+    The replaced certificates stay valid until they expire or are revoked. The new ones have the same lifetime, unless
+    `days` is given.
 
     Raises:
-        CertsError: The CA is missing or belongs to another cluster.
+        CertsError: The CA is missing, belongs to another cluster or expires before `days` have passed.
     """
-    files = _reissue_all(config, directory)
+    files = _reissue_all(config, directory, days)
     _write_files(files)
     return list(files)
 
 
-def add(config: ClusterConfig, directory: Path) -> list[Path]:
+def add(config: ClusterConfig, directory: Path, days: int | None = None) -> list[Path]:
     """Issue a certificate and key from the existing CA for each peer that has neither, and return the new files.
 
-    Raises:
-        CertsError: The CA is missing or belongs to another cluster.
+    The lifetime and the errors are those of `rotate`.
     """
-    issued = _reissue_all(config, directory)
+    issued = _reissue_all(config, directory, days)
     existing = {path.stem for path in issued if os.path.lexists(path)}
     files = {path: content for path, content in issued.items() if path.stem not in {*existing, ADMIN}}
     _write_files(files)
     return list(files)
 
 
-def _reissue_all(config: ClusterConfig, directory: Path) -> dict[Path, bytes]:
+def _reissue_all(config: ClusterConfig, directory: Path, days: int | None) -> dict[Path, bytes]:
     _check_names(config)
     ca, ca_key = _read_ca(directory)
     if ca.subject != _ca_name(config.cluster):
@@ -123,7 +129,38 @@ def _reissue_all(config: ClusterConfig, directory: Path) -> dict[Path, bytes]:
             f"the CA in {directory} ({ca.subject.rfc4514_string()}) does not belong to cluster "
             f"{config.cluster!r}; use the directory with this cluster's certificates"
         )
-    return _issue_all(config, directory, ca, ca_key)
+    return _issue_all(config, directory, ca, ca_key, _choose_expiry(ca, days, _installed_days(directory)))
+
+
+def _choose_expiry(ca: x509.Certificate, days: int | None, default_days: int) -> datetime:
+    """Return the end of a new certificate's validity. Only a default lifetime is shortened to that of the CA."""
+    now, ca_end = now_utc(), ca.not_valid_after_utc
+    if now >= ca_end:
+        raise CertsError(f"the CA certificate {describe_invalid_period(ca, now)}; correct the clock or create a new CA")
+    if days is not None and now + timedelta(days=days) > ca_end + BACKDATED:
+        raise CertsError(
+            f"a certificate that is valid for {days:,} days would outlive its CA, which expires on "
+            f"{format_time(ca_end)}; choose a shorter lifetime, or create a CA with a longer one"
+        )
+    return min(now + timedelta(days=days or default_days), ca_end)
+
+
+def _installed_days(directory: Path) -> int:
+    """Return the lifetime of the newest peer or client certificate in a directory, or the default if there is none."""
+    periods = []
+    for path in directory.glob("*.pem"):
+        with suppress(OSError, ValueError):
+            if uris_of(found := x509.load_pem_x509_certificate(path.read_bytes())):
+                periods.append((found.not_valid_before_utc, found.not_valid_after_utc))
+    return max(1, round((max(periods)[1] - max(periods)[0]) / timedelta(days=1))) if periods else LEAF_DAYS
+
+
+def describe_lifetime(path: Path) -> str:
+    """Return a sentence about the validity of a newly issued certificate, whose CA is in the same directory."""
+    issued, ca = (x509.load_pem_x509_certificate(each.read_bytes()) for each in (path, path.with_name("ca.pem")))
+    start, end, ca_end = issued.not_valid_before_utc, issued.not_valid_after_utc, ca.not_valid_after_utc
+    limit = ", when their CA expires" if end == ca_end else f", and their CA until {format_time(ca_end)}"
+    return f"The certificates are valid from {format_time(start)} until {format_time(end)}{limit}."
 
 
 def issue(
@@ -135,6 +172,8 @@ def issue(
     host_names: Iterable[str] = (),
 ) -> bytes:
     """Issue a peer certificate for a PEM signing request. Only the request's public key is used.
+
+    It has the lifetime of the certificates in `directory`.
 
     Raises:
         CertsError: The request or the CA is invalid.
@@ -149,7 +188,8 @@ def issue(
     if not is_signed or not isinstance(key, ec.EllipticCurvePublicKey) or not isinstance(key.curve, ec.SECP256R1):
         raise CertsError("the certificate signing request must be signed with a P-256 key")
     hosts = subject_alt_names(addresses, host_names)
-    return _pem(_create_leaf(cluster, CertificateIdentity("peer", peer_id), hosts, key, ca, ca_key))
+    expires_at = _choose_expiry(ca, None, _installed_days(directory))
+    return _pem(_create_leaf(cluster, CertificateIdentity("peer", peer_id), hosts, key, ca, ca_key, expires_at))
 
 
 def installed_serials(config: ClusterConfig, directory: Path) -> dict[str, str]:
@@ -209,7 +249,11 @@ def _check_names(config: ClusterConfig) -> None:
 
 
 def _issue_all(
-    config: ClusterConfig, directory: Path, ca: x509.Certificate, ca_key: ec.EllipticCurvePrivateKey
+    config: ClusterConfig,
+    directory: Path,
+    ca: x509.Certificate,
+    ca_key: ec.EllipticCurvePrivateKey,
+    expires_at: datetime,
 ) -> dict[Path, bytes]:
     subjects = [
         (CertificateIdentity("peer", peer.id), subject_alt_names((peer.raft, peer.http), config.host_names))
@@ -219,7 +263,7 @@ def _issue_all(
     files: dict[Path, bytes] = {}
     for identity, hosts in subjects:
         key = ec.generate_private_key(ec.SECP256R1())
-        certificate = _create_leaf(config.cluster, identity, hosts, key.public_key(), ca, ca_key)
+        certificate = _create_leaf(config.cluster, identity, hosts, key.public_key(), ca, ca_key, expires_at)
         files[directory / f"{identity.id}.key"] = _key_pem(key)
         files[directory / f"{identity.id}.pem"] = _pem(certificate)
     return files
@@ -249,7 +293,7 @@ def _ca_name(cluster: str) -> x509.Name:
     return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, ca_common_name(cluster))])
 
 
-def _create_ca(cluster: str, key: ec.EllipticCurvePrivateKey) -> x509.Certificate:
+def _create_ca(cluster: str, key: ec.EllipticCurvePrivateKey, days: int) -> x509.Certificate:
     name = _ca_name(cluster)
     now = now_utc()
     usage = x509.KeyUsage(
@@ -270,7 +314,7 @@ def _create_ca(cluster: str, key: ec.EllipticCurvePrivateKey) -> x509.Certificat
         .public_key(key.public_key())
         .serial_number(x509.random_serial_number())
         .not_valid_before(now - BACKDATED)
-        .not_valid_after(now + timedelta(days=CA_DAYS))
+        .not_valid_after(now + timedelta(days=days))
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         .add_extension(usage, critical=True)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
@@ -285,6 +329,7 @@ def _create_leaf(
     key: ec.EllipticCurvePublicKey,
     ca: x509.Certificate,
     ca_key: ec.EllipticCurvePrivateKey,
+    expires_at: datetime,
 ) -> x509.Certificate:
     now = now_utc()
     names: list[x509.GeneralName] = [x509.UniformResourceIdentifier(identity_uri(cluster, identity)), *hosts]
@@ -299,7 +344,7 @@ def _create_leaf(
         .public_key(key)
         .serial_number(x509.random_serial_number())
         .not_valid_before(now - BACKDATED)
-        .not_valid_after(min(now + timedelta(days=LEAF_DAYS), ca.not_valid_after_utc))
+        .not_valid_after(expires_at)
         .add_extension(x509.SubjectAlternativeName(names), critical=False)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(x509.ExtendedKeyUsage(usages), critical=False)

@@ -25,6 +25,7 @@ from quorate.node.transport.inbound import InboundConnection
 from quorate.node.transport.rejections import RejectionLog
 from quorate.node.transport.settings import PeerTls, TransportCallbacks, TransportSettings
 from quorate.node.transport.sockets import configure_keepalive
+from quorate.tls_errors import REMOTE_CLOCK_HINT, explain_validity_error
 
 ACCEPTS_PER_ITERATION = 8
 """Maximum connections to accept per event-loop iteration, so that a connection flood cannot starve other work."""
@@ -141,7 +142,8 @@ class PeerListener:
         try:
             await accepted.connect(lambda: connection, self._tls.server, self._settings.handshake_timeout_s)
         except (OSError, TimeoutError) as error:  # Includes ssl.SSLError.
-            self.reject(connection, "tls_failed", f"TLS handshake failed: {error}")
+            reason = explain_validity_error(error) or str(error) or f"no reason was given; {REMOTE_CLOCK_HINT}"
+            self.reject(connection, "tls_failed", f"TLS handshake failed: {reason}")
 
     def _on_opened(
         self, setup_task: asyncio.Task[None], connection: InboundConnection, accepted: AcceptedSocket

@@ -20,6 +20,7 @@ from quorate.node.transport.frames import WireError, append_frame
 from quorate.node.transport.handshake import HandshakeReader
 from quorate.node.transport.settings import Address, PeerTls, TransportCallbacks, TransportSettings
 from quorate.node.transport.sockets import configure_keepalive
+from quorate.tls_errors import explain_validity_error_async
 
 MIN_BACKOFF_S = 0.05
 MAX_BACKOFF_S = 1.0
@@ -113,7 +114,8 @@ class OutboundLink:
                 self.rejection_reason = (
                     str(error) if isinstance(error, WireError) and error.code == "rejected_by_peer" else ""
                 )
-                self._log_error(f"{type(error).__name__}: {error}")
+                explanation = await explain_validity_error_async(error, self._address)
+                self._log_error(explanation or f"{type(error).__name__}: {error}")
                 self._addresses = (*self._addresses[1:], self._addresses[0])
             except Exception:  # Otherwise the link would stay down, without any message, until the peer restarts.
                 log.exception("transport.internal_error", peer=self.peer)
@@ -325,7 +327,7 @@ class OutboundConnection(asyncio.Protocol):
         self._mark_closed(
             f"{type(exc).__name__}: {exc}"
             if exc is not None
-            else "the connection was closed by the remote peer; check its log"
+            else "the connection was closed by the remote peer; check its log and its clock"
         )
 
     def abort(self) -> None:

@@ -100,7 +100,8 @@ def _check_host(service: HttpService, status: PeerStatus) -> Iterator[Finding]:
         days = (expires_at.timestamp() - service.peer.wall_ms() / 1000) / 86_400
         if days < CERTIFICATE_WARNING_DAYS:
             verb = "expires" if days > 0 else "expired"
-            yield "certificate_expiring", f"A certificate of peer {status.peer} {verb} on {expires_at:%Y-%m-%d}."
+            when = f"on {expires_at:%Y-%m-%d}" + ("" if days > 0 else ", unless the peer's clock is wrong")
+            yield "certificate_expiring", f"A certificate of peer {status.peer} {verb} {when}."
     incidents, period = service.monitor.recent_incidents(), f"in the last {RECENT_S // 60} minutes"
     if incidents.worker_restarts:
         yield "workers_restarting", f"Peer {status.peer} lost {_count(incidents.worker_restarts, 'worker')} {period}."

@@ -135,6 +135,7 @@ RUNBOOKS: Final = {
         "warning",
         "monitoring.md",
         [
+            Step("Check the clock of this peer's host. If it is ahead, correct it instead.", "timedatectl status"),
             Step("Issue new certificates on the host that has the CA key.", "quorate certs rotate CLUSTER_FILE"),
             Step("Copy the new files to every peer and client. Peers reload them without a restart."),
             Step("Check the files on each host.", "quorate doctor CLUSTER_FILE --peer PEER"),

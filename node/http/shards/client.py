@@ -35,6 +35,7 @@ from quorate.node.http.shards.connections import (
 )
 from quorate.node.http.shards.credentials import KEY_HEADER, Assertion, PeerKeys
 from quorate.node.system.open_files import open_file_limit
+from quorate.tls_errors import REMOTE_CLOCK_HINT
 
 GRACE_S: Final = 1.0
 """Extra time for a response, or its next part, to arrive after the timeout. It must exceed the round-trip time."""
@@ -254,8 +255,10 @@ class ShardClient:
             except NotSentError as error:
                 reason = f"{url}: {error}"
                 self._demote(shard, url)
-            except OSError:  # This includes a timeout.
-                raise self._no_response(shard, url, request) from None
+            except OSError as error:  # This includes a timeout.
+                may_be_rejected = url.startswith("https:") and not isinstance(error, TimeoutError)
+                hint = f"; {REMOTE_CLOCK_HINT}" if may_be_rejected else ""
+                raise self._no_response(shard, url, request, hint) from None
             except asyncio.CancelledError:
                 self._demote(shard, url)  # The client gave up, possibly because that peer is frozen.
                 raise
@@ -311,10 +314,10 @@ class ShardClient:
         self._failed_at[shard] = asyncio.get_running_loop().time()
         return ProblemError(503, "shard_unreachable", f"cannot reach shard {shard!r} ({reason})", retry_after_s=1)
 
-    def _no_response(self, shard: str, url: str, request: ShardRequest) -> ProblemError:
+    def _no_response(self, shard: str, url: str, request: ShardRequest, hint: str = "") -> ProblemError:
         self._demote(shard, url)
-        unreachable = self._unreachable(shard, f"no response from {url}")
+        unreachable = self._unreachable(shard, f"no response from {url}{hint}")
         if request.method in ("GET", "HEAD"):
             return unreachable
-        detail = f"shard {shard!r} did not respond ({url}); it is safe to retry with the same Idempotency-Key"
+        detail = f"shard {shard!r} did not respond ({url}{hint}); it is safe to retry with the same Idempotency-Key"
         return ProblemError(504, "unknown", detail, retry_after_s=1)

@@ -16,6 +16,7 @@ from typing import Final, cast
 from urllib.parse import urlsplit
 
 from quorate.http_wire import ResponseParser, encode_request
+from quorate.tls_errors import REMOTE_CLOCK_HINT, explain_validity_error_async
 
 CONNECT_TIMEOUT_S: Final = 1.0
 IDLE_CONNECTION_S: Final = 30.0
@@ -159,12 +160,14 @@ class ConnectionPool:
 
     async def _connect(self, url: str, tls: ssl.SSLContext | None) -> ShardConnection:
         address, connection = urlsplit(url), ShardConnection(url, tls)
+        server = address.hostname or "", address.port or 0
         try:
             async with asyncio.timeout(CONNECT_TIMEOUT_S):
                 loop = asyncio.get_running_loop()
-                await loop.create_connection(lambda: connection, address.hostname or "", address.port or 0, ssl=tls)
+                await loop.create_connection(lambda: connection, *server, ssl=tls)
         except (OSError, UnicodeError) as error:
-            raise NotSentError(str(error) or "connection timed out") from error
+            explanation = await explain_validity_error_async(error, server)
+            raise NotSentError(explanation or str(error) or "connection timed out") from error
         if connection.is_closed:
-            raise NotSentError("the server closed the connection")
+            raise NotSentError("the server closed the connection" + (f"; {REMOTE_CLOCK_HINT}" if tls else ""))
         return connection

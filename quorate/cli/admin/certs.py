@@ -21,6 +21,10 @@ DIRECTORY = click.option(
     type=click.Path(file_okay=False, path_type=Path),
     help="Certificate directory (default: taken from the cluster file).",
 )
+LIFETIME = click.IntRange(1, 36_500)
+RENEWED_DAYS = click.option(
+    "--days", type=LIFETIME, metavar="DAYS", help="Lifetime of the certificates (default: that of the existing ones)."
+)
 
 
 @click.group()
@@ -28,10 +32,12 @@ def certs() -> None:
     """Create, rotate and revoke TLS certificates."""
 
 
-@certs.command("create", epilog=examples("certs create cluster.yaml"))
+@certs.command("create", epilog=examples("certs create cluster.yaml", "certs create cluster.yaml --days 90"))
 @CLUSTER_FILE
 @DIRECTORY
-def create_certs(file: Path, directory: Path | None) -> None:
+@click.option("--days", type=LIFETIME, metavar="DAYS", help="Lifetime of the certificates (default: 3650).")
+@click.option("--ca-days", type=LIFETIME, metavar="DAYS", help="Lifetime of the CA (default: 7300).")
+def create_certs(file: Path, directory: Path | None, days: int | None, ca_days: int | None) -> None:
     """Create a CA, peer certificates and a client certificate.
 
     FILE is the cluster file that lists the peers.
@@ -41,7 +47,7 @@ def create_certs(file: Path, directory: Path | None) -> None:
 
     config = load(file)
     target = directory or security_certs.certificate_directory(config)
-    _print_paths(security_certs.create(config, target))
+    _print_paths(security_certs.create(config, target, days, ca_days))
     if config.tls is None:
         click.echo(f"Add to {file}:\n\n{_tls_section(target, file.absolute().parent)}", err=True)
 
@@ -49,7 +55,8 @@ def create_certs(file: Path, directory: Path | None) -> None:
 @certs.command("add", epilog=examples("certs add cluster.yaml"))
 @CLUSTER_FILE
 @DIRECTORY
-def add_certs(file: Path, directory: Path | None) -> None:
+@RENEWED_DAYS
+def add_certs(file: Path, directory: Path | None, days: int | None) -> None:
     """Issue certificates for new peers from the existing CA.
 
     Run this after you add peers or a shard to FILE. Existing certificates and keys are not changed.
@@ -58,7 +65,7 @@ def add_certs(file: Path, directory: Path | None) -> None:
     from quorate.node.security import certs as security_certs
 
     config = load(file)
-    added = security_certs.add(config, directory or security_certs.certificate_directory(config))
+    added = security_certs.add(config, directory or security_certs.certificate_directory(config), days)
     _print_paths(added)
     if not added:
         click.echo(f"Every peer in {file} already has a certificate or a key. No files were written.", err=True)
@@ -67,7 +74,8 @@ def add_certs(file: Path, directory: Path | None) -> None:
 @certs.command("rotate", epilog=examples("certs rotate cluster.yaml"))
 @CLUSTER_FILE
 @DIRECTORY
-def rotate_certs(file: Path, directory: Path | None) -> None:
+@RENEWED_DAYS
+def rotate_certs(file: Path, directory: Path | None, days: int | None) -> None:
     """Issue new certificates from the existing CA.
 
     Running peers reload them automatically. The replaced certificates are not revoked, because peers and clients use
@@ -79,7 +87,7 @@ def rotate_certs(file: Path, directory: Path | None) -> None:
     config = load(file)
     target = directory or security_certs.certificate_directory(config)
     replaced = security_certs.installed_serials(config, target)
-    _print_paths(security_certs.rotate(config, target))
+    _print_paths(security_certs.rotate(config, target, days))
     if replaced:
         click.echo(
             f"The replaced certificates ({', '.join(replaced)}) stay valid until they expire or are revoked. Copy the "
@@ -118,8 +126,12 @@ def _read_certificate(argument: str) -> str:
 
 
 def _print_paths(files: list[Path]) -> None:
+    from quorate.node.security.certs import describe_lifetime
+
     for path in files:
         click.echo(path)
+    if files:
+        click.echo(describe_lifetime(files[-1]), err=True)
 
 
 def _tls_section(directory: Path, base: Path) -> str:

@@ -20,6 +20,7 @@ from quorate.client.transport.backend import (
     ResponseStream,
     UnreachableError,
 )
+from quorate.tls_errors import explain_validity_error_async
 
 T = TypeVar("T")
 
@@ -63,7 +64,13 @@ class AsyncioBackend(Backend):
             )
         except aiohttp.ClientConnectorError as error:
             # Report the OS error, because aiohttp's message lists irrelevant connector settings.
-            raise UnreachableError(error.os_error.strerror or str(error.os_error)) from error
+            cause = (
+                error.certificate_error
+                if isinstance(error, aiohttp.ClientConnectorCertificateError)
+                else error.os_error
+            )
+            explanation = await explain_validity_error_async(cause, (error.host, error.port or 443))
+            raise UnreachableError(explanation or getattr(cause, "strerror", None) or str(cause)) from error
         except aiohttp.ConnectionTimeoutError as error:
             raise UnreachableError(f"no connection within {CONNECT_S:g} s") from error
         except aiohttp.ClientError as error:

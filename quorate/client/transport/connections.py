@@ -21,6 +21,7 @@ from quorate.client.protocol.messages import ClientRequest
 from quorate.client.protocol.settings import ConnectionSettings
 from quorate.client.transport.backend import CONNECT_S, IDLE_CONNECTION_S, MAX_CONNECTIONS, UnreachableError
 from quorate.http_wire import ResponseParser, encode_request
+from quorate.tls_errors import explain_validity_error
 
 T = TypeVar("T")
 
@@ -141,7 +142,8 @@ class Connection:
         except TimeoutError as error:
             raise UnreachableError(f"no connection within {timeout_s:.2g} s") from error
         except (OSError, UnicodeError) as error:
-            raise UnreachableError(getattr(error, "strerror", None) or str(error)) from error
+            explanation = explain_validity_error(error, (self._url.hostname or "", self._url.port or 443))
+            raise UnreachableError(explanation or getattr(error, "strerror", None) or str(error)) from error
         self._native_thread = threading.get_native_id()
 
     def _open_socket(self, timeout_s: float) -> socket.socket:

@@ -25,6 +25,7 @@ from quorate.client.transport.backend import Backend, ResponseStream, Unreachabl
 from quorate.client.transport.routing import ShardRouter
 from quorate.client.transport.streams import AsyncStream, PageT, Paginator
 from quorate.errors import ConnectError
+from quorate.tls_errors import explain_rejected_client
 
 T = TypeVar("T")
 
@@ -221,6 +222,7 @@ class HttpTransport:
         now, router = self.backend.now, self.router
         if selected := request.shard or self._settings.shard:
             request = request._replace(headers={**request.headers, SHARD_HEADER: selected})
+        closed_by: set[str] = set()  # A peer that crashes closes one connection, and then refuses the next.
         deadline, may_search = now() + self.timeout_s, True
         failover = Failover(request, router.pool, deadline, now() + self._connect_s, self.backend.jitter)
         while not self.backend.is_closed:
@@ -236,6 +238,9 @@ class HttpTransport:
                     failover.on_unreachable(attempt.endpoint, str(error), now())
                 else:
                     reason = str(error) or f"timed out after {attempt.timeout_s:.1f} s"
+                    if self._settings.cert and attempt.endpoint in closed_by and not isinstance(error, TimeoutError):
+                        reason += f"; {explain_rejected_client(self._settings.cert)}"
+                    closed_by.add(attempt.endpoint)
                     failover.on_no_response(attempt.endpoint, reason, now())
                 if may_search and now() - sent_at >= min(SILENT_S, attempt.timeout_s):
                     may_search = not await router.skip_silent_peers(failover.pool, attempt.endpoint, deadline - now())

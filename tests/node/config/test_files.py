@@ -165,8 +165,12 @@ def test_mismatched_private_key_is_rejected(file: Path) -> None:
 @pytest.mark.parametrize(
     ("moment", "got", "fix"),
     [
-        (datetime(2020, 1, 1, tzinfo=UTC), "expired on 2020-12-31", "certs rotate"),
-        (now_utc() + timedelta(days=2), "valid only from", "clock"),
+        (
+            datetime(2020, 1, 1, tzinfo=UTC),
+            "has expired: it is valid from 2019-12-31 23:00 UTC until 2020-12-31",
+            "certs rotate",
+        ),
+        (now_utc() + timedelta(days=2), "is not yet valid", "clock"),
     ],
 )
 def test_certificate_outside_validity_period_is_rejected(
@@ -176,11 +180,12 @@ def test_certificate_outside_validity_period_is_rejected(
     problem = problem_of(file)
     assert (problem.line, problem.key) == (CERT_LINE, "tls.cert")
     assert got in problem.message
+    assert f"this host's time is {now_utc():%Y}" in problem.message
     assert fix in problem.fix
 
 
 def test_expiring_certificate_causes_warning(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    moment = now_utc() - timedelta(days=certs.LEAF_DAYS - 10, minutes=-5)
+    moment = now_utc() - timedelta(days=365 - 10, minutes=-5)
     rotate_at(config_of(file), file.parent / "certs", moment, monkeypatch)
     (warning,) = load(file, "a").warnings
     assert (warning.line, warning.key) == (CERT_LINE, "tls.cert")

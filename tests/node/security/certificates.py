@@ -28,10 +28,10 @@ def with_certificates(directory: Path, name: str = "shop", ids: tuple[str, ...] 
 
 
 def rotate_at(config: ClusterConfig, directory: Path, issued_at: datetime, patch: pytest.MonkeyPatch) -> None:
-    """Rotate the certificates as if the current time were `issued_at`."""
+    """Issue certificates for one year, as if the current time were `issued_at`."""
     with patch.context() as patched:
         patched.setattr(certs, "now_utc", lambda: issued_at)
-        certs.rotate(config, directory)
+        certs.rotate(config, directory, days=365)
 
 
 def files_of(config: ClusterConfig, name: str) -> TlsConfig:

@@ -272,7 +272,7 @@ def test_rotation_affects_only_new_connections(tmp_path: Path) -> None:
     assert server_a.rejected == []
 
 
-def test_expiry_times_follow_rotation_without_a_new_connection(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_expiry_times_follow_rotation_without_a_new_connection(tmp_path: Path) -> None:
     config, clock = with_certificates(tmp_path), ManualClock()
     tls = ReloadableTls(config, "a", clock)
 
@@ -280,8 +280,7 @@ def test_expiry_times_follow_rotation_without_a_new_connection(tmp_path: Path, m
         return {name: (time - datetime.now(UTC)).days + 1 for name, time in tls.expiry_times().items()}
 
     assert days_left() == {"peer": certs.LEAF_DAYS, "ca": certs.CA_DAYS}
-    monkeypatch.setattr(certs, "LEAF_DAYS", 5)
-    certs.rotate(config, tmp_path)
+    certs.rotate(config, tmp_path, days=5)
     clock.now += 1
     assert days_left() == {"peer": 5, "ca": certs.CA_DAYS}
 

@@ -4,10 +4,29 @@ import json
 from pathlib import Path
 
 import pytest
+from cryptography import x509
 
 from quorate.cli import main
 from tests.live.processes import LiveCluster
 from tests.quorate.cli.test_up import write_cluster
+
+
+def test_certs_lifetime_options_are_limited_by_the_ca(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    file = str(LiveCluster(tmp_path, "a").file)
+
+    def days(name: str) -> int:
+        found = x509.load_pem_x509_certificate((tmp_path / "certs" / f"{name}.pem").read_bytes())
+        return (found.not_valid_after_utc - found.not_valid_before_utc).days
+
+    assert main(["certs", "create", file, "--days", "101", "--ca-days", "100"]) == 1
+    assert "would outlive its CA" in capsys.readouterr().err
+    assert main(["certs", "create", file, "--ca-days", "100"]) == 0
+    assert "when their CA expires" in capsys.readouterr().err
+    assert (days("a"), days("admin"), days("ca")) == (100, 100, 100)
+    assert main(["certs", "rotate", file, "--days", "101"]) == 1
+    assert main(["certs", "rotate", file, "--days", "30"]) == 0
+    assert main(["certs", "rotate", file]) == 0
+    assert (days("a"), days("admin"), days("ca")) == (30, 30, 100)
 
 
 def test_certs_create_never_overwrites_but_rotate_does(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
