@@ -10,6 +10,7 @@ import threading
 from pathlib import Path
 
 import quorate
+from tests.polling import eventually
 
 log = logging.getLogger("shop")
 leaked_contexts: list[contextvars.Context] = []
@@ -100,5 +101,4 @@ async def batched(item: str, gate: str) -> None:
     await sent.wait()
     await asyncio.gather(asyncio.to_thread(log.warning, "gathered %s", item))
     sys.stdout.write(f"own {item}\n")
-    while not await asyncio.to_thread(os.path.exists, gate):  # noqa: ASYNC110 - the test is another process
-        await asyncio.sleep(0.02)
+    await asyncio.to_thread(eventually, Path(gate).exists, 120)

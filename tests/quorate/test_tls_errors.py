@@ -46,6 +46,7 @@ def config(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> ClusterConfig:
 async def test_clients_shards_and_probes_explain_a_rejected_server(config: ClusterConfig) -> None:
     ca = str(files_of(config, "a").ca)
     context = ssl.create_default_context(cafile=ca)
+    context.check_hostname = False
     async with serve(config) as port:
         url = f"https://127.0.0.1:{port}"
         async with quorate.AsyncClient([url], ca=ca, timeout=2) as async_client:

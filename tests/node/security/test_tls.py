@@ -184,7 +184,7 @@ def test_certificate_of_another_cluster_is_rejected_despite_same_ca(tmp_path: Pa
         (mall / name).write_bytes((tmp_path / name).read_bytes())
     other = structs.replace(config, cluster="mall", tls=certs.default_paths(mall))
     ca, ca_key = certs._read_ca(mall)
-    for path, content in certs._issue_all(other, mall, ca, ca_key).items():
+    for path, content in certs._issue_all(other, mall, ca, ca_key, ca.not_valid_after_utc).items():
         path.write_bytes(content)
     with echo_server(config, ReloadableTls(config, "a")) as server_a:
         assert is_rejected(server_a.port, client_context(tmp_path / "ca.pem", files_of(other, "b")))
