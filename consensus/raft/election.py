@@ -41,6 +41,8 @@ class ElectionManager:
 
     def may_campaign(self) -> bool:
         """Return whether PySyncObj may start an election now that its timer has expired."""
+        if not self._roster.others and self._state.role == "candidate":
+            return False  # The only voter wins as soon as its vote is flushed, however long that takes.
         return self._won_term == self._state.term + 1 and self._is_fit_to_lead
 
     @property

@@ -447,6 +447,9 @@ class Raft(RaftView):
         disk = self._core.roster.config.voters[to]
         self._core.gate.send(to, RequestVote(message.term, message.last_index, message.last_term, disk))
 
+    def when_durable(self, callback: Callable[[], object]) -> None:
+        self._core.gate.when_durable(callback)
+
     def role_changed(self, role: str) -> None:
         self._components.transfer.cancel()
         if self._leads:

@@ -64,6 +64,7 @@ class EngineHost(Protocol):
 
     def may_campaign(self) -> bool: ...
     def request_vote(self, to: PeerId, message: RequestVote) -> None: ...
+    def when_durable(self, callback: Callable[[], object]) -> None: ...
     def role_changed(self, role: str) -> None: ...
 
 
@@ -316,8 +317,17 @@ class Engine:
     # --- timers
 
     def tick_follower(self) -> None:
-        """Let PySyncObj start an election if its timer has expired."""
-        self._sync._onTick(0.0)
+        """Let PySyncObj start an election if its timer has expired.
+
+        PySyncObj would make the only voter the leader at once. If it has followers, they could then receive entries of
+        a term that a crash erases and a later election reuses. The dummy voter makes it wait for its own vote.
+        """
+        sync = self._sync
+        voters = sync._SyncObj__otherNodes
+        if not voters and self.match_index:
+            sync._SyncObj__otherNodes = {PLACEHOLDER_VOTER: None}
+        sync._onTick(0.0)
+        sync._SyncObj__otherNodes = voters
 
     def tick_leader(self, countable: dict[PeerId, int]) -> None:
         """Run PySyncObj's commit rule and check-quorum.
@@ -419,6 +429,8 @@ class Engine:
         elif peer != PLACEHOLDER_VOTER:
             request = RequestVote(message["term"], message["last_log_index"], message["last_log_term"])
             self._host.request_vote(peer, request)
+        elif self._roster.is_voter:
+            self._host.when_durable(lambda: self.on_vote(self._roster.me, message["term"]))
 
     # --- the log
 

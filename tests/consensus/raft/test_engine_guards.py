@@ -124,6 +124,22 @@ def test_only_voter_does_not_announce_commit_of_unflushed_entry() -> None:
     assert solo.all(AppendEntries, "b")[-1].commit == solo.raft.flushed_index < solo.raft.last_index
 
 
+def test_only_voter_leads_its_followers_once_its_vote_is_flushed_however_long_that_takes() -> None:
+    solo = SoloRaft(peers=1)
+    assert isinstance(solo.raft.change(ConfChange("b", "nonvoter", "b:1")), int)
+    solo.settle()
+    solo = SoloRaft(peers=1, disk=solo.disk)
+    connect(solo, "b")
+    term = solo.raft.term
+    solo.deliver("b", RequestVoteReply(term + 1, granted=False))
+    for _ in range(2):
+        solo.now += SMALL.election_max_s
+        solo.step()
+    assert (solo.raft.role, solo.raft.term) == ("candidate", term + 2)
+    solo.settle()
+    assert (solo.raft.role, solo.raft.term) == ("leader", term + 2)
+
+
 def test_acknowledgement_from_voter_with_replaced_disk_does_not_commit() -> None:
     solo = leader_whose_follower_lost_its_disk()
     committed = solo.raft.commit_index

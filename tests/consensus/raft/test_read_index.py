@@ -275,5 +275,5 @@ def test_request_fails_when_the_follower_becomes_the_only_voter_and_leads() -> N
     append_config(solo, commit=False, b=None)
     results = read(solo)
     solo.deliver("b", TimeoutNow(1))
-    solo.step()
+    solo.settle()
     assert (solo.raft.leading, results) == (True, [None])

@@ -23,7 +23,8 @@ from quorate.consensus.replica.reads import ReadReply
 from quorate.consensus.replica.replica import Replica
 from quorate.consensus.replica.settings import PeerSettings
 from quorate.consensus.replica.ticker import Ticker
-from quorate.netsim.runner.play import run_until_tombstones_deleted
+from quorate.netsim.runner.loader import parse_scenario
+from quorate.netsim.runner.play import play, run_until_tombstones_deleted
 from quorate.netsim.world.network import NetworkPort
 from quorate.netsim.world.world import World
 from quorate.scheduling.model.task import Attempt, AttemptOutcome, NewTask, Succeeded, Task, TaskId
@@ -381,3 +382,20 @@ def test_keepalive_that_times_out_does_not_abort_other_keepalives_in_its_batch()
     world.run(3.0)
     assert len(answered_at) == 25
     assert all(answered_at), "every keepalive with a long deadline must commit"
+
+
+def test_only_voter_does_not_lead_in_a_term_that_a_power_loss_can_erase() -> None:
+    """Peer a demotes b and is deposed. If it elected itself before its flush, b could later win the same term."""
+    scenario = parse_scenario(
+        """
+        seed: 279
+        seconds: 3.24
+        conditions: {peers: 2, step_delay_s: 0.02504, heartbeat_s: 0.3, election_s: [0.95, 1.35], raft_only: true}
+        faults:
+          - {at: 2.9, do: disk_slow, on: [leader], for_s: 0.1, amount: 0.1, when: member.change}
+          - {at: 2.9, do: campaign, on: [all], when: member.change}
+          - {at: 2.95, do: member, on: [follower], amount: nonvoter}
+          - {at: 3.0, do: power, on: [trigger], for_s: 0.0, when: wal.append}
+        """
+    )
+    assert play(scenario).violation is None
