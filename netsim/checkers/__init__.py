@@ -146,7 +146,7 @@ def raft_checkers(world: World, record: ClientRecord) -> list[Checker]:
         DurableClaims(world, logs, sent),
         EarnedQuorums(sent),
         ConfigurationInForce(commits),
-        LeadershipConfirmed(record, commits, sent),
+        LeadershipConfirmed(world, record, commits, sent),
         LeasesHonored(world, record, event_log),
         Ledger(progress, event_log, logs, commits),
         OneResponse(world, record),

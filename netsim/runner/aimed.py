@@ -22,7 +22,7 @@ Weighted = Sequence[tuple[float, T]]
 START_S = 1.0
 """Faults and operations start after this time, at about which the first leader is elected."""
 KEEP_PROBABILITY = 0.7
-"""Probability that a seed uses a given moment or disruption (swarm testing)."""
+"""Probability that a seed uses a given moment, disruption or operation (swarm testing)."""
 DURATIONS_S: Weighted[tuple[float, float]] = ((2, (0.03, 0.8)), (1, (0.8, 2.5)))
 """Short disruptions reorder operations. Long ones also outlast leases and election timeouts."""
 SESSIONS = ("s1", "s2")
@@ -62,7 +62,9 @@ DISRUPTIONS: Weighted[tuple[Fault, ...]] = (
     (2, (_fault("stall", "others", "trigger"),)),
     (1, (_fault("stall", "trigger"),)),
     (1, (_fault("disk_slow", "trigger"),)),
-    (1, (_fault("partition", "one"),)),
+    # A peer falls behind, and may need a snapshot.
+    (2, (_fault("partition", "one"), _fault("drop", "some", "one"))),
+    (1, (_fault("partition", "trigger"), _fault("drop", "others", "trigger"), CAMPAIGN)),
     (1, (_fault("drop", "trigger"),)),
     (1, (_fault("stale_frames", "one"),)),
     (1, (_fault("power", "trigger"),)),
@@ -87,9 +89,8 @@ def generate_aimed_scenario(seed: int, profile: Profile, conditions: Conditions,
         flush_s=(0.001, _log_uniform(rng, 0.002, 0.15)),
     )
     ids = peer_names(peers)
-    operations = tuple(
-        _operation(rng, at, ids) for at in _times(rng, 1.0 / rng.between(*profile.rate), profile.seconds)
-    )
+    mix, gap_s = _subset(rng, OPERATIONS), 1.0 / rng.between(*profile.rate)
+    operations = tuple(_operation(rng, at, _pick(rng, mix), ids) for at in _times(rng, gap_s, profile.seconds))
     moments, disruptions = _subset(rng, MOMENTS), _subset(rng, DISRUPTIONS)
     # A wiped disk also changes the configuration. Together with a removal, it could destroy a majority of the disks.
     change = _fault("wipe" if rng.with_probability(0.1) else "member", "one")
@@ -135,8 +136,7 @@ def _disrupt(
         )
 
 
-def _operation(rng: SeededEntropy, at: float, ids: tuple[str, ...]) -> Operation:
-    do = _pick(rng, OPERATIONS)
+def _operation(rng: SeededEntropy, at: float, do: str, ids: tuple[str, ...]) -> Operation:
     key = {"read": "", "reopen_peer_session": f"v{at}"}.get(do, SESSIONS[rng.below(len(SESSIONS))])
     return Operation(at=at, do=do, via=ids[rng.below(len(ids))], key=key)
 

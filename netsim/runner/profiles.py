@@ -447,12 +447,12 @@ PROFILES = {
             seconds=4.0,
             rate=(4.0, 9.0),
             fault_interval_s=(0.3, 0.9),
-            snapshot_entries=(4, 30),
-            keep_entries=(1, 6),
+            snapshot_entries=(3, 20),
+            keep_entries=(1, 3),
             segment_bytes=(2_048, 8_192),
             step_delay_s=(0.0, 0.03),
             conditions=Conditions(
-                raft_only=True, heartbeat_s=0.3, election_s=(0.95, 1.35), session_ttl_s=1.6, drift=0.02, deadline_s=2.0
+                raft_only=True, heartbeat_s=0.3, election_s=(0.95, 1.35), session_ttl_s=1.1, drift=0.02, deadline_s=2.0
             ),
         ),
         Profile(name="crossed", faults={}, parent_count=(2, 5), seconds=20.0, rate=(2.0, 8.0)),

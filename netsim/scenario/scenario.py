@@ -49,7 +49,7 @@ class Conditions(_Data, frozen=True):
     heartbeat_s: float = 0.1
     election_s: tuple[float, float] = (0.6, 1.2)
     session_ttl_s: float = 5.0
-    """The TTL of the peers' own sessions."""
+    """The TTL of the peers' own sessions. They renew it every second or, if it is shorter, just before it ends."""
     snapshot_entries: int = 400
     keep_entries: int = 100
     pending_ops: int = 6_000

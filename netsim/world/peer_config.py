@@ -38,7 +38,7 @@ def build_settings(
         election_min_s=conditions.election_s[0],
         election_max_s=conditions.election_s[1],
         session_ttl_s=conditions.session_ttl_s,
-        session_renew_s=min(1.0, conditions.session_ttl_s / 2),
+        session_renew_s=min(1.0, conditions.session_ttl_s * 0.8),
         clock_rate_bound=RATE_BOUND,
         snapshot_entries=conditions.snapshot_entries,
         keep_entries=conditions.keep_entries,

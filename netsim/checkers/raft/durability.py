@@ -65,6 +65,8 @@ class DurableClaims:
             bool(disk.vote[1]),
         ):
             raise Violation(self.name, f"peer {host.id} has forgotten its term or its vote in term {disk.vote[0]}")
+        if raft.leading and raft.contacts:
+            self._check_vote(host.id, raft.term, host.id)
 
     def _on_message(self, raft: Raft, target: str, message: Message) -> None:
         if isinstance(message, AppendEntriesReply | SnapshotReply):
@@ -100,8 +102,8 @@ class EarnedQuorums:
     trigger = CheckTrigger.STEP
 
     def __init__(self, sent: SentMessages) -> None:
-        self._acknowledged: dict[tuple[str, int], int] = {}
-        """The highest index that each follower has acknowledged in each term."""
+        self._acknowledged: dict[tuple[str, str, int], int] = {}
+        """The highest index that each follower has acknowledged with each of its disks in each term."""
         self._votes: dict[tuple[str, int], set[str]] = {}
         """The peers that voted for each candidate in each term."""
         self._candidacies: dict[tuple[str, int], tuple[int, int]] = {}
@@ -112,7 +114,7 @@ class EarnedQuorums:
 
     def _on_message(self, raft: Raft, target: str, message: Message) -> None:
         if isinstance(message, AppendEntriesReply | SnapshotReply):
-            key = (raft.me, message.term)
+            key = (raft.me, raft.disk_id, message.term)
             self._acknowledged[key] = max(self._acknowledged.get(key, 0), _acknowledged_index(message))
         elif isinstance(message, RequestVote):
             self._candidacies[raft.me, message.term] = (message.last_term, message.last_index)
@@ -134,9 +136,9 @@ class EarnedQuorums:
         if raft.committed > before and raft.log.term_at(raft.committed) != raft.term:
             text = f"leader {host.id} commits log entry {raft.committed} of an earlier term by counting its replicas"
             raise Violation(self.name, text)
-        for peer in voters:
-            progress = raft.follower_progress(peer)
-            if progress is not None and progress.match > self._acknowledged.get((peer, raft.term), 0):
+        for peer, disk in raft.config.voters.items():
+            progress = raft.follower_progress(peer) if raft.is_voter(peer) else None
+            if progress is not None and progress.match > self._acknowledged.get((peer, disk, raft.term), 0):
                 text = f"leader {host.id} counts log entry {progress.match} for {peer}, which has not acknowledged it"
                 raise Violation(self.name, f"{text} in term {raft.term}")
 

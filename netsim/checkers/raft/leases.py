@@ -35,6 +35,8 @@ class LeasesHonored:
         """The time at which a leader appended each entry, by index and term."""
         self._ends: dict[SessionKey, dict[int, float]] = {}
         """The log index of each end of a session, with the time of the decision if it was an expiry."""
+        self._openings: dict[SessionKey, set[int]] = {}
+        """The log indexes at which each session was created."""
         self._grants_checked = 0
         self._timers_checked: tuple[int, int] = (0, 0)
         world.start_watchers.append(self._watch)
@@ -56,7 +58,7 @@ class LeasesHonored:
                 self._appended_at[index, raft.term] = now
                 index -= 1
         if self._event_log.pending:
-            self._record_ends(raft.log)
+            self._record_events(raft.log)
         if self._grants_checked < len(self._grants):
             self._check_grants()
         state = (raft.applied_index, len(self._grants))
@@ -67,11 +69,13 @@ class LeasesHonored:
             self._timers_checked = state
             self._check_timers(host, host.peer)
 
-    def _record_ends(self, log: RaftLog) -> None:
+    def _record_events(self, log: RaftLog) -> None:
         for index, _, event in (indexed for _, events in self._event_log.pending for indexed in events):
-            if isinstance(event, SessionEvent | ClientSessionEvent) and event.kind not in ("opened", "renewed"):
+            if isinstance(event, SessionEvent | ClientSessionEvent) and event.kind != "renewed":
                 key = (True, event.peer) if isinstance(event, SessionEvent) else (False, event.session)
-                if index not in self._ends.setdefault(key, {}):
+                if event.kind == "opened":
+                    self._openings.setdefault(key, set()).add(index)
+                elif index not in self._ends.setdefault(key, {}):
                     term = log.term_at(index) if log.has(index) and event.kind == "expired" else 0
                     self._ends[key][index] = self._appended_at.get((index, term), NEVER)
                     self._grants_checked = 0
@@ -85,9 +89,12 @@ class LeasesHonored:
         self._grants_checked = len(self._grants)
 
     def _end_of(self, grant: LeaseGrant) -> tuple[int, float]:
-        """Return the index and decision time of the session's first end after a grant, or (0, infinity)."""
-        ends = self._ends.get((grant.is_peer, grant.session), {})
-        return next((end for end in ends.items() if end[0] > grant.applied), (0, NEVER))
+        """Return the index and decision time of the end of the session that a grant refers to, or (0, infinity)."""
+        key = (grant.is_peer, grant.session)
+        if key not in self._ends:
+            return 0, NEVER
+        opened = max((index for index in self._openings[key] if index <= grant.applied), default=0)
+        return next((end for end in self._ends[key].items() if end[0] > opened), (0, NEVER))
 
     def _check_timers(self, host: SimHost, leader: Peer) -> None:
         machine, leases = leader.machine, leader.leadership.leader.leases
