@@ -139,7 +139,8 @@ def status_of(
         ),
         "history": ReadinessCheck(
             replica.history_complete,
-            "complete" if replica.history_complete else "missing task history is being fetched from another peer",
+            replica.ports.history.unavailable_reason()
+            or ("complete" if replica.history_complete else "missing task history is being fetched from another peer"),
         ),
     }
     return PeerStatus(

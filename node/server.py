@@ -201,8 +201,7 @@ class Node:
         await self.pool.open(FIRST_WORKER_WAIT_S if _has_data(self.me.data) and not require_worker else None)
         self.disk = self._open_storage(self.me.data, loop, self._on_flushed, self._on_disk_error)
         self._cleanups.append(self.disk.close)
-        self.history = SqliteHistory(self.me.data, loop, self._on_disk_error)
-        self._cleanups.append(self.history.close)
+        self._open_history()
         entropy = SecureEntropy()
         self.transport = self._create_transport(entropy.random)
         ports = Ports(
@@ -222,6 +221,7 @@ class Node:
         on_loaded()
         self.driver = EventLoopDriver(loop, self.peer, self._on_step_error)
         self._cleanups.append(self.driver.stop)
+        self.history.on_repaired = self._on_history_repaired
         self.peer.execution.proctor.on_lease_changed = self.pool.supervisor.set_lease
         self.peer.execution.attempts.on_effects_rejected = self._on_effects_rejected
         self._open_task_logs()
@@ -262,6 +262,12 @@ class Node:
         )
         self._call_every(POLL_INTERVAL_S, self.startup.poll)
         return recovery
+
+    def _open_history(self) -> None:
+        self.history = SqliteHistory(
+            self.me.data, self._loop, self._on_disk_error, has_other_copies=len(self.config.group_of(self.me.id)) > 1
+        )
+        self._cleanups.append(self.history.close)
 
     def _open_task_logs(self) -> None:
         self._task_logs = TaskLogStore(task_log_settings(self.config, self.me.id))
@@ -420,6 +426,11 @@ class Node:
     def _sample_host_usage(self) -> None:
         used = measure_usage(self.host)
         self.peer.execution.meter.record_host_usage(used.cpu, used.memory)
+
+    def _on_history_repaired(self) -> None:
+        self.peer.replica.backfill.refresh()
+        self.peer.replica.ticker.request_tick()
+        self.driver.wake()
 
     def _prune_history(self) -> None:
         self.history.shrink(self.peer.replica.history_floor())

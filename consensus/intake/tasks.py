@@ -163,7 +163,7 @@ class TaskSubmitter:
 
 
 HISTORY_INCOMPLETE = Refused(
-    "history_incomplete", "this peer is still fetching the task history; retry shortly or use another peer"
+    "history_incomplete", "this peer is still checking or fetching the task history; retry shortly or use another peer"
 )
 _SHARD_UNKNOWN = Refused("no_quorum", "this peer has not yet caught up with its shard; retry the request")
 _READ_FAILED = Refused(

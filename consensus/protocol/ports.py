@@ -160,6 +160,9 @@ class HistoryPort(Protocol):
     def prune(self, floor: tuple[int, int]) -> None:
         """Delete, in the background, the tasks that have expired according to `StateMachine.history_floor`."""
 
+    def unavailable_reason(self) -> str:
+        """Return why lookups could miss tasks that the history claims to have, such as a repair in progress, or ""."""
+
     def find(self, task: TaskId) -> Task | None:
         """Look up a task by ID."""
 

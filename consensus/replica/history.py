@@ -217,6 +217,8 @@ class HistoryBackfill:
 
         Tasks are sent only if this peer's own history is complete and overlaps the requested range.
         """
+        if self._ports.history.unavailable_reason():
+            return  # Reporting an incomplete history could make the peer give up on rows that this one has.
         if not self.complete:
             self._send(peer, HistoryReply([], 0))
             return

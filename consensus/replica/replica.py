@@ -221,7 +221,7 @@ class Replica:
         return (
             self.now() - raft.leader_contact < raft.settings.election_min_s
             and raft.is_caught_up
-            and self.backfill.complete
+            and self.history_complete
             and not (self.divergence.quarantined or self.superseded)
         )
 
@@ -246,7 +246,7 @@ class Replica:
         Reads can ask for finished tasks, so they wait while this peer is fetching missing task history.
         """
         self.reads.has_leader = leader is not None
-        self.reads.step(now, self.raft.applied_index if self.backfill.complete else 0)
+        self.reads.step(now, self.raft.applied_index if self.history_complete else 0)
 
     def find(self, task: TaskId) -> Task | None:
         """Look up an active or finished task in the local state and history."""
@@ -258,8 +258,8 @@ class Replica:
 
     @property
     def history_complete(self) -> bool:
-        """Whether the local history has no missing rows."""
-        return self.backfill.complete
+        """Whether the local history has no missing rows, and lookups can be trusted to find them."""
+        return self.backfill.complete and not self.ports.history.unavailable_reason()
 
     # --- taking and restoring snapshots
 

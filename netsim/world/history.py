@@ -92,6 +92,9 @@ class SimHistory:
     def prune(self, floor: tuple[int, int]) -> None:
         """Keep expired rows, as a real history may for some time. The peer must hide them."""
 
+    def unavailable_reason(self) -> str:
+        return ""
+
     def find(self, task: TaskId) -> Task | None:
         return self._by_id.get(task)
 

@@ -2,7 +2,7 @@
 
 Invariants:
 - A missing database is recreated, so an operator can repair a corrupt one by deleting it.
-- A database that is corrupt, has another format or belongs to another application is rejected and never replaced.
+- A database that cannot be opened, has another format or belongs to another application is rejected and never replaced.
 - Nothing is written outside the data directory.
 """
 
@@ -74,15 +74,24 @@ class HistoryError(Exception):
     """The history database is unusable. The message names the file and explains how to recover."""
 
 
+class CorruptHistoryError(HistoryError):
+    """The contents of the history database are damaged. `detail` describes the evidence."""
+
+    def __init__(self, message: str, detail: object) -> None:
+        super().__init__(message)
+        self.detail = str(detail)
+
+
 def checksum_of(record: bytes) -> int:
     """Return the 32-bit checksum of an encoded task."""
     return xxh3_64_intdigest(record) >> 32
 
 
-def corruption_error(path: Path, detail: object) -> HistoryError:
-    return HistoryError(
+def corruption_error(path: Path, detail: object) -> CorruptHistoryError:
+    return CorruptHistoryError(
         f"{path} is corrupt ({detail}); stop the peer, delete {path.name}, {path.name}-wal and "
-        f"{path.name}-shm, and restart it so that it fetches the history from another peer"
+        f"{path.name}-shm, and restart it so that it fetches the history from another peer",
+        detail,
     )
 
 

@@ -1,7 +1,8 @@
 """Read finished tasks from the history database.
 
-Invariant: a record is returned only if its checksum matches, and every query ends its read transaction before
-returning.
+Invariants:
+- A record is returned only if its checksum matches, and every query ends its read transaction before returning.
+- A lookup by ID or key that a changed index entry has misled raises `CorruptHistoryError`.
 """
 
 import sqlite3
@@ -13,7 +14,13 @@ from pathlib import Path
 import msgspec
 
 from quorate.consensus.fsm import SeqRange, TaskFilter, payload_bytes
-from quorate.node.history.database import checksum_of, corruption_error, open_for_reading, translate_error
+from quorate.node.history.database import (
+    CorruptHistoryError,
+    checksum_of,
+    corruption_error,
+    open_for_reading,
+    translate_error,
+)
 from quorate.node.history.failures import FailureGroup, FailureQuery, FailureSummary, build_failure_query
 from quorate.node.history.query import build_list_query
 from quorate.scheduling.model.task import Task, TaskId
@@ -21,11 +28,40 @@ from quorate.scheduling.model.task import Task, TaskId
 LIST_BYTES = 4 * 1024 * 1024
 """A listing ends with the task at which its payload exceeds this size."""
 
-_BY_ID = "SELECT checksum, record FROM ended WHERE id = ?"
+_BY_ID = "SELECT checksum, record FROM ended {} WHERE id = ?"
 _BY_KEY = """
-SELECT checksum, record FROM ended WHERE namespace = ? AND key = ? AND key <> '' ORDER BY seq DESC, end_seq DESC LIMIT 1
+SELECT checksum, record FROM ended {} WHERE namespace = ? AND key = ? AND key <> ''
+ORDER BY seq DESC, end_seq DESC LIMIT 1
 """
-_USED_KEYS = "SELECT key FROM ended WHERE namespace = ? AND key <> '' AND key IN ({})"
+_USED_KEYS = "SELECT key FROM ended {} WHERE namespace = ? AND key <> '' AND key IN ({})"
+_SCAN = "NOT INDEXED"
+_DAMAGED_ID_ENTRY = """
+SELECT NOT EXISTS (SELECT 1 FROM ended NOT INDEXED WHERE end_seq = entry.end_seq AND id = entry.id)
+FROM ended AS entry INDEXED BY ended_by_id WHERE id {} ?1 ORDER BY id {} LIMIT 1
+"""
+_DAMAGED_KEY_ENTRY = """
+SELECT NOT EXISTS (
+    SELECT 1 FROM ended NOT INDEXED
+    WHERE end_seq = entry.end_seq AND namespace = entry.namespace AND key = entry.key AND seq = entry.seq
+) FROM ended AS entry INDEXED BY ended_by_key WHERE key <> '' AND (namespace, key) {0} (?1, wanted.column1)
+ORDER BY namespace {1}, key {1}, seq {1} LIMIT 1
+"""
+_DAMAGE_NEAR_ID, _DAMAGE_NEAR_KEY = (
+    f"({entry.format('<', 'DESC')}) OR ({entry.format('>=', 'ASC')})"
+    for entry in (_DAMAGED_ID_ENTRY, _DAMAGED_KEY_ENTRY)
+)
+"""Conditions that compare the two index entries around a searched value with their rows.
+
+A binary search that a changed entry has misled ends next to that entry, whether or not it was looking for it.
+"""
+_CHECK_ID = f"SELECT 1 WHERE {_DAMAGE_NEAR_ID}"
+_CHECK_KEYS = f"SELECT 1 FROM (VALUES {{}}) AS wanted WHERE {_DAMAGE_NEAR_KEY} LIMIT 1"  # noqa: S608 - only constants
+_COUNT = "SELECT count(seq) FROM ended INDEXED BY {}"
+_COUNTS_MATCH = """
+SELECT count(*) = (SELECT count(id) FROM ended INDEXED BY ended_by_id)
+    AND total(key <> '') = (SELECT count(*) FROM ended INDEXED BY ended_by_key WHERE key <> '')
+FROM ended NOT INDEXED
+"""
 _KEYS_PER_QUERY = 500
 _BY_END = "SELECT checksum, record FROM ended WHERE end_seq = ?"
 _BETWEEN = "SELECT checksum, record FROM ended WHERE end_seq > ? AND end_seq <= ? ORDER BY end_seq"
@@ -50,19 +86,39 @@ class HistoryReader:
         self._path = path
         self._connection = open_for_reading(path)
 
-    def find(self, task: TaskId) -> Task | None:
-        return next(iter(self._fetch_tasks(_BY_ID, (task,))), None)
+    def find(self, task: TaskId, *, scan: bool = False) -> Task | None:
+        """Look up a task by ID. With `scan`, this and the next two methods read the table instead of an index."""
+        found = next(iter(self._fetch_tasks(_BY_ID.format(_SCAN if scan else ""), (task,))), None)
+        if not scan and (self._execute(_CHECK_ID, (task,)) if found is None else found.id != task):
+            raise self._index_error("ended_by_id")
+        return found
 
-    def find_key(self, namespace: str, key: str) -> Task | None:
-        return next(iter(self._fetch_tasks(_BY_KEY, (namespace, key))), None)
+    def find_key(self, namespace: str, key: str, *, scan: bool = False) -> Task | None:
+        found = next(iter(self._fetch_tasks(_BY_KEY.format(_SCAN if scan else ""), (namespace, key))), None)
+        if not scan:
+            self._check_keys(namespace, [key])
+            if found is not None and (found.namespace, found.key) != (namespace, key):
+                raise self._index_error("ended_by_key")
+        return found
 
-    def used_keys(self, namespace: str, keys: Sequence[str]) -> set[str]:
+    def used_keys(self, namespace: str, keys: Sequence[str], *, scan: bool = False, verify: bool = False) -> set[str]:
+        """Return the keys that tasks have. `verify` also checks the index around each key, which is slower."""
         used: set[str] = set()
         for start in range(0, len(keys), _KEYS_PER_QUERY):
             part = keys[start : start + _KEYS_PER_QUERY]
-            sql = _USED_KEYS.format(",".join("?" * len(part)))
+            if verify and not scan:
+                self._check_keys(namespace, part)
+            sql = _USED_KEYS.format(_SCAN if scan else "", ",".join("?" * len(part)))
             used.update([str(row[0]) for row in self._execute(sql, (namespace, *part))])
         return used
+
+    def _check_keys(self, namespace: str, keys: Sequence[str]) -> None:
+        values = ",".join([f"(?{number})" for number in range(2, len(keys) + 2)])
+        if self._execute(_CHECK_KEYS.format(values), (namespace, *keys)):
+            raise self._index_error("ended_by_key")
+
+    def _index_error(self, index: str) -> CorruptHistoryError:
+        return corruption_error(self._path, f"the index {index} does not match the table")
 
     def id_at(self, end_seq: int) -> str | None:
         found = self._execute("SELECT id FROM ended WHERE end_seq = ?", (end_seq,))
@@ -98,10 +154,19 @@ class HistoryReader:
         ]
         return FailureSummary(sum(size for size, _ in rows), groups)
 
-    def check_integrity(self) -> str | None:
-        """Scan the whole database and return the first integrity error, or None."""
-        found = str(self._execute("PRAGMA quick_check(1)", ())[0][0])
-        return None if found == "ok" else found
+    def count_entries(self, index: str) -> int:
+        """Return the size of an index that covers `seq` for all rows."""
+        return self._execute(_COUNT.format(index), ())[0][0]
+
+    def check_counts(self) -> None:
+        """Raise if an index for lookups has lost entries. This is much faster than `check_integrity`."""
+        if not self._execute(_COUNTS_MATCH, ())[0][0]:
+            raise corruption_error(self._path, "the index of IDs or keys differs in size from the table")
+
+    def check_integrity(self) -> None:
+        """Check every page, and compare every index with its table. Raise at the first error."""
+        if (found := str(self._execute("PRAGMA integrity_check(1)", ())[0][0])) != "ok":
+            raise corruption_error(self._path, found)
 
     def interrupt(self) -> None:
         """Abort a query that is running in another thread."""

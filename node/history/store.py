@@ -6,6 +6,8 @@ Invariants:
 - No row is missing up to the completion sequence number `last_end()`, apart from rows that were deleted on purpose.
 - Transactions and query results are bounded in bytes as well as in rows.
 - A single writer thread modifies the database, and readers never wait for it.
+- Damage makes the history unavailable until the writer thread has rebuilt it. Lookups detect changed index entries, a
+  count at startup detects missing ones, and a background check finds everything else.
 """
 
 import asyncio
@@ -13,18 +15,22 @@ import contextlib
 import queue
 import sqlite3
 import threading
+import time
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
 import msgspec
+import structlog
 
 from quorate.consensus.fsm import SeqRange, TaskFilter, payload_bytes
 from quorate.node.history.buffer import WriteBuffer
 from quorate.node.history.database import (
     FILE_NAME,
+    CorruptHistoryError,
     HistoryError,
     corruption_error,
     disk_bytes,
@@ -33,6 +39,7 @@ from quorate.node.history.database import (
 )
 from quorate.node.history.failures import FailureQuery, FailureSummary
 from quorate.node.history.reader import LIST_BYTES, HistoryReader, take_bytes
+from quorate.node.history.repair import rebuild, remove_scratch_files
 from quorate.node.history.spans import Spans, chunk_spans, merge_spans
 from quorate.node.history.writer import HistoryBatch, HistoryWriter
 from quorate.scheduling.model.task import Task, TaskId
@@ -51,7 +58,14 @@ PRUNE_PAUSE_S = 0.02
 PURGE_BATCH_ROWS = 500
 """Purges are split into chunks of this many rows."""
 
+FULL_CHECK_WAIT_S = 0.5
+"""How long after startup requests wait for the full check. That of a large history continues in the background."""
+COUNT_WAIT_S = 2.0
+"""How long after startup requests wait for the count of the index entries, and listings for the full check."""
+CHECK_INTERVAL_S = 24 * 3600.0
+
 T = TypeVar("T")
+log = structlog.get_logger("quorate.history")
 
 RetentionFloor = tuple[int, int]
 """The cutoff for expiring finished tasks, as (completion sequence number, completion time in Unix milliseconds).
@@ -73,13 +87,21 @@ class _PendingChange(msgspec.Struct):
 class SqliteHistory:
     """Stores finished tasks. Call all methods except `list_ended` on the event-loop thread.
 
-    If the database is corrupt or a write fails, `on_failed` is called once on the event loop and writing stops.
+    If a write fails or damage cannot be repaired, `on_failed` is called once on the event loop and writing stops.
     """
 
     def __init__(
-        self, directory: Path, loop: asyncio.AbstractEventLoop, on_failed: Callable[[HistoryError], None]
+        self,
+        directory: Path,
+        loop: asyncio.AbstractEventLoop,
+        on_failed: Callable[[HistoryError], None],
+        *,
+        has_other_copies: bool = False,
     ) -> None:
-        """Open the database and start the writer and integrity-check threads. Raises HistoryError."""
+        """Open the database and start the writer and integrity-check threads. Raises HistoryError.
+
+        A repair may drop damaged rows only if other peers have copies of them, as `has_other_copies` says.
+        """
         self._path = directory / FILE_NAME
         self._loop = loop
         self._on_failed = on_failed
@@ -96,7 +118,18 @@ class SqliteHistory:
         self._is_prune_due = False
         self._replay_checked = False
         self._closed = False
-        self._work: queue.SimpleQueue[HistoryBatch | None] = queue.SimpleQueue()
+        self._has_other_copies = has_other_copies
+        self.on_repaired: Callable[[], None] = lambda: None
+        """Called on the event loop after a repair, which may have lowered `last_end()`."""
+        self._damage: CorruptHistoryError | None = None
+        """The error that caused the repair in progress."""
+        self._is_counted = False
+        self._verified = threading.Event()
+        """Set once the whole database has been checked or rebuilt."""
+        self._closing = threading.Event()
+        self._opened_at = time.monotonic()
+        self._work: queue.SimpleQueue[HistoryBatch | CorruptHistoryError | None] = queue.SimpleQueue()
+        remove_scratch_files(self._path)
         try:
             self._writer = HistoryWriter(open_for_writing(self._path))
             self._spans = Spans(self._writer.stored_spans())
@@ -152,21 +185,34 @@ class SqliteHistory:
         """Delete some expired rows with each of the following writes."""
         self._floor = floor
 
+    def unavailable_reason(self) -> str:
+        if self._damage is not None:
+            return f"the task history is corrupt ({self._damage.detail}) and is being repaired"
+        wait_s = FULL_CHECK_WAIT_S if self._is_counted else COUNT_WAIT_S
+        if self._verified.is_set() or time.monotonic() >= self._opened_at + wait_s:
+            return ""
+        return "the task history is being checked"
+
     def find(self, task: TaskId) -> Task | None:
-        with self._report_errors():
-            return self._unless_purged(self._buffer.find(task) or self._loop_reader.find(task))
+        return self._unless_purged(self._buffer.find(task) or self._look_up(partial(self._loop_reader.find, task)))
 
     def find_key(self, namespace: str, key: str) -> Task | None:
         buffered = self._unless_purged(self._buffer.find_key(namespace, key))
-        with self._report_errors():
-            durable = self._unless_purged(self._loop_reader.find_key(namespace, key))
+        durable = self._unless_purged(self._look_up(partial(self._loop_reader.find_key, namespace, key)))
         if buffered is None or durable is None:
             return buffered or durable
         return buffered if (buffered.seq, buffered.end_seq) >= (durable.seq, durable.end_seq) else durable
 
     def used_keys(self, namespace: str, keys: Sequence[str]) -> set[str]:
+        query = partial(self._loop_reader.used_keys, namespace, keys, verify=not self._verified.is_set())
+        return self._buffer.used_keys(namespace, keys) | self._look_up(query)
+
+    def _look_up(self, query: Callable[..., T]) -> T:
+        """Run a lookup, and repeat it without the index if that is damaged, because its caller cannot wait."""
+        with contextlib.suppress(CorruptHistoryError), self._report_errors():
+            return query()
         with self._report_errors():
-            return self._buffer.used_keys(namespace, keys) | self._loop_reader.used_keys(namespace, keys)
+            return query(scan=True)
 
     def rows_between(self, after_end: int, upto_end: int, limit_bytes: int) -> list[Task]:
         with self._report_errors():
@@ -213,6 +259,7 @@ class SqliteHistory:
         The list ends early with the task at which its payload exceeds `LIST_BYTES`. This can be slow, so call it in a
         thread. Raises HistoryError.
         """
+        self._verified.wait(max(0.0, self._opened_at + COUNT_WAIT_S - time.monotonic()))
         # Read the pending state before the database. A row that commits in between is then seen at least once, and a
         # purged row is never seen, because its purge stays pending until the deletion has committed.
         purged = merge_spans(list(self._pending_purges))
@@ -252,6 +299,7 @@ class SqliteHistory:
         if self._closed:
             return
         self._closed = True
+        self._closing.set()
         if self._timer is not None:
             self._timer.cancel()
         while self._pending:
@@ -367,26 +415,74 @@ class SqliteHistory:
     # --- Background threads ---
 
     def _run_writer(self) -> None:
-        while (batch := self._work.get()) is not None:
+        while (work := self._work.get()) is not None:
             try:
-                self._writer.execute(batch)
+                if isinstance(work, HistoryBatch):
+                    self._write(work)
+                    self._call_on_loop(self._on_written, work)
+                elif work is self._damage:
+                    self._repair(work)
+            except HistoryError as error:
+                self._call_on_loop(self._fail, error)
+                return
             except sqlite3.Error as error:
                 self._call_on_loop(self._fail, translate_error(self._path, error))
                 return
             except Exception as error:  # noqa: BLE001 - otherwise the backlog would grow without limit
                 self._call_on_loop(self._fail, HistoryError(f"{self._path}: the writer failed: {error!r}"))
                 return
-            self._call_on_loop(self._on_written, batch)
+
+    def _write(self, batch: HistoryBatch) -> None:
+        try:
+            self._writer.execute(batch)
+        except sqlite3.Error as error:
+            if not isinstance(damage := translate_error(self._path, error), CorruptHistoryError):
+                raise
+            self._writer.abort()
+            self._damage = damage
+            self._repair(damage)
+            self._writer.execute(batch)
+
+    def _repair(self, damage: CorruptHistoryError) -> None:
+        log.error("history_corrupt", file=str(self._path), problem=damage.detail, hint="this peer is repairing it")
+        self._integrity_reader.interrupt()
+        may_lose_rows = self._has_other_copies
+        is_complete = rebuild(self._path, self._writer, may_lose_rows=may_lose_rows, is_cancelled=self._closing.is_set)
+        if is_complete is None:
+            raise damage
+        self._verified.set()
+        self._call_on_loop(partial(self._on_rebuilt, is_complete=is_complete), damage)
+
+    def _on_rebuilt(self, damage: CorruptHistoryError, *, is_complete: bool) -> None:
+        if self._closed:
+            return
+        log.info("history_repaired", fetching_from_peers=not is_complete)
+        if not is_complete:
+            self._spans = Spans([])
+        if self._damage is damage:
+            self._damage = None
+        self.on_repaired()
 
     def _run_integrity_check(self) -> None:
-        try:
-            problem = self._integrity_reader.check_integrity()
-        except HistoryError as error:
-            if not self._closed:
-                self._call_on_loop(self._fail, error)
-            return
-        if problem is not None:
-            self._call_on_loop(self._fail, corruption_error(self._path, problem))
+        while True:
+            try:
+                self._integrity_reader.check_counts()
+                self._is_counted = True
+                self._integrity_reader.check_integrity()
+                self._verified.set()
+            except HistoryError as error:
+                if not self._closed and "interrupted" not in str(error):
+                    self._report(error)
+            if self._closing.wait(CHECK_INTERVAL_S):
+                return
+
+    def _report(self, error: HistoryError) -> None:
+        """Start a repair, or fail if the error is not damage. Any thread may call this."""
+        if not isinstance(error, CorruptHistoryError):
+            self._call_on_loop(self._fail, error)
+        elif self._damage is None:
+            self._damage = error
+            self._work.put(error)
 
     def _call_on_loop(self, callback: Callable[[T], None], value: T) -> None:
         with contextlib.suppress(RuntimeError):  # The event loop is already closed.
@@ -397,7 +493,7 @@ class SqliteHistory:
         try:
             yield
         except HistoryError as error:
-            self._call_on_loop(self._fail, error)
+            self._report(error)
             raise
 
     @contextmanager

@@ -110,6 +110,20 @@ class HistoryWriter:
         if batch.is_pruned and self._has_deleted:
             self._truncate_wal()
 
+    @property
+    def spans(self) -> list[tuple[int, int]]:
+        return self._spans.as_list()
+
+    def replace_contents(self, source: sqlite3.Connection) -> None:
+        """Overwrite the database with another one in one transaction. Open readers then see the new contents."""
+        source.backup(self._connection)
+        self._spans = Spans(self.stored_spans())
+        self._truncate_wal()
+
+    def abort(self) -> None:
+        """Roll back the transaction of a batch that has failed."""
+        self._connection.rollback()
+
     def close(self) -> None:
         self._connection.close()
 

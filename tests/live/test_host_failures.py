@@ -13,6 +13,7 @@ from urllib.request import urlopen
 import pytest
 
 from tests.live.processes import LiveCluster
+from tests.node.history.test_repair import change_entry, damage_page, erase
 from tests.polling import eventually
 
 pytestmark = pytest.mark.slow
@@ -68,6 +69,11 @@ def hanging(function):
 AioFsync.open = classmethod(lambda cls: None)
 for name in ("fdatasync", "fsync", "pwritev"):
     setattr(OsFileSystem, name, hanging(getattr(OsFileSystem, name)))
+"""
+
+SHORT_LIVED_TOMBSTONES = """
+from quorate.consensus.fsm.tasks import tombstones
+tombstones.TOMBSTONE_MS = tombstones.MIN_TOMBSTONE_MS = 0
 """
 
 FREQUENT_COMPARISONS = """
@@ -264,6 +270,34 @@ def test_peer_that_restarts_without_a_quorum_keeps_pauses_and_stale_reads(cluste
     paused, later = offline_results("stopped"), offline_results("open")
     eventually(later, 30.0, "the task in the other queue has run")
     assert not paused()
+
+
+@pytest.mark.parametrize("tree", ["ended_by_id", "ended_by_key", "ended"])
+def test_damaged_history_is_repaired_without_breaking_idempotency(tmp_path: Path, tree: str) -> None:
+    cluster = LiveCluster(tmp_path)
+    requests = [{"handler": "builtin.noop", "key": f"key-{number:05d}"} for number in range(600)]
+    try:
+        for peer in cluster.ids:
+            cluster.start_patched(peer, SHORT_LIVED_TOMBSTONES)
+        cluster.wait_until_ready()
+
+        def submit_all(peer: str) -> list[str]:
+            status, response = cluster.request(peer, "POST", "/v1/tasks", {"tasks": requests})
+            assert status in (200, 201), response
+            return [task["id"] for task in response["tasks"]]
+
+        tasks = submit_all("a")
+        cluster.wait_for_tasks("c", tasks)
+        cluster.signal("c", signal.SIGTERM)
+        cluster.wait_for_exit("c")
+        damage_page(tmp_path / "data/c/history.sqlite", tree, erase if tree == "ended" else change_entry)
+        cluster.start_patched("c", SHORT_LIVED_TOMBSTONES)
+        cluster.wait_until_ready("c")
+        assert submit_all("c") == tasks
+        assert {task.get("state") for task in cluster.wait_for_tasks("c", tasks).values()} == {"succeeded"}
+        assert "history_corrupt" in cluster.log("c")
+    finally:
+        cluster.stop()
 
 
 def test_peer_with_diverged_state_is_quarantined_and_recovers_after_its_data_is_wiped(tmp_path: Path) -> None:

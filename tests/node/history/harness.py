@@ -22,8 +22,10 @@ class HistoryHarness:
     def file(self) -> Path:
         return self.directory / FILE_NAME
 
-    def open(self) -> SqliteHistory:
-        history = SqliteHistory(self.directory, asyncio.get_running_loop(), self.failures.append)
+    def open(self, *, has_other_copies: bool = False) -> SqliteHistory:
+        history = SqliteHistory(
+            self.directory, asyncio.get_running_loop(), self.failures.append, has_other_copies=has_other_copies
+        )
         self.opened.append(history)
         return history
 
