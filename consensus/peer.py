@@ -21,7 +21,7 @@ from quorate.consensus.islands.islands import Islands
 from quorate.consensus.islands.runner import NO_FENCE
 from quorate.consensus.leader.leadership import Leadership
 from quorate.consensus.protocol import codec, messages
-from quorate.consensus.protocol.commands import Command, PeerDescriptor
+from quorate.consensus.protocol.commands import Command, PeerDescriptor, Refused
 from quorate.consensus.protocol.lineage import Lineage
 from quorate.consensus.protocol.messages import Hello
 from quorate.consensus.protocol.ports import PeerId, Ports
@@ -67,8 +67,8 @@ class Peer:
         self._waiting_until = -NEVER
         self.replica = Replica(settings, ports, bootstrap=bootstrap, apply=self.apply, can_apply=self.can_apply)
         self.raft = self.replica.raft
-        self.on_superseded: Callable[[], None] = lambda: None
-        """Called when this peer stops serving because a recovery or a restore has replaced its cluster."""
+        self.on_retired: Callable[[], None] = lambda: None
+        """Called when this peer stops serving for good. See `Replica.retirement`."""
         self.on_telemetry: Callable[[PeerId, messages.TelemetryMessage], None] = lambda _sender, _message: None
         """Called with each message about task logs or progress, which are kept outside this layer."""
 
@@ -86,6 +86,8 @@ class Peer:
         self._register_ticks()
         self._handlers = self._message_handlers()
         self.admin.supersession.open()
+        if self.raft.contradiction:
+            self._on_contradicted()
         return recovery
 
     def _connect_callbacks(self) -> None:
@@ -103,13 +105,22 @@ class Peer:
         attempts.island = self.islands.island
         self.islands.outbox.island = self.islands.island
         self.admin.supersession.on_superseded = self._stop_work
+        self.raft.when_contradicted(self._on_contradicted)
+        self.raft.when_reverted(self.execution.proctor.restart)
+
+    def _on_contradicted(self) -> None:
+        self.replica.divergence.quarantined = self.raft.contradiction
+        self.replica.retire(Refused("quarantined", self.raft.contradiction))
+        for peer in sorted(self.raft.contacts):
+            self.raft.disconnect(peer)
+        self._stop_work()
 
     def _stop_work(self) -> None:
-        """Take the leases from all running attempts, because the cluster that granted them was superseded."""
+        """Take the leases from all running attempts, because this peer has left the cluster that granted them."""
         self.execution.proctor.distrust(self.now())
         self.islands.island.shut_down()
         self.leadership.leader.on_connection_change()
-        self.on_superseded()
+        self.on_retired()
 
     def _register_ticks(self) -> None:
         self.replica.ticker.register(
@@ -167,6 +178,7 @@ class Peer:
             messages.ConfChangeReply: lambda _, message: membership.on_reply(message),
             messages.HashVerdict: replica.divergence.on_verdict,
             messages.ClusterSuperseded: lambda sender, message: self.on_lineage(sender, message.lineage),
+            messages.Ping: self.admin.clones.on_ping,
             messages.IslandHeartbeat: exchange.on_heartbeat,
             messages.AssignmentRequest: exchange.on_assignment_request,
             messages.AssignmentReply: exchange.on_assignment_reply,
@@ -198,6 +210,7 @@ class Peer:
         admin = self.admin
         return (
             admin.supersession.check_hello(hello)
+            or admin.clones.check_hello(hello)
             or admin.upgrades.check_hello(hello)
             or self.raft.on_hello(hello, certificate)
         )
@@ -208,8 +221,9 @@ class Peer:
             self.admin.supersession.on_lineage(peer, lineage)
 
     def on_connected(self, peer: PeerId) -> None:
-        if self.replica.superseded:
+        if self.replica.retirement:
             return
+        self.admin.clones.on_connected(peer)
         self.raft.connected(peer)
         self.leadership.leader.on_connection_change()
 
@@ -220,7 +234,7 @@ class Peer:
         self.leadership.leader.on_connection_change()
 
     def on_frame(self, peer: PeerId, frame: bytes) -> None:
-        if self.replica.superseded:
+        if self.replica.retirement:
             return
         try:
             message = codec.decode_message(frame)
@@ -329,6 +343,11 @@ class Peer:
     def superseded(self) -> str:
         """The explanation for clients if a recovery or a restore has replaced this cluster, and otherwise ""."""
         return self.replica.superseded
+
+    @property
+    def retirement(self) -> Refused | None:
+        """See `Replica.retirement`."""
+        return self.replica.retirement
 
     @property
     def cluster(self) -> str:

@@ -9,6 +9,7 @@ from quorate.consensus.execution.drain import peer_state
 from quorate.consensus.execution.execution import Execution
 from quorate.consensus.islands.islands import Islands
 from quorate.consensus.leader.leadership import Leadership
+from quorate.consensus.raft import Raft
 from quorate.consensus.replica.replica import Replica
 
 
@@ -117,7 +118,7 @@ def status_of(
     lag = raft.commit_index - raft.applied_index
     session_ok = execution.proctor.trusted(replica.now())
     checks = {
-        "quorum": _check_quorum(raft.leader, silent_s, islands.island.members),
+        "quorum": _check_quorum(raft, silent_s, islands.island.members),
         "member": _check_membership(
             replica.settings.me,
             removed=raft.removed,
@@ -167,10 +168,15 @@ def status_of(
     )
 
 
-def _check_quorum(leader: str | None, silent_s: float, island: tuple[str, ...]) -> ReadinessCheck:
+def _check_quorum(raft: Raft, silent_s: float, island: tuple[str, ...]) -> ReadinessCheck:
+    leader = raft.leader
     contact = f"leader {leader or 'unknown'}, " + (
         "no contact yet" if isinf(silent_s) else f"last contact {silent_s:.1f} s ago"
     )
+    if raft.rollback_witness and not raft.is_voter(raft.me):
+        contact += "; this peer's data directory was reverted, so it cannot vote until a leader has promoted it"
+    elif leader is None and raft.voter_ahead:
+        contact += f"; peer {raft.voter_ahead} has committed entries that this peer lacks"
     if island:
         return ReadinessCheck(False, f"no quorum; in a minority partition of {', '.join(island)}; {contact}")
     return ReadinessCheck(leader is not None and silent_s < STALE_READY_S, contact)

@@ -172,6 +172,7 @@ class Node:
         self._stopping = False
         self._quarantine_logged = False
         self._is_disk_hung = False
+        self._rollback_logged = False
         self._snapshots_installed = 0
         self.on_state_replaced: Callable[[], None] = lambda: None
         """Called soon after a snapshot from the leader has replaced the state machine."""
@@ -236,9 +237,9 @@ class Node:
         self.metrics.register(UsageMetrics(self.peer, self.history, self.pool.supervisor, self._tls))
         self.http = self._create_http_server()
         self._cleanups.append(lambda: self.http.stop(0.0))
-        self.peer.on_superseded = self._on_superseded
-        if self.peer.superseded:
-            self._on_superseded()
+        self.peer.on_retired = self._on_retired
+        if self.peer.retirement:
+            self._on_retired()
         if self.config.tls is not None or self.config.tokens is not None:
             self.http.revocation_sync.start(is_new_peer=recovery.kind in ("fresh", "learner"))
         address = self.me.bind_address(self.me.http)
@@ -247,9 +248,8 @@ class Node:
         self._call_every(USAGE_INTERVAL_S, self._sample_host_usage)
         self._call_every(PRUNE_INTERVAL_S, self._prune_history)
         self._call_every(JOIN_POLL_INTERVAL_S, self._update_join_access)
-        self._call_every(POLL_INTERVAL_S, self._log_quarantine)
-        self._call_every(POLL_INTERVAL_S, self._log_disk_state)
-        self._call_every(POLL_INTERVAL_S, self._report_replaced_state)
+        for report in (self._log_quarantine, self._log_disk_state, self._log_rollback, self._report_replaced_state):
+            self._call_every(POLL_INTERVAL_S, report)
         self._lag.start(loop)
         for warning in self.config.warnings:
             log.warning("config_warning", problem=str(warning))
@@ -476,13 +476,27 @@ class Node:
         elif was_hung and not self._is_disk_hung:
             log.info("disk_recovered")
 
-    def _on_superseded(self) -> None:
-        log.error(
-            "cluster_superseded",
-            reason=self.peer.superseded,
-            outbox_waiting=self.peer.islands.outbox.waiting,
-            hint="this peer no longer serves requests; see docs/operations/recovery.md",
-        )
+    def _log_rollback(self) -> None:
+        witness = self.peer.raft.rollback_witness
+        if witness and not self._rollback_logged:
+            self._rollback_logged = True
+            log.error(
+                "data_directory_reverted",
+                witness=witness,
+                hint=(
+                    "this peer has forgotten data that it had flushed, so it will not vote until it has caught up; "
+                    "see docs/operations/restarts.md"
+                ),
+            )
+
+    def _on_retired(self) -> None:
+        if self.peer.superseded:
+            log.error(
+                "cluster_superseded",
+                reason=self.peer.superseded,
+                outbox_waiting=self.peer.islands.outbox.waiting,
+                hint="this peer no longer serves requests; see docs/operations/recovery.md",
+            )
         self.http.end_waiting_requests()
 
     def _update_join_access(self) -> None:
@@ -532,7 +546,7 @@ class Node:
         log.info("stopped", peer=self.me.id)
 
     async def _close_session(self, timeout_s: float) -> None:
-        if self.peer.raft.removed or self.peer.superseded:
+        if self.peer.raft.removed or self.peer.retirement:
             return  # Such a peer has no session, and no member would respond.
         closed = self._loop.create_future()
 

@@ -211,9 +211,9 @@ class MembershipManager:
     def _update_connections(self) -> None:
         raft, network = self._replica.raft, self._replica.ports.network
         peers = {peer: raft.address_of(peer) for peer in sorted(raft.contacts)}
-        if revoked := raft.take_revoked_peers():
-            # Close their connections. A member that already has a new certificate reconnects with it.
-            network.set_peers({peer: address for peer, address in peers.items() if peer not in revoked})
+        if closing := raft.take_disconnects():
+            # They may reconnect, for example with a new certificate after a revocation.
+            network.set_peers({peer: address for peer, address in peers.items() if peer not in closing})
         network.set_peers(peers)
 
     def _has_work(self) -> bool:

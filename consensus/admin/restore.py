@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from quorate.consensus.protocol.codec import encode_recovery_entry
 from quorate.consensus.protocol.lineage import Lineage
-from quorate.consensus.protocol.members import RaftConfig, RaftMember
+from quorate.consensus.protocol.members import RaftConfig, RaftMember, directory_of
 from quorate.consensus.protocol.ports import Disk, DiskOp, PeerId, Rename, Sync, Write
 from quorate.consensus.raft.core.identity import RECOVERED, RESTORED, DiskIdentity, write_identity
 from quorate.consensus.raft.core.log import REGULAR, RaftLog, encode_config
@@ -54,7 +54,7 @@ def last_entry(disk: Disk, identity: DiskIdentity) -> tuple[int, int, tuple[Peer
 def _open_log(disk: Disk, identity: DiskIdentity, state: RaftState) -> tuple[RaftLog, WriteAheadLog]:
     contents = read_data_dir(disk, identity, fresh=False)
     recovered = contents.log
-    wal = WriteAheadLog(identity.cluster, identity.disk, SEGMENT_BYTES, recovered.tail)
+    wal = WriteAheadLog(identity.cluster, directory_of(identity.disk), SEGMENT_BYTES, recovered.tail)
     if contents.reset and contents.snapshot is not None:
         wal.reset(contents.snapshot.index, contents.snapshot.term)
     base = recovered.base_index, recovered.base_term
@@ -73,6 +73,7 @@ def force_new_cluster(disk: Disk, identity: DiskIdentity, nonce: str, wall_ms: i
     members = _single_voter_members(me, identity.disk, known, known)
     bootstrap_id = f"{RECOVERED}-{nonce}"
     disks, lineage = _voter_disks(members), identity.lineage.descendant(wall_ms, me, identity.disk)
+    identity = replace(identity, marks={}, contradiction="")
     # Change the bootstrap ID first, so that peers of the old cluster are rejected before this peer becomes the only
     # voter and can commit entries alone.
     yield write_identity(

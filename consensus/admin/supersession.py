@@ -18,8 +18,9 @@ Invariants:
 from collections.abc import Callable
 
 from quorate.consensus.protocol import codec
+from quorate.consensus.protocol.commands import Refused
 from quorate.consensus.protocol.lineage import ClusterRecovery, Lineage
-from quorate.consensus.protocol.members import RaftMember
+from quorate.consensus.protocol.members import RaftMember, directory_of
 from quorate.consensus.protocol.messages import ClusterSuperseded, Hello
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.replica.replica import Replica
@@ -46,7 +47,9 @@ class SupersessionDetector:
     def check_hello(self, hello: Hello) -> str | None:
         """Examine the lineage in a handshake. Return the reason to reject the connection, or None."""
         member = self._member(hello.peer)
-        if member is not None and (member.disk == hello.disk or hello.bootstrap_id == self._raft.bootstrap_id):
+        if member is not None and (
+            directory_of(member.disk) == directory_of(hello.disk) or hello.bootstrap_id == self._raft.bootstrap_id
+        ):
             self.on_lineage(hello.peer, hello.lineage)
         if self._replica.superseded:
             return f"{self._replica.settings.me} belongs to a cluster that was superseded"
@@ -73,7 +76,9 @@ class SupersessionDetector:
 
     def _is_credible(self, recovery: ClusterRecovery) -> bool:
         raft, member = self._raft, self._member(recovery.peer)
-        if member is None or (recovery.disk and member.disk and recovery.disk != member.disk):
+        if member is None or (
+            recovery.disk and member.disk and directory_of(recovery.disk) != directory_of(member.disk)
+        ):
             return False
         is_active = raft.leader is not None if recovery.peer == raft.me else raft.is_reachable(recovery.peer)
         return not is_active
@@ -82,10 +87,11 @@ class SupersessionDetector:
         recovery, me = self._raft.lineage.superseded_by, self._replica.settings.me
         assert recovery is not None
         command = "quorate recover" if recovery.disk else "quorate snapshot restore"
-        self._replica.supersede(
+        reason = (
             f"this cluster was superseded when `{command}` created a new one on peer {recovery.peer}; use the new "
             f"cluster, and restart {me} with an empty data directory to let it join"
         )
+        self._replica.retire(Refused("cluster_superseded", reason))
         self._notify_at = float("-inf")
         self._replica.ticker.request_tick()
         self.on_superseded()

@@ -21,6 +21,7 @@ from quorate.consensus.protocol import codec, messages
 from quorate.consensus.protocol.bounds import counter_ceiling, time_ceiling_ms
 from quorate.consensus.protocol.codec import MalformedMessageError
 from quorate.consensus.protocol.commands import IdempotentCommand, Op, OpenSession, RaiseLevel
+from quorate.consensus.protocol.members import generation_of
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.raft.core.log import REGULAR
 from quorate.consensus.raft.validation import check_raft_message
@@ -78,6 +79,8 @@ class MessageValidator:
 
     def _check_hello(self, sender: PeerId, hello: messages.Hello) -> None:
         self._check_incarnation("incarnation", hello.incarnation)
+        if mark := hello.marks.get(self._replica.settings.me):  # This peer may continue from these numbers.
+            self._check_incarnation("marks", max(mark.incarnation, generation_of(mark.disk)))
         self._check_bootstrap(sender, hello)
 
     def _check_bootstrap(self, _sender: PeerId, message: messages.Hello | messages.BootstrapStatus) -> None:

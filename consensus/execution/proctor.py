@@ -98,6 +98,14 @@ class Proctor:
             self._was_trusted = False
             self._notify_lease_lost()
 
+    def restart(self, incarnation: int) -> None:
+        """Give up the session as a restart would, and open another with a new incarnation that is already on disk."""
+        self.distrust(self._replica.now())
+        self.had_session = self._open = False
+        self._replica.keepalives.abandon_all()
+        self._replica.proposer.change_incarnation(incarnation)
+        self._replica.ticker.request_tick()
+
     @property
     def slots(self) -> int:
         return self._slots
@@ -238,7 +246,7 @@ class IncarnationAdvancer:
     def advance(self) -> None:
         replica = self._replica
         newest = replica.machine.latest_incarnation(replica.proposer.me)
-        if newest <= self._chosen:
+        if newest <= max(self._chosen, replica.proposer.incarnation):
             return  # The new incarnation is still being flushed.
         chosen = self._chosen = newest + (1 << JUMP_BITS) + replica.ports.entropy.getrandbits(JUMP_BITS)
         replica.raft.advance_incarnation(chosen, lambda: replica.proposer.change_incarnation(chosen))

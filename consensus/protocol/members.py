@@ -54,6 +54,22 @@ class RaftConfig(msgspec.Struct, frozen=True, array_like=True, dict=True):
         return member is not None and member.role == "voter" and member.disk == disk
 
 
+def next_disk_id(disk: str, generation: int) -> str:
+    """Return the disk ID that a reverted data directory takes. It begins with the directory's first ID."""
+    return f"{directory_of(disk)}.{generation}"
+
+
+def directory_of(disk: str) -> str:
+    """Return the ID with which a data directory was created."""
+    return disk.partition(".")[0]
+
+
+def generation_of(disk: str) -> int:
+    """Return a number that orders the disk IDs of one data directory."""
+    suffix = disk.partition(".")[2]
+    return int(suffix) if suffix.isdecimal() else 0
+
+
 def initial_config(disks: Mapping[PeerId, str]) -> RaftConfig:
     """Build the bootstrap configuration. Absent peers, which have an empty disk ID, start as learners."""
     return RaftConfig(

@@ -41,6 +41,7 @@ from quorate.scheduling.model.types import FencingToken
 from quorate.scheduling.placement.candidate import PeerLoad
 
 MAX_CHUNK_BYTES = 4 * 1024 * 1024
+MAX_ANCHORS = 64
 MAX_UNASSIGNED = 128
 """The maximum number of tasks in one assignment request."""
 MAX_RENEWALS = 10_000
@@ -52,10 +53,29 @@ Peers = Annotated[tuple[Name, ...], Meta(max_length=4 * MAX_MEMBERS)]
 """Peer IDs, which can include peers that have left the cluster."""
 Entry = tuple[Annotated[bytes, Meta(min_length=1, max_length=MAX_ENTRY_BYTES + 1)], Index, Term]
 """A (command, index, term) tuple, in PySyncObj's format. The command's first byte gives its type."""
+WalPosition = Annotated[int, Meta(ge=0)]
+"""How far the sender has flushed its write-ahead log. The recipient only repeats it in a `DiskMark`."""
+
+
+class DiskMark(msgspec.Struct, frozen=True, array_like=True):
+    """A state that a peer's data directory is known to have reached (see `raft/rollback.py`)."""
+
+    disk: Identifier
+    incarnation: Count
+    flushed: WalPosition
+
+
+class EntryId(msgspec.Struct, frozen=True, array_like=True):
+    """Identifies a log entry even if a reverted disk has caused its index and term to be used twice."""
+
+    index: Index = 0
+    term: Term = 0
+    checksum: Count = 0
+    """See `RaftLog.checksum_at`."""
 
 
 class Hello(msgspec.Struct, frozen=True, array_like=True, tag="hello"):
-    """The handshake that both sides send first. It must arrive within 5 seconds and fit in 16 KiB."""
+    """The handshake that both sides send first. It must arrive within 5 seconds and fit in 32 KiB."""
 
     version: Count
     cluster: Name
@@ -78,6 +98,22 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag="hello"):
     level: Level = 0
     """The cluster's feature level, or 0 if the sender does not know it yet."""
     lineage: Lineage = Lineage()
+    flushed: WalPosition = 0
+    marks: Annotated[dict[PeerName, DiskMark], Meta(max_length=MAX_MEMBERS)] = {}
+    """What the sender knows about the data directory of each other member."""
+    committed: EntryId = EntryId()
+    """The last entry that the sender knows to be committed."""
+    anchors: Annotated[tuple[EntryId, ...], Meta(max_length=MAX_ANCHORS)] = ()
+    """The first entries of the most recent terms that the sender has compacted."""
+    compared: Annotated[dict[PeerName, tuple[Count, bool]], Meta(max_length=MAX_MEMBERS)] = {}
+    """The incarnation in each member's last handshake, and whether that handshake conflicted with the sender's log."""
+
+
+class Ping(msgspec.Struct, frozen=True, array_like=True, tag="pg"):
+    """Test whether a connected process is alive, because another one with the incarnation `newcomer` uses its ID."""
+
+    newcomer: Count
+    is_reply: bool
 
 
 class ClusterSuperseded(msgspec.Struct, frozen=True, array_like=True, tag="sup"):
@@ -132,6 +168,9 @@ class AppendEntries(msgspec.Struct, frozen=True, array_like=True, tag="a"):
     probe: Count
     entries: Annotated[list[Entry], Meta(max_length=MAX_APPEND_ENTRIES)]
     """Consecutive entries, whose terms do not decrease."""
+    prev_checksum: Count = 0
+    """The `RaftLog.checksum_at` of `prev_index`, or 0 once the follower has accepted an append."""
+    flushed: WalPosition = 0
 
 
 class AppendEntriesReply(msgspec.Struct, frozen=True, array_like=True, tag="ar"):
@@ -151,6 +190,7 @@ class AppendEntriesReply(msgspec.Struct, frozen=True, array_like=True, tag="ar")
     """Whether the follower's clients are waiting for commits. If not, the leader may briefly defer its updates."""
     flush_ms: Count = 0
     """The duration of the follower's last disk flush, or the age of an unfinished write if that is greater."""
+    flushed: WalPosition = 0
 
 
 class SnapshotChunk(msgspec.Struct, frozen=True, array_like=True, tag="sc"):
@@ -471,6 +511,7 @@ Message = (
     | ConfirmClaims
     | HashVerdict
     | ClusterSuperseded
+    | Ping
     | TransferLeader
     | TransferLeaderReply
     | ConfChangeRequest

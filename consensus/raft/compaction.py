@@ -73,6 +73,7 @@ class Compaction:
         self._monotonic = core.clock.monotonic
         self._state = core.state
         self._log = core.log
+        self._forks = core.forks
         self._wal = wal
         self._gate = core.gate
         self._counters = core.counters
@@ -229,6 +230,7 @@ class Compaction:
         if floor <= self._log.base_index:
             return
         self._failpoints.hit("compaction.trim")
+        self._forks.keep_anchors(floor)
         self._log.compact_to(floor)
         removals = self._wal.drop_to(floor)
         if removals:

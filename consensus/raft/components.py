@@ -7,6 +7,7 @@ import msgspec
 
 from quorate.consensus.protocol.bounds import INCARNATION_PERIOD_MS
 from quorate.consensus.protocol.failpoints import Failpoints
+from quorate.consensus.protocol.members import directory_of
 from quorate.consensus.protocol.messages import (
     AppendEntries,
     AppendEntriesReply,
@@ -30,7 +31,15 @@ from quorate.consensus.raft.confchange import ConfChanger
 from quorate.consensus.raft.core.contacts import Contacts
 from quorate.consensus.raft.core.context import RaftContext
 from quorate.consensus.raft.core.flush_gate import FlushGate
-from quorate.consensus.raft.core.identity import DiskIdentity, origin, read_identity, write_identity
+from quorate.consensus.raft.core.forks import ForkDetector
+from quorate.consensus.raft.core.identity import (
+    MAX_RUNS,
+    DiskIdentity,
+    next_incarnation,
+    origin,
+    read_identity,
+    write_identity,
+)
 from quorate.consensus.raft.core.log import RaftLog
 from quorate.consensus.raft.core.pysyncobj_adapter import Engine, EngineHost
 from quorate.consensus.raft.core.roster import Roster
@@ -44,11 +53,13 @@ from quorate.consensus.raft.follower import RaftFollower
 from quorate.consensus.raft.read_index import ReadIndexTracker
 from quorate.consensus.raft.recovery import DataDirContents, StartupRecovery, read_data_dir, snapshot_chunks
 from quorate.consensus.raft.replication import Replication
+from quorate.consensus.raft.rollback import RollbackDetector
 from quorate.consensus.raft.snapshot_install import SnapshotReceiver, SnapshotSink
 from quorate.consensus.raft.snapshot_send import SnapshotSender
 from quorate.consensus.raft.state_hash import StateHashCollector
 from quorate.consensus.raft.transfer import LeadershipTransfer
 from quorate.consensus.storage.wal import WriteAheadLog
+from quorate.consensus.storage.wal_format import position
 
 MessageHandlers = Mapping[type, Callable[[PeerId, RaftMessage], object]]
 
@@ -88,6 +99,7 @@ class RaftComponents(msgspec.Struct, frozen=True):
     confchange: ConfChanger
     hashes: StateHashCollector
     disk_watchdog: DiskWatchdog
+    rollback: RollbackDetector
 
     @property
     def busy(self) -> bool:
@@ -100,7 +112,12 @@ class RaftComponents(msgspec.Struct, frozen=True):
         installing = self.core.clock.monotonic() if self.snapshot_receiver.ready else float("inf")
         return min(self.bootstrap.wake_at(), self.transfer.wake_at(), installing, self.compaction.wake_at())
 
+    def on_append(self, sender: PeerId, message: AppendEntries) -> None:
+        self.rollback.record_position(sender, message.flushed)
+        self.follower.on_append(sender, message)
+
     def on_append_reply(self, sender: PeerId, message: AppendEntriesReply) -> None:
+        self.rollback.record_position(sender, message.flushed)
         if self.replication.on_append_reply(sender, message):
             self.hashes.record(sender, message.hash_index, message.state_hash)
 
@@ -113,7 +130,7 @@ def message_handlers(components: RaftComponents) -> MessageHandlers:
         RequestVote: components.elections.on_request_vote,
         RequestVoteReply: components.elections.on_vote,
         TimeoutNow: components.elections.on_timeout_now,
-        AppendEntries: components.follower.on_append,
+        AppendEntries: components.on_append,
         AppendEntriesReply: components.on_append_reply,
         SnapshotChunk: components.snapshot_receiver.on_chunk,
         SnapshotReply: components.replication.on_snapshot_reply,
@@ -130,8 +147,11 @@ def assemble(arguments: RaftArguments, host: EngineHost, state: RaftState) -> tu
     identity = _next_identity(stored, arguments)
     contents = read_data_dir(arguments.disk, identity, fresh=stored is None)
     arguments.failpoints.hit("recover.replay")
+    tail = contents.log.tail
+    run = (identity.incarnation, position(tail.segments[-1].number, tail.end) if tail.segments else 0)
+    identity = msgspec.structs.replace(identity, runs=(*identity.runs, run)[-MAX_RUNS:])
     wal = WriteAheadLog(
-        arguments.cluster, identity.disk, arguments.settings.segment_bytes, contents.log.tail, arguments.failpoints
+        arguments.cluster, directory_of(identity.disk), arguments.settings.segment_bytes, tail, arguments.failpoints
     )
     if contents.reset and contents.snapshot is not None:
         wal.reset(contents.snapshot.index, contents.snapshot.term)
@@ -151,7 +171,7 @@ def assemble(arguments: RaftArguments, host: EngineHost, state: RaftState) -> tu
 
 def _next_identity(stored: DiskIdentity | None, arguments: RaftArguments) -> DiskIdentity:
     if stored is not None:
-        return msgspec.structs.replace(stored, incarnation=stored.incarnation + 1)
+        return msgspec.structs.replace(stored, incarnation=next_incarnation(stored.incarnation, arguments.entropy))
     return DiskIdentity(
         cluster=arguments.cluster,
         peer=arguments.me,
@@ -212,6 +232,7 @@ def _connect(
             state, roster, arguments.listed, arguments.settings.election_max_s, arguments.clock.monotonic
         ),
         voters=voters,
+        forks=ForkDetector(state, log, roster, voters),
         counters=log.counters,
         failpoints=arguments.failpoints,
     )
@@ -238,6 +259,7 @@ def _connect(
         confchange=ConfChanger(core, replication, transfer),
         hashes=StateHashCollector(roster, arguments.state_hash, arguments.on_hashes),
         disk_watchdog=DiskWatchdog(core, replication),
+        rollback=RollbackDetector(core, arguments.entropy),
     )
 
 

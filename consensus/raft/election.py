@@ -23,6 +23,7 @@ class ElectionManager:
         self._state = core.state
         self._log = core.log
         self._voters = core.voters
+        self._forks = core.forks
         self._gate = core.gate
         self._wire = core.wire
         self._roster = core.roster
@@ -60,6 +61,8 @@ class ElectionManager:
         if now < self._retry_at or not self._is_fit_to_lead:
             return
         self._retry_at = now + self._engine.random_timeout()
+        if self._forks.voter_ahead_of(self._log.last_term, state.last_index):
+            return
         self._round_term = state.term + 1
         self._round = {self._voters.me} if self._voters.voter else set()
         last, voters = (self._state.last_index, self._log.last_term), self._roster.config.voters
@@ -89,7 +92,7 @@ class ElectionManager:
         state = self._state
         leader_is_active = self._clock.monotonic() - self.heard_leader_at < self._settings.election_min_s
         granted = (
-            self._voters.should_answer(message.disk, sender)
+            self._may_support(sender, message)
             and not state.leading
             and not leader_is_active
             and message.term > state.term
@@ -108,13 +111,15 @@ class ElectionManager:
         state = self._state
         # PySyncObj does not repeat its vote for the same candidate (defect L3).
         repeated = message.term == state.term and self._log.vote == sender
-        if self._voters.should_answer(message.disk, sender) and (
-            repeated or self._engine.on_request_vote(sender, message)
-        ):
+        if self._may_support(sender, message) and (repeated or self._engine.on_request_vote(sender, message)):
             self._failpoints.hit("vote.grant")
             self._gate.send(sender, RequestVoteReply(message.term, granted=True))
         else:
             self._wire.send(sender, RequestVoteReply(state.term, granted=False))
+
+    def _may_support(self, candidate: PeerId, message: PreVote | RequestVote) -> bool:
+        is_behind = self._forks.voter_ahead_of(message.last_term, message.last_index) is not None
+        return not is_behind and self._voters.should_answer(message.disk, candidate)
 
     def on_vote(self, sender: PeerId, message: RequestVoteReply) -> None:
         if self.adopt_higher_term(message.term) or not message.granted or sender not in self._voters.eligible:

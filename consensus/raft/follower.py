@@ -14,7 +14,7 @@ Invariants:
 
 from collections.abc import Callable
 
-from quorate.consensus.protocol.messages import AppendEntries, AppendEntriesReply
+from quorate.consensus.protocol.messages import AppendEntries, AppendEntriesReply, EntryId
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.raft.core.context import RaftContext
 from quorate.consensus.raft.core.log import CommittedConflictError
@@ -36,6 +36,7 @@ class RaftFollower:
         self._roster = core.roster
         self._elections = elections
         self._gate = core.gate
+        self._forks = core.forks
         self._wire = core.wire
         self._counters = core.counters
         self._failpoints = core.failpoints
@@ -94,9 +95,10 @@ class RaftFollower:
         # PySyncObj commits up to the end of its log, which may extend beyond what this append verifies (defect S1).
         commit = min(message.commit, message.prev_index + len(entries))
         try:
-            accepted, index = self._engine.on_append(sender, message, commit)
+            accepted, index = self._append(sender, message, commit)
         except CommittedConflictError:
             self._counters.committed_conflicts += 1
+            self._forks.contradict(f"the leader, {sender}")
             return
         if not accepted:
             # After a conflict, PySyncObj would go back by only one entry per round trip.
@@ -108,6 +110,16 @@ class RaftFollower:
             self._keepalive_due = True
         if entries or fresh_probe or silent_s >= self._quiet_s or message.epoch != self._acked_epoch:
             self.ack_pending = True
+
+    def _append(self, sender: PeerId, message: AppendEntries, commit: int) -> tuple[bool, int]:
+        """Deliver an append as `Engine.on_append` does, unless the preceding entry differs from the leader's."""
+        if not self._log.conflicts_with(EntryId(message.prev_index, message.prev_term, message.prev_checksum)):
+            return self._engine.on_append(sender, message, commit)
+        if message.prev_index <= self._state.committed:
+            raise CommittedConflictError(message.prev_index)
+        self._engine.on_leader_message(sender, message.term)
+        self._verified = min(self._verified, self._state.committed)
+        return False, self._state.committed
 
     def on_snapshot_installed(self, sender: PeerId, index: int) -> None:
         """Record that the log matches the current leader's up to the index of the snapshot that it sent."""
@@ -160,4 +172,5 @@ class RaftFollower:
             state_hash=state_hash,
             is_waiting=self.is_waiting(),
             flush_ms=self._state.flush_ms,
+            flushed=self._gate.flushed_position,
         )

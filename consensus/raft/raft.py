@@ -138,7 +138,7 @@ class Raft(RaftView):
     # --- handshakes and connections
 
     def hello(self) -> Hello:
-        identity = self._components.core.voters.identity
+        identity, forks = self._core.voters.identity, self._core.forks
         return Hello(
             version=PROTOCOL,
             cluster=self.cluster,
@@ -152,6 +152,11 @@ class Raft(RaftView):
             member=self.me in self.config.members,
             address=self.address,
             lineage=identity.lineage,
+            flushed=self._core.gate.flushed_position,
+            marks={} if forks.contradiction else self._components.rollback.marks(),
+            committed=forks.last_committed(),
+            anchors=() if forks.contradiction else identity.anchors,
+            compared=forks.comparisons(),
         )
 
     def check_sender(self, hello: Hello, certificate: Certificate | None) -> str | None:
@@ -169,12 +174,15 @@ class Raft(RaftView):
         rejection = (
             self._components.bootstrap.check_hello(hello)
             or self.check_sender(hello, certificate)
+            or core.forks.check_hello(hello)
+            or self._components.rollback.check_hello(hello)
             or core.voters.on_hello(hello)
         )
         if rejection is not None:
             return rejection
         core.contacts.admit(hello, certificate)
         self._components.bootstrap.on_hello(hello)
+        self._components.rollback.on_hello(hello)
         if core.voters.update_address(hello):
             core.contacts.version += 1
         return None
@@ -184,15 +192,28 @@ class Raft(RaftView):
         """The latest configuration that this peer knows to be committed."""
         return self._core.contacts.committed
 
-    def take_revoked_peers(self) -> set[PeerId]:
-        """Return the peers whose connections must be closed because of a revocation since the last call."""
-        return self._core.contacts.take_revoked()
+    def disconnect(self, peer: PeerId) -> None:
+        """Have the connections to a peer closed. It may reconnect."""
+        self._core.contacts.disconnect([peer])
+
+    def take_disconnects(self) -> set[PeerId]:
+        """Return the peers whose connections must be closed since the last call, for example after a revocation."""
+        return self._core.contacts.take_disconnects()
+
+    def when_reverted(self, listener: Callable[[int], object]) -> None:
+        """Set the function that receives the new incarnation after this peer has found its data directory reverted."""
+        self._components.rollback.on_reverted = listener
+
+    def when_contradicted(self, listener: Callable[[], object]) -> None:
+        """Set the function that is called when `contradiction` is set."""
+        self._core.forks.on_contradicted = listener
 
     def connected(self, peer: PeerId) -> None:
         """Record that the connection to `peer` is established and its handshake was accepted."""
         self._components.core.wire.connected.add(peer)
         self._components.replication.connected(peer)
         self._components.bootstrap.connected(peer)
+        self._components.rollback.connected(peer)
 
     def disconnected(self, peer: PeerId) -> None:
         self._components.core.wire.connected.discard(peer)

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 import msgspec
 
 from quorate.consensus.protocol.codec import DECODE_ERRORS
-from quorate.consensus.protocol.members import RaftConfig, initial_config
+from quorate.consensus.protocol.members import RaftConfig, directory_of, initial_config
 from quorate.consensus.protocol.ports import Disk, DiskOp, Remove
 from quorate.consensus.raft.core.identity import DiskIdentity
 from quorate.consensus.raft.core.log import CONFIG, decode_config
@@ -67,7 +67,9 @@ def read_data_dir(disk: Disk, identity: DiskIdentity, *, fresh: bool) -> DataDir
     names = disk.names()
     cleanup: list[DiskOp] = [Remove(name) for name in names if name.endswith(".tmp") or name.startswith(INCOMING)]
     snapshot, size, warning = _newest_valid_snapshot(disk, names)
-    log = recover(disk, identity.cluster, identity.disk, snapshot.index if snapshot else 1, identity.flushed)
+    log = recover(
+        disk, identity.cluster, directory_of(identity.disk), snapshot.index if snapshot else 1, identity.flushed
+    )
     if identity.bootstrap_id and not fresh and not log.tail.segments:
         raise CorruptWalError("wal-*", 0, "all write-ahead log segments are missing")
     if log.base_index > (snapshot.index if snapshot else 1):

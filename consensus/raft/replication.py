@@ -42,6 +42,7 @@ class Replication:
         self._voters = core.voters
         self._elections = elections
         self._wire = core.wire
+        self._gate = core.gate
         self._roster = core.roster
         self._contacts = core.contacts
         self._snapshots = snapshots
@@ -85,10 +86,8 @@ class Replication:
         progress = self.progress.get(peer)
         if progress is None:
             return
-        identity = self._voters.identity_of(peer)
-        if progress.identity != identity:
-            progress.identity = identity
-            self._engine.match_index[peer] = 0
+        progress.identity = self._voters.identity_of(peer)
+        self._engine.match_index[peer] = 0  # Even the same process may have been reverted, together with its disk.
         self._last_broadcast = None
         progress.connected = True
         progress.restart(self._state.last_index)
@@ -194,6 +193,8 @@ class Replication:
             epoch=progress.epoch,
             probe=self.probe,
             entries=entries,
+            prev_checksum=0 if progress.confirmed else self._log.checksum_at(previous),
+            flushed=self._gate.flushed_position,
         )
         self._wire.send(peer, message)
         return self._window_is_open(progress)

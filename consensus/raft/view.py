@@ -153,6 +153,26 @@ class RaftView(RaftState):
     def disk_id(self) -> str:
         return self._core.voters.identity.disk
 
+    def incarnation_of(self, peer: PeerId) -> int | None:
+        """Return the incarnation in a peer's last accepted handshake."""
+        identity = self._core.voters.identity_of(peer)
+        return None if identity is None else identity[1]
+
+    @property
+    def rollback_witness(self) -> PeerId | None:
+        """The peer that has shown this process that its data directory was reverted."""
+        return self._components.rollback.witness
+
+    @property
+    def contradiction(self) -> str:
+        """The reason why this peer is out of service after a fork of the log, or ""."""
+        return self._core.forks.contradiction
+
+    @property
+    def voter_ahead(self) -> PeerId | None:
+        """A voter that has reported committed entries that this peer lacks."""
+        return self._core.forks.voter_ahead_of(self.last_term, self.last_index)
+
     @property
     def bootstrap_id(self) -> str:
         """The cluster's bootstrap ID, or "" before bootstrap."""

@@ -77,8 +77,8 @@ class Replica:
         self.on_frame_rejected: Callable[[PeerId, str], None] = lambda _sender, _reason: None
         """Called with the sender and the reason whenever a frame is rejected. The driver sets it to write a log."""
         self.stopping = False
-        self.superseded = ""
-        """The explanation for clients if a recovery or a restore has replaced this cluster, and otherwise empty."""
+        self.retirement: Refused | None = None
+        """The answer to all requests once this peer's cluster was superseded or its log was contradicted."""
         self._restore: SnapshotRestore | None = None
         self._shard_tag = settings.shard_tag
         self._restored: StateMachine | None = None
@@ -136,7 +136,7 @@ class Replica:
 
     def send(self, to: PeerId, message: Message) -> bool:
         """Send a message to another peer. Return False if it was dropped."""
-        if self.superseded:
+        if self.retirement:
             return False
         frame = codec.encode_message(message)
         # A reply can repeat data from another peer, which must not be able to make the transport raise.
@@ -154,16 +154,21 @@ class Replica:
     @property
     def serving(self) -> bool:
         """Whether this peer may start attempts."""
-        return not (self.stopping or self.divergence.quarantined or self.superseded or self.raft.is_disk_hung)
+        return not (self.stopping or self.divergence.quarantined or self.retirement or self.raft.is_disk_hung)
 
     @property
     def is_stalled_follower(self) -> bool:
         """Whether a hung disk keeps this peer from applying the entries that the others may be committing."""
         return self.raft.is_disk_hung and not self.raft.leading
 
-    def supersede(self, reason: str) -> None:
+    @property
+    def superseded(self) -> str:
+        """The explanation for clients if a recovery or a restore has replaced this cluster, and otherwise empty."""
+        return self.retirement.detail if self.retirement and self.retirement.reason == "cluster_superseded" else ""
+
+    def retire(self, refusal: Refused) -> None:
         """Leave the cluster for good, and fail the requests that are waiting for it."""
-        self.superseded = reason
+        self.retirement = refusal
         self.raft.stand_down()
         for peer in self.raft.connected_peers():
             self.raft.disconnected(peer)
@@ -192,8 +197,8 @@ class Replica:
 
     def reject_write_if_unavailable(self, reply: Reply) -> bool:
         """Reply with a rejection and return True if this peer is stopping, stalled, diverged or superseded."""
-        if self.superseded:
-            reply(Refused("cluster_superseded", self.superseded), 0)
+        if self.retirement:
+            reply(self.retirement, 0)
             return True
         if self.divergence.quarantined:
             reply(Refused("quarantined", self.divergence.quarantined), 0)
@@ -210,7 +215,7 @@ class Replica:
 
     def read(self, deadline: float, reply: ReadReply) -> None:
         """Call `reply` with the applied index once reading `machine` is linearizable, or with None on failure."""
-        if self.divergence.quarantined or self.superseded:
+        if self.divergence.quarantined or self.retirement:
             reply(None)
             return
         self.reads.add(deadline, reply)
@@ -222,7 +227,7 @@ class Replica:
             self.now() - raft.leader_contact < raft.settings.election_min_s
             and raft.is_caught_up
             and self.history_complete
-            and not (self.divergence.quarantined or self.superseded)
+            and not (self.divergence.quarantined or self.retirement)
         )
 
     def age_s(self) -> float:

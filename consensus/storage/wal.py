@@ -202,6 +202,11 @@ class WriteAheadLog:
         self._mark = self._taken
 
     @property
+    def mark(self) -> Position:
+        """The position up to which the write-ahead log is known to be flushed."""
+        return self._mark
+
+    @property
     def taken(self) -> Position:
         """The position in the write-ahead log up to which `take()` has handed out records for writing."""
         return self._taken

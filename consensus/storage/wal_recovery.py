@@ -38,9 +38,10 @@ Entry = tuple[bytes, int, int]
 """A (command, index, term) tuple, in PySyncObj's format."""
 
 RECOVERY_ADVICE = (
-    "The disk may contain acknowledged entries, so nothing is discarded automatically. Restore the data "
-    "directory from a disk image or, if the other peers have a quorum, empty the directory and restart "
-    "the peer to resynchronize it."
+    "The disk may contain acknowledged entries, so nothing is discarded automatically. If the other peers have a "
+    "quorum, move the data directory aside and restart the peer to resynchronize it. Otherwise, see "
+    "docs/operations/recovery.md. Never restore an image of one peer's disk: the peer would forget what it has "
+    "acknowledged, which can lose tasks and grant a lock twice."
 )
 
 

@@ -33,6 +33,7 @@ from quorate.netsim.checkers.raft.confirmations import LeadershipConfirmed
 from quorate.netsim.checkers.raft.disks import CommitsRemembered, HungDiskNoticed
 from quorate.netsim.checkers.raft.durability import DurableClaims, EarnedQuorums, SentMessages
 from quorate.netsim.checkers.raft.elections import LeaderCompleteness, OneLeader
+from quorate.netsim.checkers.raft.identities import ClonesRejected, RollbacksDetected
 from quorate.netsim.checkers.raft.leases import LeasesHonored, SessionsSettle
 from quorate.netsim.checkers.raft.log_consistency import LogMatching
 from quorate.netsim.checkers.raft.reads import ReadsSeeAcknowledged
@@ -116,6 +117,8 @@ def all_checkers(world: World, record: ClientRecord) -> list[Checker]:
         HungDiskNoticed(world),
         CommitsRemembered(world),
         RevocationsHold(world),
+        RollbacksDetected(world),
+        ClonesRejected(world),
         NamespaceOwnership(event_log, record),
         ReplicasConverge(world),
         TasksFinish(world),

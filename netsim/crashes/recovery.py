@@ -197,12 +197,12 @@ def verify_startup(
     index = peer.machine.index
     if index and index in hashes and hashes[index] != peer.machine.state_hash:
         raise Violation(CHECK, f"the state restored at index {index} differs from the cluster's state at that index")
-    if recovered.incarnation and recovery.incarnation != recovered.incarnation + 1:
+    if recovery.incarnation <= recovered.incarnation:
         raise Violation(
             CHECK,
             (
                 f"the peer's restart counter (incarnation) went from {recovered.incarnation} to "
-                f"{recovery.incarnation}; expected an increase of 1"
+                f"{recovery.incarnation}; expected an increase"
             ),
         )
     directory = CrashDirectory.from_files(dict(files))

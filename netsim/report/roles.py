@@ -34,6 +34,7 @@ INSTANT_FAULTS = (
     "overload",
     "kill_at",
     "power_at",
+    "revert",
     "bit_rot",
     "disk_error",
 )

@@ -25,6 +25,7 @@ MAJOR_EVENTS = (
     "refused",
     "power",
     "wipe",
+    "revert",
     "freeze",
     "thaw",
     "fault",

@@ -156,6 +156,13 @@ PROFILES = {
             snapshot_entries=(60, 150),
         ),
         Profile(
+            name="images",
+            faults={**COMMON_FAULTS, "revert": 5.0, "clone": 1.5, "power": 0.7, "power_all": 0.3, "transfer": 0.5},
+            always=("revert", "clone"),
+            peers=(3, 5),
+            snapshot_entries=(30, 400),
+        ),
+        Profile(
             name="installs",
             faults={"kill": 2.0, "wipe": 0.5, "kill_all": 0.4, "partition": 1.0, "drop": 1.0, "kill_at": 1.5},
             always=("kill",),
@@ -406,6 +413,8 @@ PROFILES = {
                 "transfer": 0.5,
                 "overload": 0.2,
                 "wipe": 0.3,
+                "revert": 0.5,
+                "clone": 0.3,
                 "bit_rot": 0.3,
                 "disk_slow": 0.4,
                 "disk_hang": 0.4,

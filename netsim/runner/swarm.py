@@ -93,6 +93,8 @@ FAULT_RANGES: dict[str, FaultRanges] = {
     "impostor": FaultRanges(None),
     "overload": FaultRanges(None, lambda rng: float(20 + rng.below(180))),
     "wipe": FaultRanges((0.0, 1.0)),
+    "revert": FaultRanges((0.1, 3.0), lambda rng: "stopped" if rng.with_probability(0.5) else "running"),
+    "clone": FaultRanges((0.5, 6.0)),
     "bit_rot": FaultRanges((0.0, 1.0), lambda rng: float(1 + rng.below(8))),
     "disk_slow": FaultRanges((0.3, 3.0), lambda rng: round(rng.between(0.005, 0.3), 4)),
     "disk_hang": FaultRanges((0.5, 9.0), lambda rng: "history" if rng.with_probability(0.25) else "all"),

@@ -9,6 +9,7 @@ Invariants:
 """
 
 from collections.abc import Callable, Sequence
+from copy import deepcopy
 from typing import Any, Protocol
 
 from quorate.consensus.protocol.ports import Create, DiskOp, Remove, Rename, Sync, Write
@@ -84,7 +85,10 @@ class SimDisk:
         """Called with each batch when it becomes durable, before the peer is notified."""
         self.wipe_listeners: list[Callable[[], None]] = []
         """Called when the disk is wiped."""
+        self.image_listeners: list[Callable[[], Callable[[], None]]] = []
+        """Called when the disk is copied. Each returns a function that is called when that copy is put back."""
         self.wipes = 0
+        """The number of times that the disk has lost its contents, by a wipe or a rollback."""
         self.files: dict[str, SimFile] = {}
         self.flush_s = (0.0002, 0.001)
         self.added_s: list[float] = []
@@ -272,6 +276,18 @@ class SimDisk:
             data[entropy.below(used)] ^= 1 << entropy.below(8)
         self.corrupted = True
         return True
+
+    def take_image(self) -> Callable[[], None]:
+        """Copy the disk, and return a function that replaces its contents with the copy."""
+        files, restorers = deepcopy(self.files), [listener() for listener in self.image_listeners]
+
+        def put_back() -> None:
+            self.wipe()
+            self.files.update(deepcopy(files))
+            for restore in restorers:
+                restore()
+
+        return put_back
 
     def wipe(self) -> None:
         self.kill()

@@ -4,6 +4,7 @@ Only its observable behavior is simulated: rows are readable at once and become 
 """
 
 from collections.abc import Callable, Iterable, Sequence
+from copy import copy
 
 from quorate.netsim.world.disk import HANG_POLL_S
 from quorate.scheduling.model.task import Task, TaskId
@@ -49,6 +50,11 @@ class SimHistory:
         hangs = self.hangs
         self.__init__(self._schedule)  # type: ignore[misc]  # resets every attribute
         self.hangs = hangs
+
+    def take_image(self) -> Callable[[], None]:
+        """Copy the database, and return a function that puts the copy back. Call `restart` after that."""
+        image = {name: copy(value) for name, value in vars(self).items() if name not in ("_schedule", "_boot_id")}
+        return lambda: vars(self).update({name: copy(value) for name, value in image.items()})
 
     def _reindex(self) -> None:
         self._by_id = {row.id: row for _, row in sorted(self._rows.items())}

@@ -59,6 +59,7 @@ class SimHost:
         self.step_delays_s: list[float] = []
         """The delay that each active fault adds to every iteration of the peer's event loop."""
         self.kept_down = 0
+        self.was_reverted = False
         self.armed = None
         self.restart_after_s = 0.0
         """Seconds until the peer restarts after it has been killed at a failpoint."""

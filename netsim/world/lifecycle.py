@@ -35,6 +35,8 @@ class ProcessLifecycle(Timeline):
     trace: Trace
     injected: Counter[str]
     """The number of injected faults, by kind."""
+    unverified: set[PeerId]
+    """The reverted peers that were not yet seen connected to all other peers."""
     start_watchers: list[Callable[[SimHost], None]]
     """Functions that are called after a process has started, before its first step."""
     stop_watchers: list[Callable[[SimHost], None]]
@@ -102,9 +104,9 @@ class ProcessLifecycle(Timeline):
         majority of the disks to survive.
         """
         others = [host.peer for host in self.hosts.values() if host.id != peer_id]
-        return len(others) >= 2 and all(
-            peer is not None and peer.raft.is_voter(peer.id) and peer.raft.applied_index > 1 for peer in others
-        )
+        if len(others) < 2 or self.has_unverified_disk():
+            return False
+        return all(peer is not None and peer.raft.is_voter(peer.id) and peer.raft.applied_index > 1 for peer in others)
 
     # --- Stop
 
@@ -136,6 +138,28 @@ class ProcessLifecycle(Timeline):
         self._end_process(self.hosts[peer_id], "wipe")
         self.hosts[peer_id].disk.wipe()
         self.hosts[peer_id].history.wipe()
+
+    def take_image(self, peer_id: PeerId) -> Callable[[], None]:
+        """Copy a peer's data directory. Return a function that stops the peer and puts the copy back."""
+        host = self.hosts[peer_id]
+        restorers = (host.disk.take_image(), host.history.take_image())
+
+        def revert() -> None:
+            self._end_process(host, "kill")
+            self.trace.record(self.now, "revert", peer_id)
+            for restore in restorers:
+                restore()
+            host.was_reverted = True
+            self.unverified.add(peer_id)
+
+        return revert
+
+    def has_unverified_disk(self) -> bool:
+        """Return whether a reverted peer may still learn of its rollback, because it has not met every other peer."""
+        for peer in sorted(self.unverified):
+            if all(link.connection for link in self.network.links.values() if link.target == peer):
+                self.unverified.remove(peer)
+        return bool(self.unverified)
 
     def _end_process(self, host: SimHost, cause: str) -> None:
         if host.peer is None:

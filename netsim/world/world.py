@@ -24,6 +24,7 @@ from quorate.netsim.scenario.scenario import Conditions, peer_names
 from quorate.netsim.scenario.trace import Trace, TraceEvent
 from quorate.netsim.world import peer_config
 from quorate.netsim.world.clock import SeededEntropy
+from quorate.netsim.world.faults.images import Rollback
 from quorate.netsim.world.faults.injector import FaultInjector
 from quorate.netsim.world.host import NEVER, NOT_OBSERVED, PeerObservation, SimHost, SimProcess
 from quorate.netsim.world.lifecycle import OPERATOR_POLL_S, ProcessLifecycle
@@ -83,6 +84,11 @@ class World(ProcessLifecycle, FaultInjector):
         """The bootstrap ID, log index and ID of each revocation that the cluster acknowledged."""
         self.intrusions: list[str] = []
         """A description of each successful attack by the `impostor` fault."""
+        self.rollbacks: dict[PeerId, Rollback] = {}
+        """The last rollback that the `revert` fault has caused on each host."""
+        self.unverified = set()
+        self.admitted_clones: list[str] = []
+        """A description of each handshake of the `clone` fault that should have been rejected."""
         self.reached: Counter[str] = Counter()
         """The number of hits, by failpoint."""
         self.injected: Counter[str] = Counter()

@@ -9,7 +9,7 @@ from typing import cast
 import msgspec
 
 from quorate.consensus.protocol.ports import Disk
-from quorate.consensus.raft.core.identity import ForeignDataDirError, read_identity
+from quorate.consensus.raft.core.identity import REPLACE_ADVICE, ForeignDataDirError, read_identity
 
 
 class ReadOnlyDirectory:
@@ -33,7 +33,7 @@ def check_ownership(directory: Path, cluster: str, peer_id: str) -> str:
     except ForeignDataDirError as foreign:
         return str(foreign)
     except (OSError, msgspec.DecodeError) as error:
-        return f"cannot read the identity file ({error}); restore the data directory, or empty it and restart the peer"
+        return f"cannot read the identity file ({error}); {REPLACE_ADVICE}"
     return ""
 
 

@@ -21,11 +21,11 @@ from aiohttp import web
 from aiohttp.web_request import BaseRequest
 from prometheus_client import CollectorRegistry
 
-from quorate.api.cluster import LIVEZ, METRICS, OPENAPI, READYZ
+from quorate.api.cluster import LIVEZ, METRICS, OPENAPI, READYZ, STATUS
 from quorate.api.endpoint import Endpoint
+from quorate.api.overview import HEALTH
 from quorate.api.shards import PRINCIPAL_HEADER, SHARD_HEADER
 from quorate.consensus.peer import Peer
-from quorate.consensus.protocol.commands import Refused
 from quorate.consensus.protocol.ports import NoDescriptorError
 from quorate.consensus.protocol.revocations import is_certificate_revoked
 from quorate.consensus.status import ReadinessCheck
@@ -68,6 +68,8 @@ DASHBOARD_OPERATION: Final = "ui"
 """Metric label for all requests of the dashboard."""
 DIAGNOSTIC_OPERATIONS: Final = frozenset(endpoint.name for endpoint in (LIVEZ, READYZ, METRICS, OPENAPI))
 """The only operations that a peer serves while it replays its log, or after its cluster was superseded."""
+QUARANTINE_OPERATIONS: Final = DIAGNOSTIC_OPERATIONS | {HEALTH.name, STATUS.name}
+"""The only operations that a peer serves after its committed entries were contradicted."""
 
 _UNAUTHENTICATED: Final = Caller(ANONYMOUS, UNLISTED)
 """The caller of a public endpoint, which has no permissions."""
@@ -294,7 +296,7 @@ class HttpServer:
         connection = cast(HttpConnection, raw.protocol)
         self._authenticator.check_origin(raw.headers)
         caller = _UNAUTHENTICATED
-        if self.revocation_sync.is_pending and not route.endpoint.public and not self._service.peer.superseded:
+        if self.revocation_sync.is_pending and not route.endpoint.public and not self._service.peer.retirement:
             await self._authenticate(raw)  # Invalid credentials need not wait.
             await self.revocation_sync.wait()
         if self._service.shards.enabled and not route.endpoint.public and PRINCIPAL_HEADER not in raw.headers:
@@ -302,8 +304,10 @@ class HttpServer:
         if not route.endpoint.public or "verbose" in unquote(query):
             caller = self._authorize(route.endpoint, await self._authenticate(raw))
         principal = caller.principal
-        if self._service.peer.superseded and route.endpoint.name not in DIAGNOSTIC_OPERATIONS:
-            raise problem_from_outcome(Refused("cluster_superseded", self._service.peer.superseded))
+        if refusal := self._service.peer.retirement:
+            allowed = DIAGNOSTIC_OPERATIONS if self._service.peer.superseded else QUARANTINE_OPERATIONS
+            if route.endpoint.name not in allowed:
+                raise problem_from_outcome(refusal)
         if principal != ANONYMOUS or not raw.can_read_body:
             connection.mark_established()
         permit = self._service.admission.admit_request(route.endpoint)

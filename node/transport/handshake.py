@@ -1,6 +1,6 @@
 """The handshake that both sides send at the start of a peer connection.
 
-It consists of the magic bytes, a 2-byte big-endian length of at most 16 KiB, and a msgpack-encoded `Hello`.
+It consists of the magic bytes, a 2-byte big-endian length of at most 32 KiB, and a msgpack-encoded `Hello`.
 
 Invariant: a connection is rejected at the first byte that does not match the magic, and no frames are read until its
 handshake is accepted.
@@ -17,7 +17,7 @@ from quorate.consensus.protocol.ports import PeerId
 from quorate.node.transport.frames import WireError
 
 MAGIC = b"QUORATE\x01"
-MAX_HELLO_BYTES = 16 * 1024
+MAX_HELLO_BYTES = 32 * 1024
 MAX_REASON_LENGTH = 500
 
 _LENGTH = struct.Struct("!H")

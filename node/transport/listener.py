@@ -166,22 +166,16 @@ class PeerListener:
     def admit(self, connection: InboundConnection, hello: Hello, certificate: Certificate | None) -> bytes:
         local = self._callbacks.hello()
         handshake.validate_hello(hello, local, None, certificate.name if certificate else None)
-        older = self._established.get(hello.peer)
-        if older is not None and older.hello is not None and _is_outdated(hello, older.hello):
-            raise WireError(
-                "outdated",
-                (f"this connection is from before a restart of peer {hello.peer!r}, which has already reconnected"),
-            )
         reason = self._callbacks.on_hello(hello, certificate)
         if reason is not None:
             connection.send_and_close(handshake.encode_rejection(reason, local.lineage))
             raise WireError("rejected", reason)
-        if older is not None:
+        if (older := self._established.get(hello.peer)) is not None:
             older.close()
         self._release_slot(connection)
         self._established[hello.peer] = connection
         self._on_admitted(hello.peer)
-        return handshake.encode_hello(local)
+        return handshake.encode_hello(self._callbacks.hello())  # It now includes what `on_hello` has found.
 
     def disconnect(self, peer: PeerId) -> None:
         """Close a peer's inbound connection, if it has one."""
@@ -210,12 +204,3 @@ class PeerListener:
         if held is not None:
             self._limiter.release(held[0])
             held[1].cancel()
-
-
-def _is_outdated(new: Hello, old: Hello) -> bool:
-    """Return whether the handshake `new` comes from an earlier run of the peer than the one already connected.
-
-    A peer's restart counter (its incarnation) is stored in its data directory, so two counters are compared only if the
-    disk IDs match.
-    """
-    return new.disk == old.disk and new.incarnation < old.incarnation

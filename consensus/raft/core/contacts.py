@@ -16,7 +16,7 @@ Invariants:
   so it can be a guest only after a current member has reported a configuration that this peer lacks.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from quorate.consensus.protocol.bounds import MAX_MEMBERS
 from quorate.consensus.protocol.members import RaftConfig
@@ -102,10 +102,10 @@ class Contacts:
     def committed(self) -> RaftConfig:
         return self._committed
 
-    def take_revoked(self) -> set[PeerId]:
-        """Return the peers whose connections must be closed because of a revocation since the last call."""
-        revoked, self._to_disconnect = self._to_disconnect, set()
-        return revoked
+    def take_disconnects(self) -> set[PeerId]:
+        """Return the peers whose connections must be closed since the last call."""
+        peers, self._to_disconnect = self._to_disconnect, set()
+        return peers
 
     # --- changes
 
@@ -114,6 +114,13 @@ class Contacts:
         if committed.index > self._committed.index:
             self._committed = committed
             self._recompute()
+
+    def disconnect(self, peers: Iterable[PeerId]) -> None:
+        """Have the connections to these peers closed. They may reconnect."""
+        self._to_disconnect.update(peers)
+        self.version += 1
+        for listener in self._when_changed:
+            listener()
 
     def step(self, now: float) -> None:
         """Disconnect removed members after a delay, and guests once this peer has another leader."""

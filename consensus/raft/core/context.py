@@ -6,6 +6,7 @@ from quorate.consensus.protocol.failpoints import Failpoints
 from quorate.consensus.protocol.ports import Clock, Disk
 from quorate.consensus.raft.core.contacts import Contacts
 from quorate.consensus.raft.core.flush_gate import FlushGate
+from quorate.consensus.raft.core.forks import ForkDetector
 from quorate.consensus.raft.core.log import RaftLog
 from quorate.consensus.raft.core.pysyncobj_adapter import Engine
 from quorate.consensus.raft.core.roster import Roster
@@ -28,5 +29,6 @@ class RaftContext(msgspec.Struct, frozen=True):
     roster: Roster
     contacts: Contacts
     voters: VoterEligibility
+    forks: ForkDetector
     counters: RaftCounters
     failpoints: Failpoints

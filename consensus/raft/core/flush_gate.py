@@ -64,6 +64,10 @@ class FlushGate:
         return self._in_flight is not None
 
     @property
+    def flushed_position(self) -> Position:
+        return self._wal.mark
+
+    @property
     def pending(self) -> bool:
         """Whether any writes have not been submitted to the disk."""
         return self._wal.pending or bool(self._extra_ops)

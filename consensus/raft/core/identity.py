@@ -2,8 +2,10 @@
 
 Invariants:
 
-- A Raft identity consists of a peer ID and a disk ID. The disk ID is generated with the directory and never changes.
-- The incarnation (the peer's restart counter) increases at every start and is durable before any message is sent.
+- A Raft identity consists of a peer ID and a disk ID. The disk ID is generated with the directory, and changes only
+  if the directory turns out to have been reverted (see `raft/rollback.py`).
+- The incarnation (the peer's restart counter) increases at every start and is durable before any message is sent. The
+  step is random, so a copy of the directory does not repeat the numbers that the original has used.
 - A directory is never mistaken for that of another peer or cluster, or for an empty one.
 """
 
@@ -14,11 +16,18 @@ import msgspec
 
 from quorate.consensus.protocol.lineage import Lineage
 from quorate.consensus.protocol.members import Role
-from quorate.consensus.protocol.ports import Create, Disk, DiskOp, PeerId, Rename, Sync, Write
+from quorate.consensus.protocol.messages import DiskMark, EntryId
+from quorate.consensus.protocol.ports import Create, Disk, DiskOp, Entropy, PeerId, Rename, Sync, Write
 from quorate.consensus.storage.wal_format import Position
 
 NAME = "identity"
 MAGIC = b"QRTIDNT1"
+MAX_RUNS = 64
+INCARNATION_STEP_BITS = 20
+REPLACE_ADVICE = (
+    "if the other peers have a quorum, move the directory aside and restart the peer, and otherwise see "
+    "docs/operations/recovery.md; never restore an image of one peer's disk"
+)
 
 
 DiskRole = Role | Literal["", "removed"]
@@ -41,6 +50,19 @@ class DiskIdentity(msgspec.Struct, frozen=True, array_like=True):
     flushed: Position
     """A WAL position known to be flushed. It is updated once per segment, to detect truncated or missing segments."""
     lineage: Lineage = Lineage()
+    runs: tuple[tuple[int, Position], ...] = ()
+    """The incarnation of each of the last `MAX_RUNS` processes, and the end of the WAL when it started."""
+    marks: dict[PeerId, DiskMark] = {}
+    """The state of each other peer's data directory when this peer first connected to its latest process."""
+    anchors: tuple[EntryId, ...] = ()
+    """The first entries of the most recent terms that compaction has removed from the log."""
+    contradiction: str = ""
+    """The reason why this peer is out of service after a fork of the log (see `forks.py`), or ""."""
+
+
+def next_incarnation(newest: int, entropy: Entropy) -> int:
+    """Return an incarnation above `newest` that no other copy of the data directory is likely to choose."""
+    return newest + 1 + entropy.getrandbits(INCARNATION_STEP_BITS)
 
 
 RECOVERED, RESTORED = "recovered", "restored"
@@ -75,8 +97,7 @@ def read_identity(disk: Disk, cluster: str, me: PeerId) -> DiskIdentity | None:
         data_files = [name for name in names if name.startswith(("wal-", "snapshot-"))]
         if data_files and any(_has_data(disk, name) for name in data_files):
             raise ForeignDataDirError(
-                f"the data directory contains {data_files[0]} but no {NAME!r} file; restore the whole "
-                "directory, or empty it and restart the peer"
+                f"the data directory contains {data_files[0]} but no {NAME!r} file; {REPLACE_ADVICE}"
             )
         return None
     identity = _decode(disk.read(NAME))
@@ -97,10 +118,7 @@ def _decode(data: bytes) -> DiskIdentity:
     payload = data[len(MAGIC) + 4 :]
     check = int.from_bytes(data[len(MAGIC) : len(MAGIC) + 4], "little")
     if not data.startswith(MAGIC) or not payload or crc32(payload) != check:
-        raise ForeignDataDirError(
-            f"the file {NAME!r} is corrupt; restore the data directory or, if the other peers have a "
-            "quorum, empty it and restart the peer"
-        )
+        raise ForeignDataDirError(f"the file {NAME!r} is corrupt; {REPLACE_ADVICE}")
     return _decoder.decode(payload)
 
 

@@ -6,17 +6,22 @@ Invariants:
 
 - The first element is the base: the index and term of the entry before the first retained one.
 - `RaftState.last_index` and `flushed_index` are updated with every change.
-- Only an entry that conflicts with the log truncates it, and never at or below the commit index.
+- Only an entry that conflicts with the log truncates it, and never at or below the commit index. Contents are compared
+  as well as terms, because a reverted disk can cause an index and term to be used twice.
 - A configuration takes effect as soon as it is appended (Raft thesis, section 4.1).
 """
 
-from collections.abc import Callable
+from bisect import bisect_right
+from collections.abc import Callable, Iterator
+from operator import itemgetter
 from typing import Annotated
+from zlib import crc32
 
 import msgspec
 
 from quorate.consensus.protocol.bounds import MAX_APPEND_ENTRIES
 from quorate.consensus.protocol.members import Members, RaftConfig, RaftMember
+from quorate.consensus.protocol.messages import EntryId
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.protocol.revocations import MAX_REVOCATIONS, Revocation, Revocations
 from quorate.consensus.raft.core.state import RaftCounters, RaftState
@@ -40,7 +45,7 @@ def encode_config(members: dict[PeerId, RaftMember], revocations: Revocations) -
 
 
 class CommittedConflictError(Exception):
-    """An entry conflicts with a committed one, which only a faulty leader can cause."""
+    """An entry conflicts with a committed one, which only a faulty leader or a reverted disk can cause."""
 
 
 class RaftLog:
@@ -96,6 +101,36 @@ class RaftLog:
     def entry(self, index: int) -> Entry:
         return self._entries[index - self._entries[0][1]]
 
+    def checksum_at(self, index: int) -> int:
+        """Return a checksum that identifies the log up to `index`, or 0 if compaction has removed too much.
+
+        It covers the entries back to the last regular one, which its timestamps and operation IDs make unique.
+        """
+        checksum = 0
+        for at in range(index - self.base_index, 0, -1):
+            command = self._entries[at][0]
+            checksum = crc32(command, checksum)
+            if command[:1] == REGULAR:
+                return checksum
+        return 0
+
+    def identify(self, index: int) -> EntryId:
+        return EntryId(index, self.term_at(index), self.checksum_at(index))
+
+    def term_starts(self, last: int) -> Iterator[int]:
+        """Yield the index of the first entry of each term that begins after the base and no later than `last`."""
+        at = 0
+        while (at := bisect_right(self._entries, self._entries[at][2], key=itemgetter(2))) <= last - self.base_index:
+            yield self.base_index + at
+
+    def conflicts_with(self, other: EntryId) -> bool:
+        """Return whether this log is known to hold a different entry at the index of `other`."""
+        if not self.has(other.index):
+            return False
+        if self.term_at(other.index) != other.term:
+            return True
+        return other.checksum != 0 and self.checksum_at(other.index) not in (0, other.checksum)
+
     def read(self, first: int, count: int) -> list[Entry]:
         at = first - self._entries[0][1]
         return self._entries[at : at + count]
@@ -141,7 +176,7 @@ class RaftLog:
             CommittedConflictError: The conflicting entry is committed.
         """
         if index <= self._state.last_index:
-            if self.term_at(index) == term:
+            if self.entry(index) == (command, index, term):
                 return
             if index <= self._state.committed:
                 raise CommittedConflictError(index)

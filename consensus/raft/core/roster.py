@@ -33,6 +33,10 @@ class Roster:
         for listener in self._listeners:
             listener()
 
+    def change_disk(self, disk: str) -> None:
+        self._disk = disk
+        self.adopt(self.config)
+
     def when_changed(self, listener: Callable[[], object]) -> None:
         self._listeners.append(listener)
 

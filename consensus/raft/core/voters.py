@@ -15,7 +15,7 @@ from collections.abc import Callable
 
 import msgspec
 
-from quorate.consensus.protocol.members import RaftConfig
+from quorate.consensus.protocol.members import RaftConfig, generation_of
 from quorate.consensus.protocol.messages import Hello
 from quorate.consensus.protocol.ports import DiskOp, PeerId
 from quorate.consensus.raft.core.identity import DiskIdentity, DiskRole, write_identity
@@ -78,12 +78,11 @@ class VoterEligibility:
     def on_hello(self, hello: Hello) -> str | None:
         """Record the identity in a peer's handshake.
 
-        Return a reason to reject the connection if it comes from an outdated process, because the peer has since
-        restarted with the same disk.
+        Return a reason to reject the connection if the same process has since announced a newer disk ID.
         """
         known = self._identities.get(hello.peer)
-        if known is not None and known[0] == hello.disk and hello.incarnation < known[1]:
-            return f"{hello.peer} connected from an old process (restart counter {hello.incarnation} < {known[1]})"
+        if known is not None and known[1] == hello.incarnation and generation_of(hello.disk) < generation_of(known[0]):
+            return f"{hello.peer} has replaced the disk ID {hello.disk} with {known[0]}"
         self._identities[hello.peer] = (hello.disk, hello.incarnation)
         self._recompute()
         return None
@@ -101,6 +100,13 @@ class VoterEligibility:
         self.identity = msgspec.structs.replace(self.identity, **changes)
         self._recompute()
         self._save(self.identity)
+
+    def change_disk(self, disk: str, incarnation: int) -> None:
+        """Continue under a new disk ID, with which this peer is not a voter."""
+        self._identities[self.me] = (disk, self.startup_incarnation)
+        role = self.identity.role
+        self.update(disk=disk, incarnation=incarnation, role="learner" if role == "voter" else role)
+        self._roster.change_disk(disk)
 
     def record_flush(self, mark: Position) -> list[DiskOp]:
         """Return disk operations that record in the identity file how far the write-ahead log is flushed.

@@ -69,6 +69,7 @@ class DurableLog:
         self._segment_bases: dict[int, int] = {}
         host.disk.flush_listeners.append(self.on_flush)
         host.disk.wipe_listeners.append(self.on_wipe)
+        host.disk.image_listeners.append(self.on_image)
 
     # --- Queries
 
@@ -96,6 +97,16 @@ class DurableLog:
         self.entries, self.snapshots, self._segment_bases = {}, {}, {}
         self.last, self.base, self.covered = FIRST_INDEX, (FIRST_INDEX, 0), FIRST_INDEX
         self.vote = (0, "")
+
+    def on_image(self) -> Callable[[], None]:
+        tables = (dict(self.entries), dict(self.snapshots), dict(self._segment_bases))
+        bounds = (self.last, self.base, self.covered, self.vote)
+
+        def restore() -> None:
+            self.entries, self.snapshots, self._segment_bases = dict(tables[0]), dict(tables[1]), dict(tables[2])
+            self.last, self.base, self.covered, self.vote = bounds
+
+        return restore
 
     def on_flush(self, ops: Sequence[DiskOp]) -> None:
         for op in ops:

@@ -1,7 +1,8 @@
 """Check that peers raise no false safety alarms.
 
 Invariant: unless another checker has found a violation, no peer quarantines itself because its state has diverged or
-reports a Raft safety violation (two leaders in one term, or a leader that contradicts a committed entry).
+reports a Raft safety violation (two leaders in one term, or a leader that contradicts a committed entry). No peer
+takes a new disk ID unless its disk was reverted.
 """
 
 from quorate.netsim.checkers.core.checker import CheckTrigger
@@ -27,6 +28,8 @@ class NoFalseAlarm:
                     f"other replicas: {peer.replica.divergence.quarantined}"
                 ),
             )
+        if peer.raft.rollback_witness and not host.was_reverted:
+            raise Violation(self.name, f"peer {host.id} wrongly believes that its data directory was reverted")
         counters = peer.raft.counters
         for name in SAFETY_COUNTERS:
             if counters[name]:

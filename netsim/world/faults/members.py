@@ -34,7 +34,7 @@ class MembershipFault(FaultKind):
 
     def inject(self, world: "World") -> EndFault | None:
         leader = world.leader()
-        if leader is None:
+        if leader is None or world.has_unverified_disk():
             return None
         role = ROLES[str(self.fault.amount)]
         accepted = [isinstance(leader.raft.change(ConfChange(peer, role)), int) for peer in self.targets(world)]

@@ -4,7 +4,7 @@ from typing import TYPE_CHECKING
 
 from quorate.netsim.scenario.scenario import Fault
 from quorate.netsim.scenario.streams import FAULT_STREAMS
-from quorate.netsim.world.faults import clocks, disks, links, members, processes
+from quorate.netsim.world.faults import clocks, disks, images, links, members, processes
 from quorate.netsim.world.faults.base import EndFault, FaultKind
 
 if TYPE_CHECKING:
@@ -39,6 +39,8 @@ FAULT_KINDS: dict[str, type[FaultKind]] = {
     "revoke": members.Revoke,
     "impostor": members.Impostor,
     "wipe": disks.Wipe,
+    "revert": images.Revert,
+    "clone": images.Clone,
     "bit_rot": disks.BitRot,
     "disk_slow": disks.DiskSlow,
     "disk_hang": disks.DiskHang,

@@ -30,7 +30,7 @@ RUNBOOKS: Final = {
             Step("Ask each peer for its status. The others may still form a majority.", "quorate status"),
             Step("Start the voters that are down. A majority resumes by itself.", "systemctl start quorate@PEER"),
             _CHECK_NETWORK,
-            Step("Force a new cluster only if most disks are lost for good. Read the full runbook first."),
+            Step("Force a new cluster only if most disks are lost or reverted. Read the full runbook first."),
         ],
     ),
     "quarantined": Runbook(
@@ -39,7 +39,7 @@ RUNBOOKS: Final = {
         "restarts.md",
         [
             Step("Stop the peer, because its state differs from the majority's.", "systemctl stop quorate@PEER"),
-            Step("Move its data directory aside. Keep it, because it may hold undelivered outbox entries."),
+            Step("Move its data directory aside. Keep it: it may have the only copy of outbox entries and writes."),
             Step("Start the peer. It downloads the state from the others.", "systemctl start quorate@PEER"),
         ],
     ),

@@ -337,7 +337,7 @@ class Ownership:
     async def resolve(self) -> None:
         """Take one step towards the cluster file. Raise `ProblemError` if this shard rejects it or has no quorum."""
         record = self.record
-        if record is None or self._peer.superseded:
+        if record is None or self._peer.retirement:
             return
         moves = {name: (self._recorded(name), self._wanted(name)) for name in self._movable()}
         shards, self._suspects = self._suspects | self._strangers, set()

@@ -165,7 +165,7 @@ class RevocationExchange:
 
     async def _retry(self, shard: str) -> None:
         delay_s = MIN_RETRY_S
-        while not self._peer.raft.removed and not self._peer.superseded:
+        while not self._peer.raft.removed and not self._peer.retirement:
             with suppress(ProblemError):
                 await self.exchange(shard)
                 return

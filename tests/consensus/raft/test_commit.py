@@ -113,15 +113,15 @@ def test_learners_and_replaced_disks_do_not_count_towards_a_commit(peers: int) -
     assert solo.raft.commit_index == 1
 
 
-@pytest.mark.parametrize(("incarnation", "committed"), [(1, 3), (2, 2)])
-def test_acknowledgement_survives_a_reconnection_but_not_a_restart(incarnation: int, committed: int) -> None:
+@pytest.mark.parametrize("incarnation", [1, 2])
+def test_acknowledgement_is_forgotten_after_a_reconnection_or_a_restart(incarnation: int) -> None:
     solo = leader(5)
     propose(solo, 1)
     acknowledge(solo, "b")
     connect(solo, "b", incarnation=incarnation)
     acknowledge(solo, "c")
-    assert solo.raft.commit_index == committed
-    assert solo.raft.match_index("b") == (3 if incarnation == 1 else 0)
+    assert solo.raft.commit_index == 2
+    assert solo.raft.match_index("b") == 0
 
 
 def test_new_term_forgets_earlier_acknowledgements() -> None:

@@ -93,13 +93,13 @@ def test_identity_is_not_rewritten_within_a_segment() -> None:
 
 def test_raised_incarnation_is_reported_once_it_is_durable() -> None:
     solo = follower()
-    incarnation = solo.raft.hello().incarnation + 100
+    incarnation = solo.raft.hello().incarnation + 10**9
     durable: list[bool] = []
     solo.raft.advance_incarnation(incarnation, lambda: durable.append(True))
     assert not durable
     solo.settle()
     assert durable
-    assert restart(solo).raft.hello().incarnation == incarnation + 1
+    assert restart(solo).raft.hello().incarnation > incarnation
 
 
 def test_segment_that_a_flush_deletes_is_not_synced() -> None:

@@ -318,7 +318,7 @@ def test_quorate_refuses_to_start_with_corrupt_snapshot() -> None:
     for damage in (30, len(intact[name]) // 2, len(intact[name]) - 1):
         ours.disk.files = {file: bytearray(data) for file, data in intact.items()}
         ours.disk.files[name][damage] ^= 1
-        with pytest.raises(MissingSnapshotError, match="empty the directory and restart"):
+        with pytest.raises(MissingSnapshotError, match="move the data directory aside"):
             SoloRaft(peers=1, disk=ours.disk)
     ours.disk.files = {file: bytearray(data) for file, data in intact.items() if file != name}
     with pytest.raises(MissingSnapshotError):

@@ -370,12 +370,11 @@ def test_voter_still_campaigns_after_a_committed_change_to_another_member() -> N
     assert campaigns(solo)
 
 
-def test_handshake_from_an_earlier_process_is_rejected_unless_the_disk_is_new() -> None:
+def test_delayed_handshake_with_a_replaced_disk_id_is_rejected() -> None:
     solo = follower()
-    connect(solo, "c", incarnation=5)
-    assert "old process" in (solo.raft.on_hello(hello(solo, "c", incarnation=4)) or "")
-    assert solo.raft.on_hello(hello(solo, "c", incarnation=5)) is None
-    assert solo.raft.on_hello(hello(solo, "c", disk="new disk", incarnation=4)) is None
+    assert solo.raft.on_hello(hello(solo, "c", disk="disk of c.7")) is None
+    assert "has replaced the disk ID" in (solo.raft.on_hello(hello(solo, "c")) or "")
+    assert solo.raft.on_hello(hello(solo, "c", incarnation=2)) is None
 
 
 def test_pre_vote_that_is_won_after_the_peers_removal_is_committed_starts_no_campaign() -> None:

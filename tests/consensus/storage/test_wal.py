@@ -204,7 +204,7 @@ def test_any_flipped_bit_is_detected() -> None:
         name = rng.choice([name for name in copy.disk.names() if any(copy.disk.read(name))])
         offset = rng.randrange(len(copy.disk.read(name).rstrip(b"\0")))
         copy.disk.files[name][offset] ^= 1 << rng.randrange(8)
-        with pytest.raises(CorruptWalError, match=f"{name} is corrupt at offset .* empty the directory"):
+        with pytest.raises(CorruptWalError, match=f"{name} is corrupt at offset .* Never restore an image"):
             copy.read()
 
 

@@ -3,6 +3,7 @@
 from typing import Any
 
 from quorate.consensus.protocol.messages import RequestVoteReply
+from quorate.consensus.raft.core.forks import ForkDetector
 from quorate.consensus.raft.core.log import RaftLog
 from quorate.consensus.raft.core.voters import VoterEligibility
 from quorate.consensus.raft.election import ElectionManager
@@ -43,6 +44,7 @@ def compare_log_index_before_term(patch: Patcher) -> None:
         return bool((message.last_index, message.last_term) >= (self._state.last_index, self._log.last_term))
 
     patch.setattr(ElectionManager, "_is_up_to_date", is_up_to_date)
+    patch.setattr(ForkDetector, "voter_ahead_of", always(None))  # This second comparison would hide the bug.
     swapped = "(lastLogIdx, lastLogTerm) < (self.state.last_index, self.log.last_term)"
     mutate_pysyncobj(patch, {"lastLogTerm < self.__getCurrentLogTerm()": swapped})
 

@@ -43,6 +43,7 @@ from tests.mutation.mutants import (
     events,
     groups,
     handlers,
+    images,
     in_flight,
     islands,
     leases,
@@ -70,6 +71,16 @@ LEADER_DIES = Scenario(
     seconds=6.0,
     load=Load(rate=20.0),
     faults=repeat_fault("kill", "leader", (2.0,), 2.0),
+)
+IMAGES = Scenario(
+    name="a disk is cloned, and two are reverted",
+    seconds=9.0,
+    load=Load(rate=10.0),
+    faults=(
+        Fault(at=2.0, do="clone", on=("follower",), for_s=1.0),
+        Fault(at=3.5, do="revert", on=("follower",), for_s=1.0),
+        Fault(at=6.0, do="revert", on=("leader",), for_s=1.5, amount="stopped"),
+    ),
 )
 CLOCK_AHEAD = Scenario(
     name="the leader's clock jumps ahead",
@@ -251,6 +262,7 @@ SHARDED = generate_scenario(0, PROFILES["shards"])
 SCENARIOS = (
     QUIET,
     LEADER_DIES,
+    IMAGES,
     ALL_DIE,
     LEADER_PARTITIONED,
     FROZEN,
@@ -365,6 +377,9 @@ INJECTED_BUGS = [
     InjectedBug("group_concurrency", groups.max_parallel_off_by_one, GROUPED),
     InjectedBug("groups_finish", groups.never_end_a_group, GROUPED),
     InjectedBug("work_items_once", groups.count_an_item_twice, GROUPED),
+    InjectedBug("rollbacks_detected", images.ignore_unknown_runs, IMAGES),
+    InjectedBug("rollbacks_detected", images.ignore_flushed_positions, IMAGES),
+    InjectedBug("clones_rejected", images.admit_the_newest_process, IMAGES),
     InjectedBug("voters_caught_up", membership.promote_lagging_learner, MEMBERS),
     InjectedBug("fenced_writes", coordination.reuse_lock_fencing_token, ONE_LOCK),
     InjectedBug("fenced_writes", coordination.wrap_lock_fencing_tokens, ONE_LOCK),

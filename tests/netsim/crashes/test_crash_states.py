@@ -184,13 +184,12 @@ def test_leftover_identity_temp_file_does_not_break_startup() -> None:
     directory.finish_batch()
     directory.execute([Write("identity.tmp", 0, b"x" * 5_000)])
     directory.reopen()
+    before = recover_state(directory.visible(), SETTINGS)
     _, disk, recovered = open_peer(directory.visible(), SETTINGS)
     for position, op in enumerate(disk.submitted):
         directory.execute([op])
         again = recover_state(directory.visible(), SETTINGS)
-        assert again.incarnation in (recovered.incarnation - 1, recovered.incarnation), (
-            f"after {position + 1} operations"
-        )
+        assert again.incarnation in (before.incarnation, recovered.incarnation), f"after {position + 1} operations"
 
 
 def test_peer_recovers_from_power_loss_during_first_start() -> None:
@@ -209,7 +208,7 @@ def test_truncated_newest_wal_segment_is_rejected(recording: DiskRecorder, lengt
     """If recovery treated the shortened file as a write interrupted by a crash, it would drop acknowledged entries."""
     files = flushed_files(recording)
     name = newest_segment(files)
-    with pytest.raises(CorruptWalError, match="if the other peers have a quorum, empty the directory"):
+    with pytest.raises(CorruptWalError, match="If the other peers have a quorum, move the data directory aside"):
         recover_state({**files, name: files[name][:length]}, SETTINGS)
 
 

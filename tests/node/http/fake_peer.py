@@ -286,6 +286,7 @@ class FakePeer:
     id = ME
     cluster = "test"
     superseded = ""
+    retirement = None
     history_complete = True
     is_stalled_follower = False
 

@@ -101,9 +101,9 @@ async def test_frozen_peer_causes_dropped_frames_and_reconnect(ports: dict[str, 
 async def test_new_connection_replaces_previous_one(ports: dict[str, int]) -> None:
     b = TransportHarness("b", ports)
 
-    async def dial(incarnation: int, disk: str = "disk-a") -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+    async def dial() -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         reader, writer = await connect(ports["b"])
-        writer.write(encode_hello(Hello(1, "shop", "", "a", disk, incarnation, {}, 0)))
+        writer.write(encode_hello(Hello(1, "shop", "", "a", "disk-a", 1, {}, 0)))
         return reader, writer
 
     def framed(frame: bytes) -> bytes:
@@ -112,27 +112,19 @@ async def test_new_connection_replaces_previous_one(ports: dict[str, int]) -> No
         return b"".join(chunks)
 
     async with running(b):
-        older_reader, older = await dial(5)
+        older_reader, older = await dial()
         response = HandshakeReader().feed(await older_reader.read(4096))
         assert response is not None
         assert response[0] == b.hello
         older.write(framed(b"from the older"))
         await wait_until(lambda: b.frames)
-        _, newer = await dial(5)
+        _, newer = await dial()
         newer.write(framed(b"from the newer"))
         older.write(framed(b"too late"))
         assert await read_until_closed(older_reader) == b""
         await wait_until(lambda: len(b.frames) == 2)
-        outdated_reader, outdated = await dial(4)
-        assert await read_until_closed(outdated_reader) == b""
-        assert b.transport.rejections["outdated"] == 1
-        newer.write(framed(b"still there"))
-        await wait_until(lambda: len(b.frames) == 3)
-        _, wiped = await dial(1, "another-disk")
-        wiped.write(framed(b"new disk"))
-        await wait_until(lambda: len(b.frames) == 4)
-        assert [frame for _, frame in b.frames] == [b"from the older", b"from the newer", b"still there", b"new disk"]
-        for writer in (older, newer, outdated, wiped):
+        assert [frame for _, frame in b.frames] == [b"from the older", b"from the newer"]
+        for writer in (older, newer):
             writer.close()
 
 
