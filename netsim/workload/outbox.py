@@ -4,10 +4,11 @@ The client records only which peer stored each submission, and the submission's 
 """
 
 import hashlib
+from math import inf
 
 import msgspec
 
-from quorate.consensus.protocol.commands import Done, Outcome
+from quorate.consensus.protocol.commands import Done, Outcome, Unknown
 from quorate.netsim.checkers.core.client_record import ClientRecord, OutboxReceipt
 from quorate.netsim.scenario.operations import OutboxParams
 from quorate.netsim.scenario.scenario import Operation
@@ -64,9 +65,16 @@ class SimOutboxClient:
         self._world.trace.record(self._world.now, "control", host.id, do=operation.do, key=operation.key)
 
         def on_response(outcome: Outcome, index: int) -> None:
-            self._record.add_response(request, outcome, index)
+            if not isinstance(request.outcome, Unknown):
+                self._record.add_response(request, outcome, index)
             if isinstance(outcome, Done):
                 self._record.outbox_receipts.append(OutboxReceipt(host.id, disk, int(outcome.value[0]), operation.key))
 
+        def time_out() -> None:
+            # The outbox has no deadline and replies after its flush. The HTTP gateway gives up on a hung disk.
+            if not request.response_count and host.boot_id == request.boot_id and host.disk.flushing_since < inf:
+                self._record.add_response(request, Unknown("the outbox write did not complete"), 0)
+
+        self._world.after(self._world.conditions.deadline_s, time_out)
         peer.islands.outbox.accept([task], on_response)
         self._world.wake(host.id)

@@ -5,6 +5,7 @@ in contact with a working leader, is caught up, and has a valid session and a fr
 """
 
 from quorate.consensus.peer import Peer
+from quorate.consensus.protocol.members import majority_of
 from quorate.netsim.checkers.core.checker import CheckTrigger
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.host import SimHost
@@ -45,6 +46,7 @@ class ClaimedInTime:
         return (
             leader is not None
             and leader.raft.ready_to_serve
+            and self._has_working_disks(leader)
             and peer.raft.leader == leader.id
             and all(p.now() - p.raft.leader_contact < MAX_CONTACT_AGE_S for p in (peer, leader))
             and peer.raft.unapplied == 0
@@ -56,6 +58,21 @@ class ClaimedInTime:
             and peer.replica.serving
             and peer.replica.history_complete
         )
+
+    def _has_working_disks(self, leader: Peer) -> bool:
+        """Return whether hung disks leave the leader and a majority that follows it, so that a claim can commit."""
+        hosts = [self._world.hosts[voter] for voter in leader.raft.voters]
+        if not any(host.history.hangs for host in (*hosts, self._world.hosts[leader.id])):
+            return True
+        working = [
+            host.id
+            for host in hosts
+            if not host.disk.hangs
+            and host.peer is not None
+            and host.peer.raft.leader == leader.id
+            and host.peer.isolated_s < MAX_CONTACT_AGE_S
+        ]
+        return not self._world.hosts[leader.id].history.hangs and len(working) >= majority_of(leader.raft.voters)
 
     def _check(self, host: SimHost, peer: Peer, now: float) -> None:
         before = self._ready_since.get(host.id, {})
