@@ -118,7 +118,8 @@ class RaftFollower:
         if message.prev_index <= self._state.committed:
             raise CommittedConflictError(message.prev_index)
         self._engine.on_leader_message(sender, message.term)
-        self._verified = min(self._verified, self._state.committed)
+        if self._log.term_at(message.prev_index) == message.prev_term:  # A reverted leader has reused its own term.
+            self._verified = min(self._verified, self._state.committed)
         return False, self._state.committed
 
     def on_snapshot_installed(self, sender: PeerId, index: int) -> None:
