@@ -231,11 +231,12 @@ class Node:
         self.pool.manifest_listener = self._advertise_handlers
         self._advertise_handlers()
         self._update_slots()
+        # The server's statistics and timeline need the events that the peer replays from its first step onward.
+        self.http = self._create_http_server()
         await self._wait_for_durable_incarnation()
         await self.transport.start()
         self._cleanups.append(self.transport.close)
         self.metrics.register(UsageMetrics(self.peer, self.history, self.pool.supervisor, self._tls))
-        self.http = self._create_http_server()
         self._cleanups.append(lambda: self.http.stop(0.0))
         self.peer.on_retired = self._on_retired
         if self.peer.retirement:
