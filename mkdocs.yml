@@ -117,6 +117,7 @@ nav:
       - operations/rolling.md
       - operations/upgrades.md
       - operations/leadership.md
+      - operations/clocks.md
       - operations/snapshots.md
       - operations/restarts.md
       - operations/stalled-tasks.md

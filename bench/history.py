@@ -87,6 +87,7 @@ def _build_task(seq: int, rows: int, at_ms: int) -> Task:
         peer="a",
         started_stamp=stamp,
         ended_stamp=stamp,
+        ended_age=stamp >> 16,
         result=b'{"receipt":true}' if state is State.SUCCEEDED else None,
         error=ERROR if state is State.FAILED else None,
         end_seq=seq,

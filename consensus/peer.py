@@ -323,16 +323,15 @@ class Peer:
         return status_of(self.replica, self.execution, self.leadership, self.admin, self.islands)
 
     def wall_ms(self) -> int:
-        """Return the Unix time in milliseconds to use in commands.
+        """Return the current Unix time in milliseconds, comparable with the timestamps of log entries.
 
-        The time is corrected if the local clock is too far from the other voters' clocks. It is never earlier than the
-        timestamp of the last applied log entry.
+        A wrong local clock does not affect it, and it is never earlier than the last applied log entry.
         """
-        leader = self.leadership.leader
-        is_behind = leader.skew_ms < -self.settings.max_skew_ms
-        return max(
-            leader.wall_ms(), self.replica.cluster_time.wall_ms() if is_behind else hlc.wall_ms_of(self.machine.stamp)
-        )
+        return max(self.leadership.leader.wall_ms(), hlc.wall_ms_of(self.machine.stamp))
+
+    def scheduling_ms(self) -> int:
+        """Return the Unix time in milliseconds from which to compute the next occurrence of a schedule."""
+        return self.leadership.leader.scheduling_ms()
 
     @property
     def machine(self) -> StateMachine:

@@ -75,6 +75,7 @@ from quorate.node.workers.pool import OnDone, WorkerPool
 from quorate.scheduling.model import ulid
 from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.handler import Handler, HandlerDefinition
+from quorate.scheduling.model.hlc import format_rfc3339
 from quorate.scheduling.model.task import AttemptOutcome, Task, TaskError, TaskId
 
 log = structlog.get_logger("quorate.peer")
@@ -251,6 +252,7 @@ class Node:
         self._call_every(JOIN_POLL_INTERVAL_S, self._update_join_access)
         for report in (self._log_quarantine, self._log_disk_state, self._log_rollback, self._report_replaced_state):
             self._call_every(POLL_INTERVAL_S, report)
+        self.peer.leadership.cron.on_missed = _log_missed_occurrences
         self._lag.start(loop)
         for warning in self.config.warnings:
             log.warning("config_warning", problem=str(warning))
@@ -434,7 +436,7 @@ class Node:
         self.driver.wake()
 
     def _prune_history(self) -> None:
-        self.history.shrink(self.peer.replica.history_floor())
+        self.history.shrink(self.peer.machine.deletion_floor(self.peer.replica.cluster_time.age()))
 
     def _call_every(self, seconds: float, call: Callable[[], None]) -> None:
         def tick() -> None:
@@ -618,6 +620,13 @@ def check_admitted(rejection_reason: str, *, is_leader: bool) -> ReadinessCheck:
     cluster may still be running and reject the new leader.
     """
     return ReadinessCheck(is_leader or not rejection_reason, rejection_reason or "not rejected by other peers")
+
+
+def _log_missed_occurrences(schedule: str, listed_ms: list[int], count: int) -> None:
+    for at_ms in listed_ms:
+        log.warning("schedule_occurrence_missed", schedule=schedule, occurrence=format_rfc3339(at_ms))
+    if count > len(listed_ms):
+        log.warning("schedule_occurrences_missed", schedule=schedule, at_least=count - len(listed_ms))
 
 
 def _recovery_log_fields(recovery: StartupRecovery) -> dict[str, object]:

@@ -38,6 +38,7 @@ class Cron:
         overlap: What to do if an earlier run has not finished: "skip", "allow", "queue" or "replace".
         catch_up: Which missed occurrences still run after an outage: "last", "all" or "none".
         catch_up_window: Maximum age of a missed occurrence that still runs, in seconds or as a `timedelta`.
+            Unlimited by default.
         jitter: Maximum random delay of each task, in seconds or as a `timedelta`.
         deadline_after: Deadline of each task after its scheduled time, in seconds or as a `timedelta`. 0 means none.
     """
@@ -50,7 +51,7 @@ class Cron:
     namespace: str = "default"
     overlap: Overlap = "skip"
     catch_up: CatchUp = "last"
-    catch_up_window: float | timedelta = 3600
+    catch_up_window: float | timedelta | None = None
     jitter: float | timedelta = 0
     deadline_after: float | timedelta = 0
 
@@ -104,7 +105,9 @@ def _declare(handler: str, cron: object, request: RequestBuilder) -> ScheduleDec
         jitter_ms=_to_ms("jitter", cron.jitter, MAX_JITTER_S),
         overlap=cron.overlap,
         catch_up=cron.catch_up,
-        window_ms=_to_ms("catch_up_window", cron.catch_up_window, MAX_WINDOW_S),
+        window_ms=None
+        if cron.catch_up_window is None
+        else _to_ms("catch_up_window", cron.catch_up_window, MAX_WINDOW_S),
         deadline_after_ms=_to_ms("deadline_after", cron.deadline_after, TIMEOUT_MAX_S),
     )
     _check_timing(schedule)

@@ -96,7 +96,7 @@ class MessageValidator:
             entry = read_entry(command[1:]) if command[:1] == REGULAR else None
             if entry is None:
                 continue  # The state machine ignores an entry that it cannot decode.
-            self._check_time("entries", max(entry.elapsed, wall_ms_of(entry.stamp)))
+            self._check_time("entries", max(entry.elapsed, entry.adjustments.downtime_ms, wall_ms_of(entry.stamp)))
             self._check_ops("entries", entry.ops)
 
     def _check_status_reply(self, _sender: PeerId, message: messages.StatusReportReply) -> None:

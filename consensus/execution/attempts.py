@@ -111,7 +111,7 @@ def build_attempt(machine: StateMachine, task: Task, fence: int, now: float) -> 
         version="" if task.runtime is None else task.runtime.version,
         rollouts=() if task.runtime is None else task.runtime.rollouts,
         isolated=task.runtime is not None and task.runtime.isolated,
-        clock_offset_ms=clock_offset_ms(machine.stamp, now),
+        clock_offset_ms=clock_offset_ms(machine.scheduling_ms, now),
         id_key=machine.id_key,
         timeline=task.timeline,
         event_count=task.event_count,
@@ -302,7 +302,7 @@ class AttemptManager:
                 if task.priority > 0 and task.handler in session.info.handlers and self._can_claim_immediately(task)
             ]
             if urgent:
-                self._urgent.add(urgent, machine, session, self._ports.clock.wall_ms())
+                self._urgent.add(urgent, machine, session, self._replica.cluster_time.elapsed())
                 self.busy = True
                 self._claim_urgent()
             return

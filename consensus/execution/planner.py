@@ -23,7 +23,6 @@ from quorate.consensus.fsm.records.sort_keys import order_key, priority_offset_o
 from quorate.consensus.fsm.store.slots import SlotUsage
 from quorate.consensus.protocol.commands import PeerDescriptor
 from quorate.consensus.protocol.ports import ISOLATED_TASK, PeerId
-from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.task import NewTask, State, Task, TaskId
 from quorate.scheduling.placement.affinity import by_affinity
 from quorate.scheduling.placement.balance import load_bound
@@ -48,7 +47,7 @@ class UrgentQueue:
     def __bool__(self) -> bool:
         return bool(self._tasks)
 
-    def add(self, urgent: Iterable[NewTask], machine: StateMachine, session: PeerSession, now_ms: int) -> None:
+    def add(self, urgent: Iterable[NewTask], machine: StateMachine, session: PeerSession, elapsed: int) -> None:
         """Remember the new tasks whose priority puts them ahead of the ready task that this peer would claim next.
 
         Only tasks in the same queue as that ready task qualify, because the order between different queues is decided
@@ -57,9 +56,9 @@ class UrgentQueue:
         head = next(iter(machine.assignment_candidates(session, session.info.handlers, 1)), None)
         if head is None:
             return
-        head_rank_ms = wall_ms_of(head.ready_stamp) - priority_offset_of(head)
+        head_rank_ms = head.ready_elapsed - priority_offset_of(head)
         for task in urgent:
-            is_first = now_ms - task.priority * PRIORITY_STEP_MS < head_rank_ms
+            is_first = elapsed - task.priority * PRIORITY_STEP_MS < head_rank_ms
             if (
                 is_first
                 and (task.namespace, task.queue) == (head.namespace, head.queue)

@@ -10,7 +10,6 @@ the tasks that were missed.
 from collections.abc import Sequence
 
 from quorate.consensus.fsm import StateMachine
-from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.task import NewTask, State, Task, TaskId
 
 MAX_INSPECTED = 64
@@ -42,7 +41,7 @@ def find_successors(machine: StateMachine, task: TaskId, children: Sequence[NewT
         and not any(other != task and (other in siblings or other in machine.tasks) for other in child.after)
     ]
     successors: list[Task | NewTask] = [*unblocked, *startable]
-    if any(successor.not_before_ms > wall_ms_of(machine.stamp) for successor in successors):
+    if any(successor.not_before_ms > machine.scheduling_ms for successor in successors):
         return []
     if any(successor.options is not None and successor.options.on_failure is not None for successor in successors):
         return []  # If `task` fails after all, the claim would start a failure handler that the peer may not have.

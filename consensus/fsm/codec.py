@@ -12,7 +12,7 @@ import msgspec
 from quorate.consensus.fsm.store.msgpack_depth import is_shallow
 from quorate.consensus.protocol.bounds import MAX_ITEMS
 from quorate.consensus.protocol.commands import Command, LogEntry, Op
-from quorate.consensus.protocol.commands.entry import Expiry, RecoveryEntry
+from quorate.consensus.protocol.commands.entry import NO_ADJUSTMENTS, ClockAdjustments, Expiry, RecoveryEntry
 from quorate.scheduling.model.task import HlcTimestamp, Ms
 
 MAX_SALVAGED_BYTES = 256 * 1024
@@ -27,6 +27,7 @@ class DecodedEntry(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_
     first_of_term: bool
     ops: Annotated[list[Op], msgspec.Meta(max_length=MAX_ITEMS)]
     expiry: Expiry | None = None
+    adjustments: ClockAdjustments = NO_ADJUSTMENTS
 
 
 _decode_batch = msgspec.msgpack.Decoder(DecodedEntry).decode
@@ -68,7 +69,9 @@ def _read_valid_ops(entry: bytes) -> DecodedEntry | None:
     except _DECODE_ERRORS:
         return None
     ops = list(chain.from_iterable(map(_read_op, envelope.ops)))
-    return DecodedEntry(envelope.elapsed, envelope.stamp, envelope.first_of_term, ops, envelope.expiry)
+    return DecodedEntry(
+        envelope.elapsed, envelope.stamp, envelope.first_of_term, ops, envelope.expiry, envelope.adjustments
+    )
 
 
 def _read_op(raw: msgspec.Raw) -> list[Op]:

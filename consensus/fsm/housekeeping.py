@@ -88,7 +88,7 @@ class Housekeeper:
             timers.quiet_until = FOREVER if first is None else first
 
     def next_due(self) -> tuple[int | None, int | None]:
-        """Return when housekeeping is next due, as (cluster monotonic time, wall-clock time) in ms.
+        """Return when housekeeping is next due, as (cluster monotonic time, scheduling time) in ms.
 
         Each value is the earliest timer on that clock, or None if there is none. 0 means that work is due now.
         """
@@ -119,8 +119,8 @@ def _wake_one(store: Store) -> bool:
     return store.throttle_index.wake_one(store.now.elapsed)
 
 
-def _retry_one(store: Store) -> bool:
-    seq = due_seq(store.timers.retries, store.now.elapsed)
+def _end_one_delay(store: Store) -> bool:
+    seq = due_seq(store.timers.delays, store.age)
     if seq is None:
         return False
     make_ready(store, store.by_seq[seq])
@@ -128,7 +128,7 @@ def _retry_one(store: Store) -> bool:
 
 
 def _start_one(store: Store) -> bool:
-    seq = due_seq(store.timers.starts, store.wall_ms)
+    seq = due_seq(store.timers.starts, store.scheduling_ms)
     if seq is None:
         return False
     make_ready(store, store.by_seq[seq])
@@ -143,6 +143,11 @@ def _due_from_tuple(_store: Store, queue: Any) -> int:
 def _due_from_packed(_store: Store, queue: Any) -> int:
     number: int = queue[0]
     return number >> SEQ_BITS
+
+
+def _due_by_age(first: Callable[[Store, Any], int]) -> NextDue:
+    """Convert the due time of a queue that is ordered by the cluster's age."""
+    return lambda store, queue: max(0, first(store, queue) - store.now.adjustments.downtime_ms)
 
 
 def _due_now(_store: Store, _queue: Any) -> int:
@@ -185,10 +190,10 @@ JOBS: tuple[HousekeepingJob, ...] = (
     HousekeepingJob("vote_index.timers.head", _due_from_tuple, expire_one_vote),
     HousekeepingJob("lock_index.lock_delays.head", _due_from_tuple, end_one_lock_delay),
     HousekeepingJob("lock_index.grantable.head", _due_now, grant_one),
-    HousekeepingJob("value_index.expiring.head", _due_from_tuple, expire_one_value),
+    HousekeepingJob("value_index.expiring.head", _due_by_age(_due_from_tuple), expire_one_value),
     HousekeepingJob("value_index.orphans.head", _due_now, expire_one_value),
     HousekeepingJob("throttle_index.timers.head", _due_from_tuple, _wake_one),
-    HousekeepingJob("timers.retries.head", _due_from_packed, _retry_one),
+    HousekeepingJob("timers.delays.head", _due_by_age(_due_from_packed), _end_one_delay),
     HousekeepingJob("timers.starts.head", _due_by_wall_clock, _start_one),
     HousekeepingJob(
         "tombstone_expiry",
@@ -213,7 +218,6 @@ JOBS: tuple[HousekeepingJob, ...] = (
 TRACKED_QUEUES = frozenset(
     (
         "timers.attempts.head",
-        "timers.retries.head",
         "timers.totals.head",
         "tombstone_expiry",
         "breaker_index.timers.head",

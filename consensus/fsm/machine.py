@@ -52,7 +52,9 @@ from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import leases
 from quorate.consensus.fsm.tasks.eligibility import class_blocking_reason, count_by_blocking_reason
 from quorate.consensus.fsm.tasks.poison import record_peer_activity
+from quorate.consensus.fsm.tasks.schedules import reset_next_occurrences
 from quorate.consensus.protocol.commands import Applied, Limits, Op
+from quorate.consensus.protocol.commands.entry import ClockAdjustments
 from quorate.consensus.protocol.events import Event
 from quorate.scheduling.model.configs import TaskConfigRecord
 from quorate.scheduling.model.hlc import wall_ms_of
@@ -137,6 +139,8 @@ class StateMachine:
         steps = 0
         batch = read_entry(entry)
         if batch is not None:
+            if batch.adjustments != now.adjustments:
+                self._adjust_clocks(batch.adjustments, batch.stamp)
             now.elapsed, now.stamp = max(now.elapsed, batch.elapsed), max(now.stamp, batch.stamp)
             if batch.first_of_term:
                 now.clients_renewed = now.elapsed
@@ -156,6 +160,15 @@ class StateMachine:
             store.events, results, store.rows, store.newly_purged, store.changed_peers, store.changed_clients
         )
 
+    def _adjust_clocks(self, new: ClockAdjustments, stamp: int) -> None:
+        now = self._store.now
+        old = now.adjustments
+        now.adjustments = msgspec.structs.replace(new, downtime_ms=max(old.downtime_ms, new.downtime_ms))
+        if old.setback_ms and not new.setback_ms and stamp < now.stamp:
+            now.stamp = stamp  # The timestamps catch up with a setback that has lasted. The scheduling time continues.
+        elif new.setback_ms != old.setback_ms:
+            reset_next_occurrences(self._store)
+
     def _apply_all(self, ops: list[Op], results: list[tuple[str, int, int, Applied]]) -> None:
         apply_once, apply_op = self._dedup.apply_once, self._apply_op
         for op in ops:
@@ -170,13 +183,13 @@ class StateMachine:
             record_peer_activity(store, op.peer, op.incarnation)
         return apply_command(store, op.command)
 
-    def due(self, elapsed: int, wall_ms: int) -> bool:
+    def due(self, elapsed: int, scheduling_ms: int) -> bool:
         """Return whether housekeeping is due at the given times. If so, the leader proposes an entry to trigger it."""
         by_elapsed, by_wall = self.next_due()
-        return (by_elapsed is not None and by_elapsed <= elapsed) or (by_wall is not None and by_wall <= wall_ms)
+        return (by_elapsed is not None and by_elapsed <= elapsed) or (by_wall is not None and by_wall <= scheduling_ms)
 
     def next_due(self) -> tuple[int | None, int | None]:
-        """Return when housekeeping is next due, as (cluster monotonic time, wall-clock time) in ms.
+        """Return when housekeeping is next due, as (cluster monotonic time, scheduling time) in ms.
 
         Each value is the earliest timer on that clock, or None if there is none. 0 means that work is due now.
         """
@@ -203,6 +216,18 @@ class StateMachine:
     @property
     def stamp(self) -> int:
         return self._store.now.stamp
+
+    @property
+    def adjustments(self) -> ClockAdjustments:
+        return self._store.now.adjustments
+
+    @property
+    def age(self) -> int:
+        return self._store.age
+
+    @property
+    def scheduling_ms(self) -> int:
+        return self._store.scheduling_ms
 
     @property
     def end_seq(self) -> int:
@@ -272,14 +297,19 @@ class StateMachine:
         """A 16-byte hash that is equal on peers that have applied the same entries."""
         return self._store.state_hash
 
-    def history_floor(self, wall_ms: int = 0) -> tuple[int, int]:
-        """Return the retention limits of the task history, as (completion sequence number, Unix ms).
+    def history_floor(self, age: int = 0) -> tuple[int, int]:
+        """Return the retention limits of the task history, as (`Task.end_seq`, `Task.ended_age`).
 
-        A task that ended at or before either limit counts as deleted. `wall_ms` is the current Unix time, which
-        is used if it is later than the last log entry.
+        A task that ended at or before either limit counts as deleted. `age` is the current age of the cluster, which is
+        used if it is later than the last log entry.
         """
-        now, bounds = self._store.now, self._store.bounds
-        return expired_end_seq(self._store), max(0, max(wall_ms, wall_ms_of(now.stamp)) - bounds.history_ms)
+        store = self._store
+        return expired_end_seq(store), max(age, store.age) - store.now.adjustments.revoked_ms - store.bounds.history_ms
+
+    def deletion_floor(self, age: int = 0) -> tuple[int, int]:
+        """Return the part of `history_floor` that no clock correction can undo, so that it can be deleted from disk."""
+        end_seq, ended_age = self.history_floor(age)
+        return end_seq, ended_age - self._store.now.adjustments.unconfirmed_ms
 
     def is_purged(self, end_seq: int) -> bool:
         """Return whether the task history record numbered `end_seq` was deleted by a purge or a manual retry."""
@@ -324,12 +354,12 @@ class StateMachine:
         """Return a peer's slots for async handlers or for sync handlers."""
         return slots.slot_usage(self._store, session, for_async)
 
-    def reserving_peer(self, task: Task, wall_ms: int = 0) -> str:
+    def reserving_peer(self, task: Task, elapsed: int = 0) -> str:
         """Return the peer that keeps resources free for a task that has waited too long for them, or "".
 
-        `wall_ms` is the current Unix time, which is used if it is later than the last log entry.
+        `elapsed` is the current cluster monotonic time, which is used if it is later than the last log entry.
         """
-        return reservations.reserving_peer(self._store, self.router, task, wall_ms)
+        return reservations.reserving_peer(self._store, self.router, task, elapsed)
 
     def live_in(self, namespace: str) -> int:
         """Return the number of unfinished tasks in a namespace."""

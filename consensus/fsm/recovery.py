@@ -13,13 +13,11 @@ Invariants:
 
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.protocol.commands.entry import RecoveryEntry
-from quorate.scheduling.model.hlc import wall_ms_of
+from quorate.scheduling.model.hlc import EARLIEST_PLAUSIBLE_MS, wall_ms_of
 
 FIRST_TOKEN = 1 << 48
 """The lowest token after a recovery. A cluster that was never recovered counts from 1 and does not get this far."""
 TOKENS_PER_MS = 1 << 12
-EPOCH_MS = 1_735_689_600_000
-"""2025-01-01T00:00:00Z."""
 LATEST_MS = 3_786_912_000_000
 """2090-01-01T00:00:00Z. A recovery at this time still leaves more than 2**48 tokens below 2**53."""
 FALLBACK_JUMP = 1 << 40
@@ -28,14 +26,14 @@ FALLBACK_JUMP = 1 << 40
 
 def token_floor(wall_ms: int) -> int:
     """Return the number above which a cluster that is recovered at the given Unix time issues its tokens."""
-    return FIRST_TOKEN + TOKENS_PER_MS * (min(max(wall_ms, EPOCH_MS), LATEST_MS) - EPOCH_MS)
+    return FIRST_TOKEN + TOKENS_PER_MS * (min(max(wall_ms, EARLIEST_PLAUSIBLE_MS), LATEST_MS) - EARLIEST_PLAUSIBLE_MS)
 
 
 def start_recovered_cluster(store: Store, entry: RecoveryEntry) -> None:
     now = store.now
     floor = token_floor(max(entry.wall_ms, wall_ms_of(now.stamp)))
     now.fence, now.version = _jump(now.fence, floor), _jump(now.version, floor)
-    now.recovered_stamp = now.stamp + 1
+    now.recovered_index = now.index
 
 
 def _jump(last: int, floor: int) -> int:

@@ -195,9 +195,17 @@ class Island:
         return self._replica.now()
 
     def stamp(self) -> HlcTimestamp:
-        last = max(self._stamp, self._replica.machine.stamp)
-        self._stamp = hlc.next_stamp(last, self._replica.ports.clock.wall_ms())
+        wall_ms = self._wall_ms()
+        if hlc.wall_ms_of(self._stamp) - wall_ms > self._replica.cluster_time.tolerance_ms:
+            self._stamp = 0  # It was taken from a clock that has been corrected since.
+        self._stamp = hlc.next_stamp(max(self._stamp, self._replica.machine.stamp), wall_ms)
         return self._stamp
+
+    def scheduling_ms(self) -> int:
+        return self._wall_ms() - self._replica.machine.adjustments.setback_ms
+
+    def _wall_ms(self) -> int:
+        return self._replica.cluster_time.check_wall_ms(self._replica.ports.clock.wall_ms())
 
     def send(self, to: PeerId, message: Message) -> bool:
         return self._replica.send(to, message)
@@ -218,7 +226,7 @@ class Island:
     def is_runnable(self, task: NewTask) -> bool:
         if task.id in self.offline_log.results or self._outbox.waiting_task(task.id) is None:
             return False
-        if task.deadline_ms and task.deadline_ms <= self._replica.ports.clock.wall_ms():
+        if task.deadline_ms and task.deadline_ms <= self.scheduling_ms():
             return False
         return self._pauses.isdisjoint(pause_scopes(task.namespace, task.queue, task.handler))
 

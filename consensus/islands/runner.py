@@ -82,6 +82,8 @@ class RunnerHost(Protocol):
 
     def stamp(self) -> HlcTimestamp: ...
 
+    def scheduling_ms(self) -> int: ...
+
 
 JobCallback = Callable[[OfflineJob, OfflineResult | None], None]
 
@@ -148,7 +150,7 @@ class OfflineRunner:
         self.running += 1
         job.started_stamp = job.started_stamp or self._island.stamp()
         number = job.attempt.attempt if job.attempts == 1 else job.attempt.attempt + 1
-        offset_ms = clock_offset_ms(self._island.stamp(), self._island.ports.clock.monotonic())
+        offset_ms = clock_offset_ms(self._island.scheduling_ms(), self._island.ports.clock.monotonic())
         job.attempt = msgspec.structs.replace(
             job.attempt, attempt=number, clock_offset_ms=offset_ms, id_key=self._island.machine.id_key
         )

@@ -1,33 +1,71 @@
-"""The two timestamps that a leader puts on each log entry, and clock skew detection.
+"""The times that a leader puts on each log entry, and clock skew detection.
+
+The *host time* is the leader's wall clock, or the median of the voters' clocks if the leader's is skewed. All hosts of
+a site usually share one time source, so the host time can be wrong too. The leader notices a jump by comparing it with
+the monotonic clock.
 
 Invariants:
 
 - `elapsed` is the cluster's monotonic time. Each leader uses its own monotonic clock to continue it from the last
   value that the previous leader logged or reported, so it never runs faster than real time.
-- `stamp` is a hybrid logical clock (HLC). It never goes backwards and otherwise follows the wall clock.
-- A leader whose wall clock is more than `max_skew_ms` from the voters' median transfers leadership. If no peer can take
-  over, a leader whose clock is ahead uses the median instead.
+- Downtime is added only by the first entry of a term, so it never shortens a delay that began after the outage.
+- A jump forward takes effect only after it has lasted, because what it starts or cancels cannot be undone.
+- A jump back changes the scheduling time at once, and the timestamps after `SETTLE_MS`.
+- A jump back to a time before `EARLIEST_PLAUSIBLE_MS` has no effect.
+- A leader whose wall clock is more than `max_skew_ms` from the voters' median transfers leadership if it can.
 """
 
 from collections.abc import Mapping
 
-from quorate.consensus.protocol.ports import Clock, PeerId
+from msgspec.structs import replace
+
+from quorate.consensus.fsm import StateMachine
+from quorate.consensus.protocol.ports import PeerId
+from quorate.consensus.replica.cluster_time import ClusterTime
 from quorate.scheduling.model import hlc
+from quorate.scheduling.model.hlc import EARLIEST_PLAUSIBLE_MS
 
 SAMPLE_TTL_S = 10.0
+MAX_DOWNTIME_MS = 180 * 86_400_000
+"""A longer gap between the last log entry and the host time after a restart is treated as a jump."""
+SETTLE_MS = 3_600_000
+"""How long the host time must hold before timestamps follow it back, or a downtime that it implied is confirmed."""
+MIN_JUMP_WAIT_MS = 5_000
+MAX_JUMP_WAIT_MS = 600_000
+JUMP_WAIT_DIVISOR = 10_000
+"""A jump forward must last for this fraction of its size, which is about nine seconds for each day."""
 
 
 class LeaderClock:
     """The clock with which a leader timestamps log entries during one term.
 
-    It continues from the timestamps in the state machine, once all entries of earlier terms are applied.
+    It continues from the times in the state machine, once all entries of earlier terms are applied.
     """
 
-    def __init__(self, clock: Clock, elapsed: int, stamp: int, now: float) -> None:
-        self._clock = clock
-        self._elapsed = elapsed
+    def __init__(self, machine: StateMachine, time: ClusterTime, host_ms: int, now: float) -> None:
+        self._tolerance_ms = time.tolerance_ms
+        self._elapsed = time.last_known()
         self._since = now
-        self._stamp = stamp
+        self._stamp = machine.stamp
+        self.adjustments = machine.adjustments
+        self._origin_ms = hlc.wall_ms_of(machine.stamp) - machine.elapsed
+        """The time of the timestamps minus the cluster's monotonic time."""
+        self._settles_at = self._elapsed + SETTLE_MS
+        self._jump: tuple[int, int] | None = None
+        """The size of a jump forward that has not taken effect, and the monotonic time at which it will."""
+        if time.is_measured:
+            self._add_downtime(time.age() - self._elapsed - self.adjustments.downtime_ms, is_confirmed=True)
+        elif machine.stamp:
+            gap_ms = host_ms - self._origin_ms - self._elapsed
+            gap_ms += self.adjustments.setback_ms if gap_ms < -time.tolerance_ms else 0
+            self._add_downtime(gap_ms if gap_ms <= MAX_DOWNTIME_MS else 0, is_confirmed=False)
+
+    def _add_downtime(self, gap_ms: int, *, is_confirmed: bool) -> None:
+        if gap_ms > 0:
+            old = self.adjustments
+            unconfirmed_ms = old.unconfirmed_ms + (0 if is_confirmed else gap_ms)
+            self.adjustments = replace(old, downtime_ms=old.downtime_ms + gap_ms, unconfirmed_ms=unconfirmed_ms)
+            self._origin_ms += gap_ms
 
     def elapsed(self, now: float) -> int:
         return self._elapsed + int((now - self._since) * 1000)
@@ -36,10 +74,50 @@ class LeaderClock:
         """Advance the cluster monotonic time by the time that a simulator has skipped."""
         self._since -= seconds
 
-    def stamp(self, ahead_ms: int) -> int:
-        """Return the next hybrid logical clock timestamp, correcting for a wall clock that is `ahead_ms` too fast."""
-        self._stamp = hlc.next_stamp(self._stamp, self._clock.wall_ms() - ahead_ms)
+    def stamp(self, host_ms: int, now: float) -> int:
+        """Return the next hybrid logical clock timestamp."""
+        wall_ms = self.follow(host_ms, now)
+        self._stamp = hlc.next_stamp(self._stamp, wall_ms)
         return self._stamp
+
+    def follow(self, host_ms: int, now: float) -> int:
+        """Compare the host time with the cluster's own, update `adjustments`, and return the time for timestamps."""
+        elapsed, adjustments = self.elapsed(now), self.adjustments
+        own_ms = max(self._origin_ms + elapsed, self._stamp >> hlc.COUNTER_BITS)
+        if abs(host_ms + adjustments.setback_ms - own_ms) > self._tolerance_ms:
+            wall_ms = self._follow_jump(host_ms, own_ms, elapsed)
+        elif elapsed >= self._settles_at and (adjustments.setback_ms or adjustments.unconfirmed_ms):
+            self.adjustments = replace(adjustments, setback_ms=0, unconfirmed_ms=0)
+            self._stamp, wall_ms = 0 if adjustments.setback_ms else self._stamp, host_ms
+        else:
+            self._jump, wall_ms = None, own_ms if adjustments.setback_ms else host_ms
+        self._origin_ms = wall_ms - elapsed
+        return wall_ms
+
+    def _follow_jump(self, host_ms: int, own_ms: int, elapsed: int) -> int:
+        old, jump_ms = self.adjustments, host_ms - own_ms
+        pending, self._jump = self._jump, None
+        if host_ms < EARLIEST_PLAUSIBLE_MS <= own_ms and jump_ms < 0:
+            return own_ms
+        self._settles_at = elapsed + SETTLE_MS
+        if jump_ms < -self._tolerance_ms:
+            revoked_ms = min(old.unconfirmed_ms, max(0, -jump_ms - old.setback_ms))
+            self.adjustments = replace(
+                old,
+                setback_ms=-jump_ms,
+                unconfirmed_ms=old.unconfirmed_ms - revoked_ms,
+                revoked_ms=old.revoked_ms + revoked_ms,
+            )
+            return own_ms
+        self.adjustments = replace(old, setback_ms=0)
+        if jump_ms <= self._tolerance_ms or own_ms < EARLIEST_PLAUSIBLE_MS:
+            return host_ms
+        if pending is None or abs(pending[0] - jump_ms) > self._tolerance_ms:
+            pending = jump_ms, elapsed + min(max(jump_ms // JUMP_WAIT_DIVISOR, MIN_JUMP_WAIT_MS), MAX_JUMP_WAIT_MS)
+        if elapsed >= pending[1]:
+            return host_ms
+        self._jump = pending
+        return own_ms
 
 
 def origin_ms(wall_ms: int, now: float) -> int:
@@ -77,13 +155,14 @@ class SkewTracker:
         """Return how far this peer's wall clock is ahead of the median of the voters' clocks.
 
         Return 0 if fewer than a majority have reported their time. With an even number of clocks, the earlier of the
-        two middle values is used. Log timestamps never decrease, so one that lies in the future could not be corrected.
+        two middle values is used, because it starts nothing early, unless that clock has not been set.
         """
         own = origin_ms(wall_ms, now)
         origins = sorted([own, *self.recent_origins(now)])
         if len(origins) <= voters // 2:
             return 0
-        return own - origins[(len(origins) - 1) // 2]
+        earlier, later = origins[(len(origins) - 1) // 2], origins[len(origins) // 2]
+        return own - (earlier if earlier + now * 1000 >= EARLIEST_PLAUSIBLE_MS else later)
 
     def from_median_ms(self, peer: PeerId, own_wall_ms: int, now: float, voters: int) -> int:
         """Return how far another peer's wall clock is ahead of the median, or 0 without a recent sample."""

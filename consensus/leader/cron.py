@@ -11,6 +11,7 @@ Invariants:
 - The declarations of a peer expire only after this leader has seen it offline for `DECLARATION_GRACE_S`.
 """
 
+from collections.abc import Callable
 from functools import lru_cache
 
 from quorate.consensus.execution.plugins import PriorityOffsets
@@ -18,7 +19,7 @@ from quorate.consensus.fsm.records.schedules import Address, ScheduleRecord
 from quorate.consensus.leader.leader import Leader
 from quorate.consensus.protocol.commands import Done, ExpireDeclarations, FireSchedule, Outcome, Refused
 from quorate.consensus.replica.replica import Replica
-from quorate.scheduling.cron.calendar import ScheduleRule, jitter_ms, parse_rule
+from quorate.scheduling.cron.calendar import ScheduleRule, first_occurrences, jitter_ms, parse_rule
 from quorate.scheduling.cron.calendar import next_ms as next_occurrence_ms
 from quorate.scheduling.cron.schedule import decide
 
@@ -32,6 +33,7 @@ STALLED_RETRY_S = 10.0
 """The interval for retrying stalled schedules, such as those with an unknown time zone."""
 DECLARATION_GRACE_S = 60.0
 """How long a peer can be offline before its outdated schedule declarations expire. A restart takes less time."""
+MAX_LISTED_MISSED = 100
 POLL_S = 0.25
 """The polling interval while a schedule is backing off or the leader cannot rely on its wall clock."""
 
@@ -58,6 +60,8 @@ class CronScheduler:
         self._poll_at = 0.0
         self._retry_stalled_at = 0.0
         self._now = 0.0
+        self.on_missed: Callable[[str, list[int], int], None] = lambda _name, _listed, _count: None
+        """Called with a schedule's name, the first of the occurrences that this leader dropped, and their number."""
 
     def step(self, now: float) -> None:
         self._now = now
@@ -71,14 +75,14 @@ class CronScheduler:
         due_ms = self._replica.machine.schedules.next_ms()
         if due_ms is None or not self._replica.raft.leading or now < self._poll_at:
             return
-        if due_ms > self._leader.wall_ms() or len(self._in_flight) >= MAX_IN_FLIGHT:
+        if due_ms > self._leader.scheduling_ms() or len(self._in_flight) >= MAX_IN_FLIGHT:
             return
         if not self._leader.is_clock_trusted():
             self._poll_at = now + POLL_S
             return
-        wall_ms = self._leader.wall_ms()  # The clock check may have changed the skew correction.
+        now_ms = self._leader.scheduling_ms()  # The clock check may have changed the skew correction.
         due = []
-        for schedule in self._replica.machine.schedules.due(wall_ms):
+        for schedule in self._replica.machine.schedules.due(now_ms):
             if schedule.address not in self._in_flight and self._backoff_until(schedule.address) <= now:
                 due.append(schedule)
             if len(due) + len(self._in_flight) >= MAX_IN_FLIGHT:
@@ -88,7 +92,7 @@ class CronScheduler:
             records = self._replica.machine.schedules.records
             self._backoffs = {address: backoff for address, backoff in self._backoffs.items() if address in records}
         for schedule in due:
-            self._propose(schedule, wall_ms, now)
+            self._propose(schedule, now_ms, now)
 
     def wake_at(self) -> float:
         """Return when the next schedule is due.
@@ -105,7 +109,7 @@ class CronScheduler:
     def _next_at(self, due_ms: int | None) -> float:
         if due_ms is None:
             return float("inf")
-        wait_ms = due_ms - self._leader.wall_ms()
+        wait_ms = due_ms - self._leader.scheduling_ms()
         if wait_ms <= 0 and self._in_flight:
             return float("inf")
         return max(self._now + max(0, wait_ms) / 1000, self._poll_at)
@@ -120,18 +124,23 @@ class CronScheduler:
         self._backoffs[address] = (self._now + backoff_s, backoff_s)
         self._poll_at = self._now + POLL_S
 
-    def _propose(self, schedule: ScheduleRecord, wall_ms: int, now: float) -> None:
-        address = schedule.address
+    def _propose(self, schedule: ScheduleRecord, now_ms: int, now: float) -> None:
+        address, name, spec = schedule.address, schedule.full_name, schedule.spec
+        command = self._build_command(schedule, now_ms)
         self._in_flight.add(address)
 
         def on_outcome(outcome: Outcome, _index: int) -> None:
             self._in_flight.discard(address)
+            if command.missed and isinstance(outcome, Done) and (zone := self._replica.ports.zones(spec.zone)):
+                count = min(command.missed, MAX_LISTED_MISSED)
+                listed = first_occurrences(_parse_cached(spec.rule), zone, command.due_ms - 1, count)
+                self.on_missed(name, listed, command.missed)
             if isinstance(outcome, Refused) and outcome.reason != "decided":
                 self._back_off(address)
             else:
                 self._backoffs.pop(address, None)
 
-        self._replica.propose(self._build_command(schedule, wall_ms), now + PROPOSAL_TIMEOUT_S, on_outcome)
+        self._replica.propose(command, now + PROPOSAL_TIMEOUT_S, on_outcome)
 
     def _compute_next(self, schedules: list[ScheduleRecord], now: float) -> None:
         """Propose the next occurrence of schedules that have none, starting from their last occurrence.
@@ -159,7 +168,10 @@ class CronScheduler:
             self._replica.propose(command, now + PROPOSAL_TIMEOUT_S, on_outcome)
 
     def _next_after_last(self, schedule: ScheduleRecord) -> int | None:
-        zone, after_ms = self._replica.ports.zones(schedule.spec.zone), max(schedule.last_ms, schedule.starts_ms)
+        zone, after_ms = (
+            self._replica.ports.zones(schedule.spec.zone),
+            min(schedule.starts_ms, self._leader.scheduling_ms()),
+        )
         try:
             return None if zone is None else next_occurrence_ms(_parse_cached(schedule.spec.rule), zone, after_ms)
         except ValueError:
@@ -181,14 +193,14 @@ class CronScheduler:
             if now - since >= DECLARATION_GRACE_S:
                 self._replica.propose(ExpireDeclarations(peer, peer in members), now + PROPOSAL_TIMEOUT_S, _ignore)
 
-    def _build_command(self, schedule: ScheduleRecord, wall_ms: int) -> FireSchedule:
+    def _build_command(self, schedule: ScheduleRecord, now_ms: int) -> FireSchedule:
         spec, (namespace, name) = schedule.spec, schedule.address
         try:
             rule: ScheduleRule = _parse_cached(spec.rule)
             zone = self._replica.ports.zones(spec.zone)
             if zone is None:
                 raise UnknownZoneError(f"time zone {spec.zone!r} is unknown on peer {self._replica.proposer.me}")
-            decision = decide(spec, rule, zone, schedule.next_ms, wall_ms)
+            decision = decide(spec, rule, zone, schedule.next_ms, now_ms)
         except ValueError as error:
             due_ms, problem = schedule.next_ms, f"cannot compute the next occurrence: {error}"[:500]
             return FireSchedule(
@@ -206,7 +218,7 @@ class CronScheduler:
             task,
             not_before_ms=decision.fires_ms + delay_ms if delay_ms else 0,
             missed=decision.missed,
-            priority_offset_ms=self._priority_offsets.for_occurrence(schedule, task, self._replica.machine, wall_ms),
+            priority_offset_ms=self._priority_offsets.for_occurrence(schedule, task, self._replica.machine, now_ms),
         )
 
 

@@ -19,6 +19,7 @@ from quorate.consensus.leader.pacing import BulkPacer, CommitDelay
 from quorate.consensus.leader.transfer import LeaderHealth, TransferPolicy
 from quorate.consensus.protocol import codec
 from quorate.consensus.protocol.commands import Claim, Limits, Outcome, SetLimits
+from quorate.consensus.protocol.commands.entry import Expiry
 from quorate.consensus.protocol.messages import Forward, ForwardRejected, StatusReport, StatusReportReply
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.replica.batch import OpBatch, QueuedOp
@@ -107,14 +108,20 @@ class Leader:
         if not raft.ready_to_serve or raft.applied_index < raft.last_index or not self._can_stamp(now):
             return
         # All earlier log entries are applied, so the state machine holds the latest timestamps in the log.
-        clock = LeaderClock(self._replica.ports.clock, self._replica.cluster_time.last_known(), machine.stamp, now)
+        replica = self._replica
+        clock = LeaderClock(machine, replica.cluster_time, self._host_ms(), replica.now())
         self._hit("lead.stamp")
-        if raft.propose(codec.encode_entry(clock.elapsed(now), clock.stamp(self._ahead_ms), True, [])):
+        if raft.propose(self._encode_entry(clock, [], first_of_term=True)):
             self._clock, self._clock_term, self._limits = clock, raft.term, None
             self.leases.begin_term(now)
 
     def on_applied(self, applied: ApplyResult) -> None:
         """React to a log entry that opened or ended sessions."""
+        replica = self._replica
+        session = None if replica.cluster_time.is_measured else replica.machine.sessions.get(self._me)
+        if session is not None and session.incarnation == replica.proposer.incarnation:
+            # This process proposed the entry, so its time is current. The first status reply may be a second away.
+            replica.cluster_time.observe(replica.machine.term, replica.machine.elapsed)
         if self._clock is not None:
             self.leases.on_sessions_changed(applied.changed_peers, applied.changed_clients)
 
@@ -203,51 +210,70 @@ class Leader:
             ops = batch.take()
         expiry = self.leases.take_expiry(now, raft.last_index + 1) if now >= expiry_at else None
         self._hit("batch.propose")
-        entry = codec.encode_entry(clock.elapsed(now), clock.stamp(self._ahead_ms), False, ops, expiry)
+        entry = self._encode_entry(clock, ops, expiry)
         is_deferrable = not is_bulk and 0 < len(ops) <= MAX_DEFERRABLE_OPS and expiry is None
         if is_deferrable:
             for peer in _delegates_of(ops):
                 raft.expedite(peer)  # The peer must acknowledge the entry before it may start the attempt.
         return raft.propose(entry, is_deferrable=is_deferrable)
 
+    def _encode_entry(
+        self, clock: LeaderClock, ops: Sequence[bytes], expiry: Expiry | None = None, *, first_of_term: bool = False
+    ) -> bytes:
+        now = self._replica.now()  # Read both clocks together, because the step may have started a while ago.
+        stamp = clock.stamp(self._host_ms(), now)
+        return codec.encode_entry(clock.elapsed(now), stamp, first_of_term, ops, expiry, adjustments=clock.adjustments)
+
     def _is_due(self, clock: LeaderClock, now: float) -> bool:
         """Return whether a state machine timer is due. If none is, set `due` to the next one."""
-        elapsed_due, wall_due = self._replica.machine.next_due()
-        if self._are_timestamps_stale(clock, now):
+        elapsed_due, scheduling_due = self._replica.machine.next_due()
+        elapsed, wall_ms = clock.elapsed(now), self.wall_ms()
+        if self._are_timestamps_stale(clock, elapsed, wall_ms):
             return True
-        wait_ms = NEVER if elapsed_due is None else elapsed_due - clock.elapsed(now)
-        if wall_due is not None:
-            wait_ms = min(wait_ms, wall_due - self.wall_ms())
+        wait_ms = NEVER if elapsed_due is None else elapsed_due - elapsed
+        if scheduling_due is not None:
+            wait_ms = min(wait_ms, scheduling_due - wall_ms + clock.adjustments.setback_ms)
         if wait_ms <= 0:
             return True
         self.due = now + wait_ms / 1000
         return False
 
-    def _are_timestamps_stale(self, clock: LeaderClock, now: float) -> bool:
+    def _are_timestamps_stale(self, clock: LeaderClock, elapsed: int, wall_ms: int) -> bool:
         """Return whether an idle leader must log the current time.
 
-        It must if its wall clock was set forward, which `ClusterTime` cannot see, or if a clock checkpoint is due.
+        It must if it has followed a jump, which `ClusterTime` cannot see, or if a clock checkpoint is due.
         """
         machine = self._replica.machine
-        idle_ms = clock.elapsed(now) - machine.elapsed
-        if self.wall_ms() - wall_ms_of(machine.stamp) - idle_ms > self._replica.settings.max_skew_ms:
-            return True
-        return idle_ms >= CLOCK_CHECKPOINT_MS and machine.has_timeouts()
+        idle_ms = elapsed - machine.elapsed
+        return (
+            wall_ms - wall_ms_of(machine.stamp) - idle_ms > self._replica.settings.max_skew_ms
+            or clock.adjustments != machine.adjustments
+            or (idle_ms >= CLOCK_CHECKPOINT_MS and machine.has_timeouts())
+        )
 
     # --- wall clocks
 
     def wall_ms(self) -> int:
-        """Return the local wall clock, or the voters' median if the local clock is too far ahead."""
-        return self._replica.ports.clock.wall_ms() - self._ahead_ms
+        """Return the Unix time that a log entry would get now. It ignores jumps that the cluster has not followed."""
+        if self._clock is None:
+            return self._replica.cluster_time.check_wall_ms(self._host_ms())
+        return self._clock.follow(self._host_ms(), self._replica.now())
 
-    @property
-    def _ahead_ms(self) -> int:
-        return self.skew_ms if self.skew_ms > self._replica.settings.max_skew_ms else 0
+    def scheduling_ms(self) -> int:
+        """Return the Unix time with which start times, deadlines and occurrences of schedules are compared now."""
+        wall_ms = self.wall_ms()
+        return max(0, wall_ms - (self._clock or self._replica.machine).adjustments.setback_ms)
+
+    def _host_ms(self) -> int:
+        """Return the local wall clock, or the voters' median if the local clock is too far from it."""
+        is_skewed = abs(self.skew_ms) > self._replica.settings.max_skew_ms
+        return self._replica.ports.clock.wall_ms() - (self.skew_ms if is_skewed else 0)
 
     def skip_time(self, skipped_s: Mapping[PeerId, float]) -> None:
         """Advance cluster monotonic time and the known wall clocks. See `Peer.skip_time`."""
         own_s = skipped_s[self._me]
         self._skew.skip_time(skipped_s)
+        self._replica.cluster_time.skip_time(own_s)
         if self._clock is not None:
             self._clock.skip_time(own_s)
             self._observe_own_clock(self._replica.now())
@@ -276,8 +302,8 @@ class Leader:
     def _can_stamp(self, now: float) -> bool:
         """Return whether this leader may timestamp log entries.
 
-        It must first compare its wall clock with those of a majority, because a wrong timestamp in the log cannot be
-        corrected.
+        It must first compare its wall clock with those of a majority, because the first entry after a restart takes
+        the downtime from that clock.
         """
         return self._skew.is_known(now, len(self._replica.raft.voters)) and not self._transfer_if_skewed()
 

@@ -9,7 +9,7 @@ import msgspec
 
 from quorate.consensus.protocol import levels
 from quorate.consensus.protocol.commands import Command, LogEntry, Op
-from quorate.consensus.protocol.commands.entry import Expiry, RecoveryEntry
+from quorate.consensus.protocol.commands.entry import NO_ADJUSTMENTS, ClockAdjustments, Expiry, RecoveryEntry
 from quorate.consensus.protocol.messages import Message
 
 
@@ -58,6 +58,13 @@ def encode_recovery_entry(wall_ms: int) -> bytes:
 
 
 def encode_entry(
-    elapsed: int, stamp: int, first_of_term: bool, ops: Sequence[bytes], expiry: Expiry | None = None
+    elapsed: int,
+    stamp: int,
+    first_of_term: bool,
+    ops: Sequence[bytes],
+    expiry: Expiry | None = None,
+    *,
+    adjustments: ClockAdjustments = NO_ADJUSTMENTS,
 ) -> bytes:
-    return _encoder.encode(LogEntry(elapsed, stamp, first_of_term, [msgspec.Raw(op) for op in ops], expiry))
+    raw_ops = [msgspec.Raw(op) for op in ops]
+    return _encoder.encode(LogEntry(elapsed, stamp, first_of_term, raw_ops, expiry, adjustments))

@@ -158,7 +158,7 @@ class HistoryPort(Protocol):
         """Return the size of the finished tasks that are still waiting to be written to disk."""
 
     def prune(self, floor: tuple[int, int]) -> None:
-        """Delete, in the background, the tasks that have expired according to `StateMachine.history_floor`."""
+        """Delete, in the background, the tasks that have expired according to `StateMachine.deletion_floor`."""
 
     def unavailable_reason(self) -> str:
         """Return why lookups could miss tasks that the history claims to have, such as a repair in progress, or ""."""

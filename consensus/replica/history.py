@@ -24,7 +24,6 @@ from quorate.consensus.raft.compaction import SnapshotSource
 from quorate.consensus.replica.reactor import Reactor
 from quorate.consensus.replica.settings import PeerSettings
 from quorate.consensus.replica.ticker import Ticker
-from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.task import TERMINAL_STATES, Task, TaskId
 
 PAGE_BYTES = 1024 * 1024
@@ -42,7 +41,7 @@ _encoder = msgspec.msgpack.Encoder()
 
 
 def find_task(
-    machine: StateMachine, history: HistoryPort, task: TaskId, wall_ms: Callable[[], int] | None = None
+    machine: StateMachine, history: HistoryPort, task: TaskId, age: Callable[[], int] | None = None
 ) -> Task | None:
     """Look for a task among the unfinished tasks, then the recently finished ones, then in the history database."""
     live = machine.tasks.get(task)
@@ -54,8 +53,8 @@ def find_task(
     row = history.find(task)
     if row is None:
         return None
-    floor_end, floor_ms = machine.history_floor(wall_ms() if wall_ms else 0)
-    return row if row.end_seq > floor_end and wall_ms_of(row.ended_stamp) > floor_ms else None
+    floor_end, floor_age = machine.history_floor(age() if age else 0)
+    return row if row.end_seq > floor_end and row.ended_age > floor_age else None
 
 
 class HistoryGatedSnapshot:
@@ -158,7 +157,7 @@ class HistoryBackfill:
         if not self._unwritten:
             self._written_at = self._now()
         self._unwritten.append((index, elapsed))
-        self._ports.history.prune(self._machine().history_floor())
+        self._ports.history.prune(self._machine().deletion_floor())
 
     def purge(self, index: int, ends: Sequence[int]) -> None:
         """Delete the rows with the given completion sequence numbers (`end_seq`)."""

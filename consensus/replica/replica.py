@@ -67,7 +67,7 @@ class Replica:
         self.ticker = Ticker()
         self.machine = StateMachine()
         """The replicated state. Do not store a reference, because installing a snapshot replaces the object."""
-        self.cluster_time = ClusterTime(lambda: self.machine, self.now)
+        self.cluster_time = ClusterTime(lambda: self.machine, self.now, settings.max_skew_ms)
         self.renewals = ClientRenewals(lambda: self.machine)
         self.peer_loads: dict[PeerId, PeerLoad] = {}
         """The load that each member last reported. It is not replicated, so peers can briefly disagree."""
@@ -255,11 +255,11 @@ class Replica:
 
     def find(self, task: TaskId) -> Task | None:
         """Look up an active or finished task in the local state and history."""
-        return find_task(self.machine, self.ports.history, task, self.cluster_time.wall_ms)
+        return find_task(self.machine, self.ports.history, task, self.cluster_time.age)
 
     def history_floor(self) -> tuple[int, int]:
         """Return the current retention limits of the task history. See `StateMachine.history_floor`."""
-        return self.machine.history_floor(self.cluster_time.wall_ms())
+        return self.machine.history_floor(self.cluster_time.age())
 
     @property
     def history_complete(self) -> bool:
@@ -306,7 +306,7 @@ class Replica:
         if machine.index > header.index:
             raise InvalidSnapshotError(f"the snapshot for index {header.index} has the state at index {machine.index}")
         wall_ms = self.ports.clock.wall_ms()
-        latest_ms = max(machine.elapsed, hlc.wall_ms_of(machine.stamp))
+        latest_ms = max(machine.elapsed, machine.adjustments.downtime_ms, hlc.wall_ms_of(machine.stamp))
         if (
             latest_ms > time_ceiling_ms(wall_ms)
             or machine.highest_counter(Count) > counter_ceiling(wall_ms)

@@ -69,7 +69,14 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "The clock of {{ $labels.instance }} is off by more than 1 s"
-          runbook: leadership.md
+          runbook: clocks.md
+      - alert: QuorateClockImplausible
+        expr: quorate_clock_implausible == 1
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "The clock of {{ $labels.instance }} is unset or has jumped"
+          runbook: clocks.md
       - alert: QuorateOverloaded
         expr: sum by (cluster, cause) (rate(quorate_overload_rejections_total[5m])) > 0
         for: 15m

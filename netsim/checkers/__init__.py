@@ -39,7 +39,7 @@ from quorate.netsim.checkers.raft.log_consistency import LogMatching
 from quorate.netsim.checkers.raft.reads import ReadsSeeAcknowledged
 from quorate.netsim.checkers.raft.revocations import RevocationsHold
 from quorate.netsim.checkers.raft.states import EqualStates, FullStates
-from quorate.netsim.checkers.raft.timestamps import BoundedTimestamps
+from quorate.netsim.checkers.raft.timestamps import BoundedTimestamps, ClusterTimeFollows
 from quorate.netsim.checkers.raft.voters import DiskTracker, VotersCaughtUp, VotersOverlap
 from quorate.netsim.checkers.scheduling.arguments import ArgumentsAccepted
 from quorate.netsim.checkers.scheduling.breakers import BreakersEnforced
@@ -234,6 +234,7 @@ def application_checkers(world: World) -> list[Checker]:
         HistoriesEqual(world),
         ledger,
         BoundedTimestamps(world),
+        ClusterTimeFollows(world),
         PausesEnforced(ledger),
         QuotasEnforced(ledger),
         ThrottlesEnforced(ledger),
@@ -255,6 +256,7 @@ def scheduling_checkers(world: World, record: ClientRecord, ledger: Ledger) -> l
     return [
         ledger,
         BoundedTimestamps(world),
+        ClusterTimeFollows(world),
         PausesEnforced(ledger),
         QuotasEnforced(ledger),
         ThrottlesEnforced(ledger),

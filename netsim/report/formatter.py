@@ -78,6 +78,7 @@ FAULT_TEXT = {
     "disk_error": "the disk of {on} fails to flush",
     "disk_full": "the disk of {on} is full",
     "clock_jump": "the wall clock of {on} jumps",
+    "clock_jump_all": "all wall clocks jump",
     "clock_rate": "the clock of {on} drifts",
     "bandwidth_limit": "bandwidth between {on} and {to} is limited",
     "corrupt_wal": "one byte in the log of {on} is corrupted while it is down",
@@ -97,6 +98,7 @@ AMOUNT_TEXT = {
     "bit_rot": " ({:g} bits)",
     "disk_slow": " by {:g} s",
     "clock_jump": " by {:g} s",
+    "clock_jump_all": " by {:g} s",
     "clock_rate": " (rate {:g})",
     "bandwidth_limit": " to {:g} bytes/s",
 }

@@ -327,6 +327,14 @@ PROFILES = {
             keep_entries=(5, 30),
         ),
         Profile(
+            name="site_clocks",
+            faults={**COMMON_FAULTS, "clock_jump_all": 4.0, "clock_jump": 0.5, "kill_all": 1.0},
+            always=("clock_jump_all",),
+            rate=(5.0, 10.0),
+            option_share=0.3,
+            controls={"schedules": 2.0, "unique_keys": 1.0},
+        ),
+        Profile(
             name="schedules",
             faults={**COMMON_FAULTS, "clock_jump": 2.0, "kill_all": 0.5},
             always=("clock_jump",),

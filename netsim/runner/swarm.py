@@ -64,6 +64,8 @@ class FaultRanges(NamedTuple):
 
 _POINTS = [point for point in FAILPOINT_ORDER if point not in (*ISLAND_FAILPOINTS, "lease.expire")]
 """The failpoints that most workloads reach."""
+_JUMPS_S = (3.0, -3.0, 8.0, -8.0, 3_600.0, -3_600.0, 864_000.0, -864_000.0, 31_536_000.0, -1_749_000_000.0)
+"""Jumps around the tolerance, jumps that are followed within a run, ten days, a year ahead, and back to 1970."""
 FAULT_RANGES: dict[str, FaultRanges] = {
     "partition": FaultRanges((0.3, 3.0), multi_target=True),
     "partial": FaultRanges((0.3, 3.0), has_other_side=True),
@@ -101,6 +103,7 @@ FAULT_RANGES: dict[str, FaultRanges] = {
     "disk_error": FaultRanges((0.1, 2.0)),
     "disk_full": FaultRanges((0.3, 2.0), lambda rng: "enospc" if rng.with_probability(0.5) else "floor"),
     "clock_jump": FaultRanges((0.5, 5.0), lambda rng: round(rng.between(-3_600.0, 3_600.0), 1)),
+    "clock_jump_all": FaultRanges((0.5, 9.0), lambda rng: _JUMPS_S[rng.below(len(_JUMPS_S))], is_cluster_wide=True),
     "clock_rate": FaultRanges((0.5, 5.0), lambda rng: round(rng.between(0.99, 1.01), 4)),
 }
 

@@ -14,7 +14,6 @@ import msgspec
 
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import (
-    Cancel,
     ChangeValue,
     CloseGroup,
     Command,
@@ -58,7 +57,7 @@ from quorate.netsim.workload.groups import build_group, group_command
 from quorate.netsim.workload.shards import ShardClient
 from quorate.netsim.workload.slow_clients import pick_live_host
 from quorate.netsim.workload.unique_keys import UniqueKeyClient
-from quorate.netsim.world.clock import WALL_START_MS, SeededEntropy
+from quorate.netsim.world.clock import SeededEntropy
 from quorate.netsim.world.workers import HANDLER, HandlerBehavior
 from quorate.netsim.world.world import World
 from quorate.scheduling.cron.calendar import next_ms, parse_rule
@@ -66,9 +65,8 @@ from quorate.scheduling.cron.schedule import ScheduleSpec
 from quorate.scheduling.model.breaker import BreakerRule
 from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.effects import DeleteValue, PutValue
-from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.schedules import ScheduleDeclaration
-from quorate.scheduling.model.task import NewTask, State, TaskId
+from quorate.scheduling.model.task import NewTask, TaskId
 
 SCHEDULE_NAMESPACE = "calendar"
 KV_NAMESPACE = "default"
@@ -84,7 +82,6 @@ DELETE_SCHEDULES_AFTER_S = 6.0
 It is long enough for the cluster to have processed every overdue scheduled run.
 """
 GROUP_TRIES = 20
-STALLED_CLOCK_MS = 10_000
 
 
 class ControlClient:
@@ -356,7 +353,6 @@ class ControlClient:
             self._remove_declarations()
         if leader is not None:
             commands = self._cleanup_commands(leader, schedules=self._world.now >= schedules_at)
-            commands += self._cancel_stalled_delays(leader)
             for command in commands:
                 leader.propose(command, leader.now() + self._deadline_s, _ignore_reply)
             self._world.wake(leader.id)
@@ -366,14 +362,6 @@ class ControlClient:
         self._done = clean_checks * CLEANUP_INTERVAL_S > self._deadline_s
         if not self._done:
             self._world.after(CLEANUP_INTERVAL_S, self._clean_up, schedules_at, clean_checks)
-
-    def _cancel_stalled_delays(self, leader: Peer) -> list[Command]:
-        """Cancel delayed tasks that wait for the cluster's clock, which stands still after it has jumped ahead."""
-        now_ms = WALL_START_MS + self._world.now * 1000
-        if wall_ms_of(leader.machine.stamp) <= now_ms + STALLED_CLOCK_MS:
-            return []
-        delayed = [task for task in leader.machine.tasks.values() if self._record.delays_ms.get(task.id)]
-        return [Cancel(task.id) for task in delayed if task.state is State.SCHEDULED]
 
     @staticmethod
     def _cleanup_commands(leader: Peer, *, schedules: bool) -> list[Command]:
@@ -413,7 +401,7 @@ def _set_schedule(name: str, params: ScheduleParams, peer: Peer) -> SetSchedule:
         retry=RETRY,
     )
     spec = ScheduleSpec(rule, "UTC", task, 0, params.overlap, params.catch_up, params.window_s * 1000)
-    return SetSchedule(SCHEDULE_NAMESPACE, name, spec, _next_ms(rule, peer))
+    return SetSchedule(SCHEDULE_NAMESPACE, name, spec, _next_ms(rule, peer), peer.scheduling_ms())
 
 
 def _declare_schedule(name: str, version: int) -> ScheduleDeclaration:
@@ -427,11 +415,13 @@ def _resume_schedule(name: str, peer: Peer) -> ResumeSchedule | None:
     schedule = peer.machine.schedules.get(SCHEDULE_NAMESPACE, name)
     if schedule is None:
         return None
-    return ResumeSchedule(SCHEDULE_NAMESPACE, name, schedule.generation, _next_ms(schedule.spec.rule, peer))
+    return ResumeSchedule(
+        SCHEDULE_NAMESPACE, name, schedule.generation, _next_ms(schedule.spec.rule, peer), peer.scheduling_ms()
+    )
 
 
 def _next_ms(rule: str, peer: Peer) -> int:
-    return next_ms(parse_rule(rule), UTC, peer.wall_ms()) or 0
+    return next_ms(parse_rule(rule), UTC, peer.scheduling_ms()) or 0
 
 
 def _ignore_reply(_outcome: Outcome, _index: int) -> None:

@@ -116,7 +116,7 @@ class ShardClient:
             )
         elif kind == "schedule":
             spec = ScheduleSpec("every 1s", "UTC", _task(TaskId(""), namespace, HandlerBehavior(run_s, 0)))
-            self._propose(peer, SetSchedule(namespace, name, spec, (peer.wall_ms() // 1000 + 1) * 1000), write)
+            self._propose(peer, SetSchedule(namespace, name, spec, (peer.scheduling_ms() // 1000 + 1) * 1000), write)
         else:
             behavior = HandlerBehavior(run_s, 0, stages=1, target=namespace)
             self._propose(peer, Submit((_task(peer.new_id(), "default", behavior),)))

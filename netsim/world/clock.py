@@ -22,6 +22,7 @@ class VirtualClock:
         self._from_world = 0.0
         self._from_own = 0.0
         self._offset_ms = self._greatest_offset_ms = wall_offset_ms
+        self.has_jumped = False
         self.skipped_s = 0.0
         """The time that the wall clock has counted and the monotonic clock has not, because it was skipped."""
 
@@ -32,6 +33,7 @@ class VirtualClock:
 
     @wall_offset_ms.setter
     def wall_offset_ms(self, offset_ms: int) -> None:
+        self.has_jumped |= offset_ms != self._offset_ms
         self._offset_ms = offset_ms
         self._greatest_offset_ms = max(self._greatest_offset_ms, offset_ms)
 
@@ -55,11 +57,14 @@ class VirtualClock:
         return self._from_own + (self._world.now - self._from_world) * self._rate
 
     def wall_ms(self) -> int:
-        return self._world.wall_start_ms + self._offset_ms + int((self.monotonic() + self.skipped_s) * 1000)
+        return max(0, self._offset_ms + self._unshifted_ms())
+
+    def _unshifted_ms(self) -> int:
+        return self._world.wall_start_ms + int((self.monotonic() + self.skipped_s) * 1000)
 
     def furthest_ms(self) -> int:
         """Return what the wall clock would read now if its largest forward jump were still in effect."""
-        return self.wall_ms() - self._offset_ms + self._greatest_offset_ms
+        return self._unshifted_ms() + self._greatest_offset_ms
 
     def world_time(self, monotonic: float) -> float:
         """Convert a reading of this monotonic clock to simulation time."""

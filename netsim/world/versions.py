@@ -48,6 +48,7 @@ def downgrade_entry(entry: bytes, newest: int) -> bytes:
             decoded.first_of_term,
             [msgspec.Raw(_encode(op)) for op in ops],
             decoded.expiry,
+            decoded.adjustments,
         )
     )
 

@@ -14,13 +14,14 @@ import msgspec
 
 from quorate.consensus.admin import restore as admin_restore
 from quorate.consensus.admin.backup import BackupContents, verify_backup
-from quorate.consensus.fsm.recovery import EPOCH_MS, LATEST_MS
+from quorate.consensus.fsm.recovery import LATEST_MS
 from quorate.consensus.raft.core.identity import DiskIdentity, read_identity
 from quorate.consensus.storage import backup_format
 from quorate.node.config import ClusterConfig
 from quorate.node.disk.offline import OfflineDirectory, open_offline
 from quorate.node.history.database import FILE_NAME, open_for_writing
 from quorate.node.history.writer import HistoryBatch, HistoryWriter
+from quorate.scheduling.model.hlc import EARLIEST_PLAUSIBLE_MS
 from quorate.scheduling.model.task import Task
 
 
@@ -57,7 +58,7 @@ def recover(config: ClusterConfig, peer_id: str) -> None:
 
 def _plausible_wall_ms() -> int:
     wall_ms = time.time_ns() // 1_000_000
-    if not EPOCH_MS <= wall_ms < LATEST_MS:
+    if not EARLIEST_PLAUSIBLE_MS <= wall_ms < LATEST_MS:
         raise RestoreError(
             f"this host's clock is set to {time.strftime('%Y-%m-%d', time.gmtime(wall_ms // 1000))}; correct it first, "
             "because the new cluster's fencing tokens are derived from the current time"

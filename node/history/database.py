@@ -37,6 +37,7 @@ CREATE TABLE ended (
     state TEXT NOT NULL,
     key TEXT NOT NULL,
     ended_ms INTEGER NOT NULL,
+    ended_age INTEGER NOT NULL,
     submitted_ms INTEGER NOT NULL,
     "group" TEXT NOT NULL,
     schedule TEXT NOT NULL,
@@ -56,8 +57,9 @@ CREATE INDEX ended_by_namespace ON ended (namespace, seq, state, queue) WHERE na
 CREATE INDEX ended_by_group ON ended ("group", seq) WHERE "group" <> '';
 CREATE INDEX ended_by_schedule ON ended (schedule, seq) WHERE schedule <> '';
 CREATE INDEX ended_by_error ON ended (error, seq) WHERE error <> '';
-CREATE INDEX failed_by_time ON ended (ended_ms, namespace, handler, error, state) WHERE state = 'failed';
-CREATE INDEX failed_by_namespace ON ended (namespace, ended_ms, handler, error, state) WHERE state = 'failed';
+CREATE INDEX failed_by_time ON ended (ended_ms, ended_age, namespace, handler, error, state) WHERE state = 'failed';
+CREATE INDEX failed_by_namespace ON ended (namespace, ended_ms, ended_age, handler, error, state)
+    WHERE state = 'failed';
 CREATE TABLE label (name TEXT, value TEXT, seq INTEGER, PRIMARY KEY (name, value, seq)) WITHOUT ROWID;
 CREATE INDEX label_by_seq ON label (seq);
 CREATE TRIGGER unlabel AFTER DELETE ON ended WHEN old.labelled BEGIN DELETE FROM label WHERE seq = old.seq; END;

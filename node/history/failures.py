@@ -10,12 +10,13 @@ from quorate.scheduling.model.task import Task
 
 
 class FailureQuery(NamedTuple):
-    """Selects the latest `max_tasks` failures after `floor`, a completion sequence number and a Unix time in ms."""
+    """Selects the latest `max_tasks` failures above the retention limits `floor` and after a Unix time."""
 
     namespace: str | None
     floor: tuple[int, int]
     max_tasks: int
     max_groups: int
+    after_ms: int = 0
 
 
 class FailureGroup(NamedTuple):
@@ -39,10 +40,16 @@ def build_failure_query(query: FailureQuery) -> tuple[str, tuple[str | int, ...]
     sql = f"""
     SELECT count(*), max(end_seq) FROM (
         SELECT end_seq, namespace, handler, error FROM ended INDEXED BY {index}
-        WHERE {scope} state = 'failed' AND +end_seq > ? AND ended_ms > ? ORDER BY ended_ms DESC LIMIT ?
+        WHERE {scope} state = 'failed' AND +end_seq > ? AND ended_age > ? AND ended_ms > ?
+        ORDER BY ended_ms DESC LIMIT ?
     ) GROUP BY namespace, handler, error ORDER BY 2 DESC
     """  # noqa: S608
-    return sql, (*(() if query.namespace is None else (query.namespace,)), *query.floor, query.max_tasks)
+    return sql, (
+        *(() if query.namespace is None else (query.namespace,)),
+        *query.floor,
+        query.after_ms,
+        query.max_tasks,
+    )
 
 
 def group_failures(tasks: Iterable[Task], max_groups: int) -> FailureSummary:

@@ -56,7 +56,7 @@ def _conditions(
     task_filter: TaskFilter, window: SeqRange, floor: tuple[int, int]
 ) -> Iterator[tuple[str, tuple[SqlValue, ...]]]:
     yield "seq > ? AND seq < ?", (window.above, window.below)
-    yield "end_seq > ? AND ended_ms > ?", floor
+    yield "end_seq > ? AND ended_age > ?", floor
     for column, value, unindexed in (
         ("namespace", task_filter.namespace, "default"),
         ("queue", task_filter.queue, "default"),

@@ -68,7 +68,7 @@ T = TypeVar("T")
 log = structlog.get_logger("quorate.history")
 
 RetentionFloor = tuple[int, int]
-"""The cutoff for expiring finished tasks, as (completion sequence number, completion time in Unix milliseconds).
+"""The cutoff for expiring finished tasks, as (`Task.end_seq`, `Task.ended_age`).
 
 A task at or below either value has expired. The cutoff comes from replicated state, so it is the same on every peer.
 """
@@ -510,7 +510,7 @@ def row_matches(row: Task, task_filter: TaskFilter, window: SeqRange, floor: Ret
     return (
         window.above < row.seq < window.below
         and row.end_seq > floor[0]
-        and row.ended_stamp >> 16 > floor[1]
+        and row.ended_age > floor[1]
         and task_filter.reason in (None, row.reason)
         and task_filter.matches(row)
     )

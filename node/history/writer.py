@@ -27,28 +27,29 @@ SPARE_PAGES = 64
 SPARE_DIVISOR = 32
 """Free pages are retained for reuse until they exceed both `SPARE_PAGES` and 1/32 of the file."""
 
-_COLUMNS = 17
+_COLUMNS = 18
 _ROWS_PER_CALL = (512, 64, 8, 1)
 _ROW = f"({', '.join('?' * _COLUMNS)})"
 _INSERT = """
 INSERT INTO ended (
-    end_seq, id, seq, namespace, queue, handler, state, key, ended_ms, submitted_ms, "group", schedule, error, reason,
-    labelled, checksum, record
+    end_seq, id, seq, namespace, queue, handler, state, key, ended_ms, ended_age, submitted_ms, "group", schedule,
+    error, reason, labelled, checksum, record
 ) VALUES """
 _NEWER_WINS = """
 ON CONFLICT (end_seq) DO NOTHING
 ON CONFLICT (id) DO UPDATE SET
     end_seq = excluded.end_seq, seq = excluded.seq, namespace = excluded.namespace, queue = excluded.queue,
     handler = excluded.handler, state = excluded.state, key = excluded.key, ended_ms = excluded.ended_ms,
-    error = excluded.error, reason = excluded.reason, checksum = excluded.checksum, record = excluded.record
+    ended_age = excluded.ended_age, error = excluded.error, reason = excluded.reason, checksum = excluded.checksum,
+    record = excluded.record
 WHERE excluded.end_seq > ended.end_seq
 """
 _STATEMENTS = {count: _INSERT + ", ".join([_ROW] * count) + _NEWER_WINS for count in _ROWS_PER_CALL}
 _LABEL = "INSERT OR IGNORE INTO label (name, value, seq) VALUES (?, ?, ?)"
 _PURGE = "DELETE FROM ended WHERE end_seq BETWEEN ? AND ?"
-_HAS_EXPIRED = "SELECT end_seq <= ? OR ended_ms <= ? FROM ended ORDER BY end_seq LIMIT 1"
+_HAS_EXPIRED = "SELECT end_seq <= ? OR ended_age <= ? FROM ended ORDER BY end_seq LIMIT 1"
 _PRUNE = """
-DELETE FROM ended WHERE (end_seq <= ? OR ended_ms <= ?) AND end_seq IN (
+DELETE FROM ended WHERE (end_seq <= ? OR ended_age <= ?) AND end_seq IN (
     SELECT end_seq FROM (
         SELECT end_seq, sum(size) OVER (ORDER BY end_seq) - size AS preceding_bytes
         FROM (SELECT end_seq, length(record) AS size FROM ended ORDER BY end_seq LIMIT ?)
@@ -192,6 +193,7 @@ def _to_columns(row: Task) -> tuple[ColumnValue, ...]:
         row.state.value,
         row.key,
         row.ended_stamp >> 16,
+        row.ended_age,
         row.submitted_stamp >> 16,
         "" if options is None else options.group,
         "" if options is None else options.schedule,

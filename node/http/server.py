@@ -154,7 +154,10 @@ class HttpServer:
         self._dashboard: Dashboard | None = None
         self._sweeper: asyncio.TimerHandle | None = None
         service.registry.register(PeerCollector(service.peer, self._request_metrics, service, self._limiter))
-        task_metrics = TaskMetrics(service.peer.id, service.monitor.statistics, service.peer.wall_ms())
+        peer, started_at = service.peer, service.peer.now()
+        task_metrics = TaskMetrics(
+            peer.id, service.monitor.statistics, lambda: peer.wall_ms() - round((peer.now() - started_at) * 1000)
+        )
         service.registry.register(task_metrics)
         self._task_subscription = service.peer.subscribe(None, task_metrics.on_events)
         occurrence_metrics = OccurrenceMetrics()

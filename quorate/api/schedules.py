@@ -24,7 +24,7 @@ class ScheduleRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, k
         jitter: Maximum random delay of each task, in seconds.
         overlap: What to do when the task of an earlier occurrence has not finished.
         catch_up: Which occurrences still run after being missed by more than a minute.
-        catch_up_window: Maximum age in seconds of a missed occurrence that still runs.
+        catch_up_window: Maximum age in seconds of a missed occurrence that still runs, or null for no limit.
         deadline_after: Deadline of each task, in seconds after its scheduled time.
     """
 
@@ -41,9 +41,9 @@ class ScheduleRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, k
     jitter: Annotated[float, Meta(ge=0, le=MAX_JITTER_S, description=f"seconds, at most {MAX_JITTER_S}")] = 0.0
     overlap: Overlap = "skip"
     catch_up: CatchUp = "last"
-    catch_up_window: Annotated[float, Meta(ge=0, le=MAX_WINDOW_S, description=f"seconds, at most {MAX_WINDOW_S}")] = (
-        3600.0
-    )
+    catch_up_window: (
+        Annotated[float, Meta(ge=0, le=MAX_WINDOW_S, description=f"seconds, at most {MAX_WINDOW_S}")] | None
+    ) = None
     deadline_after: Annotated[float, Meta(ge=0, le=MAX_TIMEOUT_S, description="seconds; 0 for no deadline")] = 0.0
 
 
@@ -71,7 +71,7 @@ class ScheduleInfo(msgspec.Struct):
         jitter: Maximum random delay of each task, in seconds.
         overlap: What to do when the task of an earlier occurrence has not finished.
         catch_up: Which occurrences still run after being missed by more than a minute.
-        catch_up_window: Maximum age in seconds of a missed occurrence that still runs.
+        catch_up_window: Maximum age in seconds of a missed occurrence that still runs, or null for no limit.
         deadline_after: Deadline of each task, in seconds after its scheduled time. 0 means no deadline.
         paused: Whether the schedule is paused.
         next: Time of the next occurrence. Null if the schedule is paused or has no further occurrence.
@@ -98,7 +98,7 @@ class ScheduleInfo(msgspec.Struct):
     jitter: float
     overlap: str
     catch_up: str
-    catch_up_window: float
+    catch_up_window: float | None
     deadline_after: float
     paused: bool
     next: datetime | None

@@ -5,6 +5,8 @@ machine accepts it only if that occurrence is still the next one.
 """
 
 from datetime import tzinfo
+from fractions import Fraction
+from itertools import pairwise
 from typing import Annotated, Final, NamedTuple
 
 import msgspec
@@ -21,6 +23,12 @@ MAX_MISSED_COUNT: Final = 1_000
 """Maximum number of missed occurrences counted in one decision."""
 MAX_CATCH_UP: Final = 10_080
 """Maximum number of occurrences in a catch-up window: one per minute for a week."""
+MAX_FIRED_SPANS: Final = 8
+MAX_CLOCK_ERROR_MS: Final = 10_000
+"""A first occurrence that a peer has computed from a time this far from the cluster's is not used."""
+
+FiredSpan = tuple[Ms, Ms]
+"""The first and last of a series of occurrences that have fired."""
 
 
 class ScheduleSpec(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -36,8 +44,8 @@ class ScheduleSpec(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_
     """What to do if the task of an earlier occurrence has not finished."""
     catch_up: CatchUp = "last"
     """Which missed occurrences to run after an outage."""
-    window_ms: Ms = 3_600_000
-    """Missed occurrences older than this are never run."""
+    window_ms: Ms | None = None
+    """Missed occurrences older than this are never run. With None, only `MAX_CATCH_UP` limits `catch_up="all"`."""
     deadline_after_ms: Ms = 0
     """The deadline of each task, relative to its occurrence. 0 means no deadline."""
     inherits_retry: bool = False
@@ -76,23 +84,48 @@ def decide(spec: ScheduleSpec, rule: ScheduleRule, zone: tzinfo, due_ms: int, no
     """
     if due_ms >= now_ms - MISFIRE_GRACE_MS:
         return _fire(rule, zone, due_ms, due_ms)
-    oldest_ms = now_ms - spec.window_ms
+    oldest_ms = 0 if spec.window_ms is None else now_ms - spec.window_ms
     if spec.catch_up == "last":
         last_ms = _last_due(rule, zone, due_ms, now_ms)
         if last_ms >= min(oldest_ms, now_ms - MISFIRE_GRACE_MS):
             return _fire(rule, zone, due_ms, last_ms)
         return _skip_until(rule, zone, due_ms, last_ms + 1)
     if spec.catch_up == "all":
+        if spec.window_ms is None:
+            oldest_ms = now_ms - MAX_CATCH_UP * _shortest_interval_ms(rule)
         if due_ms >= oldest_ms:
             return _fire(rule, zone, due_ms, due_ms)
         return _skip_until(rule, zone, due_ms, min(oldest_ms, now_ms - MISFIRE_GRACE_MS))
     return _skip_until(rule, zone, due_ms, now_ms - MISFIRE_GRACE_MS)
 
 
-def fits_window(rule: ScheduleRule, window_ms: int) -> bool:
+def fits_window(rule: ScheduleRule, window_ms: int | None) -> bool:
     """Return whether a catch-up window contains at most `MAX_CATCH_UP` occurrences."""
-    every_ms = rule.every_s * 1000 if isinstance(rule, Interval) else 60_000
-    return window_ms // every_ms <= MAX_CATCH_UP
+    return window_ms is None or window_ms // _shortest_interval_ms(rule) <= MAX_CATCH_UP
+
+
+def _shortest_interval_ms(rule: ScheduleRule) -> int:
+    return rule.every_s * 1000 if isinstance(rule, Interval) else 60_000
+
+
+def fired_until_ms(spans: list[FiredSpan], at_ms: int) -> int:
+    """Return the end of the span that contains `at_ms`, or 0 if an occurrence at that time cannot have fired."""
+    return next((last for first, last in spans if first <= at_ms <= last), 0)
+
+
+def add_fired(spans: list[FiredSpan], at_ms: int) -> list[FiredSpan]:
+    """Return at most `MAX_FIRED_SPANS` spans that also contain `at_ms`, which must lie outside `spans`.
+
+    The gap that is shortest for its distance from `at_ms` is closed. The gap that a wrong clock has just jumped across
+    thus stays open, and its occurrences can fire after the clock is corrected.
+    """
+    spans = sorted([*spans, (at_ms, at_ms)])
+    if len(spans) > MAX_FIRED_SPANS:
+        gaps = [(before[1], after[0]) for before, after in pairwise(spans)]
+        weights = [Fraction(end - start, max(end - at_ms, at_ms - start, 1)) for start, end in gaps]
+        at = weights.index(min(weights))
+        spans[at : at + 2] = [(spans[at][0], spans[at + 1][1])]
+    return spans
 
 
 def _fire(rule: ScheduleRule, zone: tzinfo, due_ms: int, fires_ms: int) -> FireDecision:

@@ -3,8 +3,8 @@
 A timestamp is the integer `wall_ms << 16 | counter`, so a counter overflow carries into the milliseconds. See Kulkarni
 et al., "Logical Physical Clocks", 2014.
 
-Invariant: timestamps strictly increase along the log, regardless of wall clocks. They are used for ordering,
-`not_before`, deadlines and display, but never for lease durations.
+Invariant: timestamps strictly increase along the log, unless the cluster's clocks are set back and stay so for an hour.
+They are used for display and for comparing events, but never for leases, delays or retention.
 """
 
 import re
@@ -14,6 +14,8 @@ from quorate.scheduling.model.task import HlcTimestamp
 
 COUNTER_BITS = 16
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+EARLIEST_PLAUSIBLE_MS = 1_735_689_600_000
+"""2025-01-01T00:00:00Z. A clock that shows an earlier time has not been set."""
 RFC_3339 = re.compile(r"\d{4}-\d\d-\d\d[Tt ](?!24)\d\d:\d\d:\d\d(\.\d{1,9})?([Zz]|[+-]\d\d:\d\d)", re.ASCII)
 """The pattern of an RFC 3339 time.
 
@@ -59,6 +61,6 @@ def parse_rfc3339(text: str) -> int:
     return wall_ms
 
 
-def clock_offset_ms(stamp: HlcTimestamp, monotonic_s: float) -> int:
-    """Return the value to add to a monotonic clock, which now reads `monotonic_s`, to continue from `stamp`."""
-    return wall_ms_of(stamp) - int(monotonic_s * 1000)
+def clock_offset_ms(wall_ms: int, monotonic_s: float) -> int:
+    """Return the value to add to a monotonic clock, which now reads `monotonic_s`, to continue from `wall_ms`."""
+    return wall_ms - int(monotonic_s * 1000)

@@ -191,6 +191,8 @@ class TaskRuntime(msgspec.Struct, omit_defaults=True, gc=False):
     """
     total_due: Instant = 0
     """The cluster monotonic time at which the total timeout expires, or 0 for never."""
+    delay_until_age: Instant = 0
+    """The cluster's age at which the task's `delay` ends. If it is set, `Task.not_before_ms` is only informative."""
     snoozes: Count = 0
     escalated: bool = False
     """Whether the deadline has passed and escalated the task to the highest priority."""

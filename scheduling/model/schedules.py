@@ -36,7 +36,7 @@ class ScheduleDeclaration(msgspec.Struct, frozen=True, omit_defaults=True, forbi
     jitter_ms: Ms = 0
     overlap: Overlap = "skip"
     catch_up: CatchUp = "last"
-    window_ms: Ms = 3_600_000
+    window_ms: Ms | None = None
     deadline_after_ms: Ms = 0
 
     @property

@@ -3,8 +3,8 @@
 Invariant: a `Task` is identical on every peer, from submission to history. Only the state machine modifies it, in
 place. All other code treats it as read-only.
 
-Fields named `*_stamp` are hybrid logical clock timestamps, `*_ms` are durations or Unix times in milliseconds, and
-`*_elapsed` are milliseconds of cluster monotonic time.
+Fields named `*_stamp` are hybrid logical clock timestamps, `*_ms` are durations or Unix times in milliseconds,
+`*_elapsed` are milliseconds of cluster monotonic time, and `*_age` add the cluster's downtime to that.
 """
 
 from collections.abc import Iterable
@@ -145,7 +145,7 @@ class NewTask(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, 
     """The submitter's W3C `traceparent`."""
     options: TaskOptions | None = None
     delay_ms: Ms = 0
-    """If not 0, the start time is this long after the timestamp of the log entry that accepts the task."""
+    """If not 0, the task starts no earlier than this long after the log entry that accepts it."""
     dependency_scope: tuple[str, ...] | None = None
     """The namespaces in which the tasks in `after` must be, or None for any. The proposing peer checks this."""
 
@@ -191,9 +191,9 @@ class Task(msgspec.Struct, array_like=True, gc=False):
     due_ms: Instant = 0
     """When a scheduled task becomes ready, or when a running task's attempt times out. 0 means never.
 
-    The value is a cluster monotonic time if `due_by_elapsed` is true, and a Unix time otherwise.
+    A timeout is a cluster monotonic time. A start is an age of the cluster if `due_by_age`, and otherwise a Unix time.
     """
-    due_by_elapsed: bool = False
+    due_by_age: bool = False
     ready_stamp: HlcTimestamp = 0
     started_stamp: HlcTimestamp = 0
     ended_stamp: HlcTimestamp = 0
@@ -210,6 +210,10 @@ class Task(msgspec.Struct, array_like=True, gc=False):
     runtime: TaskRuntime | None = None
     delegated: bool = False
     """Whether the latest attempt was claimed on behalf of its peer, which then needs a confirmation to start it."""
+    ready_elapsed: Instant = 0
+    """When the task became ready. Unlike `ready_stamp`, it keeps the order of the queue if the clocks are set."""
+    ended_age: Instant = 0
+    """The cluster's age, without revoked downtime, at which the task ended and its retention period began."""
 
     @property
     def started_attempts(self) -> int:

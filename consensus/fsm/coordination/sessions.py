@@ -69,7 +69,7 @@ def renewable(store: Store, name: str) -> ClientSession | None:
 
 def _predates_recovery(store: Store, session: ClientSession) -> bool:
     """Return whether a session must be left to expire. Ending it at once could reassign locks that are in use."""
-    return session.since < store.now.recovered_stamp
+    return session.opened_index < store.now.recovered_index
 
 
 def close_session(store: Store, command: CloseClientSession) -> Applied:

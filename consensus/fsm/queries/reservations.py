@@ -16,7 +16,6 @@ from quorate.consensus.fsm.store.capacity import NO_FREE_PEER
 from quorate.consensus.fsm.store.slots import slot_usage_for
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks.eligibility import class_blocking_reason
-from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.task import Task
 from quorate.scheduling.placement.affinity import by_affinity
 
@@ -51,7 +50,7 @@ def assignment_candidates(
         reason = class_blocking_reason(store, task, session)
         if not reason:
             return router.runnable_keys(session, keys)
-        if reason != NO_FREE_PEER or not _is_starved(task, store.wall_ms):
+        if reason != NO_FREE_PEER or not _is_starved(task, store.now.elapsed):
             return None
         starved.add(task.seq)
         return (first,)
@@ -70,9 +69,9 @@ def assignment_candidates(
     return found
 
 
-def reserving_peer(store: Store, router: ArgumentRouter, task: Task, wall_ms: int) -> str:
+def reserving_peer(store: Store, router: ArgumentRouter, task: Task, elapsed: int) -> str:
     """Return the peer that keeps resources free for a task that has waited too long for them, or "" if none does."""
-    if not _is_starved(task, max(wall_ms, store.wall_ms)):
+    if not _is_starved(task, max(elapsed, store.now.elapsed)):
         return ""
     suitable = []
     for session in router.sessions_for(task).values():
@@ -86,5 +85,5 @@ def reserving_peer(store: Store, router: ArgumentRouter, task: Task, wall_ms: in
     return by_affinity(task.id, suitable)[0] if suitable else ""
 
 
-def _is_starved(task: Task, wall_ms: int) -> bool:
-    return wall_ms - wall_ms_of(task.ready_stamp) >= STARVATION_MS
+def _is_starved(task: Task, elapsed: int) -> bool:
+    return elapsed - task.ready_elapsed >= STARVATION_MS

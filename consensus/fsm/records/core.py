@@ -9,6 +9,7 @@ from enum import IntEnum
 import msgspec
 
 from quorate.consensus.protocol.commands import Applied, Done, PeerDescriptor, Slots
+from quorate.consensus.protocol.commands.entry import NO_ADJUSTMENTS, ClockAdjustments
 from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.task import Count, HlcTimestamp, Instant, Ms, State, Task, TaskId
 from quorate.scheduling.model.types import FencingToken, KvVersion
@@ -28,7 +29,7 @@ class HistoryUsage(msgspec.Struct, array_like=True, gc=False):
 
 
 class StateCounters(msgspec.Struct, array_like=True, gc=False):
-    """Global counters and clocks. Except for the sizes in `history`, none of them ever decreases."""
+    """Global counters and clocks. Only `stamp`, `adjustments` and the sizes in `history` can decrease."""
 
     index: Count = 0
     term: Count = 0
@@ -64,9 +65,10 @@ class StateCounters(msgspec.Struct, array_like=True, gc=False):
     """The cluster's feature level, a version number. The log contains no command that needs a higher level."""
     id_key: bytes = b""
     """The secret that makes derived IDs unpredictable. The first peer that opens a session sets it."""
-    recovered_stamp: HlcTimestamp = 0
-    """Client sessions opened before this timestamp belong to a cluster that was recovered or restored since."""
+    recovered_index: Count = 0
+    """Client sessions opened before this log index belong to a cluster that was recovered or restored since."""
     history: HistoryUsage = msgspec.field(default_factory=HistoryUsage)
+    adjustments: ClockAdjustments = NO_ADJUSTMENTS
 
 
 class PeerSession(msgspec.Struct, array_like=True):

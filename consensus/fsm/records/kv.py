@@ -35,7 +35,7 @@ class KvRecord(msgspec.Struct, array_like=True, gc=False):
     """ID of the task that wrote the entry, or "" if a client wrote it."""
     principal: str
     until: Instant = 0
-    """Cluster monotonic time (ms) at which the entry expires, or 0 if it has no TTL."""
+    """The age of the cluster (ms) at which the entry expires, or 0 if it has no TTL."""
     session: str = ""
     """The client session or task attempt that owns the key, if any. The key is deleted when its owner ends."""
     keep_versions: Count = 0

@@ -7,7 +7,7 @@ computed from the task table, so the list cannot become outdated.
 import msgspec
 
 from quorate.consensus.fsm.records.sorted_index import SortedIndex
-from quorate.scheduling.cron.schedule import QueuedOccurrence, ScheduleSpec
+from quorate.scheduling.cron.schedule import FiredSpan, QueuedOccurrence, ScheduleSpec
 from quorate.scheduling.model.task import Count, HlcTimestamp, Ms, Task, TaskId
 
 Address = tuple[str, str]
@@ -62,7 +62,9 @@ class ScheduleRecord(msgspec.Struct, array_like=True):
     sources: list[ScheduleSource] = []
     """The peers that declare the schedule in code, sorted by ID. Empty if a client created the schedule."""
     starts_ms: Ms = 0
-    """When a declaration last set the timing. The leader computes the first occurrence after this time."""
+    """The timestamp up to which the occurrences are processed. The leader computes a missing `next_ms` from it."""
+    fired_spans: list[FiredSpan] = []
+    """Ascending time spans that contain every occurrence that has fired, so that none repeats if time goes back."""
 
     def source_of(self, peer: str) -> ScheduleSource | None:
         return next((source for source in self.sources if source.peer == peer), None)
@@ -97,7 +99,7 @@ class ScheduleIndex:
         self.stopped: dict[Address, None] = {}
         """Schedules that are not paused but have no next occurrence."""
         self.uncomputed: dict[Address, None] = {}
-        """The stopped schedules that are declared in code and wait for the leader to compute their next occurrence."""
+        """The stopped schedules that wait for the leader to compute their next occurrence."""
 
     def add(self, schedule: ScheduleRecord) -> None:
         """Index a new or changed schedule."""
@@ -105,7 +107,7 @@ class ScheduleIndex:
             self.due.add((schedule.next_ms, *schedule.address))
         elif not schedule.paused:
             self.stopped[schedule.address] = None
-            if schedule.sources and not schedule.problem:
+            if not schedule.problem:
                 self.uncomputed[schedule.address] = None
         if self._is_releasable(schedule):
             self.releasable.add((0, *schedule.address))

@@ -5,7 +5,6 @@ remove the task first. Keys are computed and never stored.
 """
 
 from quorate.consensus.fsm.records.sorted_index import SortedIndex
-from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.task import Task
 from quorate.scheduling.policy.priority import PRIORITY_STEP_MS
 
@@ -28,8 +27,8 @@ def seq_in(number: int) -> int:
 def order_key(task: Task) -> int:
     """Return a task's sort key in its queue: the time it became ready, moved earlier for a higher priority."""
     if task.options is None and task.runtime is None:  # Inlined fast path.
-        return (wall_ms_of(task.ready_stamp) - task.priority * PRIORITY_STEP_MS) << SEQ_BITS | task.seq
-    return with_seq(wall_ms_of(task.ready_stamp) - priority_offset_of(task), task.seq)
+        return (task.ready_elapsed - task.priority * PRIORITY_STEP_MS) << SEQ_BITS | task.seq
+    return with_seq(task.ready_elapsed - priority_offset_of(task), task.seq)
 
 
 def priority_offset_of(task: Task) -> int:

@@ -88,7 +88,7 @@ def expire_one(store: Store) -> bool:
     """Delete one entry whose TTL or session has ended. Return False if there is none."""
     index = store.value_index
     expiring, orphans = index.expiring.head, index.orphans.head
-    if expiring and expiring[0][0] <= store.now.elapsed:
+    if expiring and expiring[0][0] <= store.age:
         key = expiring[0][1]
     elif orphans:
         key = orphans[0]
@@ -135,7 +135,7 @@ def _put(store: Store, change: PutValue) -> KvRecord | Refused:
         )
     if change.session and not is_alive(store, change.session):
         return reject("no_session.client", field="session", session=change.session)
-    until = store.now.elapsed + change.ttl_ms if change.ttl_ms else 0
+    until = store.age + change.ttl_ms if change.ttl_ms else 0
     return KvRecord(*_key(change), change.value, 0, 0, "", "", until, change.session, change.keep_versions)
 
 

@@ -96,7 +96,7 @@ def priority_inputs(store: Store, task: Task) -> PriorityInputs:
         task.namespace,
         task.queue,
         effective_priority(task),
-        store.wall_ms,
+        store.scheduling_ms,
         task.deadline_ms,
         runtime.latest_ms,
         expected_ms(store, task.current_handler),

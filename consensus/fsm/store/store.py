@@ -153,7 +153,18 @@ class Store(Tables):
 
     @property
     def wall_ms(self) -> int:
+        """The Unix time of the current log entry's timestamp."""
         return wall_ms_of(self.now.stamp)
+
+    @property
+    def scheduling_ms(self) -> int:
+        """The Unix time with which start times, deadlines and occurrences of schedules are compared."""
+        return max(0, wall_ms_of(self.now.stamp) - self.now.adjustments.setback_ms)
+
+    @property
+    def age(self) -> int:
+        """The cluster's monotonic time plus its downtime, in milliseconds. Delays and retention use it."""
+        return self.now.elapsed + self.now.adjustments.downtime_ms
 
     def attach(self, task: Task) -> None:
         """Add a new or retried task to the indexes that do not depend on its state.

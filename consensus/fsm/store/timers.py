@@ -1,7 +1,6 @@
 """In-memory index of task timers, rebuilt on restore.
 
-Invariant: a timer is removed as soon as it no longer applies. Cluster monotonic time and wall-clock time are never
-compared with each other.
+Invariant: a timer is removed as soon as it no longer applies. Times on different clocks are never compared.
 """
 
 from quorate.consensus.fsm.records.sort_keys import SEQ_BITS, SortedInts, seq_in, with_seq
@@ -18,18 +17,18 @@ class TaskTimers:
     def __init__(self) -> None:
         self.attempts: SortedInts = SortedIndex()
         """Timeouts of running attempts, in cluster monotonic time."""
-        self.retries: SortedInts = SortedIndex()
-        """Delayed retries, in cluster monotonic time."""
+        self.delays: SortedInts = SortedIndex()
+        """Delayed starts, retries and snoozes, by the age of the cluster."""
         self.starts: SortedInts = SortedIndex()
-        """Requested start times (`not_before`), in wall-clock time."""
+        """Requested start times (`not_before`), in scheduling time."""
         self.deadlines: SortedInts = SortedIndex()
-        """The deadlines at which a task is cancelled or gets the highest priority, in wall-clock time."""
+        """The deadlines at which a task is cancelled or gets the highest priority, in scheduling time."""
         self.totals: SortedInts = SortedIndex()
         """The timeouts that cover all attempts of a task together, in cluster monotonic time."""
         self.quiet_until = 0
         """Cluster monotonic time (ms) before which no timer is due, so that housekeeping can skip its checks.
 
-        It covers task timers, the removal of ended tasks and circuit breakers. It may be earlier than necessary,
+        It covers timeouts, the removal of ended tasks and circuit breakers. It may be earlier than necessary,
         because removing a timer does not update it.
         """
 
@@ -63,7 +62,7 @@ class TaskTimers:
     def _kind(self, task: Task) -> SortedInts:
         if task.state is RUNNING:
             return self.attempts
-        return self.retries if task.due_by_elapsed else self.starts
+        return self.delays if task.due_by_age else self.starts
 
 
 def _has_pending_deadline(task: Task) -> bool:

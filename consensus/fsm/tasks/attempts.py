@@ -112,6 +112,8 @@ def release(store: Store, command: MakeReady) -> Applied:
         restart_total_timeout(store, task)
     if command.not_before_ms is not None:
         task.not_before_ms = command.not_before_ms
+        if task.runtime is not None:
+            task.runtime.delay_until_age = 0
     transitions.enqueue(store, task, "released")
     return DONE
 

@@ -1,4 +1,4 @@
-"""Enforcement of task deadlines (wall-clock time) and total timeouts (cluster monotonic time).
+"""Enforcement of task deadlines (scheduling time) and total timeouts (cluster monotonic time).
 
 Invariant: housekeeping handles one task per step and continues in the next log entry if its budget runs out. A manual
 retry does not reset a deadline, so a deadline in the past applies again immediately.
@@ -54,7 +54,7 @@ def enforce_one_deadline(store: Store) -> bool:
 
     Return False if no deadline has been reached.
     """
-    seq = due_seq(store.timers.deadlines, store.wall_ms)
+    seq = due_seq(store.timers.deadlines, store.scheduling_ms)
     if seq is None:
         return False
     task = store.by_seq[seq]

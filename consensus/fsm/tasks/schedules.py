@@ -2,7 +2,8 @@
 
 Invariant: each occurrence (scheduled run) creates at most one task, because firing it is a compare-and-set on the
 schedule's version and next run time. The state machine decides what happens if the previous run is unfinished, but it
-never evaluates cron expressions or time zones. The `FireSchedule` command carries the next run time instead.
+never evaluates cron expressions or time zones. The `FireSchedule` command carries the next run time instead. If the
+scheduling time goes back, occurrences come due again, and those that have already fired create no task.
 """
 
 from collections.abc import Callable, Iterable
@@ -28,7 +29,7 @@ from quorate.consensus.protocol.commands import (
     reject,
 )
 from quorate.consensus.protocol.events import OccurrenceEvent
-from quorate.scheduling.cron.schedule import QueuedOccurrence
+from quorate.scheduling.cron.schedule import MAX_CLOCK_ERROR_MS, QueuedOccurrence, add_fired, fired_until_ms
 from quorate.scheduling.model.configs import apply_config
 from quorate.scheduling.model.task import NewTask, Retry, TaskId, TaskOptions
 from quorate.scheduling.model.types import MAX_MS
@@ -59,7 +60,8 @@ def set_schedule(store: Store, command: SetSchedule) -> Applied:
     if size > 0 and store.live_bytes + size > store.bounds.live_bytes:
         return reject("too_many_bytes", limit=store.bounds.live_bytes)
     if old is None:
-        new = ScheduleRecord(*address, command.spec, store.now.index, command.next_ms, store.now.stamp)
+        new = ScheduleRecord(*address, command.spec, store.now.index, 0, store.now.stamp)
+        _set_next(store, new, _checked_next_ms(store, command))
         store.schedules.put(address, new)
         store.attach_schedule(new)
         return DONE
@@ -68,7 +70,7 @@ def set_schedule(store: Store, command: SetSchedule) -> Applied:
     same_timing = (old.spec.rule, old.spec.zone) == (command.spec.rule, command.spec.zone) and old.next_ms
     old.spec, old.generation, old.set_stamp, old.problem = command.spec, store.now.index, store.now.stamp, ""
     if not same_timing:
-        old.next_ms = command.next_ms
+        _set_next(store, old, _checked_next_ms(store, command))
     store.attach_schedule(old)
     return DONE
 
@@ -104,8 +106,8 @@ def resume_schedule(store: Store, command: ResumeSchedule) -> Applied:
     if schedule.generation != command.generation:
         return reject("conflict", schedule=schedule.full_name)
     _begin_update(store, schedule)
-    schedule.paused, schedule.generation, schedule.next_ms = False, store.now.index, command.next_ms
-    schedule.problem = ""
+    schedule.paused, schedule.generation, schedule.problem = False, store.now.index, ""
+    _set_next(store, schedule, _checked_next_ms(store, command))
     store.attach_schedule(schedule)
     return DONE
 
@@ -119,21 +121,44 @@ def fire(store: Store, command: FireSchedule) -> Applied:
         return reject("decided.occurrence", schedule=schedule.full_name, next_ms=schedule.next_ms)
     if not _is_in_order(command):
         return reject("malformed.occurrence_order", field="next_ms")
-    if max(command.due_ms, command.fires_ms) > store.wall_ms:
-        return reject("too_early", fires_ms=command.fires_ms, now_ms=store.wall_ms)
-    if command.fires_ms > schedule.last_ms:  # A rule change can repeat an occurrence that already fired.
+    if max(command.due_ms, command.fires_ms) > store.scheduling_ms:
+        return reject("too_early", fires_ms=command.fires_ms, now_ms=store.scheduling_ms)
+    is_new = command.fires_ms and not fired_until_ms(schedule.fired_spans, command.fires_ms)
+    if is_new:
         occurrence = QueuedOccurrence(command.fires_ms, command.task, command.not_before_ms, command.priority_offset_ms)
         rejection = _apply_occurrence(store, schedule, occurrence, forced=False)
         if rejection is not None:
             return rejection
     _begin_update(store, schedule)
     schedule.next_ms, schedule.problem = command.next_ms, command.problem
-    schedule.last_ms = max(schedule.last_ms, command.fires_ms)
+    if command.due_ms:
+        _set_next(store, schedule, command.next_ms, max(command.due_ms, command.fires_ms))
+    if is_new:
+        schedule.last_ms, schedule.fired_spans = command.fires_ms, add_fired(schedule.fired_spans, command.fires_ms)
     schedule.missed += command.missed
     if command.missed:
         _emit(store, schedule, "missed", command.due_ms, command.missed)
     store.attach_schedule(schedule)
     return DONE
+
+
+def _checked_next_ms(store: Store, command: SetSchedule | ResumeSchedule) -> int:
+    error_ms = 0 if command.computed_ms is None else abs(command.computed_ms - store.scheduling_ms)
+    return command.next_ms if error_ms < MAX_CLOCK_ERROR_MS else 0
+
+
+def _set_next(store: Store, schedule: ScheduleRecord, next_ms: int, last_ms: int = MAX_MS) -> None:
+    """Set the next occurrence, or 0 if the one after `last_ms` is unknown, and record that earlier ones are done."""
+    done_ms = next_ms - 1 if next_ms else last_ms
+    schedule.next_ms, schedule.starts_ms = next_ms, min(store.wall_ms, done_ms + store.now.adjustments.setback_ms)
+
+
+def reset_next_occurrences(store: Store) -> None:
+    """Make the leader compute every next occurrence again, because the clocks were set back or have returned."""
+    for schedule in [schedule for schedule in store.schedules.records.values() if not schedule.paused]:
+        _begin_update(store, schedule)
+        schedule.next_ms, schedule.problem, schedule.generation = 0, "", store.now.index
+        store.attach_schedule(schedule)
 
 
 def trigger(store: Store, command: TriggerSchedule) -> Applied:
@@ -224,7 +249,7 @@ def _task_of(store: Store, schedule: ScheduleRecord, occurrence: QueuedOccurrenc
         occurrence_ms=occurrence.occurrence_ms,
         priority_offset_ms=occurrence.priority_offset_ms,
     )
-    since_ms = occurrence.occurrence_ms or store.wall_ms
+    since_ms = occurrence.occurrence_ms or store.scheduling_ms
     task = msgspec.structs.replace(
         spec.task,
         id=occurrence.task,
@@ -255,7 +280,7 @@ def _namespace_retry(store: Store, namespace: str) -> Retry | None:
 
 def validate_next(store: Store, schedule: ScheduleRecord) -> Refused | None:
     """Return why the task for a schedule's due run would be rejected, or None if it would not or no run is due."""
-    if schedule.paused or not 0 < schedule.next_ms <= store.wall_ms:
+    if schedule.paused or not 0 < schedule.next_ms <= store.scheduling_ms:
         return None
     task = _task_of(store, schedule, QueuedOccurrence(schedule.next_ms, NO_TASK, 0))
     plan = plan_submission(store, (task,), store.now.index, ())

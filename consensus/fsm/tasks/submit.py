@@ -30,6 +30,7 @@ from quorate.consensus.fsm.tasks.group_members import (
 )
 from quorate.consensus.fsm.tasks.transitions import enqueue, submit_held
 from quorate.consensus.protocol.commands import Applied, Done, FinishedDependency, Refused, RetryTask, Submit, reject
+from quorate.scheduling.model.options import TaskRuntime
 from quorate.scheduling.model.task import (
     TERMINAL_STATES,
     NewTask,
@@ -282,7 +283,7 @@ def _new_record(store: Store, new: NewTask, args: bytes, after: tuple[TaskId, ..
         new.priority,
         new.key,
         new.digest,
-        min(store.wall_ms + new.delay_ms, MAX_MS) if new.delay_ms else new.not_before_ms,
+        min(store.scheduling_ms + new.delay_ms, MAX_MS) if new.delay_ms else new.not_before_ms,
         new.deadline_ms,
         new.timeout_ms,
         after,
@@ -294,6 +295,7 @@ def _new_record(store: Store, new: NewTask, args: bytes, after: tuple[TaskId, ..
         store.now.stamp,
         State.HELD,
         options=new.options,
+        runtime=TaskRuntime(delay_until_age=store.age + new.delay_ms) if new.delay_ms else None,
     )
 
 
@@ -443,4 +445,4 @@ def revive_task(store: Store, task: Task, tombstone: Tombstone | None) -> None:
     reset_for_retry(task)
     task.peer, task.incarnation, task.result, task.error = "", 0, None, None
     task.ended_stamp = task.end_seq = task.due_ms = 0
-    task.due_by_elapsed = False
+    task.due_by_age = False

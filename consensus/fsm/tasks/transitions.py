@@ -82,14 +82,26 @@ def enqueue(store: Store, task: Task, kind: str) -> None:
     """
     if task.pending_dependencies:
         task.state = BLOCKED
-    elif task.not_before_ms > store.wall_ms:
-        task.state, task.due_ms, task.due_by_elapsed = SCHEDULED, task.not_before_ms, False
+    elif task.not_before_ms and (start := _pending_start(store, task)):
+        task.state, (task.due_ms, task.due_by_age) = SCHEDULED, start
     else:
-        task.state, task.due_ms, task.ready_stamp = READY, 0, store.now.stamp
-        update_boost(store, task)
+        _mark_ready(store, task)
     task.reason = ""
     store.enter(task)
     record_event(store, task, kind, "" if task.state is READY else str(task.state))
+
+
+def _pending_start(store: Store, task: Task) -> tuple[int, bool] | None:
+    """Return `due_ms` and `due_by_age` for a task whose delay or start time has not passed."""
+    if task.runtime is not None and (until := task.runtime.delay_until_age):
+        return (until, True) if until > store.age else None
+    return (task.not_before_ms, False) if task.not_before_ms > store.scheduling_ms else None
+
+
+def _mark_ready(store: Store, task: Task) -> None:
+    task.state, task.due_ms, task.due_by_age = READY, 0, False
+    task.ready_stamp, task.ready_elapsed = store.now.stamp, store.now.elapsed
+    update_boost(store, task)
 
 
 def submit_held(store: Store, task: Task) -> None:
@@ -103,15 +115,14 @@ def unblock(store: Store, task: Task) -> None:
     """Unblock a task whose dependencies have all ended."""
     store.tasks.touch(task.id)
     store.leave(task)
-    enqueue(store, task, "scheduled" if task.not_before_ms > store.wall_ms else "ready")
+    enqueue(store, task, "scheduled" if _pending_start(store, task) else "ready")
 
 
 def make_ready(store: Store, task: Task) -> None:
     """Move a scheduled task that is due to the ready queue."""
     store.tasks.touch(task.id)
     store.leave(task)
-    task.state, task.due_ms, task.due_by_elapsed, task.ready_stamp = READY, 0, False, store.now.stamp
-    update_boost(store, task)
+    _mark_ready(store, task)
     store.enter(task)
     record_event(store, task, "ready")
 
@@ -129,7 +140,7 @@ def start(store: Store, task: Task, peer: str, incarnation: int) -> None:
     task.state, task.peer, task.incarnation = RUNNING, peer, incarnation
     task.attempt, task.fence, task.started_stamp = task.started_attempts + 1, now.fence, now.stamp
     if task.timeout_ms:
-        task.due_ms, task.due_by_elapsed = now.elapsed + task.timeout_ms + store.bounds.attempt_grace_ms, True
+        task.due_ms = now.elapsed + task.timeout_ms + store.bounds.attempt_grace_ms
     store.enter(task)
     adjust_running(store, peer, 1)
     if store.breaker_index.tripped:
@@ -164,7 +175,7 @@ def stop(store: Store, task: Task) -> None:
             end_probe(store, task)
         if store.lock_index.by_lease or store.value_index.by_lease:
             store.orphan(attempt_lease(task))
-    task.due_ms, task.due_by_elapsed = 0, False
+    task.due_ms, task.due_by_age = 0, False
 
 
 def requeue(store: Store, task: Task, kind: str, detail: str) -> None:
@@ -206,7 +217,7 @@ def snooze(store: Store, task: Task, delay_ms: int, detail: str) -> None:
 
 def _schedule_attempt(store: Store, task: Task, delay_ms: int, kind: str, detail: str) -> None:
     stop(store, task)
-    task.state, task.due_ms, task.due_by_elapsed = SCHEDULED, store.now.elapsed + delay_ms, True
+    task.state, task.due_ms, task.due_by_age = SCHEDULED, store.age + delay_ms, True
     store.enter(task)
     record_event(store, task, kind, detail)
     task.peer, task.incarnation = "", 0
@@ -223,8 +234,8 @@ def park(store: Store, task: Task, detail: str) -> None:
 
 def start_failure_handler(store: Store, task: Task, detail: str) -> None:
     """Make a failed task ready to run its failure handler. The caller must have called `stop`."""
-    task.state, task.reason, task.ready_stamp = READY, "", store.now.stamp
-    update_boost(store, task)
+    task.reason = ""
+    _mark_ready(store, task)
     store.enter(task)
     record_event(store, task, "failing", detail)
     task.peer, task.incarnation = "", 0
@@ -259,6 +270,7 @@ def _end(store: Store, task: Task, state: State, detail: str) -> None:
     if task.runtime is not None:
         close_plan(task, "ended")
     task.state, task.ended_stamp, task.end_seq = state, now.stamp, now.end_seq
+    task.ended_age = max(0, store.age - now.adjustments.revoked_ms)
     record_event(store, task, str(state), detail)
     if store.checkpoints.records:
         start_retention(store, task.id, state)

@@ -48,6 +48,22 @@ class Expiry(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
     """The tickets of the revoked holders whose lease has ended although they still renew their sessions."""
 
 
+class ClockAdjustments(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
+    """The offsets that derive the cluster's age and its scheduling time from the timestamps of a log entry."""
+
+    downtime_ms: Ms = 0
+    """The total time without a leader. The cluster's age is its monotonic time plus this value."""
+    unconfirmed_ms: Ms = 0
+    """The part of the downtime that rests on a clock that may yet be corrected. It deletes nothing from disk."""
+    revoked_ms: Ms = 0
+    """The part of the downtime that a correction has disproved. Retention does not count it."""
+    setback_ms: Ms = 0
+    """How far the hosts' clocks, and with them the scheduling time, are behind the entry's timestamp."""
+
+
+NO_ADJUSTMENTS = ClockAdjustments()
+
+
 class LogEntry(msgspec.Struct, frozen=True, array_like=True):
     """A batch of operations with two timestamps.
 
@@ -59,6 +75,7 @@ class LogEntry(msgspec.Struct, frozen=True, array_like=True):
     first_of_term: bool
     ops: list[msgspec.Raw]
     expiry: Expiry | None = None
+    adjustments: ClockAdjustments = NO_ADJUSTMENTS
 
 
 class RecoveryEntry(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="recovery"):

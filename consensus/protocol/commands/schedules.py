@@ -24,6 +24,8 @@ class SetSchedule(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_f
     name: NamePart
     spec: ScheduleSpec
     next_ms: Ms
+    computed_ms: Ms | None = None
+    """The time from which `next_ms` was computed. If it is far from the cluster's, the leader computes it again."""
 
 
 class DeleteSchedule(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="schedule_drop"):
@@ -49,6 +51,8 @@ class ResumeSchedule(msgspec.Struct, frozen=True, array_like=True, forbid_unknow
     name: NamePart
     generation: Count
     next_ms: Ms
+    computed_ms: Ms | None = None
+    """See `SetSchedule.computed_ms`."""
 
 
 class FireSchedule(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="fire"):

@@ -6,7 +6,8 @@ restart, and proposals that their sender abandoned.
 
 Invariants:
 - Each entry is passed to the checkers once, in log order, with all its events, after some peer has applied it.
-- Neither the monotonic time nor the hybrid logical clock timestamp of entries ever decreases, even across leaders.
+- Neither the monotonic time nor the hybrid logical clock timestamp of entries decreases, even across leaders. The only
+  exception is the entry in which the timestamps catch up with a setback of the clocks.
 
 One log entry can hold several commands. Checkers cannot see the state between them, so they must accept any order of
 the changes within one entry.
@@ -48,7 +49,7 @@ from quorate.consensus.protocol.commands import (
     SetSchedule,
     TriggerSchedule,
 )
-from quorate.consensus.protocol.commands.entry import Expiry
+from quorate.consensus.protocol.commands.entry import NO_ADJUSTMENTS, ClockAdjustments, Expiry
 from quorate.consensus.protocol.events import Event, TaskEvent
 from quorate.netsim.checkers.core.checker import CheckTrigger
 from quorate.netsim.checkers.core.commits import CommitTracker
@@ -99,6 +100,7 @@ class _RawEntry(msgspec.Struct, frozen=True, array_like=True):
     first_of_term: bool
     ops: list[Op]
     expiry: Expiry | None = None
+    adjustments: ClockAdjustments = NO_ADJUSTMENTS
 
 
 class LedgerEntry(NamedTuple):
@@ -109,14 +111,18 @@ class LedgerEntry(NamedTuple):
         elapsed: Cluster monotonic time after the entry, in milliseconds.
         renewed: The value of `elapsed` at the current leader's first entry.
         silent: The client sessions that this entry records as silent.
-        wall_ms: Cluster wall-clock time after the entry.
+        scheduling_ms: The Unix time with which the entry compares start times, deadlines and occurrences.
+        age: The cluster's monotonic time plus its downtime.
+        set_back_at: The index of the last entry that set the scheduling time back, or undid that.
     """
 
     at: int
     elapsed: int
     renewed: int
     silent: list[str]
-    wall_ms: int
+    scheduling_ms: int
+    age: int
+    set_back_at: int
     commands: list[Command]
     events: list[Event]
     tasks: list[TaskEvent]
@@ -170,7 +176,8 @@ class Ledger:
         self._proposers: dict[str, _ProposerState] = {}
         self._events: dict[int, list[Event]] = {}
         self._published_index = FIRST_INDEX
-        self._elapsed = self._stamp = self._renewed = 0
+        self._elapsed = self._stamp = self._renewed = self._set_back_at = 0
+        self._adjustments = NO_ADJUSTMENTS
         self.readers: list[Callable[[LedgerEntry], None]] = []
         """Called for every log entry that has events or a command listed in `DECODED_COMMANDS`."""
 
@@ -206,14 +213,29 @@ class Ledger:
         events = self._events.pop(index, [])
         if commands or events or silent:
             tasks = [event for event in events if isinstance(event, TaskEvent)]
+            scheduling_ms = max(0, (self._stamp >> 16) - self._adjustments.setback_ms)
+            age = self._elapsed + self._adjustments.downtime_ms
             applied = LedgerEntry(
-                index, self._elapsed, self._renewed, silent, self._stamp >> 16, commands, events, tasks
+                index,
+                self._elapsed,
+                self._renewed,
+                silent,
+                scheduling_ms,
+                age,
+                self._set_back_at,
+                commands,
+                events,
+                tasks,
             )
             for read in self.readers:
                 read(applied)
 
     def _advance_time(self, index: int, entry: _RawEntry) -> None:
-        if entry.elapsed < self._elapsed or entry.stamp < self._stamp:
+        setback_ms, new_setback_ms = self._adjustments.setback_ms, entry.adjustments.setback_ms
+        is_settled = setback_ms and not new_setback_ms and entry.stamp < self._stamp
+        if setback_ms != new_setback_ms and not is_settled:
+            self._set_back_at = index
+        if entry.elapsed < self._elapsed or (entry.stamp < self._stamp and not is_settled):
             before, after = (self._elapsed, self._stamp), (entry.elapsed, entry.stamp)
             raise Violation(
                 self.name,
@@ -222,7 +244,7 @@ class Ledger:
                     f"to {after}"
                 ),
             )
-        self._elapsed, self._stamp = entry.elapsed, entry.stamp
+        self._elapsed, self._stamp, self._adjustments = entry.elapsed, entry.stamp, entry.adjustments
         if entry.first_of_term:
             self._renewed = entry.elapsed
 

@@ -1,19 +1,26 @@
-"""Check that one peer with a wrong wall clock cannot push log timestamps into the future.
+"""Check the cluster's clocks against simulation time while the hosts' wall clocks are wrong.
 
-Log timestamps never decrease, so such a jump would be permanent.
-
-Invariant: in a cluster with several voters, a timestamp may exceed the second-latest wall clock reading among the peers
-by at most the allowed skew. The latest reading is ignored because it may be the wrong one.
+Invariants:
+- In a cluster with several voters, a timestamp may exceed the second-latest wall clock reading among the peers by at
+  most the allowed skew. The latest reading is ignored because it may be the wrong one.
+- The cluster's age, which delays and retention use, advances with simulation time, also while all peers are down.
+  Only a wrong clock at a restart may change it, by a plausible downtime.
+- A brief jump far ahead never reaches the timestamps.
+- Once the clocks are right again, the scheduling time is not ahead of them.
 """
 
+from quorate.consensus.leader.clock import MAX_DOWNTIME_MS, MAX_JUMP_WAIT_MS
 from quorate.netsim.checkers.core.checker import CheckTrigger
+from quorate.netsim.scenario.operations import RATE_BOUND
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.world import World
-from quorate.scheduling.model.hlc import wall_ms_of
+from quorate.scheduling.model.hlc import EARLIEST_PLAUSIBLE_MS, wall_ms_of
 
 DRIFT_MS = 500
 """Allowance for how far another peer's clock may have drifted since it was last reported."""
+TOLERANCE_MS = 6_000
+"""Allowance for the skew of successive leaders."""
 
 
 class BoundedTimestamps:
@@ -52,3 +59,47 @@ class BoundedTimestamps:
 
     def end(self) -> None:
         """Do nothing. This checker has nothing left to verify when the simulation ends."""
+
+
+class ClusterTimeFollows:
+    name = "cluster_time_follows"
+    trigger = CheckTrigger.PERIODIC
+
+    def __init__(self, world: World) -> None:
+        self._world = world
+        self._first: tuple[float, int, int] | None = None
+        """The simulation time, the cluster's age and its Unix time when all peers first knew them."""
+
+    def step(self, host: SimHost) -> None:
+        peer, world = host.peer, self._world
+        assert peer is not None
+        time = peer.replica.cluster_time
+        if not (peer.raft.leading and time.is_measured and peer.machine.term == peer.raft.term):
+            return
+        if not self._first and not all(
+            each.peer and each.peer.replica.cluster_time.is_measured for each in world.live()
+        ):
+            return
+        self._first = self._first or (world.now, time.age(), time.wall_ms())
+        since, first_age, first_ms = self._first
+        passed_ms = (world.now - since) * 1000
+        has_jumped = any(each.clock.has_jumped for each in world.hosts.values())
+        restarts = sum([each.boot_id // 2 for each in world.hosts.values()])
+        allowed_ms = TOLERANCE_MS + passed_ms * RATE_BOUND + has_jumped * restarts * MAX_DOWNTIME_MS
+        if abs((aged_ms := time.age() - first_age) - passed_ms) > allowed_ms:
+            raise Violation(self.name, f"the cluster has aged by {aged_ms} ms in {passed_ms:.0f} ms")
+        ahead_ms = time.wall_ms() - max(first_ms, world.wall_start_ms) - passed_ms
+        if (
+            ahead_ms > allowed_ms + MAX_DOWNTIME_MS
+            and passed_ms < MAX_JUMP_WAIT_MS
+            and first_ms >= EARLIEST_PLAUSIBLE_MS
+        ):
+            raise Violation(self.name, f"the timestamps have followed a brief jump of {ahead_ms / 1000:.0f} s")
+
+    def end(self) -> None:
+        clocks_ms = [host.clock.wall_ms() for host in self._world.hosts.values()]
+        for host in self._world.live():
+            assert host.peer is not None
+            ahead_ms = host.peer.scheduling_ms() - max(clocks_ms)
+            if host.peer.raft.leading and ahead_ms > TOLERANCE_MS and min(clocks_ms) >= EARLIEST_PLAUSIBLE_MS:
+                raise Violation(self.name, f"the scheduling time is {ahead_ms} ms ahead of the corrected clocks")

@@ -41,13 +41,13 @@ class DeadlinesEnforced(LedgerChecker):
         for event in entry.tasks:
             if event.record.options is not None:
                 self._on_event(entry, event)
-        while self._deadlines and self._deadlines[0][0] <= entry.wall_ms:
+        while self._deadlines and self._deadlines[0][0] <= entry.scheduling_ms:
             at_ms, task = heapq.heappop(self._deadlines)
             if task in self._live:
                 raise Violation(
                     self.name,
                     (
-                        f"task {task} is still unfinished after log entry {entry.at}, {entry.wall_ms - at_ms} "
+                        f"task {task} is still unfinished after log entry {entry.at}, {entry.scheduling_ms - at_ms} "
                         "ms past its deadline"
                     ),
                 )
@@ -89,6 +89,6 @@ class DeadlinesEnforced(LedgerChecker):
         if event.state not in TERMINAL_STATES:
             return
         self._live.discard(task)
-        if event.kind == "cancelled" and event.detail == "deadline" and record.deadline_ms > entry.wall_ms:
-            early_ms = record.deadline_ms - entry.wall_ms
+        if event.kind == "cancelled" and event.detail == "deadline" and record.deadline_ms > entry.scheduling_ms:
+            early_ms = record.deadline_ms - entry.scheduling_ms
             raise Violation(self.name, f"log entry {entry.at} cancels task {task} {early_ms} ms before its deadline")

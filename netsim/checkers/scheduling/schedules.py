@@ -4,7 +4,8 @@ Invariants:
 - Each occurrence of a schedule creates at most one task.
 - Occurrences are processed in order and without gaps. Each one either fires or counts as missed.
 - An occurrence is missed only if it is late and the catch-up policy allows skipping it.
-- A schedule that is deleted after all faults have ended has processed all occurrences that were due.
+- A schedule that is deleted after all faults have ended has processed all occurrences that were due, and does not wait
+  for a time that a wrong clock has chosen.
 """
 
 from quorate.consensus.protocol.commands import (
@@ -19,7 +20,7 @@ from quorate.consensus.protocol.events import TaskEvent
 from quorate.netsim.checkers.core.ledger import Ledger, LedgerChecker, LedgerEntry
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.world import World
-from quorate.scheduling.cron.schedule import MAX_MISSED_COUNT, MISFIRE_GRACE_MS, ScheduleSpec
+from quorate.scheduling.cron.schedule import MAX_CLOCK_ERROR_MS, MAX_MISSED_COUNT, MISFIRE_GRACE_MS, ScheduleSpec
 
 DECIDED_WITHIN_MS = 4_000
 """A healthy cluster must start or skip a scheduled run within this time after it is due."""
@@ -37,7 +38,6 @@ class ScheduleModel:
         self.spec = spec
         self.generation = index
         self.next_ms = next_ms
-        self.last_ms = 0
         self.paused = False
         self.fired: set[int] = set()
 
@@ -55,6 +55,9 @@ class OccurrenceOnce(LedgerChecker):
         self._schedules: dict[str, ScheduleModel] = {}
 
     def read(self, entry: LedgerEntry) -> None:
+        for schedule in self._schedules.values():
+            if schedule.generation < entry.set_back_at and not schedule.paused:
+                schedule.generation, schedule.next_ms = entry.set_back_at, 0
         changed = set()
         for command in entry.commands:
             if isinstance(command, SetSchedule | DeleteSchedule):
@@ -91,31 +94,34 @@ class OccurrenceOnce(LedgerChecker):
         elif schedule is None:
             return
         elif isinstance(command, DeleteSchedule):
-            self._on_delete(name, schedule)
+            self._on_delete(entry, name, schedule)
         elif isinstance(command, PauseSchedule):
             if not schedule.paused:
                 schedule.paused, schedule.generation = True, entry.at
         elif isinstance(command, ResumeSchedule):
             if schedule.paused and command.generation == schedule.generation:
-                schedule.paused, schedule.generation, schedule.next_ms = False, entry.at, command.next_ms
+                schedule.paused, schedule.generation, schedule.next_ms = False, entry.at, _first_ms(entry, command)
         else:
             self._fire(entry, name, command, schedule)
 
     def _set(self, entry: LedgerEntry, name: str, command: SetSchedule, schedule: ScheduleModel | None) -> None:
         if schedule is None:
-            self._schedules[name] = ScheduleModel(command.spec, entry.at, command.next_ms)
+            self._schedules[name] = ScheduleModel(command.spec, entry.at, _first_ms(entry, command))
             return
-        if schedule.spec.rule != command.spec.rule:
-            schedule.next_ms = command.next_ms
+        if schedule.spec.rule != command.spec.rule or not schedule.next_ms:
+            schedule.next_ms = _first_ms(entry, command)
         schedule.spec, schedule.generation = command.spec, entry.at
 
     def _fire(self, entry: LedgerEntry, name: str, fire: FireSchedule, schedule: ScheduleModel) -> None:
         """Apply a `FireSchedule` command to the expected schedule state, unless the state machine would reject it."""
         if schedule.paused or fire.generation != schedule.generation or fire.due_ms != schedule.next_ms:
             return
-        if max(fire.due_ms, fire.fires_ms) > entry.wall_ms or not fire.next_ms:
+        if max(fire.due_ms, fire.fires_ms) > entry.scheduling_ms or not fire.next_ms:
             return
         every_ms = schedule.every_ms
+        if not fire.due_ms:  # The leader has computed the next occurrence again.
+            schedule.next_ms = fire.next_ms
+            return
         decided = (fire.next_ms - fire.due_ms) // every_ms
         if fire.missed < MAX_MISSED_COUNT and decided != fire.missed + bool(fire.fires_ms):
             raise Violation(
@@ -128,7 +134,7 @@ class OccurrenceOnce(LedgerChecker):
             )
         last_missed_ms = fire.next_ms - every_ms * (2 if fire.fires_ms else 1)
         late_ms = MISFIRE_GRACE_MS if not fire.fires_ms or schedule.spec.catch_up != "last" else 0
-        if fire.missed and last_missed_ms > entry.wall_ms - late_ms + MARGIN_MS:
+        if fire.missed and last_missed_ms > entry.scheduling_ms - late_ms + MARGIN_MS:
             raise Violation(
                 self.name,
                 (
@@ -136,18 +142,20 @@ class OccurrenceOnce(LedgerChecker):
                     "although it was not late enough to be skipped"
                 ),
             )
-        schedule.next_ms, schedule.last_ms = fire.next_ms, max(schedule.last_ms, fire.fires_ms)
+        schedule.next_ms = fire.next_ms
 
-    def _on_delete(self, name: str, schedule: ScheduleModel) -> None:
-        now_s = self._world.now
-        if not schedule.paused and (now_s - self._world.healed_at) * 1000 > DECIDED_WITHIN_MS:
-            late_ms = self._world.wall_start_ms + now_s * 1000 - schedule.next_ms
-            if late_ms > DECIDED_WITHIN_MS + schedule.every_ms:
-                raise Violation(
-                    self.name,
-                    (f"the run of schedule {name} that was due at {schedule.next_ms} is overdue by {late_ms:.0f} ms"),
-                )
+    def _on_delete(self, entry: LedgerEntry, name: str, schedule: ScheduleModel) -> None:
+        if not schedule.paused and (self._world.now - self._world.healed_at) * 1000 > DECIDED_WITHIN_MS:
+            late_ms = entry.scheduling_ms - schedule.next_ms
+            if not -MAX_CLOCK_ERROR_MS - schedule.every_ms <= late_ms <= DECIDED_WITHIN_MS + schedule.every_ms:
+                when = f"overdue by {late_ms} ms" if late_ms > 0 else f"still {-late_ms} ms away"
+                raise Violation(self.name, f"the run of schedule {name} that is due at {schedule.next_ms} is {when}")
         del self._schedules[name]
+
+
+def _first_ms(entry: LedgerEntry, command: SetSchedule | ResumeSchedule) -> int:
+    is_wrong = command.computed_ms is not None and abs(command.computed_ms - entry.scheduling_ms) >= MAX_CLOCK_ERROR_MS
+    return 0 if is_wrong else command.next_ms
 
 
 def _occurrence_of(event: TaskEvent) -> tuple[str, int] | None:

@@ -55,14 +55,15 @@ class DelaysEnforced(LedgerChecker):
     def __init__(self, record: ClientRecord, ledger: Ledger) -> None:
         super().__init__(ledger)
         self._delays_ms = record.delays_ms
-        self._starts_ms: dict[TaskId, int] = {}
+        self._start_ages: dict[TaskId, int] = {}
 
     def read(self, entry: LedgerEntry) -> None:
         for event in entry.tasks:
             if event.kind == "submitted" and self._delays_ms.get(event.task):
-                expected = self._starts_ms[event.task] = entry.wall_ms + self._delays_ms[event.task]
+                self._start_ages[event.task] = entry.age + self._delays_ms[event.task]
+                expected = entry.scheduling_ms + self._delays_ms[event.task]
                 if event.record.not_before_ms != expected:
                     actual = event.record.not_before_ms
                     raise Violation(self.name, f"task {event.task} has the start time {actual}, expected {expected}")
-            elif event.kind == "running" and entry.wall_ms < self._starts_ms.get(event.task, 0):
+            elif event.kind == "running" and entry.age < self._start_ages.get(event.task, 0):
                 raise Violation(self.name, f"log entry {entry.at} starts task {event.task} before its delay has passed")

@@ -8,8 +8,8 @@ from quorate.netsim.world.faults.base import EndFault, FaultKind
 if TYPE_CHECKING:
     from quorate.netsim.world.world import World
 
-MAX_JUMP_S = 1e9
-"""The largest wall clock jump that a scenario may request, in seconds (about 30 years)."""
+MAX_JUMP_S = 2e9
+"""The largest wall clock jump that a scenario may request, in seconds (enough to go back to 1970)."""
 
 
 class ClockJump(FaultKind):

@@ -47,6 +47,7 @@ FAULT_KINDS: dict[str, type[FaultKind]] = {
     "disk_error": disks.DiskError,
     "disk_full": disks.DiskFull,
     "clock_jump": clocks.ClockJump,
+    "clock_jump_all": clocks.ClockJump,
     "clock_rate": clocks.ClockRate,
 }
 

@@ -22,6 +22,7 @@ from quorate.consensus.execution.placement import NO_LOAD
 from quorate.consensus.peer import Peer
 from quorate.node.http.cluster.task_metrics import OTHER
 from quorate.node.http.connection_limits import ConnectionLimiter
+from quorate.node.http.monitoring.monitor import describe_clock_problem
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
 from quorate.node.http.service import HttpService
@@ -181,6 +182,11 @@ class PeerCollector(Collector):
             "quorate_clock_skew_seconds",
             "Offset of this peer's wall clock from the median of the voters' clocks",
             value=status.skew_ms / 1000,
+        )
+        yield GaugeMetricFamily(
+            "quorate_clock_implausible",
+            "1 while this peer's wall clock is unset or differs from the time that the cluster has kept",
+            value=bool(describe_clock_problem(self._peer)),
         )
         yield GaugeMetricFamily("quorate_feature_level", "Feature level of the cluster", value=status.level)
         yield GaugeMetricFamily(

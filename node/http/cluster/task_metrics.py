@@ -5,7 +5,7 @@ error types. Further values are counted as `other`.
 """
 
 from bisect import bisect_left
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
 from prometheus_client.core import CounterMetricFamily, HistogramMetricFamily, Metric
@@ -87,11 +87,14 @@ class TaskMetrics(Collector):
     The same pass over the events feeds `statistics`, which also counts replayed events.
     """
 
-    def __init__(self, peer_id: str, statistics: TaskStatistics, since_ms: int = 0) -> None:
-        """Ignore events before the Unix time `since_ms`, which a restarted peer replays from the log."""
+    def __init__(self, peer_id: str, statistics: TaskStatistics, started_ms: Callable[[], int] = lambda: 0) -> None:
+        """Ignore the events that a restarted peer replays from the log.
+
+        `started_ms` returns the Unix time at which the peer started, which changes if the clock is corrected.
+        """
         self._peer_id = peer_id
         self._statistics = statistics
-        self._since_stamp = since_ms << 16
+        self._started_ms: Callable[[], int] | None = started_ms
         # Prometheus does not see the increase with which a series first appears, so these series start at zero.
         self._finished = dict.fromkeys(sorted(TERMINAL_STATES), 0)
         self._wait_times: dict[Series, Histogram] = {}
@@ -101,7 +104,8 @@ class TaskMetrics(Collector):
         self._series: dict[Series, Series] = {}
 
     def on_events(self, events: Sequence[IndexedEvent]) -> None:
-        peer_id, since_stamp, finished = self._peer_id, self._since_stamp, self._finished
+        peer_id, finished = self._peer_id, self._finished
+        since_stamp = 0 if self._started_ms is None else self._started_ms() << 16
         if not events:
             self._statistics.reset()
         aggregate = self._statistics.observe
@@ -110,6 +114,7 @@ class TaskMetrics(Collector):
                 continue
             aggregate(event)
             if event.stamp >= since_stamp:
+                self._started_ms = None
                 if event.kind in finished:
                     finished[event.state] += 1
                 if event.peer == peer_id:

@@ -1,8 +1,10 @@
-"""Samples the values that have no events: the queue depth, and the counters of worker restarts and rejections."""
+"""Samples the values that have no events: the queue depth, the clock, worker restarts and rejections."""
 
 from collections import deque
 from collections.abc import Callable
 from typing import Final, NamedTuple
+
+import structlog
 
 from quorate.api.overview import DepthInfo
 from quorate.consensus.fsm import StateMachine
@@ -10,10 +12,13 @@ from quorate.consensus.peer import Peer
 from quorate.node.http.monitoring.statistics import TaskStatistics
 from quorate.node.http.overload import AdmissionControl
 from quorate.node.http.ports import HostStatus
+from quorate.scheduling.model.hlc import EARLIEST_PLAUSIBLE_MS, format_rfc3339
 
 SAMPLE_INTERVAL_S: Final = 1.0
 RECENT_S: Final = 300
 """The time for which worker restarts and rejected requests are reported as a health problem."""
+
+log = structlog.get_logger("quorate.clock")
 
 
 class Incidents(NamedTuple):
@@ -32,6 +37,7 @@ class Monitor:
         self._peer = peer
         self._admission = admission
         self._next_sample_at = 0.0
+        self._was_clock_wrong = False
         self._incidents = deque([Incidents(0, 0)], maxlen=round(RECENT_S / SAMPLE_INTERVAL_S))
 
     def sample_if_due(self) -> None:
@@ -40,6 +46,10 @@ class Monitor:
             return
         self._next_sample_at = now + SAMPLE_INTERVAL_S * 0.99  # The caller's timer may fire slightly early.
         self._incidents.append(self._count_incidents())
+        problem = describe_clock_problem(peer)
+        if problem and not self._was_clock_wrong:
+            log.warning("clock_implausible", problem=problem)
+        self._was_clock_wrong = bool(problem)
         if peer.status().ready:  # Otherwise the replica may show the depth at some time in the past.
             machine = peer.machine
             namespaces = {name: measure_depth(machine, name) for name in machine.live_namespaces}
@@ -52,6 +62,17 @@ class Monitor:
 
     def _count_incidents(self) -> Incidents:
         return Incidents(self.host_status().worker_restarts, sum(self._admission.rejections.values()))
+
+
+def describe_clock_problem(peer: Peer) -> str:
+    """Return why the time of this peer's host is implausible, or "" if it is not."""
+    host_ms, cluster_ms = peer.ports.clock.wall_ms(), peer.wall_ms()
+    if host_ms >= EARLIEST_PLAUSIBLE_MS and abs(host_ms - cluster_ms) <= peer.replica.cluster_time.tolerance_ms:
+        return ""
+    reading = f"The clock of peer {peer.id} shows {format_rfc3339(host_ms)}"
+    if host_ms < EARLIEST_PLAUSIBLE_MS:
+        return f"{reading}, so it has not been set."
+    return f"{reading}, but the cluster's own time is {format_rfc3339(cluster_ms)}."
 
 
 def measure_depth(machine: StateMachine, namespace: str | None) -> DepthInfo:

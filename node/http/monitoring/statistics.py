@@ -83,7 +83,7 @@ class TaskStatistics:
     def observe(self, event: TaskEvent) -> None:
         """Count an event. This runs for every task event on every peer, so it only increments pending counters."""
         stamp = event.stamp
-        if stamp >= self._next_stamp:
+        if not self._pending_ms << 16 <= stamp < self._next_stamp:
             self._begin_interval(stamp >> 16)
         counters = self._pending.get(event.namespace)
         if counters is None:
@@ -138,6 +138,8 @@ class TaskStatistics:
         return StatisticsInfo(step_ms / 1000, depth, total, infos)
 
     def _begin_interval(self, at_ms: int) -> None:
+        if at_ms < self._pending_ms:
+            self.reset()  # The clocks were set back, so the intervals lie in the future.
         self._flush()
         self._cluster.since_ms = min(self._cluster.since_ms, at_ms)
         self._pending_ms = at_ms - at_ms % _SHORTEST_STEP_MS

@@ -11,7 +11,7 @@ from typing import Final
 from quorate.api.overview import HealthProblemInfo
 from quorate.consensus.fsm import StateMachine
 from quorate.consensus.status import LAG_READY, PeerStatus
-from quorate.node.http.monitoring.monitor import RECENT_S
+from quorate.node.http.monitoring.monitor import RECENT_S, describe_clock_problem
 from quorate.node.http.overview.runbooks import DIRECTORY, RUNBOOKS
 from quorate.node.http.service import HttpService
 from quorate.node.security.authorization import Caller
@@ -74,6 +74,8 @@ def _check_cluster(status: PeerStatus, machine: StateMachine) -> Iterator[Findin
     for member in status.members:
         if member.connected and (member.replication_lag or 0) >= MAX_LAG_ENTRIES:
             yield "peer_lagging", f"Peer {member.id} is {member.replication_lag:,} log entries behind the leader."
+    if waiting := [s.full_name for s in machine.schedules.records.values() if machine.schedules.repeats_until_ms(s)]:
+        yield "clock_implausible", f"The clocks were set back, so the next runs of {_join(waiting)} have already fired."
     tripped = [
         f"{breaker.kind} {breaker.name}"
         for breaker in machine.breakers.values()
@@ -96,6 +98,8 @@ def _check_host(service: HttpService, status: PeerStatus) -> Iterator[Finding]:
     if abs(status.skew_ms) > MAX_SKEW_MS:
         direction = "ahead of" if status.skew_ms > 0 else "behind"
         yield "clock_skew", f"Peer {status.peer} is {abs(status.skew_ms) / 1000:,.1f} s {direction} the voters' median."
+    if problem := describe_clock_problem(service.peer):
+        yield "clock_implausible", problem
     if (expires_at := service.monitor.host_status().certificate_expires_at) is not None:
         days = (expires_at.timestamp() - service.peer.wall_ms() / 1000) / 86_400
         if days < CERTIFICATE_WARNING_DAYS:

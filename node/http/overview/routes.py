@@ -42,9 +42,8 @@ async def get_statistics(service: HttpService, request: HttpRequest) -> web.Stre
 async def summarize_failures(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     namespace = parse_namespace_filter(request)
     await request.permit.wait_for_read()
-    expired_seq, expired_ms = service.peer.replica.history_floor()
-    floor = expired_seq, max(expired_ms, service.peer.wall_ms() - FAILURE_WINDOW_MS)
-    summary = await service.failures(FailureQuery(namespace, floor, MAX_COUNTED_FAILURES, MAX_FAILURE_GROUPS))
+    floor, after_ms = service.peer.replica.history_floor(), service.peer.wall_ms() - FAILURE_WINDOW_MS
+    summary = await service.failures(FailureQuery(namespace, floor, MAX_COUNTED_FAILURES, MAX_FAILURE_GROUPS, after_ms))
     groups = [_render_group(group) for group in summary.groups]
     info = FailureSummaryInfo(summary.total, summary.total >= MAX_COUNTED_FAILURES, groups)
     return service.responses.json(encode(info))
@@ -59,7 +58,7 @@ async def get_health(service: HttpService, request: HttpRequest) -> web.StreamRe
 
 async def list_and_group_failures(history: HistoryList, query: FailureQuery) -> FailureSummary:
     """Summarize the failures of a history that cannot group them, such as that of a simulated peer."""
-    task_filter = TaskFilter(namespace=query.namespace, state=State.FAILED, ended_after_ms=query.floor[1])
+    task_filter = TaskFilter(namespace=query.namespace, state=State.FAILED, ended_after_ms=query.after_ms)
     return group_failures(await history(task_filter, SeqRange(), query.max_tasks, query.floor), query.max_groups)
 
 

@@ -19,6 +19,10 @@ class Runbook(NamedTuple):
 
 _READ_LOG: Final = Step("Read the peer's log on its host.", "journalctl -u quorate@PEER --since=-15min")
 _CHECK_NETWORK: Final = Step("Check the connections between the hosts.", "quorate doctor CLUSTER_FILE --peer PEER")
+_CHECK_CLOCK: Final = Step("Check the time and its synchronization on this peer's host.", "timedatectl status")
+_ENABLE_NTP: Final = Step(
+    "Enable synchronization if it is off. Schedules and deadlines need it.", "timedatectl set-ntp true"
+)
 _LIST_MEMBERS: Final = Step("Find out which peers are reachable and up to date.", "quorate member list")
 
 RUNBOOKS: Final = {
@@ -124,10 +128,20 @@ RUNBOOKS: Final = {
     "clock_skew": Runbook(
         "Clock is off",
         "warning",
-        "leadership.md",
+        "clocks.md",
+        [_CHECK_CLOCK, _ENABLE_NTP],
+    ),
+    "clock_implausible": Runbook(
+        "Clock is implausible",
+        "warning",
+        "clocks.md",
         [
-            Step("Check the time synchronization of this peer's host.", "timedatectl status"),
-            Step("Enable it if it is off. Schedules and deadlines use the wall clock.", "timedatectl set-ntp true"),
+            _CHECK_CLOCK,
+            _ENABLE_NTP,
+            Step(
+                "Without a time server, set every host's clock by hand.", "timedatectl set-time 'YYYY-MM-DD hh:mm:ss'"
+            ),
+            Step("If the hosts' time is right, do nothing. The cluster adopts it within an hour, without a restart."),
         ],
     ),
     "certificate_expiring": Runbook(

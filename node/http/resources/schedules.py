@@ -84,7 +84,7 @@ def render_schedule(schedule: ScheduleRecord, schedules: ScheduleQueries) -> Sch
         spec.jitter_ms / 1000,
         spec.overlap,
         spec.catch_up,
-        spec.window_ms / 1000,
+        None if spec.window_ms is None else spec.window_ms / 1000,
         spec.deadline_after_ms / 1000,
         schedule.paused,
         format_optional_time(0 if schedule.paused else schedule.next_ms),
@@ -159,7 +159,7 @@ async def list_occurrences(service: HttpService, request: HttpRequest) -> web.St
     index, headers = await prepare_read(service, request, query.get("consistency"))
     schedule = _find(service, namespace, name)
     rule, zone = _parse_rule(schedule.spec.rule), _load_zone(service, schedule.spec.zone)
-    after_ms = schedule.next_ms - 1 if schedule.next_ms and not schedule.paused else service.peer.wall_ms()
+    after_ms = schedule.next_ms - 1 if schedule.next_ms and not schedule.paused else service.peer.scheduling_ms()
     info = render_occurrences(schedule, rule, zone, after_ms, int(text))
     return service.responses.json(encode(info), index=index, headers=headers)
 
@@ -169,7 +169,7 @@ async def put_schedule(service: HttpService, request: HttpRequest) -> web.Stream
     namespace, name = _parse_address(request)
     body = decode(await request.json_body(), ScheduleRequest)
     rule, zone = _parse_rule(body.rule), _load_zone(service, body.zone)
-    window_ms = round(body.catch_up_window * 1000)
+    window_ms = None if body.catch_up_window is None else round(body.catch_up_window * 1000)
     if body.catch_up == "all" and not fits_window(rule, window_ms):
         raise invalid_field(
             "catch_up_window",
@@ -181,7 +181,7 @@ async def put_schedule(service: HttpService, request: HttpRequest) -> web.Stream
         require_config(config, service.peer.machine.configs, "task.config")
     template = _build_template(service, request, body, namespace)
     await check_handlers(service, (body.task,), ("task.",), request.timeout_s())
-    first_ms = next_ms(rule, zone, service.peer.wall_ms())
+    first_ms = next_ms(rule, zone, service.peer.scheduling_ms())
     if first_ms is None:
         raise invalid_field("rule", f"the schedule would never run: the rule {body.rule!r} has no future occurrence")
     spec = ScheduleSpec(
@@ -199,7 +199,9 @@ async def put_schedule(service: HttpService, request: HttpRequest) -> web.Stream
         ),
     )
     is_new = service.peer.machine.schedules.get(namespace, name) is None
-    index = await service.gateway.propose(SetSchedule(namespace, name, spec, first_ms), request.timeout_s())
+    index = await service.gateway.propose(
+        SetSchedule(namespace, name, spec, first_ms, service.peer.scheduling_ms()), request.timeout_s()
+    )
     return _respond(service, request, namespace, name, index, {}, status=201 if is_new else 200)
 
 
@@ -230,8 +232,8 @@ async def resume_schedule(service: HttpService, request: HttpRequest) -> web.Str
     await service.gateway.read_index(request.timeout_s())
     schedule = _find(service, namespace, name)
     rule, zone = _parse_rule(schedule.spec.rule), _load_zone(service, schedule.spec.zone)
-    first_ms = next_ms(rule, zone, service.peer.wall_ms()) or 0
-    command = ResumeSchedule(namespace, name, schedule.generation, first_ms)
+    first_ms = next_ms(rule, zone, service.peer.scheduling_ms()) or 0
+    command = ResumeSchedule(namespace, name, schedule.generation, first_ms, service.peer.scheduling_ms())
     return await _apply_and_respond(service, request, command, namespace, name)
 
 

@@ -51,12 +51,15 @@ def _explain_held(task: Task, _machine: StateMachine, _now: ClusterNow, info: Ex
     return f"the task was submitted{by} as held", f"release it with POST /v1/tasks/{task.id}/ready"
 
 
-def _explain_scheduled(task: Task, _machine: StateMachine, now: ClusterNow, info: ExplanationInfo) -> Sequence[str]:
-    if not task.due_by_elapsed:
+def _explain_scheduled(task: Task, machine: StateMachine, now: ClusterNow, info: ExplanationInfo) -> Sequence[str]:
+    if not task.due_by_age:
         info.until = info.expected_start = format_time(task.due_ms)
         return (f"the task is scheduled to start no earlier than {info.until}",)
-    left_s = max(0, task.due_ms - now.elapsed) / 1000
-    info.until = info.expected_start = format_time(now.wall_ms + max(0, task.due_ms - now.elapsed))
+    left_ms = max(0, task.due_ms - machine.adjustments.downtime_ms - now.elapsed)
+    left_s = left_ms / 1000
+    info.until = info.expected_start = format_time(now.wall_ms - machine.adjustments.setback_ms + left_ms)
+    if task.runtime is not None and task.runtime.delay_until_age == task.due_ms:
+        return (f"the task is scheduled to start no earlier than {info.until}",)
     last = read_timeline(task)[-1].kind
     if last == "requeued":
         return (f"attempt {task.attempt} was lost with its peer; the next attempt starts in {left_s:.1f} s",)

@@ -158,7 +158,7 @@ def _explain_no_suitable_peer(
 def _explain_no_free_peer(
     task: Task, machine: StateMachine, now: ClusterNow, eligibility: TaskExplanation, info: ExplanationInfo
 ) -> Sequence[str]:
-    reserving_peer = machine.reserving_peer(task, now.wall_ms)
+    reserving_peer = machine.reserving_peer(task, now.elapsed)
     info.blocked_by = BlockerInfo("no_free_peer", reserved_on=reserving_peer)
     parts = [f"the required resources are in use by other attempts: {_describe_blocked_peers(eligibility)}"]
     if reserving_peer:

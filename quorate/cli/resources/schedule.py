@@ -40,7 +40,7 @@ def schedule() -> None:
     "--catch-up-window",
     type=click.FloatRange(min=0),
     metavar="SECONDS",
-    help="Never run missed occurrences that are older than this.",
+    help="Never run missed occurrences that are older than this (default: no limit).",
 )
 @click.option(
     "--deadline-after",

@@ -22,7 +22,7 @@ class ScheduleOptions(TypedDict, total=False):
         jitter: Maximum random delay of each task, in seconds.
         overlap: What to do if an earlier run has not finished: "allow", "skip" (the default), "queue" or "replace".
         catch_up: Which missed occurrences still run: "none", "last" (the default) or "all".
-        catch_up_window: Maximum age of a missed occurrence that still runs, in seconds. Defaults to 3600.
+        catch_up_window: Maximum age of a missed occurrence that still runs, in seconds. Unlimited by default.
         deadline_after: Deadline of each task, in seconds after its scheduled time.
     """
 

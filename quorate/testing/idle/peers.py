@@ -148,7 +148,7 @@ def _delays_s(host: SimHost, serving: Mapping[str, Peer], renewed: Container[str
         yield (elapsed_due - elapsed) / 1000
     for due_ms in (wall_due, machine.schedules.next_ms()):
         if due_ms is not None:
-            yield (due_ms - leader.wall_ms()) / 1000
+            yield (due_ms - leader.scheduling_ms()) / 1000
     yield from (ttl_s for name, ttl_s in leader.leases.client_ttls_s().items() if name not in renewed)
 
 

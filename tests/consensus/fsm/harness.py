@@ -272,7 +272,7 @@ def check_invariants(machine: StateMachine) -> None:
     assert {peer: set(held) for peer, held in restored.running.items()} == {
         peer: set(held) for peer, held in store.running.items()
     }
-    for timers in ("attempts", "retries", "starts", "deadlines", "totals"):
+    for timers in ("attempts", "delays", "starts", "deadlines", "totals"):
         assert list(getattr(restored.timers, timers)) == list(getattr(store.timers, timers)), timers
     first = machine._housekeeper._earliest_due(machine._housekeeper._tracked)
     assert first is None or store.timers.quiet_until <= first, "a timer is due before quiet_until"

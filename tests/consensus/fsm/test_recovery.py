@@ -5,15 +5,15 @@ from pathlib import Path
 import pytest
 
 from quorate.consensus.fsm import SnapshotRestore, StateMachine
-from quorate.consensus.fsm.recovery import EPOCH_MS, FALLBACK_JUMP, LATEST_MS, token_floor
+from quorate.consensus.fsm.recovery import FALLBACK_JUMP, LATEST_MS, token_floor
 from quorate.consensus.protocol.codec import encode_entry, encode_recovery_entry
 from quorate.guards import FenceRejectedError, files
 from quorate.guards.fence import parse_fence
-from quorate.scheduling.model.hlc import next_stamp
+from quorate.scheduling.model.hlc import EARLIEST_PLAUSIBLE_MS, next_stamp
 from quorate.scheduling.model.types import MAX_MS
 
 DAY_MS = 86_400_000
-NOW_MS = EPOCH_MS + 700 * DAY_MS
+NOW_MS = EARLIEST_PLAUSIBLE_MS + 700 * DAY_MS
 
 
 def last_token(*entries: bytes) -> int:
@@ -35,7 +35,7 @@ def test_later_restore_of_same_data_starts_at_much_higher_token() -> None:
 
 def test_clock_that_is_behind_the_data_is_not_used() -> None:
     written = encode_entry(1, next_stamp(0, NOW_MS), False, [])
-    assert last_token(written, encode_recovery_entry(EPOCH_MS)) == token_floor(NOW_MS)
+    assert last_token(written, encode_recovery_entry(EARLIEST_PLAUSIBLE_MS)) == token_floor(NOW_MS)
 
 
 def test_tokens_still_jump_if_an_earlier_recovery_used_a_fast_clock() -> None:

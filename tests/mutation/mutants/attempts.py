@@ -140,11 +140,11 @@ def drop_retry_timer(patch: Patcher) -> None:
     add, remove = TaskTimers.add, TaskTimers.remove
 
     def add_others(self: TaskTimers, task: Task) -> None:
-        if self._kind(task) is not self.retries:
+        if self._kind(task) is not self.delays:
             add(self, task)
 
     def remove_others(self: TaskTimers, task: Task) -> None:
-        if self._kind(task) is not self.retries:
+        if self._kind(task) is not self.delays:
             remove(self, task)
 
     patch.setattr(TaskTimers, "add", add_others)

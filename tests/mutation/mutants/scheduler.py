@@ -15,6 +15,7 @@ from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.throttles import ThrottleIndex
 from quorate.consensus.fsm.store.timers import due_seq
 from quorate.consensus.fsm.tasks import deadlines, effects, eligibility, failures, leases, schedules, transitions
+from quorate.consensus.leader import clock
 from quorate.consensus.leader.clock import LeaderClock, SkewTracker
 from quorate.consensus.leader.cron import CronScheduler
 from quorate.consensus.protocol.commands import Applied, FireSchedule, PlannedRecovery, Refused
@@ -135,12 +136,38 @@ def ignore_leader_clock_skew(patch: Patcher) -> None:
     patch.setattr(SkewTracker, "own_from_median_ms", lambda *_: 0)
 
 
+def follow_clock_jumps_at_once(patch: Patcher) -> None:
+    """Timestamp entries with the hosts' time, however briefly it has jumped ahead."""
+    patch.setattr(clock, "MAX_JUMP_WAIT_MS", 0)
+
+
+def ignore_clock_setbacks(patch: Patcher) -> None:
+    """Keep the scheduling time ahead after the hosts' clocks have been set back."""
+    original = LeaderClock._follow_jump
+
+    def follow(self: LeaderClock, host_ms: int, own_ms: int, elapsed: int) -> int:
+        return own_ms if host_ms < own_ms else original(self, host_ms, own_ms, elapsed)
+
+    patch.setattr(LeaderClock, "_follow_jump", follow)
+
+
+def ignore_downtime(patch: Patcher) -> None:
+    """Stop delays and retention periods while the cluster has no leader."""
+    patch.setattr(LeaderClock, "_add_downtime", lambda *_, **__: None)
+
+
+def forget_fired_occurrences(patch: Patcher) -> None:
+    """Fire an occurrence again when the clocks have been set back."""
+    patch.setattr(schedules, "fired_until_ms", lambda *_: 0)
+
+
 def rewind_cluster_time_on_election(patch: Patcher) -> None:
     """Set the replicated monotonic clock, which drives leases and timers, back by a second after each election."""
     original_init = LeaderClock.__init__
 
-    def early(self: LeaderClock, clock: Any, elapsed: int, *rest: Any) -> None:
-        original_init(self, clock, max(0, elapsed - 1_000), *rest)
+    def early(self: LeaderClock, *arguments: Any) -> None:
+        original_init(self, *arguments)
+        self._elapsed = max(0, self._elapsed - 1_000)
 
     patch.setattr(LeaderClock, "__init__", early)
 

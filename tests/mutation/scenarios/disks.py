@@ -1,8 +1,8 @@
 """Scenarios in which a disk hangs or a peer restarts without a quorum."""
 
-from quorate.netsim.runner.play import play
 from quorate.netsim.scenario.operations import OutboxParams
 from quorate.netsim.scenario.scenario import Fault, Load, Operation, Scenario
+from tests.mutation.scenarios.harness import play_or_raise
 
 RESTART_AFTER_PAUSE = Scenario(
     name="a peer restarts alone just after a pause",
@@ -26,21 +26,16 @@ HUNG_LEADER, HUNG_FOLLOWER = (
 )
 
 
-def _play(scenario: Scenario) -> None:
-    if (violation := play(scenario).violation) is not None:
-        raise violation
-
-
 def leader_disk_hangs() -> None:
     """Block the leader's flushes for five seconds. It must step down."""
-    _play(HUNG_LEADER)
+    play_or_raise(HUNG_LEADER)
 
 
 def follower_disk_hangs() -> None:
     """Block a follower's flushes for five seconds. It must report that it is not ready."""
-    _play(HUNG_FOLLOWER)
+    play_or_raise(HUNG_FOLLOWER)
 
 
 def restart_alone_after_pause() -> None:
     """Cut the power before a peer has stored the commit of a pause. It must obey the pause without a quorum."""
-    _play(RESTART_AFTER_PAUSE)
+    play_or_raise(RESTART_AFTER_PAUSE)

@@ -15,6 +15,8 @@ from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.replica.settings import LeadershipSettings, PeerSettings
 from quorate.netsim.checkers import SETTLE_WITHIN_S, ClientRecord, InvariantMonitor, checkers_for_partial_run
 from quorate.netsim.checkers.core.liveness import detect_busy_loop
+from quorate.netsim.runner.play import play
+from quorate.netsim.scenario.scenario import Scenario
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.workers import HANDLER, SimWorkers
@@ -239,3 +241,8 @@ class ScenarioCluster:
     def _has_settled(self) -> bool:
         serves = any(host.peer is not None and host.peer.raft.ready_to_serve for host in self.world.live())
         return serves and not self._checkers.outstanding()
+
+
+def play_or_raise(scenario: Scenario) -> None:
+    if (violation := play(scenario).violation) is not None:
+        raise violation

@@ -87,6 +87,11 @@ CLOCK_AHEAD = Scenario(
     seconds=5.0,
     faults=(Fault(at=2.0, do="clock_jump", on=("leader",), amount=600.0),),
 )
+YEAR_AHEAD = Scenario(
+    name="all clocks jump a year ahead",
+    seconds=6.0,
+    faults=(Fault(at=3.0, do="clock_jump_all", for_s=2.0, amount=31_536_000.0),),
+)
 ALL_DIE = Scenario(
     name="all peers crash at once",
     seed=5,
@@ -368,6 +373,7 @@ INJECTED_BUGS = [
     InjectedBug("occurrence_once", scheduler.fire_without_advancing_schedule, CALENDAR),
     InjectedBug("occurrence_once", scheduler.skip_occurrences_missed_during_election, CALENDAR),
     InjectedBug("bounded_timestamps", scheduler.ignore_leader_clock_skew, CLOCK_AHEAD),
+    InjectedBug("cluster_time_follows", scheduler.follow_clock_jumps_at_once, YEAR_AHEAD),
     InjectedBug("monotonic_time", scheduler.rewind_cluster_time_on_election, LEADER_DIES),
     InjectedBug("histories_equal", bugs.skew_history_timestamps, QUIET),
     InjectedBug("saga_compensation", groups.compensate_in_forward_order, GROUPED),

@@ -40,6 +40,7 @@ def row(
         submitted_stamp=0,
         state=state,
         ended_stamp=end * SECOND,
+        ended_age=end * 1_000,
         result=result,
         end_seq=end,
     )

@@ -28,6 +28,7 @@ def ended(end: int) -> Task:
         FailureQuery(None, (40, 0), 1000, 10),
         FailureQuery("shop", (0, 70_000), 1000, 10),
         FailureQuery(None, (0, 0), 7, 10),
+        FailureQuery(None, (0, 0), 1000, 10, after_ms=50_000),
     ],
 )
 async def test_database_groups_like_the_in_memory_form(harness: HistoryHarness, query: FailureQuery) -> None:
@@ -38,7 +39,7 @@ async def test_database_groups_like_the_in_memory_form(harness: HistoryHarness, 
     history = await harness.reopen()
     selected = [
         task
-        for task in rows[max(query.floor[0], query.floor[1] // 1000) : 98]
+        for task in rows[max(query.floor[0], query.floor[1] // 1000, query.after_ms // 1000) : 98]
         if task.state is State.FAILED and query.namespace in (None, task.namespace)
     ]
     assert history.summarize_failures(query) == group_failures(selected[-query.max_tasks :], query.max_groups)

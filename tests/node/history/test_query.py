@@ -48,6 +48,7 @@ def rows(draw: st.DrawFn) -> list[Task]:
             "error": draw(MAYBE_ERROR),
             "submitted_stamp": draw(TIMES) << 16,
             "ended_stamp": draw(TIMES) << 16,
+            "ended_age": draw(TIMES),
         }
         tasks.append(msgspec.structs.replace(ended, **fields))
     return tasks

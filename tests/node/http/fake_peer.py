@@ -314,7 +314,7 @@ class FakePeer:
         self.leases = FakeLeases()
         self.keepalives = FakeKeepalives(self)
         self.proposer = SimpleNamespace(incarnation=1)
-        self.cluster_time = ClusterTime(lambda: self.machine, self.now)
+        self.cluster_time = ClusterTime(lambda: self.machine, self.now, 2_000)
         self.renewals = ClientRenewals(lambda: self.machine)
         self.peer_loads: dict[str, PeerLoad] = {}
         self.groups = FakeGroups(self)
@@ -406,6 +406,9 @@ class FakePeer:
 
     def wall_ms(self) -> int:
         return max(self.ports.clock.wall_ms(), self.machine.stamp >> 16)
+
+    def scheduling_ms(self) -> int:
+        return self.wall_ms()
 
     def status(self) -> PeerStatus:
         member = MemberStatus(ME, True, True, "voter", "open", 1, self.http, "", 4, 0, "1")

@@ -50,7 +50,7 @@ def test_ready_tasks_of_different_handlers_are_returned_in_one_priority_order(
     log = LogHarness()
     keys = []
     for number, (priority, handler, gap_ms) in enumerate(requests, start=1):
-        log.wall_ms += gap_ms
+        log.wait(gap_ms)
         log.submit(new(number, priority=priority, handler=handler))
         keys.append((log.wall_ms - priority * 10_000, number, handler))
     for handlers in (("g",), ("i", "g"), ("g", "h", "i", "g")):

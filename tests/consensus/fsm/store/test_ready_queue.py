@@ -124,7 +124,7 @@ def test_queue_is_ordered_by_ready_time_and_priority(requests: list[tuple[int, i
     open_peer(log)
     rows = {}
     for number, (priority, gap_ms) in enumerate(requests, start=1):
-        log.wall_ms += gap_ms
+        log.wait(gap_ms)
         log.submit(new(number, priority=priority))
         rows[number] = [log.wall_ms, priority]
     for _ in range(data.draw(st.integers(0, 4)) if rows else 0):
@@ -247,7 +247,7 @@ def test_low_priority_task_is_overtaken_only_for_bounded_time(priorities: list[i
     log = LogHarness()
     open_peer(log)
     log.submit(new(1, priority=-100))
-    log.wall_ms += MAX_OVERTAKE_MS + later_ms
+    log.elapsed += MAX_OVERTAKE_MS + later_ms
     for number, priority in enumerate(priorities, start=2):
         log.submit(new(number, priority=priority, deadline_ms=log.wall_ms))
     assert head(log.machine)[0] == id_of(1)

@@ -284,6 +284,6 @@ def test_history_pruning_cutoff_follows_row_and_age_limits() -> None:
     log.submit(new(2), new(3))
     log.cancel(2)
     log.cancel(3)
-    assert log.machine.history_floor() == (0, log.wall_ms - 7 * 24 * 3_600_000)
+    assert log.machine.history_floor() == (0, log.elapsed - 7 * 24 * 3_600_000)
     log.done(SetLimits(Limits(history_rows=2, history_ms=1_000)))
-    assert log.machine.history_floor() == (1, log.wall_ms - 1_000)
+    assert log.machine.history_floor() == (1, log.elapsed - 1_000)

@@ -39,7 +39,8 @@ async def test_attempts_of_other_peers_are_not_counted() -> None:
 
 async def test_events_replayed_after_a_restart_are_not_counted() -> None:
     peer, registry = FakePeer(), CollectorRegistry()
-    metrics = TaskMetrics(ME, TaskStatistics(peer.wall_ms), peer.wall_ms() + 5_000)
+    started_ms = peer.wall_ms() + 5_000
+    metrics = TaskMetrics(ME, TaskStatistics(peer.wall_ms), lambda: started_ms)
     registry.register(metrics)
     peer.subscribe(None, metrics.on_events)
     peer.fail(peer.put())

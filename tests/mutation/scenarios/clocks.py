@@ -1,0 +1,30 @@
+"""Scenarios in which all clocks jump, or the whole cluster is off."""
+
+from quorate.netsim.scenario.operations import ScheduleParams
+from quorate.netsim.scenario.scenario import Fault, Operation, Scenario
+from tests.mutation.scenarios.harness import play_or_raise
+
+EVERY_SECOND = Operation(at=2.0, do="set_schedule", via="a", key="s1", params=ScheduleParams())
+
+
+def clocks_jump_a_year_ahead() -> None:
+    """Set all clocks a year ahead for two seconds. The cluster must not follow."""
+    jump = Fault(at=3.0, do="clock_jump_all", for_s=2.0, amount=31_536_000.0)
+    play_or_raise(Scenario(name="a brief jump", seconds=6.0, faults=(jump,)))
+
+
+def clocks_are_corrected() -> None:
+    """Set all clocks an hour ahead until the cluster has followed. It must follow the correction too."""
+    jump = Fault(at=2.0, do="clock_jump_all", for_s=9.0, amount=3_600.0)
+    play_or_raise(Scenario(name="a corrected jump", seconds=12.0, faults=(jump,)))
+
+
+def clocks_go_back_past_occurrences() -> None:
+    """Set all clocks back to a time for which a schedule has already run. It must not run again."""
+    jump = Fault(at=10.0, do="clock_jump_all", amount=-7.0)
+    play_or_raise(Scenario(name="a setback", seconds=14.0, faults=(jump,), operations=(EVERY_SECOND,)))
+
+
+def site_is_off_for_a_minute() -> None:
+    """Stop all peers. The downtime must count towards the cluster's age."""
+    play_or_raise(Scenario(name="an outage", seconds=68.0, faults=(Fault(at=4.0, do="power_all", for_s=60.0),)))
