@@ -278,7 +278,8 @@ def test_members_without_workers_keep_the_quorum_and_their_schedules(tmp_path: P
         assert "workers_unavailable" in kinds
         assert "worker_start_failed" in cluster.log("a")
         assert "mine.save" in str(cluster.request("a", "GET", "/v1/schedules")[1])
-        assert cluster.task("a", task)["attempt"] == 0
+        # The leader may first assign the task to a session from before the restart, which must give it up.
+        eventually(lambda: cluster.task("a", task)["state"] == "ready", TIMEOUT_S)
         (tmp_path / "down").unlink()
         cluster.wait_until_ready()
         assert cluster.wait_for_task("a", task)["result"] == "saved"
