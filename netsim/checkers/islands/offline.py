@@ -124,7 +124,10 @@ class IslandRunsOnce:
     def _observe(self, host: SimHost) -> None:
         assert host.peer is not None
         members, before = host.peer.islands.island.members, self._islands.get(host.id)
-        if before is None or before.members != members or before.boot_id != host.boot_id:
+        # A peer still lists a member for a few seconds after a new partition has separated them.
+        links = self._world.network.links
+        is_split = any(links[host.id, other].blocked for other in members if (host.id, other) in links)
+        if before is None or before.members != members or before.boot_id != host.boot_id or is_split:
             self._islands[host.id] = ObservedIsland(host.boot_id, members, self._world.now)
 
     def _check(self, started_at: float, start: StartedAttempt) -> None:

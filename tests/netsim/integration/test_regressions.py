@@ -399,3 +399,21 @@ def test_only_voter_does_not_lead_in_a_term_that_a_power_loss_can_erase() -> Non
         """
     )
     assert play(scenario).violation is None
+
+
+def test_peers_of_an_island_that_has_just_split_are_not_checked_as_one_island() -> None:
+    """Each of b and d still lists the other, but they cannot communicate, so both may run the same key."""
+    scenario = parse_scenario(
+        """
+        seed: 7024
+        seconds: 14.0
+        conditions: {peers: 4}
+        faults:
+          - {at: 8.0, do: partition, on: [b, d], for_s: 7.0}
+          - {at: 12.0, do: partition, on: [d], for_s: 6.0}
+        operations:
+          - {at: 13.0, do: submit_outbox, via: d, key: twin}
+          - {at: 13.0, do: submit_outbox, via: b, key: twin}
+        """
+    )
+    assert play(scenario).violation is None
