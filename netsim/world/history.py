@@ -53,7 +53,8 @@ class SimHistory:
 
     def take_image(self) -> Callable[[], None]:
         """Copy the database, and return a function that puts the copy back. Call `restart` after that."""
-        image = {name: copy(value) for name, value in vars(self).items() if name not in ("_schedule", "_boot_id")}
+        environment = ("_schedule", "_boot_id", "flush_s", "hangs")
+        image = {name: copy(value) for name, value in vars(self).items() if name not in environment}
         return lambda: vars(self).update({name: copy(value) for name, value in image.items()})
 
     def _reindex(self) -> None:

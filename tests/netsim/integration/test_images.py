@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from quorate.consensus.protocol.commands import Refused
 from quorate.consensus.protocol.messages import DiskMark
 from quorate.consensus.raft.core.identity import MAX_RUNS
-from quorate.netsim.scenario.scenario import Conditions
+from quorate.netsim.scenario.scenario import Conditions, Fault
 from quorate.netsim.world.world import World
 from quorate.scheduling.model.task import TaskId
 from tests.netsim.cluster import cluster, has_session, leader_id, others, running, start_peers, submit, wait_for_reply
@@ -266,3 +266,11 @@ def test_new_process_replaces_one_that_is_connected_but_silent() -> None:
         assert "another process is still connected" in (leader.on_hello(hello) or "")
         world.run(wait_s)
     assert leader.on_hello(hello) is None
+
+
+def test_rollback_does_not_bring_back_a_disk_hang_that_has_ended() -> None:
+    world = cluster()
+    with world.with_fault(Fault(at=world.now, do="disk_hang", on=("c",))):
+        revert = world.take_image("c")
+    revert()
+    assert not world.hosts["c"].history.hangs
