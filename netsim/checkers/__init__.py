@@ -152,6 +152,8 @@ def raft_checkers(world: World, record: ClientRecord) -> list[Checker]:
         LeadershipConfirmed(world, record, commits, sent),
         LeasesHonored(world, record, event_log),
         Ledger(progress, event_log, logs, commits),
+        CommitsRemembered(world),
+        RollbacksDetected(world),
         OneResponse(world, record),
         NoFalseAlarm(),
         RevocationsHold(world),

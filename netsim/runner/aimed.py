@@ -21,6 +21,8 @@ Weighted = Sequence[tuple[float, T]]
 
 START_S = 1.0
 """Faults and operations start after this time, at about which the first leader is elected."""
+TAIL_S = 0.5
+"""Nothing new starts this long before the faults end, so that the last episode can unfold."""
 KEEP_PROBABILITY = 0.7
 """Probability that a seed uses a given moment, disruption or operation (swarm testing)."""
 DURATIONS_S: Weighted[tuple[float, float]] = ((2, (0.03, 0.8)), (1, (0.8, 2.5)))
@@ -29,7 +31,8 @@ SESSIONS = ("s1", "s2")
 
 MOMENTS: Weighted[str] = (
     (3, "batch.propose"), (2, "wal.append"), (1, "flush.submit"), (1, "flush.done"), (1, "commit.advance"),
-    (4, "member.change"), (2, "lease.expire"), (3, "keepalive.accept"), (1, "read.confirm"), (1, "session.renew"),
+    (4, "member.change"), (2, "lease.expire"), (2, "keepalive.accept"), (2, "keepalive.send"), (2, "session.renew"),
+    (1, "read.confirm"),
 )  # fmt: skip
 """The failpoints at which an episode can begin."""
 CONSEQUENCES: Weighted[str] = (
@@ -49,16 +52,16 @@ CAMPAIGN = _fault("campaign", "all")
 DISRUPTIONS: Weighted[tuple[Fault, ...]] = (
     # A new leader replaces the entries that the old one could not replicate.
     (4, (_fault("stall", "leader"), CAMPAIGN)),
-    (3, (_fault("stall", "leader"), _fault("disk_slow", "leader"), CAMPAIGN)),
+    (3, (_fault("stall", "leader"), _fault("disk_hang", "leader"), CAMPAIGN)),
     (2, (_fault("stall", "leader", "some"), _fault("disk_slow", "one"), CAMPAIGN)),
     # The old leader does not learn that it was replaced.
     (2, (_fault("partition", "leader"), CAMPAIGN)),
     (2, (_fault("freeze", "leader"), CAMPAIGN)),
-    (2, (_fault("starve", "leader"), CAMPAIGN)),
+    (3, (_fault("starve", "leader"), CAMPAIGN)),
     (1, (CAMPAIGN,)),
     (1, (_fault("transfer", ""),)),
     # Entries stay uncommitted.
-    (3, (_fault("disk_slow", "others"),)),
+    (3, (_fault("disk_hang", "others"),)),
     (2, (_fault("stall", "others", "trigger"),)),
     (1, (_fault("stall", "trigger"),)),
     (1, (_fault("disk_slow", "trigger"),)),
@@ -69,12 +72,15 @@ DISRUPTIONS: Weighted[tuple[Fault, ...]] = (
     (1, (_fault("stale_frames", "one"),)),
     (1, (_fault("power", "trigger"),)),
     (0.5, (_fault("kill", "trigger"),)),
+    (0.3, (_fault("restart_alone", "trigger"),)),
 )
 OPERATIONS: Weighted[str] = (
     (5, "open_session"), (4, "keepalive"), (0.3, "close_session"), (2, "reopen_peer_session"), (2, "read"),
 )  # fmt: skip
+CHANGES: Weighted[str] = ((17, "member"), (1.5, "wipe"), (1.5, "revert"))
+"""The faults that change the configuration. A seed uses one, because two could destroy a majority of the disks."""
 ROLES: Weighted[str] = ((3, "nonvoter"), (1, "voter"), (1, "out"))
-TOPOLOGIES: Weighted[tuple[int, int]] = ((14, (3, 0)), (1, (2, 0)), (2, (4, 1)), (1, (4, 0)), (2, (5, 0)))
+TOPOLOGIES: Weighted[tuple[int, int]] = ((18, (3, 0)), (1, (2, 0)), (2, (4, 1)), (1, (4, 0)), (2, (5, 0)))
 """The numbers of peers and spares. Small clusters are preferred because they run faster."""
 
 
@@ -92,8 +98,7 @@ def generate_aimed_scenario(seed: int, profile: Profile, conditions: Conditions,
     mix, gap_s = _subset(rng, OPERATIONS), 1.0 / rng.between(*profile.rate)
     operations = tuple(_operation(rng, at, _pick(rng, mix), ids) for at in _times(rng, gap_s, profile.seconds))
     moments, disruptions = _subset(rng, MOMENTS), _subset(rng, DISRUPTIONS)
-    # A wiped disk also changes the configuration. Together with a removal, it could destroy a majority of the disks.
-    change = _fault("wipe" if rng.with_probability(0.1) else "member", "one")
+    change = _fault(_pick(rng, CHANGES), "one")
     faults: list[Fault] = []
     for at in _times(rng, rng.between(*profile.fault_interval_s), profile.seconds):
         moment = _pick(rng, moments)
@@ -143,7 +148,7 @@ def _operation(rng: SeededEntropy, at: float, do: str, ids: tuple[str, ...]) -> 
 
 def _times(rng: SeededEntropy, mean_gap_s: float, seconds: float) -> Iterator[float]:
     at = START_S
-    while (at := at + rng.random() * 2.0 * mean_gap_s) < seconds:
+    while (at := at + rng.random() * 2.0 * mean_gap_s) < seconds - TAIL_S:
         yield round(at, 4)
 
 

@@ -127,6 +127,10 @@ class EarnedQuorums:
     def step(self, host: SimHost) -> None:
         assert host.peer is not None
         raft = host.peer.raft
+        acknowledged = self._acknowledged.get((host.id, raft.disk_id, raft.term), 0)
+        if raft.last_index < acknowledged and not host.was_reverted:
+            text = f"peer {host.id} has dropped log entry {acknowledged}, which it acknowledged to the current leader"
+            raise Violation(self.name, text)
         if not raft.leading:
             return
         key, voters = (host.id, raft.term), raft.config.voters.keys()
