@@ -27,6 +27,8 @@ from quorate.scheduling.model.task import Task, TaskId
 
 LIST_BYTES = 4 * 1024 * 1024
 """A listing ends with the task at which its payload exceeds this size."""
+SCAN_BYTES = 2 * 1024 * 1024
+MAX_END_SEQ = 2**63 - 1
 
 _BY_ID = "SELECT checksum, record FROM ended {} WHERE id = ?"
 _BY_KEY = """
@@ -137,6 +139,16 @@ class HistoryReader:
                 if limit_bytes <= 0:
                     return rows, rows[-1].end_seq
         return rows, upto_end
+
+    def scan(self) -> Iterator[list[Task]]:
+        """Yield all tasks in batches, and thereby verify their checksums. Each batch has its own transaction."""
+        after_end = 0
+        while after_end < MAX_END_SEQ:
+            rows, scanned_to = self.between(after_end, MAX_END_SEQ, SCAN_BYTES)
+            if scanned_to <= after_end:
+                raise corruption_error(self._path, "the stored tasks are out of order")
+            yield rows
+            after_end = scanned_to
 
     def query(self, task_filter: TaskFilter, window: SeqRange, limit: int, floor: tuple[int, int]) -> list[Task]:
         """Return up to `limit` matching tasks that have not expired, in the sort order that `window` specifies."""

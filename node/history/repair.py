@@ -17,9 +17,6 @@ from quorate.node.history.database import CorruptHistoryError, open_for_writing
 from quorate.node.history.reader import HistoryReader
 from quorate.node.history.writer import HistoryBatch, HistoryWriter
 
-BATCH_BYTES = 2 * 1024 * 1024
-MAX_END_SEQ = 2**63 - 1
-
 
 def remove_scratch_files(path: Path) -> None:
     """Delete what an interrupted rebuild of the database at `path` has left."""
@@ -51,16 +48,15 @@ def rebuild(path: Path, writer: HistoryWriter, *, may_lose_rows: bool, is_cancel
 
 def _copy_records(reader: HistoryReader, copy: HistoryWriter, is_cancelled: Callable[[], bool]) -> bool:
     """Copy the records up to the first damaged one, and return whether that was all of them."""
-    copied = after_end = 0
-    while after_end < MAX_END_SEQ:
-        try:
-            rows, scanned_to = reader.between(after_end, MAX_END_SEQ, BATCH_BYTES)
-        except CorruptHistoryError:
-            return False
-        if is_cancelled() or scanned_to <= after_end:
-            return False
-        copy.execute(HistoryBatch(rows, [], 0))
-        copied, after_end = copied + len(rows), scanned_to
+    copied = 0
+    try:
+        for rows in reader.scan():
+            if is_cancelled():
+                return False
+            copy.execute(HistoryBatch(rows, [], 0))
+            copied += len(rows)
+    except CorruptHistoryError:
+        return False
     # A row can also vanish from the table without an error, in which case no index agrees with the count.
     for index in ("ended_by_seq", "ended_by_handler"):
         with contextlib.suppress(CorruptHistoryError):

@@ -401,8 +401,12 @@ class SqliteHistory:
         This runs once after startup and detects a database from another cluster. With such a database, newly finished
         tasks would be skipped as duplicates, because their sequence numbers are already taken.
         """
+        try:
+            stored_id = self._loop_reader.id_at(row.end_seq)
+        except CorruptHistoryError as damage:
+            self._report(damage)  # Raising would stop the peer, and with it the repair, at every start.
+            return
         self._replay_checked = True
-        stored_id = self._loop_reader.id_at(row.end_seq)
         if stored_id is not None and stored_id != row.id:
             raise corruption_error(
                 self._path,
@@ -470,6 +474,9 @@ class SqliteHistory:
                 self._is_counted = True
                 self._integrity_reader.check_integrity()
                 self._verified.set()
+                for _rows in self._integrity_reader.scan():  # SQLite does not know the checksums of the records.
+                    if self._closed:
+                        return
             except HistoryError as error:
                 if not self._closed and "interrupted" not in str(error):
                     self._report(error)

@@ -25,11 +25,14 @@ from quorate.api.cluster import LIVEZ, METRICS, OPENAPI, READYZ, STATUS
 from quorate.api.endpoint import Endpoint
 from quorate.api.overview import HEALTH
 from quorate.api.shards import PRINCIPAL_HEADER, SHARD_HEADER
+from quorate.consensus.intake.tasks import HISTORY_INCOMPLETE
 from quorate.consensus.peer import Peer
+from quorate.consensus.protocol.commands import Unknown
 from quorate.consensus.protocol.ports import NoDescriptorError
 from quorate.consensus.protocol.revocations import is_certificate_revoked
 from quorate.consensus.status import ReadinessCheck
 from quorate.node.admission.errors import ProblemError, forbidden, invalid_field, problem_from_outcome
+from quorate.node.history.database import CorruptHistoryError
 from quorate.node.http import audit
 from quorate.node.http.authentication import ANONYMOUS, Authenticator
 from quorate.node.http.cluster.metrics import PeerCollector, RequestMetrics
@@ -332,6 +335,11 @@ class HttpServer:
         except AccessDeniedError as denial:
             status = 403
             raise forbidden(denial) from None
+        except CorruptHistoryError:  # The lookup has started a repair. It may have followed a committed write.
+            outcome = HISTORY_INCOMPLETE if raw.method == "GET" else Unknown("this peer is repairing its task history")
+            failure = problem_from_outcome(outcome)
+            status = failure.status
+            raise failure from None
         finally:
             permit.release()
             audit.record(route.endpoint, principal, request.path_param, status)

@@ -16,11 +16,8 @@ from aiohttp import web
 
 from quorate.api import tasks as api
 from quorate.consensus.fsm import LAST_SEQ, SeqRange, TaskFilter, payload_bytes
-from quorate.consensus.intake.tasks import HISTORY_INCOMPLETE
 from quorate.consensus.protocol.events import TaskEvent
 from quorate.consensus.replica.reactor import IndexedEvent
-from quorate.node.admission.errors import problem_from_outcome
-from quorate.node.history.database import CorruptHistoryError
 from quorate.node.history.reader import LIST_BYTES
 from quorate.node.http.consistency import prepare_read
 from quorate.node.http.fanout.listing import list_positions, merge_shards
@@ -134,10 +131,7 @@ async def find_ended_tasks(service: HttpService, task_filter: TaskFilter, window
     """
     found: list[Task] = []
     while len(found) < limit and sum(map(payload_bytes, found)) <= 2 * service.settings.limits.page_bytes:
-        try:
-            rows = await service.history(task_filter, window, limit, service.peer.replica.history_floor())
-        except CorruptHistoryError:
-            raise problem_from_outcome(HISTORY_INCOMPLETE) from None
+        rows = await service.history(task_filter, window, limit, service.peer.replica.history_floor())
         await service.admission.background.enter()  # The caller renders the rows on the event loop.
         found += [row for row in rows if row.id not in service.peer.machine.tasks]
         if len(rows) < limit and sum(map(payload_bytes, rows)) <= LIST_BYTES:

@@ -169,3 +169,23 @@ async def test_lost_row_is_fatal_without_other_peers(harness: HistoryHarness) ->
     assert "is corrupt" in str(harness.failures[0])
     assert history.unavailable_reason()
     assert harness.file.read_bytes() == before
+
+
+async def test_changed_record_is_found_before_a_lookup_needs_it(harness: HistoryHarness) -> None:
+    write_rows(harness.file)
+    with closing(sqlite3.connect(harness.file)) as connection, connection:
+        connection.execute("UPDATE ended SET checksum = checksum + 1 WHERE end_seq = 300")
+    history = harness.open(has_other_copies=True)
+    await wait_for_repair(history)
+    assert (history.find(ROWS[299].id), history.last_end(), harness.failures) == (None, 0, [])
+
+
+async def test_replay_of_a_task_on_a_damaged_page_does_not_prevent_the_repair(harness: HistoryHarness) -> None:
+    write_rows(harness.file)
+    damage_page(harness.file, "ended", erase)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(SqliteHistory, "_run_integrity_check", lambda _self: None)
+        history = harness.open(has_other_copies=True)
+    history.append(7, ROWS[-1:])
+    await wait_for_repair(history)
+    assert (history.last_end(), harness.failures) == (0, [])

@@ -7,6 +7,7 @@ import pytest
 
 from quorate.consensus.fsm import SeqRange, TaskFilter
 from quorate.consensus.protocol.commands import Cancel
+from quorate.node.history.database import CorruptHistoryError
 from quorate.node.http import HttpLimits, HttpSettings
 from quorate.scheduling.model.lifecycle import EVENT_DESCRIPTIONS
 from quorate.scheduling.model.task import State, Task, TaskId
@@ -49,6 +50,17 @@ async def test_stale_read_does_not_omit_tasks_that_may_be_missing_from_the_histo
     site.peer.history_complete = False
     status, data = await site.get(f"{path}?consistency=stale")
     assert (status, data["type"].rpartition(":")[2]) == (503, "history_incomplete")
+
+
+async def test_lookup_that_finds_damage_is_not_an_internal_error(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    def find(_task: TaskId) -> None:
+        raise CorruptHistoryError("the history is corrupt", "a stored task does not match its checksum")
+
+    monkeypatch.setattr(site.peer, "find", find)
+    status, data = await site.get("/v1/tasks/01J00000000000000000000000")
+    assert (status, data["type"].rpartition(":")[2]) == (503, "history_incomplete")
+    async with site.http.post("/v1/tasks", json={"handler": "builtin.echo"}) as response:
+        assert (response.status, (await response.json(content_type=None))["outcome"]) == (504, "unknown")
 
 
 async def test_requests_are_not_served_until_the_log_is_replayed(site: Site) -> None:
