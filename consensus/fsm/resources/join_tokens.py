@@ -30,14 +30,13 @@ UNKNOWN_TOKEN = reject("unknown_join_token", field="token")
 def create(store: Store, command: CreateJoinToken) -> Applied:
     if command.name in store.join_tokens.records:
         return reject("join_token_exists", field="name", name=command.name)
-    expired = [
-        name for name, known in store.join_tokens.records.items() if known.until_ms + RETENTION_MS <= store.wall_ms
-    ]
+    now_ms = store.scheduling_ms
+    expired = [name for name, known in store.join_tokens.records.items() if known.until_ms + RETENTION_MS <= now_ms]
     if len(store.join_tokens.records) - len(expired) >= MAX_TOKENS:
         return reject("too_many_join_tokens", limit=MAX_TOKENS)
     for name in sorted(expired):
         store.join_tokens.drop(name)
-    until = store.wall_ms + command.ttl_ms
+    until = now_ms + command.ttl_ms
     record = JoinTokenRecord(command.name, command.secret, command.uses, until, command.role, command.principal)
     store.join_tokens.put(record.name, record)
     return Done([str(until)])
@@ -58,9 +57,9 @@ def join(store: Store, command: Join) -> Applied:
     token = store.join_tokens.records.get(command.name)
     if token is None or not compare_digest(token.secret, command.secret):
         return UNKNOWN_TOKEN
-    if (peer := joined_peer_id(token, command.joiner)) and token.until_ms + RETENTION_MS > store.wall_ms:
+    if (peer := joined_peer_id(token, command.joiner)) and token.until_ms + RETENTION_MS > store.scheduling_ms:
         return Done([peer, token.role])
-    if token.until_ms <= store.wall_ms:
+    if token.until_ms <= store.scheduling_ms:
         return reject("join_token_expired", field="token")
     if len(token.joined) >= token.uses:
         return reject("join_token_exhausted", field="token")
@@ -84,9 +83,10 @@ def _is_taken(store: Store, peer: str) -> bool:
 
 
 def accepts_joins(store: Store, wall_ms: int) -> bool:
-    """Return whether any token allows a peer to start or resume joining at the given Unix time."""
+    """Return whether any token allows a peer to start or resume joining at the given timestamp (Unix ms)."""
+    now_ms = wall_ms - store.now.adjustments.setback_ms
     return any(
-        token.until_ms + (RETENTION_MS if token.joined else 0) > wall_ms for token in store.join_tokens.records.values()
+        token.until_ms + (RETENTION_MS if token.joined else 0) > now_ms for token in store.join_tokens.records.values()
     )
 
 

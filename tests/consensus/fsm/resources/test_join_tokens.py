@@ -3,7 +3,9 @@
 from hashlib import sha256
 
 from quorate.consensus.fsm.resources.join_tokens import MAX_TOKENS, RETENTION_MS
+from quorate.consensus.protocol.codec import encode_entry
 from quorate.consensus.protocol.commands import CreateJoinToken, Join, RevokeJoinToken
+from quorate.consensus.protocol.commands.entry import ClockAdjustments
 from tests.consensus.fsm.harness import LogHarness, check_invariants, copy_of
 
 HOUR_MS = 3_600_000
@@ -53,6 +55,17 @@ def test_token_stops_admitting_connections_when_it_expires_without_a_log_entry()
     (until,) = create_token(log)
     assert log.machine.accepts_joins(int(until) - 1)
     assert not log.machine.accepts_joins(int(until))
+
+
+def test_token_created_after_the_clocks_were_set_back_keeps_its_ttl() -> None:
+    log, adjustments = LogHarness(), ClockAdjustments(setback_ms=240 * HOUR_MS)
+    ahead_ms = log.wall_ms + adjustments.setback_ms
+    create = log.op(CreateJoinToken("monday", secret("monday"), 1, HOUR_MS, "nonvoter", "client/admin"))
+    log.raw(encode_entry(log.elapsed, ahead_ms << 16, False, [bytes(create)], adjustments=adjustments))
+    assert log.machine.accepts_joins(ahead_ms + HOUR_MS - 1)
+    assert not log.machine.accepts_joins(ahead_ms + HOUR_MS)
+    log.wait(HOUR_MS)  # The timestamps now follow the setback.
+    log.rejected(join_command("first", "d"), "join_token_expired", "token")
 
 
 def test_wrong_secret_and_revoked_token_are_rejected() -> None:
