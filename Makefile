@@ -91,8 +91,8 @@ mutate-raft: .venv/.mutation-installed ## test generated mutants of consensus/ra
 stock: venv ## compare unmodified PySyncObj with Quorate on the same simulator seeds
 	@$(BIN)/python -m tests.netsim.stock --seeds 100
 
-formats: venv ## record this version's file formats as compatibility fixtures
-	@$(BIN)/python -m tests.formats
+formats: venv ## record the file formats as test fixtures; for a release, pass RELEASE=x.y.z
+	@$(BIN)/python -m tests.formats $(RELEASE)
 
 clean: ## remove caches and build output, but keep .venv and data directories
 	@rm -rf build dist .import_linter_cache .mypy_cache .pytest_cache .ruff_cache .hypothesis

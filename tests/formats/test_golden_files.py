@@ -1,4 +1,4 @@
-"""Checks that this version reads the golden files of every version. `make formats` adds those of a new release."""
+"""Checks that this version reads the golden files of every version. `make formats` records them."""
 
 from pathlib import Path
 

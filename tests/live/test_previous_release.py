@@ -1,6 +1,6 @@
 """Test a cluster that mixes peers of the previous release and of the current code, as during a rolling upgrade.
 
-Until a release exists, the test uses the last commit that added samples of the data formats (`make formats`).
+Until a release exists, the test uses the last commit that recorded samples of the data formats (`make formats`).
 """
 
 import shutil
@@ -17,7 +17,7 @@ VERSION = "0.0.1"
 """The version assigned to the old code, so that the test can verify which code is running."""
 
 
-FORMAT_FIXTURES = "tests/formats/golden/*/commands.json"
+FORMAT_FIXTURES = "tests/formats/golden"
 
 
 def git(*arguments: str) -> bytes:
@@ -30,10 +30,10 @@ def git(*arguments: str) -> bytes:
 def previous_revision() -> str:
     """Return the git revision to treat as the previous release, or "" if the git history is unavailable.
 
-    This is the latest release tag. If there is none, it is the last commit that added samples of the data formats.
+    This is the latest release tag. If there is none, it is the last commit that recorded the data formats.
     """
     tags = git("tag", "--list", "v*", "--merged", "HEAD", "--no-contains", "HEAD", "--sort=-version:refname")
-    fixture_commit = git("log", "-1", "--format=%H", "--no-renames", "--diff-filter=A", "--", FORMAT_FIXTURES)
+    fixture_commit = git("log", "-1", "--format=%H", "--", FORMAT_FIXTURES)
     return next(iter([*tags.decode().split(), *fixture_commit.decode().split()]), "")
 
 
