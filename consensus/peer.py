@@ -340,7 +340,7 @@ class Peer:
 
     @property
     def superseded(self) -> str:
-        """The explanation for clients if a recovery or a restore has replaced this cluster, and otherwise ""."""
+        """See `Replica.superseded`."""
         return self.replica.superseded
 
     @property

@@ -1,4 +1,4 @@
-"""Explain TLS failures that an expired certificate or a wrong clock causes. The two cannot be told apart.
+"""Explain TLS failures that an expired certificate or a wrong clock causes. The errors are identical.
 
 Invariant: a certificate that is fetched without verification is used only in the text of an error.
 """

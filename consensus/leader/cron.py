@@ -168,10 +168,8 @@ class CronScheduler:
             self._replica.propose(command, now + PROPOSAL_TIMEOUT_S, on_outcome)
 
     def _next_after_last(self, schedule: ScheduleRecord) -> int | None:
-        zone, after_ms = (
-            self._replica.ports.zones(schedule.spec.zone),
-            min(schedule.starts_ms, self._leader.scheduling_ms()),
-        )
+        zone = self._replica.ports.zones(schedule.spec.zone)
+        after_ms = min(schedule.starts_ms, self._leader.scheduling_ms())
         try:
             return None if zone is None else next_occurrence_ms(_parse_cached(schedule.spec.rule), zone, after_ms)
         except ValueError:

@@ -58,7 +58,7 @@ class StateCounters(msgspec.Struct, array_like=True, gc=False):
     reconciled: Count = 0
     """The last value of the counter that numbers network partitions, conflicts and conflict resolution tasks."""
     clients_renewed: Ms = 0
-    """Cluster monotonic time (ms) of the current leader's first entry, from which client sessions get a full TTL."""
+    """Cluster monotonic time (ms) of the current leader's first entry, which gives responsive clients a full TTL."""
     failures: Count = 0
     """Number of peer failures recorded."""
     level: Count = 1

@@ -72,7 +72,7 @@ class Ownership:
         self._suspects: set[str] = set()
         self._lagging: set[str] = set()
         """The shards that, as far as is known, have not recorded this group or a namespace that they received."""
-        self._strangers: set[str] = set()
+        self._mislisted: set[str] = set()
         """The shards whose listed peers are, according to their latest report, not the group that serves the shard."""
         self._group_checks = 0
         self._wakeup = asyncio.Event()
@@ -163,12 +163,12 @@ class Ownership:
         if not self._is_serving(record):
             return [self._describe_inactive()]
         self._refresh()
-        strangers = [
+        mislisted = [
             f"the peers that the cluster file of {self._peer.id} lists for shard {shard!r} are not the Raft group that "
             f"serves it; {REPLACEMENT_REMEDY}"
-            for shard in sorted(self._strangers)
+            for shard in sorted(self._mislisted)
         ]
-        return [*strangers, *map(self._describe, self._differences[:MAX_PROBLEMS])]
+        return [*mislisted, *map(self._describe, self._differences[:MAX_PROBLEMS])]
 
     def check_ready(self) -> ReadinessCheck:
         """Fail while a new shard has nothing to serve. A later conflict does not take a peer out of service."""
@@ -340,7 +340,7 @@ class Ownership:
         if record is None or self._peer.retirement:
             return
         moves = {name: (self._recorded(name), self._wanted(name)) for name in self._movable()}
-        shards, self._suspects = self._suspects | self._strangers, set()
+        shards, self._suspects = self._suspects | self._mislisted, set()
         shards |= {wanted if owner == record.name else owner for owner, wanted in moves.values()}
         is_serving = self._is_serving(record)
         if not is_serving:
@@ -356,7 +356,7 @@ class Ownership:
         accepted = {shard: report for shard, report in reports.items() if self._accept(shard, report, record)}
         await self._copy_reports(list(accepted.values()), self._settings.peers.keys() - {record.name, *others}, record)
         groups = (self.record or record).groups
-        self._strangers = {shard for shard, report in accepted.items() if report.group != _render_group(groups[shard])}
+        self._mislisted = {shard for shard, report in accepted.items() if report.group != _render_group(groups[shard])}
         if not is_serving:
             is_complete = len(accepted) == len(reports if self._settings.bootstrap else others)
             if not is_complete or (self.is_replaced and record.recovery_ms >= self._recovery_ms()):
@@ -364,7 +364,7 @@ class Ownership:
             await self._gateway.propose(ActivateShard(self._recovery_ms()), TIMEOUT_S)
             self._lagging.update(accepted)
             self._suspects.update(accepted)
-        await self._move(moves, {shard: report for shard, report in accepted.items() if shard not in self._strangers})
+        await self._move(moves, {shard: report for shard, report in accepted.items() if shard not in self._mislisted})
 
     async def _move(self, moves: Mapping[str, tuple[str, str]], reports: Mapping[str, OwnershipInfo]) -> None:
         requested = {shard: set(report.requested) for shard, report in reports.items()}
@@ -434,7 +434,7 @@ class Ownership:
         is_behind = any(
             entry.owner == report.shard and entry.epoch > epochs.get(name, 0) for name, entry in known.items()
         )
-        if is_behind or self.is_replaced:  # The other shard reports a stranger once it has read its records.
+        if is_behind or self.is_replaced:  # The other shard reports the conflict once it has read these records.
             self._lagging.add(report.shard)
         newer = tuple(
             OwnerRecord(*msgspec.structs.astuple(info))

@@ -76,7 +76,7 @@ async def release_lock(request: PageRequest) -> Redirect:
     revoked = await request.api.send(locks.FORCE_RELEASE[kind], name, body, namespace=request.require("namespace"))
     if not revoked.fences:
         return Redirect(request.back, f"Fencing token {fence} no longer holds this {kind}.", failed=True)
-    return Redirect(request.back, f"The holder with fencing token {fence} was told to release {kind} {name}.")
+    return Redirect(request.back, f"The holder with fencing token {fence} was asked to release {kind} {name}.")
 
 
 @action("release-barrier")

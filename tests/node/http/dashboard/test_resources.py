@@ -128,7 +128,7 @@ async def test_force_release_evicts_only_the_holder_that_was_shown(site: Site) -
     detail = await visitor.get(unescape(re.findall(r'href="(lock\?[^"]+)"', listing.html)[0]))
     assert re.search(r"Holders .* ann.* Waiters .* bob", detail.text)
     released = await visitor.press(detail, "Force release")
-    assert "was told to release" in released.text
+    assert "was asked to release" in released.text
     assert re.search(r"Holders .* ann.* revoked .*Waiters .* bob", released.text, re.IGNORECASE)
     assert all("<script>alert" not in page.html for page in (listing, detail, released))
     (lock,) = (await send(site, "GET", "/v1/locks"))["items"]
