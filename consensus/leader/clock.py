@@ -11,7 +11,7 @@ Invariants:
 - Downtime is added only by the first entry of a term, so it never shortens a delay that began after the outage.
 - A jump forward takes effect only after it has lasted, because what it starts or cancels cannot be undone.
 - A jump back changes the scheduling time at once, and the timestamps after `SETTLE_MS`.
-- A jump back to a time before `EARLIEST_PLAUSIBLE_MS` has no effect.
+- A jump back to a time before `EARLIEST_PLAUSIBLE_MS` has no effect, even if the clocks have never been set.
 - A leader whose wall clock is more than `max_skew_ms` from the voters' median transfers leadership if it can.
 """
 
@@ -97,7 +97,7 @@ class LeaderClock:
     def _follow_jump(self, host_ms: int, own_ms: int, elapsed: int) -> int:
         old, jump_ms = self.adjustments, host_ms - own_ms
         pending, self._jump = self._jump, None
-        if host_ms < EARLIEST_PLAUSIBLE_MS <= own_ms and jump_ms < 0:
+        if host_ms < EARLIEST_PLAUSIBLE_MS and jump_ms < 0:
             return own_ms
         self._settles_at = elapsed + SETTLE_MS
         if jump_ms < -self._tolerance_ms:

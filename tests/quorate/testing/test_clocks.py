@@ -178,6 +178,18 @@ def test_boot_in_1970_keeps_the_cluster_time_and_is_a_health_problem(site: Clust
     assert not is_clock_reported(site)
 
 
+def test_schedule_continues_after_a_reboot_if_the_clock_has_never_been_set() -> None:
+    with Cluster(start=datetime(2000, 1, 1, tzinfo=UTC)) as site:
+        site.schedules.set("poll", "every 1m", "builtin.noop")
+        site.run(HOUR)
+        site.lose_power(*site.peers, for_s=2)
+        site.fault("clock_jump", *site.peers, amount=-HOUR)
+        site.run(6)
+        fired = site.schedules.get("poll").fired
+        site.run(5 * 60)
+        assert site.schedules.get("poll").fired == fired + 5
+
+
 def test_downtime_counts_towards_delays_and_retention(site: Cluster) -> None:
     ended = site.submit(now)
     delayed, snoozed = site.options(delay=7 * DAY).submit(now), site.submit(snooze)
