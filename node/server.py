@@ -504,7 +504,7 @@ class Node:
 
     def _update_join_access(self) -> None:
         if self._tls is not None:
-            self._tls.allow_join_requests(self.peer.machine.accepts_joins(self.peer.replica.cluster_time.wall_ms()))
+            self._tls.allow_join_requests(self.peer.machine.accepts_joins(self.peer.replica.cluster_time.age()))
 
     # --- Failure and shutdown ---
 

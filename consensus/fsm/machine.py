@@ -468,9 +468,9 @@ class StateMachine:
         """Return an operation's result if it was applied and the result is still retained."""
         return self._dedup.recorded(peer, incarnation, number)
 
-    def accepts_joins(self, wall_ms: int) -> bool:
-        """Return whether a join token allows a peer to join at the given Unix time."""
-        return join_tokens.accepts_joins(self._store, wall_ms)
+    def accepts_joins(self, age: int) -> bool:
+        """Return whether a join token allows a peer to join at the given age of the cluster."""
+        return join_tokens.accepts_joins(self._store, age)
 
     def begin_snapshot(self) -> IncrementalSnapshot:
         """Start an incremental snapshot of the current state. Raise RuntimeError if another is in progress."""

@@ -13,8 +13,8 @@ class JoinTokenRecord(msgspec.Struct, frozen=True, array_like=True):
     """SHA-256 digest of the token's secret."""
     uses: Count
     """Total number of peers that may join with this token."""
-    until_ms: Count
-    """Expiry time in Unix ms. It is compared with the timestamps of Raft log entries, so that all peers agree."""
+    until_age: Count
+    """The age of the cluster (ms) at which the token expires, so that a clock correction cannot extend it."""
     role: Literal["voter", "nonvoter"]
     by: str
     joined: dict[str, bytes] = {}

@@ -30,16 +30,15 @@ UNKNOWN_TOKEN = reject("unknown_join_token", field="token")
 def create(store: Store, command: CreateJoinToken) -> Applied:
     if command.name in store.join_tokens.records:
         return reject("join_token_exists", field="name", name=command.name)
-    now_ms = store.scheduling_ms
-    expired = [name for name, known in store.join_tokens.records.items() if known.until_ms + RETENTION_MS <= now_ms]
+    expired = [name for name, known in store.join_tokens.records.items() if known.until_age + RETENTION_MS <= store.age]
     if len(store.join_tokens.records) - len(expired) >= MAX_TOKENS:
         return reject("too_many_join_tokens", limit=MAX_TOKENS)
     for name in sorted(expired):
         store.join_tokens.drop(name)
-    until = now_ms + command.ttl_ms
+    until = store.age + command.ttl_ms
     record = JoinTokenRecord(command.name, command.secret, command.uses, until, command.role, command.principal)
     store.join_tokens.put(record.name, record)
-    return Done([str(until)])
+    return Done([str(store.scheduling_ms + command.ttl_ms)])
 
 
 def revoke(store: Store, command: RevokeJoinToken) -> Applied:
@@ -57,9 +56,9 @@ def join(store: Store, command: Join) -> Applied:
     token = store.join_tokens.records.get(command.name)
     if token is None or not compare_digest(token.secret, command.secret):
         return UNKNOWN_TOKEN
-    if (peer := joined_peer_id(token, command.joiner)) and token.until_ms + RETENTION_MS > store.scheduling_ms:
+    if (peer := joined_peer_id(token, command.joiner)) and token.until_age + RETENTION_MS > store.age:
         return Done([peer, token.role])
-    if token.until_ms <= store.scheduling_ms:
+    if token.until_age <= store.age:
         return reject("join_token_expired", field="token")
     if len(token.joined) >= token.uses:
         return reject("join_token_exhausted", field="token")
@@ -82,11 +81,10 @@ def _is_taken(store: Store, peer: str) -> bool:
     return peer in store.sessions.records or any(peer in token.joined for token in store.join_tokens.records.values())
 
 
-def accepts_joins(store: Store, wall_ms: int) -> bool:
-    """Return whether any token allows a peer to start or resume joining at the given timestamp (Unix ms)."""
-    now_ms = wall_ms - store.now.adjustments.setback_ms
+def accepts_joins(store: Store, age: int) -> bool:
+    """Return whether any token allows a peer to start or resume joining at the given age of the cluster."""
     return any(
-        token.until_ms + (RETENTION_MS if token.joined else 0) > now_ms for token in store.join_tokens.records.values()
+        token.until_age + (RETENTION_MS if token.joined else 0) > age for token in store.join_tokens.records.values()
     )
 
 

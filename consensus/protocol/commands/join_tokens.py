@@ -22,7 +22,7 @@ PeerName = Annotated[str, msgspec.Meta(pattern=r"^[a-z0-9][a-z0-9-]{0,30}\Z")]
 class CreateJoinToken(
     msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="create_join_token"
 ):
-    """Create a token that admits up to `uses` peers in the given role for `ttl_ms` of wall-clock time.
+    """Create a token that admits up to `uses` peers in the given role for `ttl_ms`.
 
     Result: the expiry time in Unix milliseconds. The command is rejected if the name is in use or too many tokens
     exist.

@@ -70,10 +70,18 @@ async def create_join_token(service: HttpService, request: HttpRequest) -> web.S
 @route(api.LIST)
 async def list_join_tokens(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     index, headers = await prepare_read(service, request, request.query.get("consistency"))
-    records = service.peer.machine.join_tokens
+    machine = service.peer.machine
+    origin_ms = machine.scheduling_ms - machine.age
     tokens = [
-        JoinTokenInfo(token.name, token.role, token.uses, sorted(token.joined), format_time(token.until_ms), token.by)
-        for token in sorted(records.values(), key=lambda token: (token.until_ms, token.name))
+        JoinTokenInfo(
+            token.name,
+            token.role,
+            token.uses,
+            sorted(token.joined),
+            format_time(max(0, origin_ms + token.until_age)),
+            token.by,
+        )
+        for token in sorted(machine.join_tokens.values(), key=lambda token: (token.until_age, token.name))
     ]
     return service.responses.json(encode(JoinTokenListInfo(tokens)), index=index, headers=headers)
 

@@ -38,7 +38,7 @@ def test_retried_join_returns_original_peer_id_even_after_token_expires() -> Non
     first = log.done(join_command("first", "d"))
     log.wait(HOUR_MS)
     assert log.done(join_command("first", "another")) == first
-    assert copy_of(log.machine).accepts_joins(log.wall_ms)
+    assert copy_of(log.machine).accepts_joins(log.machine.age)
 
 
 def test_expired_token_is_rejected() -> None:
@@ -47,14 +47,25 @@ def test_expired_token_is_rejected() -> None:
     assert int(until) == log.wall_ms + HOUR_MS
     log.wait(HOUR_MS)
     log.rejected(join_command("first", "d"), "join_token_expired", "token")
-    assert not log.machine.accepts_joins(log.wall_ms)
+    assert not log.machine.accepts_joins(log.machine.age)
 
 
 def test_token_stops_admitting_connections_when_it_expires_without_a_log_entry() -> None:
     log = LogHarness()
-    (until,) = create_token(log)
-    assert log.machine.accepts_joins(int(until) - 1)
-    assert not log.machine.accepts_joins(int(until))
+    create_token(log)
+    assert log.machine.accepts_joins(log.machine.age + HOUR_MS - 1)
+    assert not log.machine.accepts_joins(log.machine.age + HOUR_MS)
+
+
+def test_token_keeps_its_lifetime_when_the_clocks_jump() -> None:
+    log = LogHarness()
+    create_token(log, uses=2)
+    log.wall_ms += 48 * HOUR_MS
+    log.done(join_command("first", "d"))
+    log.wall_ms -= 48 * HOUR_MS
+    create_token(log, "tuesday")
+    log.wait(HOUR_MS)
+    log.rejected(join_command("second", "e", "tuesday"), "join_token_expired", "token")
 
 
 def test_token_created_after_the_clocks_were_set_back_keeps_its_ttl() -> None:
@@ -62,8 +73,8 @@ def test_token_created_after_the_clocks_were_set_back_keeps_its_ttl() -> None:
     ahead_ms = log.wall_ms + adjustments.setback_ms
     create = log.op(CreateJoinToken("monday", secret("monday"), 1, HOUR_MS, "nonvoter", "client/admin"))
     log.raw(encode_entry(log.elapsed, ahead_ms << 16, False, [bytes(create)], adjustments=adjustments))
-    assert log.machine.accepts_joins(ahead_ms + HOUR_MS - 1)
-    assert not log.machine.accepts_joins(ahead_ms + HOUR_MS)
+    assert log.machine.accepts_joins(log.machine.age + HOUR_MS - 1)
+    assert not log.machine.accepts_joins(log.machine.age + HOUR_MS)
     log.wait(HOUR_MS)  # The timestamps now follow the setback.
     log.rejected(join_command("first", "d"), "join_token_expired", "token")
 
