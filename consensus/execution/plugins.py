@@ -290,10 +290,10 @@ class TaskAnnotator:
         self.priority_offsets = PriorityOffsets(settings.policy, settings.policies)
 
     def annotate(self, tasks: Sequence[NewTask]) -> tuple[NewTask, ...]:
-        machine, now_ms = self._replica.machine, self._replica.ports.clock.wall_ms()
+        machine, now_ms = self._replica.machine, self._replica.scheduling_ms()
         return self.priority_offsets.annotate(self._recovery.annotate(tasks, machine), machine, now_ms)
 
     def annotate_command(self, command: Command) -> Command:
-        machine, now_ms = self._replica.machine, self._replica.ports.clock.wall_ms()
+        machine, now_ms = self._replica.machine, self._replica.scheduling_ms()
         command = self._recovery.annotate_command(command, machine)
         return self.priority_offsets.annotate_command(command, machine, now_ms)

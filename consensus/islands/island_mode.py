@@ -202,7 +202,7 @@ class Island:
         return self._stamp
 
     def scheduling_ms(self) -> int:
-        return self._wall_ms() - self._replica.machine.adjustments.setback_ms
+        return self._replica.scheduling_ms()
 
     def _wall_ms(self) -> int:
         return self._replica.cluster_time.check_wall_ms(self._replica.ports.clock.wall_ms())

@@ -257,6 +257,10 @@ class Replica:
         """Look up an active or finished task in the local state and history."""
         return find_task(self.machine, self.ports.history, task, self.cluster_time.age)
 
+    def scheduling_ms(self) -> int:
+        """Estimate the cluster's scheduling time. The host's wall clock is used only if it can be right."""
+        return self.cluster_time.check_wall_ms(self.ports.clock.wall_ms()) - self.machine.adjustments.setback_ms
+
     def history_floor(self) -> tuple[int, int]:
         """Return the current retention limits of the task history. See `StateMachine.history_floor`."""
         return self.machine.history_floor(self.cluster_time.age())

@@ -48,6 +48,21 @@ def priority_offsets(world: World, peer: str) -> list[int | None]:
     return [task.options.priority_offset_ms if task.options is not None else None for task in tasks]
 
 
+def test_priority_policy_gets_the_cluster_time_on_a_host_with_a_wrong_clock() -> None:
+    world = MixedPolicyWorld(1, 3)
+    for peer in world.ids:
+        world.start(peer)
+    assert world.run_until(lambda: all(has_session(world, peer) for peer in world.ids), 15.0)
+    propose(world, Pause("cluster", reason="keep tasks queued"))
+    for jump_ms in (0, 3_600_000):
+        world.hosts["a"].clock.wall_offset_ms += jump_ms
+        assert wait_for_reply(world, submit(world, "a"), 11.0)
+    before, after = priority_offsets(world, "a")
+    assert before is not None
+    assert after is not None
+    assert 0 <= after - before < 60_000
+
+
 def test_different_or_failing_priority_policies_do_not_cause_divergence() -> None:
     """Only the peer that receives a submission computes the task's priority. The others replicate that value."""
     world = MixedPolicyWorld(1, 3)
