@@ -27,6 +27,8 @@ def status(connection: CliConnection) -> None:
     with connection.client() as client:
         cluster = to_dict(client.cluster(all_shards=True))
     output, shards = connection.output, cluster.get("shards")
+    if not output.is_json and not cluster.get("ready"):
+        cluster["ready"] = "no (run `quorate doctor` or request /readyz to find out why)"  # False would be omitted.
     sharded_fields = () if not shards else ("shard", "shards") if output.is_json else ("shard",)
     output.record({name: cluster.get(name) for name in (*STATUS_FIELDS, *sharded_fields)})
     if shards and not output.is_json:
