@@ -220,6 +220,14 @@ class Peer:
         if certificate is None or not is_certificate_revoked(self.raft.config.revocations, certificate):
             self.admin.supersession.on_lineage(peer, lineage)
 
+    def on_rejected(self, peer: PeerId, reason: str, certificate: Certificate | None = None) -> None:
+        """Examine the reason that `peer` gave when it rejected a connection that this peer had dialled."""
+        if certificate is not None and is_certificate_revoked(self.raft.config.revocations, certificate):
+            return
+        if self.admin.clones.accept_verdict(peer, reason):
+            self.replica.retire(Refused("quarantined", reason))
+            self._stop_work()
+
     def on_connected(self, peer: PeerId) -> None:
         if self.replica.retirement:
             return

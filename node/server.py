@@ -27,7 +27,6 @@ from quorate.consensus.fsm import SeqRange, TaskFilter
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import MAX_SLOTS, Outcome
 from quorate.consensus.protocol.handler_rpc import RpcRequest, RpcResponse
-from quorate.consensus.protocol.lineage import Lineage
 from quorate.consensus.protocol.messages import Hello
 from quorate.consensus.protocol.ports import Ports
 from quorate.consensus.protocol.rejections import expand_message
@@ -69,6 +68,7 @@ from quorate.node.system.zones import load_zone
 from quorate.node.task_logs.exchange import TelemetryExchange, is_obsolete
 from quorate.node.task_logs.store import TaskLogStore
 from quorate.node.transport import PeerTls, Transport, TransportCallbacks
+from quorate.node.transport.handshake import HandshakeRejection
 from quorate.node.usage_metrics import UsageMetrics
 from quorate.node.workers.ipc import LogFailure, WorkerSettings
 from quorate.node.workers.pool import OnDone, WorkerPool
@@ -288,7 +288,7 @@ class Node:
             TransportCallbacks(
                 hello=self._hello,
                 on_hello=self._on_hello,
-                on_lineage=self._on_lineage,
+                on_rejected=self._on_rejected,
                 on_frames=self._on_frames,
                 on_connected=self._on_connected,
                 on_disconnected=self._on_disconnected,
@@ -336,9 +336,10 @@ class Node:
         """Return the readiness checks that the consensus layer cannot perform, such as disk space and loop lag."""
         free, floor = self.disk.free_bytes(), self.config.limits.free_disk_bytes
         lag_ms = self._lag.max_recent_ms
+        rejection = self.peer.admin.clones.verdict or self.transport.rejection_reason
         return {
             "start": self.startup.check,
-            "admitted": check_admitted(self.transport.rejection_reason, is_leader=self.peer.raft.leading),
+            "admitted": check_admitted(rejection, is_leader=self.peer.raft.leading),
             "disk": ReadinessCheck(free >= floor, f"{free // MIB:,} MiB free (minimum {floor // MIB:,} MiB)"),
             "workers": self._check_workers(),
             "loop": ReadinessCheck(
@@ -394,8 +395,9 @@ class Node:
         self.driver.wake()
         return self.peer.on_hello(hello, certificate)
 
-    def _on_lineage(self, peer: str, lineage: Lineage, certificate: Certificate | None) -> None:
-        self.peer.on_lineage(peer, lineage, certificate)
+    def _on_rejected(self, peer: str, rejection: HandshakeRejection, certificate: Certificate | None) -> None:
+        self.peer.on_lineage(peer, rejection.lineage, certificate)
+        self.peer.on_rejected(peer, rejection.reason, certificate)
         self.driver.wake()
 
     def _on_frames(self, peer: str, frames: Sequence[bytes]) -> None:
@@ -500,6 +502,8 @@ class Node:
                 outbox_waiting=self.peer.islands.outbox.waiting,
                 hint="this peer no longer serves requests; see docs/operations/recovery.md",
             )
+        elif reason := self.peer.admin.clones.verdict:
+            log.error("peer_cloned", reason=reason, hint="it serves no requests; see docs/operations/restarts.md")
         self.http.end_waiting_requests()
 
     def _update_join_access(self) -> None:

@@ -8,6 +8,8 @@ Invariants:
 - A process that answers is never displaced. One that does not is disconnected, which admits the newcomer.
 - A newcomer is a clone only if the other process has answered after the newcomer started. It then stays rejected, so
   that it cannot take the original's place during a restart.
+- A clone that is told so stops serving until it exits, unless some peer has accepted it. It would otherwise act as a
+  partitioned peer, and fill an outbox that it can never deliver.
 """
 
 from collections import deque
@@ -28,15 +30,16 @@ class CloneGuard:
         self._unanswered_since: dict[PeerId, float] = {}
         self._clones: deque[tuple[PeerId, int]] = deque(maxlen=MAX_MEMBERS)
         """The peer ID and incarnation of each process that is known to be a clone."""
+        self.verdict = ""
+        """The explanation if this process has learned that it is a clone, or ""."""
 
     def check_hello(self, hello: Hello) -> str | None:
         """Return the reason to reject a handshake from a second process with a peer's ID, or None."""
         peer, now = hello.peer, self._replica.now()
+        if self.verdict:
+            return f"this copy of peer {self._raft.me!r} is out of service, because another process has the same ID"
         if (peer, hello.incarnation) in self._clones:
-            return (
-                f"this process is a clone: it was started while another process was running as peer {peer!r}; stop it, "
-                "and give a new peer its own ID and an empty data directory"
-            )
+            return _describe_clone(peer)
         if not self._raft.is_reachable(peer) or self._raft.incarnation_of(peer) == hello.incarnation:
             return None
         if now - self._unanswered_since.setdefault(peer, now) > ANSWER_TIMEOUTS * self._raft.settings.election_max_s:
@@ -44,6 +47,16 @@ class CloneGuard:
         else:
             self._replica.send(peer, Ping(hello.incarnation, is_reply=False))
         return f"another process is still connected as peer {peer!r}; checking whether it responds"
+
+    def accept_verdict(self, sender: PeerId, reason: str) -> bool:
+        """Examine the reason why a peer has rejected this process. Return whether the process must now stop serving."""
+        raft = self._raft
+        if reason != _describe_clone(raft.me) or sender not in raft.config.members:
+            return False
+        if self._replica.retirement or raft.connected_peers():
+            return False
+        self.verdict = reason
+        return True
 
     def on_ping(self, sender: PeerId, message: Ping) -> None:
         if not message.is_reply:
@@ -54,3 +67,10 @@ class CloneGuard:
 
     def on_connected(self, peer: PeerId) -> None:
         self._unanswered_since.pop(peer, None)
+
+
+def _describe_clone(peer: PeerId) -> str:
+    return (
+        f"this process is a clone: it was started while another process was running as peer {peer!r}; stop it, and "
+        "give a new peer its own ID and an empty data directory, or restart it if the other process is gone for good"
+    )

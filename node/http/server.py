@@ -72,7 +72,7 @@ DASHBOARD_OPERATION: Final = "ui"
 DIAGNOSTIC_OPERATIONS: Final = frozenset(endpoint.name for endpoint in (LIVEZ, READYZ, METRICS, OPENAPI))
 """The only operations that a peer serves while it replays its log, or after its cluster was superseded."""
 QUARANTINE_OPERATIONS: Final = DIAGNOSTIC_OPERATIONS | {HEALTH.name, STATUS.name}
-"""The only operations that a peer serves after its committed entries were contradicted."""
+"""The only operations that a peer serves if it is a clone, or its committed entries were contradicted."""
 
 _UNAUTHENTICATED: Final = Caller(ANONYMOUS, UNLISTED)
 """The caller of a public endpoint, which has no permissions."""

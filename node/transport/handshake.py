@@ -38,7 +38,7 @@ class HandshakeRejectedError(WireError):
 
     def __init__(self, rejection: HandshakeRejection) -> None:
         super().__init__("rejected_by_peer", f"rejected by remote peer: {rejection.reason}")
-        self.lineage = rejection.lineage
+        self.rejection = rejection
 
 
 _decode = msgspec.msgpack.Decoder(Hello | HandshakeRejection).decode

@@ -317,10 +317,10 @@ class OutboundConnection(asyncio.Protocol):
     def _read_handshake(self, data: bytes) -> tuple[Hello, bytes] | None:
         try:
             return self._reader.feed(data)
-        except handshake.HandshakeRejectedError as rejection:
+        except handshake.HandshakeRejectedError as error:
             certificate = self._certificate()
             if certificate is None or certificate.name == self._peer:
-                self._callbacks.on_lineage(self._peer, rejection.lineage, certificate)
+                self._callbacks.on_rejected(self._peer, error.rejection, certificate)
             raise
 
     def connection_lost(self, exc: Exception | None) -> None:

@@ -5,10 +5,10 @@ from collections.abc import Callable
 
 import msgspec
 
-from quorate.consensus.protocol.lineage import Lineage
 from quorate.consensus.protocol.messages import Hello
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.protocol.revocations import Certificate
+from quorate.node.transport.handshake import HandshakeRejection
 
 Address = tuple[str, int]
 """A host name or IP address, and a port."""
@@ -49,8 +49,8 @@ class TransportCallbacks(msgspec.Struct, frozen=True):
     """Returns this peer's current handshake."""
     on_hello: Callable[[Hello, Certificate | None], str | None]
     """Checks a remote handshake and, with TLS, its certificate. Returns the reason for rejecting it, or None."""
-    on_lineage: Callable[[PeerId, Lineage, Certificate | None], None]
-    """Receives the lineage of a dialled peer that rejected this one and, with TLS, that peer's certificate."""
+    on_rejected: Callable[[PeerId, HandshakeRejection, Certificate | None], None]
+    """Receives the response of a dialled peer that rejected this one and, with TLS, that peer's certificate."""
     on_frames: Callable[[PeerId, list[bytes]], None]
     """Receives a batch of frames from one peer, in the order sent."""
     on_connected: Callable[[PeerId], None]

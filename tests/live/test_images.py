@@ -77,9 +77,15 @@ def test_clone_is_rejected_and_the_original_can_restart_or_move(cluster: LiveClu
     copy_while_paused(cluster, "c", elsewhere.directory / "data/c")
     try:
         elsewhere.start("c")
-        eventually(lambda: elsewhere.log("c").count("is a clone") >= 2, 30.0, "a and b recognize the clone")
+        eventually(lambda: "peer_cloned" in elsewhere.log("c"), 30.0, "the clone is told what it is")
+        assert elsewhere.request("c", "GET", "/v1/health")[1]["problems"][0]["kind"] == "peer_rejected"
+        status, problem = elsewhere.request("c", "POST", "/v1/tasks?accept=local", {"handler": "builtin.noop"})
+        assert (status, "is a clone" in problem["detail"]) == (503, True)
         cluster.wait_for_task("c", cluster.submit("c", "builtin.noop"))
-        cluster.kill("c")
+        cluster.kill(*cluster.ids)
+        cluster.start("a", "b")
+        cluster.wait_until_ready("a", "b")
+        eventually(lambda: "is out of service" in elsewhere.log("c"), 30.0, "the clone declines to replace c")
         cluster.start("c")
         cluster.wait_until_ready()
         assert not elsewhere.is_ready("c")

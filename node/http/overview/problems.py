@@ -24,6 +24,7 @@ MAX_CHECKED_CLASSES: Final = 500
 MAX_LISTED_NAMES: Final = 3
 _KIND_BY_CHECK: Final = {
     "state": "quarantined",
+    "admitted": "peer_rejected",
     "disk": "disk_full",
     "flush": "disk_hung",
     "loop": "loop_lag",

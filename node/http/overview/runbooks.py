@@ -26,6 +26,27 @@ _ENABLE_NTP: Final = Step(
 _LIST_MEMBERS: Final = Step("Find out which peers are reachable and up to date.", "quorate member list")
 
 RUNBOOKS: Final = {
+    # These two come first, because they cause the peer's loss of quorum, and no recovery is needed for them.
+    "quarantined": Runbook(
+        "This peer is quarantined",
+        "critical",
+        "restarts.md",
+        [
+            Step("Stop the peer, because its state differs from the majority's.", "systemctl stop quorate@PEER"),
+            Step("Move its data directory aside. Keep it: it may have the only copy of outbox entries and writes."),
+            Step("Start the peer. It downloads the state from the others.", "systemctl start quorate@PEER"),
+        ],
+    ),
+    "peer_rejected": Runbook(
+        "Other peers reject this peer",
+        "critical",
+        "restarts.md",
+        [
+            Step("Ask another peer for its status. The cluster may be healthy without this one.", "quorate status"),
+            Step("Correct what the rejection names. If this process is a clone, stop it and keep the original."),
+            _READ_LOG,
+        ],
+    ),
     "no_quorum": Runbook(
         "No quorum",
         "critical",
@@ -35,16 +56,6 @@ RUNBOOKS: Final = {
             Step("Start the voters that are down. A majority resumes by itself.", "systemctl start quorate@PEER"),
             _CHECK_NETWORK,
             Step("Force a new cluster only if most disks are lost or reverted. Read the full runbook first."),
-        ],
-    ),
-    "quarantined": Runbook(
-        "This peer is quarantined",
-        "critical",
-        "restarts.md",
-        [
-            Step("Stop the peer, because its state differs from the majority's.", "systemctl stop quorate@PEER"),
-            Step("Move its data directory aside. Keep it: it may have the only copy of outbox entries and writes."),
-            Step("Start the peer. It downloads the state from the others.", "systemctl start quorate@PEER"),
         ],
     ),
     "disk_full": Runbook(

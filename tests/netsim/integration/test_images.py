@@ -268,6 +268,29 @@ def test_new_process_replaces_one_that_is_connected_but_silent() -> None:
     assert leader.on_hello(hello) is None
 
 
+def test_process_that_is_called_a_clone_stops_serving_unless_a_peer_has_accepted_it() -> None:
+    world = cluster()
+    leader = running(world, leader_id(world))
+    peer = running(world, others(world, leader.id)[0])
+    clone = replace(peer.hello(), incarnation=peer.hello().incarnation + 1)
+    pending = leader.on_hello(clone) or ""
+    world.wake(leader.id)
+    assert world.run_until(lambda: "is a clone" in (leader.on_hello(clone) or ""), 1.0)
+    verdict = leader.on_hello(clone) or ""
+    peer.on_rejected(leader.id, verdict)
+    assert running(world, peer.id).retirement is None
+
+    for other in others(world, peer.id):
+        world.kill(other)
+    assert world.run_until(lambda: not peer.raft.connected_peers(), 5.0)
+    peer.on_rejected(leader.id, pending)
+    peer.on_rejected("stranger", verdict)
+    assert running(world, peer.id).retirement is None
+    peer.on_rejected(leader.id, verdict)
+    assert peer.retirement == Refused("quarantined", verdict)
+    assert "out of service" in (peer.on_hello(leader.hello()) or "")
+
+
 def test_rollback_does_not_bring_back_a_disk_hang_that_has_ended() -> None:
     world = cluster()
     with world.with_fault(Fault(at=world.now, do="disk_hang", on=("c",))):

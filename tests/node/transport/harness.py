@@ -22,7 +22,7 @@ class TransportHarness:
         self.callbacks = TransportCallbacks(
             hello=lambda: self.hello,
             on_hello=lambda hello, _: self.reject_with if hello.peer in ports else f"{hello.peer} is not a member",
-            on_lineage=lambda peer, lineage, _: self.lineages.update({peer: lineage}),
+            on_rejected=lambda peer, rejection, _: self.lineages.update({peer: rejection.lineage}),
             on_frames=lambda peer, frames: self.frames.extend((peer, frame) for frame in frames),
             on_connected=lambda peer: self.events.append(f"+{peer}"),
             on_disconnected=lambda peer: self.events.append(f"-{peer}"),

@@ -106,6 +106,7 @@ async def test_lost_quorum_is_visible_to_everyone(site: Site) -> None:
     ("check", "kind"),
     [
         ("state", "quarantined"),
+        ("admitted", "peer_rejected"),
         ("disk", "disk_full"),
         ("loop", "loop_lag"),
         ("flush", "disk_hung"),
