@@ -23,6 +23,7 @@ MAX_CHECKED_CLASSES: Final = 500
 """The number of scheduling classes of ready tasks that one request checks for a blocking reason."""
 MAX_LISTED_NAMES: Final = 3
 _KIND_BY_CHECK: Final = {
+    "quorum": "no_quorum",
     "state": "quarantined",
     "admitted": "peer_rejected",
     "disk": "disk_full",

@@ -102,6 +102,13 @@ async def test_lost_quorum_is_visible_to_everyone(site: Site) -> None:
     assert list(await problems(site)) == list(await problems(site, as_tenant=True)) == ["no_quorum"]
 
 
+async def test_lost_quorum_shows_its_cause_except_to_tenants(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    quorum = ReadinessCheck(False, "this peer's data directory was reverted")
+    patch_status(site, monkeypatch, checks={**site.peer.status().checks, "quorum": quorum})
+    assert quorum.detail in (await problems(site))["no_quorum"]
+    assert quorum.detail not in (await problems(site, as_tenant=True))["no_quorum"]
+
+
 @pytest.mark.parametrize(
     ("check", "kind"),
     [
