@@ -32,8 +32,11 @@ SETTLE_MS = 3_600_000
 """How long the host time must hold before timestamps follow it back, or a downtime that it implied is confirmed."""
 MIN_JUMP_WAIT_MS = 5_000
 MAX_JUMP_WAIT_MS = 600_000
-JUMP_WAIT_DIVISOR = 10_000
-"""A jump forward must last for this fraction of its size, which is about nine seconds for each day."""
+
+
+def jump_wait_ms(jump_ms: int) -> int:
+    """Return how long a jump forward must last before it takes effect, which is about nine seconds for each day."""
+    return min(max(jump_ms // 10_000, MIN_JUMP_WAIT_MS), MAX_JUMP_WAIT_MS)
 
 
 class LeaderClock:
@@ -113,7 +116,7 @@ class LeaderClock:
         if jump_ms <= self._tolerance_ms or own_ms < EARLIEST_PLAUSIBLE_MS:
             return host_ms
         if pending is None or abs(pending[0] - jump_ms) > self._tolerance_ms:
-            pending = jump_ms, elapsed + min(max(jump_ms // JUMP_WAIT_DIVISOR, MIN_JUMP_WAIT_MS), MAX_JUMP_WAIT_MS)
+            pending = jump_ms, elapsed + jump_wait_ms(jump_ms)
         if elapsed >= pending[1]:
             return host_ms
         self._jump = pending

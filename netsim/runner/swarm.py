@@ -64,8 +64,8 @@ class FaultRanges(NamedTuple):
 
 _POINTS = [point for point in FAILPOINT_ORDER if point not in (*ISLAND_FAILPOINTS, "lease.expire")]
 """The failpoints that most workloads reach."""
-_JUMPS_S = (3.0, -3.0, 8.0, -8.0, 3_600.0, -3_600.0, 864_000.0, -864_000.0, 31_536_000.0, -1_749_000_000.0)
-"""Jumps around the tolerance, jumps that are followed within a run, ten days, a year ahead, and back to 1970."""
+_JUMPS_S = (3.0, -3.0, 8.0, -8.0, 3_600.0, -3_600.0, 172_800.0, -172_800.0, 31_536_000.0, -1_749_000_000.0)
+"""Jumps around the tolerance, jumps that are followed within a run, two days, a year ahead, and back to 1970."""
 FAULT_RANGES: dict[str, FaultRanges] = {
     "partition": FaultRanges((0.3, 3.0), multi_target=True),
     "partial": FaultRanges((0.3, 3.0), has_other_side=True),

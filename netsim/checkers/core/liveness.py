@@ -8,6 +8,7 @@ from quorate.netsim.checkers.core.checker import CheckTrigger
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.world import World
+from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.task import TERMINAL_STATES, Task
 
 SETTLE_WITHIN_S = 60.0
@@ -152,7 +153,8 @@ class HistoriesEqual(LivenessChecker):
                     keys[row.namespace, row.key] = row
 
     def _check_key(self, earlier: Task, row: Task, retention_ms: int) -> None:
-        age_ms = row.ended_age - earlier.ended_age
+        lifetime_ms = wall_ms_of(row.ended_stamp) - wall_ms_of(row.submitted_stamp)
+        age_ms = row.ended_age - lifetime_ms - earlier.ended_age
         if earlier.id != row.id and age_ms < retention_ms:
             raise Violation(self.name, f"idempotency key {row.key} belongs to two tasks: {earlier.id} and {row.id}")
 

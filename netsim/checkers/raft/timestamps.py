@@ -1,26 +1,28 @@
 """Check the cluster's clocks against simulation time while the hosts' wall clocks are wrong.
 
 Invariants:
-- In a cluster with several voters, a timestamp may exceed the second-latest wall clock reading among the peers by at
-  most the allowed skew. The latest reading is ignored because it may be the wrong one.
+- In a cluster with several voters, the scheduling time may exceed the second-latest wall clock reading among the peers
+  by at most the allowed skew. The latest reading is ignored because it may be the wrong one.
 - The cluster's age, which delays and retention use, advances with simulation time, also while all peers are down.
   Only a wrong clock at a restart may change it, by a plausible downtime.
 - A brief jump far ahead never reaches the timestamps.
-- Once the clocks are right again, the scheduling time is not ahead of them.
+- Once the clocks are right again, the scheduling time follows them.
 """
 
-from quorate.consensus.leader.clock import MAX_DOWNTIME_MS, MAX_JUMP_WAIT_MS
+from quorate.consensus.leader.clock import MAX_DOWNTIME_MS, MAX_JUMP_WAIT_MS, jump_wait_ms
 from quorate.netsim.checkers.core.checker import CheckTrigger
 from quorate.netsim.scenario.operations import RATE_BOUND
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.world import World
-from quorate.scheduling.model.hlc import EARLIEST_PLAUSIBLE_MS, wall_ms_of
+from quorate.scheduling.model.hlc import EARLIEST_PLAUSIBLE_MS
 
 DRIFT_MS = 500
 """Allowance for how far another peer's clock may have drifted since it was last reported."""
 TOLERANCE_MS = 6_000
 """Allowance for the skew of successive leaders."""
+ELECTIONS_MS = 10_000
+"""Allowance for the leader changes after the faults have ended. Each restarts the wait for a jump ahead."""
 
 
 class BoundedTimestamps:
@@ -34,6 +36,8 @@ class BoundedTimestamps:
 
         If so, timestamps are not checked, because a single voter has no other clock to compare its own with.
         """
+        self._had_setback = False
+        """Whether the timestamps have run on their own, so that they may be ahead by less than a jump."""
         self._allowed_ms = 0
         """The cached upper bound for timestamps. It never decreases."""
 
@@ -41,7 +45,8 @@ class BoundedTimestamps:
         peer = host.peer
         assert peer is not None
         self._had_single_voter = self._had_single_voter or len(peer.raft.voters) == 1
-        stamped_ms = wall_ms_of(peer.machine.stamp)
+        self._had_setback = self._had_setback or bool(peer.machine.adjustments.setback_ms)
+        stamped_ms = peer.machine.scheduling_ms - self._had_setback * peer.replica.cluster_time.tolerance_ms
         if stamped_ms <= self._allowed_ms or self._had_single_voter:
             return
         second_ms = sorted(clock.furthest_ms() for clock in self._clocks)[-2]
@@ -51,9 +56,9 @@ class BoundedTimestamps:
             raise Violation(
                 self.name,
                 (
-                    f"the timestamp of log entry {peer.machine.index} is {ahead_s:.1f} s ahead of the "
+                    f"the scheduling time of log entry {peer.machine.index} is {ahead_s:.1f} s ahead of the "
                     "second-latest wall clock among the peers; a single wrong clock must not move "
-                    "timestamps by more than the allowed skew"
+                    "it by more than the allowed skew"
                 ),
             )
 
@@ -97,9 +102,15 @@ class ClusterTimeFollows:
             raise Violation(self.name, f"the timestamps have followed a brief jump of {ahead_ms / 1000:.0f} s")
 
     def end(self) -> None:
-        clocks_ms = [host.clock.wall_ms() for host in self._world.hosts.values()]
-        for host in self._world.live():
+        world = self._world
+        clocks_ms = [host.clock.wall_ms() for host in world.hosts.values()]
+        for host in world.live():
             assert host.peer is not None
-            ahead_ms = host.peer.scheduling_ms() - max(clocks_ms)
-            if host.peer.raft.leading and ahead_ms > TOLERANCE_MS and min(clocks_ms) >= EARLIEST_PLAUSIBLE_MS:
+            if not host.peer.raft.leading or min(clocks_ms) < EARLIEST_PLAUSIBLE_MS:
+                continue
+            scheduling_ms = host.peer.scheduling_ms()
+            if (ahead_ms := scheduling_ms - max(clocks_ms)) > TOLERANCE_MS:
                 raise Violation(self.name, f"the scheduling time is {ahead_ms} ms ahead of the corrected clocks")
+            behind_ms, healed_ms = min(clocks_ms) - scheduling_ms, (world.now - world.healed_at) * 1000
+            if behind_ms > TOLERANCE_MS and healed_ms > ELECTIONS_MS + jump_wait_ms(behind_ms):
+                raise Violation(self.name, f"the scheduling time is {behind_ms} ms behind the corrected clocks")
