@@ -258,7 +258,7 @@ _ALL = (
         (("scheduling", 2),),
     ),
     Mutant(attempts.quarantine_on_first_peer_failure, "", (), (("kill-anywhere", 0),)),
-    Mutant(scheduler.ignore_leader_clock_skew, "", (), (("schedules", 4),)),
+    Mutant(scheduler.ignore_leader_clock_skew, "", ("leader_clock_is_ahead",)),
     Mutant(scheduler.follow_clock_jumps_at_once, "", ("clocks_jump_a_year_ahead",)),
     Mutant(scheduler.ignore_clock_setbacks, "", ("clocks_are_corrected",)),
     Mutant(scheduler.ignore_downtime, "", ("site_is_off_for_a_minute",)),

@@ -1,4 +1,4 @@
-"""Scenarios in which all clocks jump, or the whole cluster is off."""
+"""Scenarios in which clocks jump, or the whole cluster is off."""
 
 from quorate.netsim.scenario.operations import ScheduleParams
 from quorate.netsim.scenario.scenario import Fault, Operation, Scenario
@@ -28,3 +28,9 @@ def clocks_go_back_past_occurrences() -> None:
 def site_is_off_for_a_minute() -> None:
     """Stop all peers. The downtime must count towards the cluster's age."""
     play_or_raise(Scenario(name="an outage", seconds=68.0, faults=(Fault(at=4.0, do="power_all", for_s=60.0),)))
+
+
+def leader_clock_is_ahead() -> None:
+    """Set only the leader's clock ahead, for longer than a jump must last. The cluster must not follow it."""
+    jump = Fault(at=2.0, do="clock_jump", on=("leader",), amount=600.0)
+    play_or_raise(Scenario(name="one wrong clock", seconds=9.0, faults=(jump,)))

@@ -84,7 +84,7 @@ IMAGES = Scenario(
 )
 CLOCK_AHEAD = Scenario(
     name="the leader's clock jumps ahead",
-    seconds=5.0,
+    seconds=9.0,
     faults=(Fault(at=2.0, do="clock_jump", on=("leader",), amount=600.0),),
 )
 YEAR_AHEAD = Scenario(
