@@ -68,7 +68,7 @@ FAULT_TEXT = {
     "revoke": "{on} requests the revocation of a token",
     "impostor": "removed and unknown peers send forged messages to {on}",
     "member": "the role of {on} changes to {amount}",
-    "overload": "a burst of submissions to {on}",
+    "overload": "a burst of requests to {on}",
     "wipe": "the disk of {on} is lost",
     "revert": "the disk of {on} is copied, to be put back later",
     "clone": "a copy of {on} runs beside it",
@@ -94,7 +94,7 @@ AMOUNT_TEXT = {
     "starve": ", which delays each step by {:g} s",
     "stale_frames": " by {:g} s",
     "rolling_restart": ", {:g} s each",
-    "overload": " ({:g} tasks)",
+    "overload": " ({:g} requests)",
     "bit_rot": " ({:g} bits)",
     "disk_slow": " by {:g} s",
     "clock_jump": " by {:g} s",
@@ -105,6 +105,7 @@ AMOUNT_TEXT = {
 """Text that is appended to a fault's description to show its size, such as " by 0.5 s", by fault kind."""
 CONTROL_TEXT = {
     "open_session": "open the session {key}",
+    "open_and_lock": "open the session {key} and acquire a lock for it",
     "keepalive": "renew the session {key}",
     "close_session": "close the session {key}",
     "reopen_peer_session": "open its own session again",

@@ -28,6 +28,7 @@ KEEP_PROBABILITY = 0.7
 DURATIONS_S: Weighted[tuple[float, float]] = ((2, (0.03, 0.8)), (1, (0.8, 2.5)))
 """Short disruptions reorder operations. Long ones also outlast leases and election timeouts."""
 SESSIONS = ("s1", "s2")
+BURST_REQUESTS = 12.0
 
 MOMENTS: Weighted[str] = (
     (3, "batch.propose"), (2, "wal.append"), (1, "flush.submit"), (1, "flush.done"), (1, "commit.advance"),
@@ -68,6 +69,9 @@ DISRUPTIONS: Weighted[tuple[Fault, ...]] = (
     # A peer falls behind, and may need a snapshot.
     (2, (_fault("partition", "one"), _fault("drop", "some", "one"))),
     (1, (_fault("partition", "trigger"), _fault("drop", "others", "trigger"), CAMPAIGN)),
+    # The old leader's log grows beyond the snapshot that will replace it.
+    (3, (_fault("partition", "leader"), _fault("drop", "others", "leader"), _fault("overload", "leader"), CAMPAIGN)),
+    # Connections and peers fail.
     (1, (_fault("drop", "trigger"),)),
     (1, (_fault("stale_frames", "one"),)),
     (1, (_fault("power", "trigger"),)),
@@ -75,7 +79,8 @@ DISRUPTIONS: Weighted[tuple[Fault, ...]] = (
     (0.3, (_fault("restart_alone", "trigger"),)),
 )
 OPERATIONS: Weighted[str] = (
-    (5, "open_session"), (4, "keepalive"), (0.3, "close_session"), (2, "reopen_peer_session"), (2, "read"),
+    (3, "open_session"), (3, "open_and_lock"), (4, "keepalive"), (0.3, "close_session"), (3, "reopen_peer_session"),
+    (2, "read"),
 )  # fmt: skip
 CHANGES: Weighted[str] = ((17, "member"), (1.5, "wipe"), (1.5, "revert"))
 """The faults that change the configuration. A seed uses one, because two could destroy a majority of the disks."""
@@ -130,6 +135,7 @@ def _disrupt(
     }
     for template in templates:
         kind = FAULT_KINDS[template.do]
+        size = BURST_REQUESTS if template.do == "overload" else for_s
         yield replace(
             template,
             at=at,
@@ -137,13 +143,13 @@ def _disrupt(
             on=sides.get(template.on, template.on),
             to=sides.get(template.to, template.to),
             for_s=for_s if kind.has_duration else None,
-            amount=_pick(rng, ROLES) if template.do == "member" else for_s if kind.bounds else None,
+            amount=_pick(rng, ROLES) if template.do == "member" else size if kind.bounds else None,
         )
 
 
 def _operation(rng: SeededEntropy, at: float, do: str, ids: tuple[str, ...]) -> Operation:
-    key = {"read": "", "reopen_peer_session": f"v{at}"}.get(do, SESSIONS[rng.below(len(SESSIONS))])
-    return Operation(at=at, do=do, via=ids[rng.below(len(ids))], key=key)
+    keys = {"read": ("",), "reopen_peer_session": ("", f"v{at}")}.get(do, SESSIONS)
+    return Operation(at=at, do=do, via=ids[rng.below(len(ids))], key=keys[rng.below(len(keys))])
 
 
 def _times(rng: SeededEntropy, mean_gap_s: float, seconds: float) -> Iterator[float]:

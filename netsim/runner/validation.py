@@ -90,7 +90,7 @@ PARAMS_TYPES: dict[str, type[msgspec.Struct]] = {
     "submit_outbox": OutboxParams,
 }
 """The parameter type of each operation that takes parameters."""
-KEYLESS_OPERATIONS = frozenset({"read", "list", "subscribe"})
+KEYLESS_OPERATIONS = frozenset({"read", "list", "subscribe", "reopen_peer_session"})
 ROLES = ("leader", "follower", "all", "others")
 ANY_PEER = "any"
 

@@ -34,6 +34,8 @@ from quorate.scheduling.model.task import TaskId
 
 SLACK_S = 1.0
 """How long a client waits beyond the request deadline, to allow for clock drift."""
+BURST_GAP_S = 0.005
+"""The time between the session requests of a burst, which gives each one its own log entry."""
 MAX_TRIES = 100
 """Maximum number of times that a client sends one submission. The limit applies only after the workload has ended."""
 PERMANENT_REJECTIONS = ("key_reused", "unknown_dependency", "too_large")
@@ -97,8 +99,12 @@ class SimClients:
             self._world.after(operation.at - self._world.now, self._send, operation, 0, rng)
 
     def burst(self, peer: PeerId, operations: int) -> None:
-        """Send a number of submissions to one peer at once."""
+        """Send a number of submissions to one peer at once or, in a run without tasks, of session requests."""
         now = self._world.now
+        if self._world.conditions.raft_only:
+            times = (now + n * BURST_GAP_S for n in range(operations))
+            self.schedule(tuple(Operation(at=at, do="open_session", via=peer, key="burst") for at in times))
+            return
         for n in range(operations):
             key = f"burst {now:.6f} {peer} {n}"
             operation = Operation(at=now, do="submit", via=peer, key=key, flow=TaskFlow(run_s=0.001))

@@ -5,7 +5,7 @@ Invariant: all client sessions have the same TTL, so opening a session again nev
 
 from msgspec.structs import replace
 
-from quorate.consensus.protocol.commands import CloseClientSession, Done, OpenClientSession, Outcome
+from quorate.consensus.protocol.commands import Acquire, CloseClientSession, Done, OpenClientSession, Outcome
 from quorate.netsim.checkers.core.client_record import ClientRecord, LeaseGrant
 from quorate.netsim.scenario.scenario import Operation
 from quorate.netsim.workload.slow_clients import pick_live_host
@@ -23,7 +23,10 @@ def send_session_request(world: World, record: ClientRecord, operation: Operatio
     world.trace.record(world.now, "control", host.id, do=do, key=session)
     world.wake(host.id)
     if do == "reopen_peer_session":
-        peer.describe(replace(world.info_of(host.id), version=session))
+        proctor = peer.execution.proctor
+        if (info := proctor.info) is not None:
+            proctor.describe(replace(info, version="-"))  # Only a change makes the peer open its session again.
+            proctor.describe(replace(info, version=session or info.version))
         return
     deadline = peer.now() + world.conditions.deadline_s
     request = record.add_request(host.id, host.boot_id, do, session, deadline)
@@ -36,7 +39,10 @@ def send_session_request(world: World, record: ClientRecord, operation: Operatio
 
     if do == "keepalive":
         peer.intake.keepalives.renew(session, deadline, reply)
-    elif do == "open_session":
-        peer.propose(OpenClientSession(session, MIN_TTL_MS), deadline, reply)
-    else:
+    elif do == "close_session":
         peer.propose(CloseClientSession(session), deadline, reply)
+    else:
+        peer.propose(OpenClientSession(session, MIN_TTL_MS), deadline, reply)
+    if do == "open_and_lock":
+        lock = Acquire("lock", "default", (session,), lease=session, owner=session, key=session)
+        peer.propose(lock, deadline, lambda _outcome, _index: None)

@@ -101,7 +101,7 @@ class LeasesHonored:
         timers = {(True, name): left_s for name, left_s in leases.peer_ttls_s().items()}
         timers |= {(False, name): left_s for name, left_s in leases.client_ttls_s().items()}
         sessions = {(True, name) for name in machine.sessions}
-        sessions |= {(False, name) for name in machine.coordination.sessions}
+        sessions |= {(False, name) for name, client in machine.coordination.sessions.items() if client.state == "live"}
         for _, name in sorted(sessions - timers.keys()):
             raise Violation(self.name, f"leader {host.id} has no timer for session {name}, which will never expire")
         for grant in [grant for grant in self._grants if grant.until > self._world.now]:

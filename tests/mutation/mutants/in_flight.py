@@ -1,6 +1,6 @@
 """Deliberate bugs that appear only if a fault interrupts a flush, a configuration change, an expiry or a keepalive.
 
-There are two of each kind. The `raft` profile was tuned on the first one only (see `docs/concepts/simulation.md`).
+`docs/concepts/simulation.md` records how quickly the `raft` profile finds each one.
 """
 
 from collections.abc import Callable
@@ -14,6 +14,7 @@ from quorate.consensus.fsm.tasks import leases
 from quorate.consensus.leader.leases import LeaseTracker
 from quorate.consensus.protocol.commands import OpenSession, PeerDescriptor
 from quorate.consensus.protocol.commands.entry import Expiry, SessionRef
+from quorate.consensus.protocol.members import RaftConfig
 from quorate.consensus.protocol.messages import Keepalive, KeepaliveReply
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.raft import Raft
@@ -22,7 +23,7 @@ from quorate.consensus.raft.core.log import RaftLog
 from quorate.consensus.raft.read_index import IndexReply
 from tests.mutation.patch import Patch, Patcher
 
-# --- truncation during a flush ---
+# --- discarding entries during a flush or a snapshot install ---
 
 
 def count_truncated_entries_as_flushed(patch: Patcher) -> None:
@@ -55,6 +56,18 @@ def keep_flushed_index_until_flush_completes(patch: Patcher) -> None:
 
     patch.setattr(FlushGate, "flush", remember_gate)
     patch.setattr(RaftLog, "truncate_from", mutated)
+
+
+def keep_flushed_index_across_snapshot_install(patch: Patcher) -> None:
+    """Never lower the flushed index when a snapshot replaces the log, even if the discarded log was longer."""
+    reset = RaftLog.reset
+
+    def mutated(self: RaftLog, index: int, term: int, config: RaftConfig) -> None:
+        flushed_index = self._state.flushed_index
+        reset(self, index, term, config)
+        self.covered_to(flushed_index)
+
+    patch.setattr(RaftLog, "reset", mutated)
 
 
 # --- truncation at a configuration entry ---
@@ -111,6 +124,34 @@ def keep_opening_of_reopened_peer_session(patch: Patcher) -> None:
         opened_index = session.opened_index
         update(store, session, command, info)
         session.opened_index = opened_index
+
+    patch.setattr(leases, "_update", mutated)
+
+
+def expire_reopened_session_that_holds_a_lock(patch: Patcher) -> None:
+    """Apply the expiry of a client session that was opened again in the meantime, but only if it holds a lock."""
+    expire = sessions.expire
+
+    def mutated(store: Store, expiry: Expiry) -> None:
+        records = store.client_sessions.records
+        clients = tuple(
+            SessionRef(client.id, records[client.id].opened_index) if store.lease_in_use(client.id) else client
+            for client in expiry.clients
+        )
+        expire(store, replace(expiry, clients=clients))
+
+    patch.setattr(leases, "expire_clients", mutated)
+
+
+def keep_opening_of_unchanged_peer_session(patch: Patcher) -> None:
+    """Record that a running peer has opened its session again only if its description has changed."""
+    update = leases._update
+
+    def mutated(store: Store, session: PeerSession, command: OpenSession, info: PeerDescriptor) -> None:
+        opened_index, is_unchanged = session.opened_index, session.info == info
+        update(store, session, command, info)
+        if is_unchanged:
+            session.opened_index = opened_index
 
     patch.setattr(leases, "_update", mutated)
 
