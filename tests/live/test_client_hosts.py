@@ -18,7 +18,8 @@ pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("client_hosts")]
 RunProgram = Callable[[str], None]
 
 PATCH = "from gevent import monkey; monkey.patch_all()\n"
-CREATE = "import quorate; client = quorate.Client(); lock = client.lock('door')\n"
+# The timeout allows for 300 simultaneous TLS handshakes on a busy machine.
+CREATE = "import quorate; client = quorate.Client(timeout=60); lock = client.lock('door')\n"
 USE = "client.run('builtin.noop')\n"
 FORK = """
 import os, sys
@@ -56,7 +57,7 @@ def run_program(secured: LiveCluster) -> RunProgram:
 
     def run(program: str) -> None:
         command = [sys.executable, "-W", "ignore", "-c", program]
-        result = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=90, check=False)
+        result = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=180, check=False)
         assert (result.returncode, result.stderr) == (0, "")
 
     return run
