@@ -211,7 +211,7 @@ MESSAGES: Final[Mapping[str, str]] = {
     "too_many_locks": "the limit of {locks} locks or {tickets} holders and waiters is reached; retry later",
     "too_many_members": "a group can have at most {limit} members",
     "too_many_namespaces": "the limit of {limit} configured namespaces is reached; reset unused ones to their defaults",
-    "too_many_namespaces.shards": "the cluster has had too many shards (limit: {limit:,})",
+    "too_many_namespaces.shards": "the cluster has had too many shards (limit: {limit})",
     "too_many_namespaces.transfers": ("cannot record the owners of more than {limit} namespaces"),
     "too_many_pauses": (
         "at most {limit} namespaces, queues, handlers and peers can be paused at once; resume some first"
