@@ -6,6 +6,7 @@ from typing import Any
 from quorate.consensus.execution.proctor import Proctor
 from quorate.consensus.protocol.commands import Command, Done, OpenSession, PeerDescriptor
 from quorate.consensus.protocol.failpoints import NO_FAILPOINTS
+from quorate.consensus.protocol.lineage import Lineage
 from quorate.consensus.replica.proposer import Reply
 from quorate.consensus.replica.settings import PeerSettings
 from quorate.consensus.replica.ticker import Ticker
@@ -22,6 +23,7 @@ def test_peer_resends_its_metadata_if_feature_level_rises_while_its_session_is_o
         machine=SimpleNamespace(id_key=b"", sessions={}),
         keepalives=SimpleNamespace(send=lambda *arguments: keepalives.append(arguments)),
         proposer=SimpleNamespace(incarnation=1),
+        raft=SimpleNamespace(lineage=Lineage()),
         propose_reserved=lambda command, _deadline, reply: proposed.append((command, reply)),
     )
     proctor = Proctor(replica)

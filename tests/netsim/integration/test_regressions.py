@@ -1,6 +1,7 @@
 """Regression tests for bugs that the simulator found."""
 
 from collections.abc import Mapping
+from types import SimpleNamespace
 from typing import cast
 
 import pytest
@@ -15,6 +16,7 @@ from quorate.consensus.protocol.codec import decode_op
 from quorate.consensus.protocol.commands import CommitResults, Done, Finish, PeerDescriptor, PurgeTasks, SetResult
 from quorate.consensus.protocol.events import Event, TaskEvent
 from quorate.consensus.protocol.levels import NEWEST
+from quorate.consensus.protocol.lineage import Lineage
 from quorate.consensus.protocol.ports import Ports
 from quorate.consensus.replica import divergence
 from quorate.consensus.replica.lookup import find_finished
@@ -146,6 +148,7 @@ class FakePeer:
 
     serving = True
     history_complete = True
+    raft = SimpleNamespace(lineage=Lineage())
 
     def __init__(self, machine: StateMachine, settings: PeerSettings, ports: Ports) -> None:
         self.ticker = Ticker()

@@ -54,7 +54,7 @@ class Shard:
         )
         replica = SimpleNamespace(history_complete=True, history_floor=lambda: (0, 0))
         peer = SimpleNamespace(
-            id="p", cluster="shop", superseded="", machine=self.log.machine, replica=replica, wall_ms=self.cluster.tick
+            id="p", cluster="shop", retirement="", machine=self.log.machine, replica=replica, wall_ms=self.cluster.tick
         )
         peer.raft = self.raft
         self.ownership = Ownership(cast(Any, peer), settings, cast(Any, self), self.list_history, cast(Any, self))
