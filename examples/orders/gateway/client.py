@@ -7,6 +7,8 @@ from typing import Any
 from examples.orders.gateway.statement import NO_SALES, Sales
 
 TIMEOUT_S = 1.0
+STATEMENT_TIMEOUT_S = 30.0
+"""A statement reads the whole ledger, and the requests for all shards wait behind each other."""
 
 
 class GatewayDown(Exception):
@@ -36,13 +38,15 @@ def fetch_statement(address: str, part: int, of: int) -> Sales:
 
     `part` is its index and `of` the shard count.
     """
-    data = _request(address, "GET", f"/statement?part={part}&of={of}", "", {})
+    data = _request(address, "GET", f"/statement?part={part}&of={of}", "", {}, STATEMENT_TIMEOUT_S)
     return {name: int(data[name]) for name in NO_SALES}  # type: ignore[return-value]  # These are the keys of Sales.
 
 
-def _request(address: str, method: str, path: str, body: str, headers: dict[str, str]) -> dict[str, Any]:
+def _request(
+    address: str, method: str, path: str, body: str, headers: dict[str, str], timeout_s: float = TIMEOUT_S
+) -> dict[str, Any]:
     host, _, port = address.rpartition(":")
-    connection = http.client.HTTPConnection(host, int(port), timeout=TIMEOUT_S)
+    connection = http.client.HTTPConnection(host, int(port), timeout=timeout_s)
     try:
         connection.request(method, path, body, headers)
         response = connection.getresponse()
