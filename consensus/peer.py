@@ -210,6 +210,7 @@ class Peer:
         admin = self.admin
         return (
             admin.supersession.check_hello(hello)
+            or self.raft.check_bootstrap_id(hello)  # A restored cluster reuses peer IDs, but its peers are not clones.
             or admin.clones.check_hello(hello)
             or admin.upgrades.check_hello(hello)
             or self.raft.on_hello(hello, certificate)

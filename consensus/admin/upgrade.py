@@ -70,9 +70,6 @@ class UpgradeManager:
 
     def check_hello(self, hello: Hello) -> str | None:
         """Return the reason to reject a connection if either side is too old or too new for the cluster."""
-        own = self._replica.raft.bootstrap_id
-        if hello.cluster != self._replica.settings.group_name or (own and hello.bootstrap_id not in ("", own)):
-            return None  # Raft rejects the peers of other clusters.
         level = max(hello.level, self._level())
         settings = self._replica.settings
         reason = _incompatibility(hello.peer, hello.levels, level) or _incompatibility(

@@ -167,12 +167,16 @@ class Raft(RaftView):
             return f"{hello.peer} belongs to cluster {hello.cluster!r}, but this peer belongs to {self.cluster!r}"
         return self._core.contacts.check_hello(hello, certificate)
 
+    def check_bootstrap_id(self, hello: Hello) -> str | None:
+        """Return the reason to reject a peer of another cluster with the same name, or None. This changes nothing."""
+        return self._components.bootstrap.check_hello(hello)
+
     def on_hello(self, hello: Hello, certificate: Certificate | None = None) -> str | None:
         """Return the reason to reject a connection, or None to accept it. `certificate` is None without TLS."""
         core = self._core
         # A peer of another cluster must be rejected first, because the other checks record what the handshake says.
         rejection = (
-            self._components.bootstrap.check_hello(hello)
+            self.check_bootstrap_id(hello)
             or self.check_sender(hello, certificate)
             or core.forks.check_hello(hello)
             or self._components.rollback.check_hello(hello)

@@ -297,3 +297,14 @@ def test_rollback_does_not_bring_back_a_disk_hang_that_has_ended() -> None:
         revert = world.take_image("c")
     revert()
     assert not world.hosts["c"].history.hangs
+
+
+def test_peer_of_a_restored_cluster_is_not_called_a_clone_of_its_namesake() -> None:
+    world = cluster()
+    leader = running(world, leader_id(world))
+    hello = running(world, others(world, leader.id)[0]).hello()
+    restored = replace(hello, bootstrap_id="restored-1", disk="0" * 32, incarnation=hello.incarnation + 1)
+    for _ in range(3):
+        assert "belongs to a different cluster" in (leader.on_hello(restored) or "")
+        world.wake(leader.id)
+        world.run(1.0)
