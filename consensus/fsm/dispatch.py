@@ -146,7 +146,7 @@ APPLY: dict[type, Callable[[Store, Any], Applied]] = {
     Finish: attempts.finish,
     CommitResults: attempts.commit_results,
     Cancel: attempts.cancel,
-    MakeReady: attempts.release,
+    MakeReady: attempts.make_ready,
     RetryTask: submit.retry,
     OpenSession: leases.open_session,
     UpdateSession: leases.update,

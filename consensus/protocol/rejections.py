@@ -140,7 +140,7 @@ MESSAGES: Final[Mapping[str, str]] = {
     "not_held.lock": "{kind} {name!r} is not held",
     "not_held.owner": "{kind} {name!r} is not held by this owner with fencing token {fence}",
     "not_held.revoked": "an operator has revoked {kind} {name!r} from this owner; stop using it and release it",
-    "not_held.task": "cannot release task {task} because it is not on hold; its state is {state}",
+    "not_held.task": "cannot make task {task} ready because it is not on hold; its state is {state}",
     "not_inside": (
         "party {party!r} has not entered barrier {name!r}; only a barrier with style `double` can be left after it "
         "passes"

@@ -71,8 +71,8 @@ from quorate.scheduling.model.task import NewTask, TaskId
 SCHEDULE_NAMESPACE = "calendar"
 KV_NAMESPACE = "default"
 CLEANUP_INTERVAL_S = 0.5
-RELEASE_QUARANTINE_AFTER_S = 15.0
-"""Time from the end of the workload until quarantined tasks are released.
+READY_QUARANTINED_AFTER_S = 15.0
+"""Time from the end of the workload until quarantined tasks are made ready.
 
 It is long enough for the cluster to have recorded every peer failure.
 """
@@ -325,10 +325,10 @@ class ControlClient:
         """Start removing the pauses, schedules and quotas that the workload created, so that every task can finish."""
         if self._used:
             self._clean_up(self._world.now + DELETE_SCHEDULES_AFTER_S, 0)
-        self._world.after(RELEASE_QUARANTINE_AFTER_S, self._release_quarantined)
+        self._world.after(READY_QUARANTINED_AFTER_S, self._ready_quarantined)
 
-    def _release_quarantined(self) -> None:
-        """Release tasks that were quarantined because injected faults killed the peers that ran them."""
+    def _ready_quarantined(self) -> None:
+        """Make tasks ready that were quarantined because injected faults killed the peers that ran them."""
         leader = self._world.leader()
         if leader is None:
             return

@@ -262,7 +262,7 @@ class LimitsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     poison_limit: Annotated[int, Meta(ge=1, le=1_000, description="a whole number from 1 to 1,000")] = 5
     """Number of peer failures during a task's attempts after which the task is suspected of causing them.
 
-    By default, such a task does not run again until an operator releases it.
+    By default, such a task does not run again until an operator makes it ready.
     """
     history_rows: Count = 1_000_000
     """Maximum number of finished tasks to retain. Once a task is removed, its idempotency key can be reused."""

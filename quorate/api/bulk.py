@@ -22,7 +22,7 @@ from quorate.scheduling.model.task import State
 MAX_TASKS: Final = 1_000_000
 MAX_IDS: Final = 10_000
 
-BulkAction = Literal["cancel", "retry", "release", "priority", "purge"]
+BulkAction = Literal["cancel", "retry", "ready", "priority", "purge"]
 
 
 class TaskFilterRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

@@ -182,7 +182,7 @@ class TaskRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
         timeout: Timeout of each attempt, in seconds. Defaults to the handler's timeout, then to the cluster's.
         at_deadline: Action at the deadline: do nothing, cancel the task, or escalate it to the highest priority.
         total_timeout: Seconds allowed from submission to completion, including all attempts and delays.
-        held: Whether to hold the task until `POST /v1/tasks/{id}/ready` releases it.
+        held: Whether to hold the task until `POST /v1/tasks/{id}/ready` is called.
         after: Tasks that must finish before this one starts.
         ref: Name by which other tasks in the same request can depend on this one.
         retry: Retry policy. Defaults to that of the handler, then the namespace, then the cluster.

@@ -310,7 +310,7 @@ class Bulk(BlockingWrapper[AsyncBulk]):
         """Count the tasks that an action would affect, without changing them.
 
         Args:
-            action: "cancel", "retry", "release", "priority" or "purge".
+            action: "cancel", "retry", "ready", "priority" or "purge".
             **filters: See `BulkFilters`.
 
         Returns:
@@ -341,7 +341,7 @@ class Bulk(BlockingWrapper[AsyncBulk]):
         """
         return self._call(lambda target: target.retry(**filters))
 
-    def release(self, **filters: Unpack[BulkFilters]) -> BulkReport:
+    def ready(self, **filters: Unpack[BulkFilters]) -> BulkReport:
         """Allow the matching held tasks to run, as `client.ready` does for one task.
 
         Args:
@@ -350,7 +350,7 @@ class Bulk(BlockingWrapper[AsyncBulk]):
         Returns:
             The number of tasks with each outcome.
         """
-        return self._call(lambda target: target.release(**filters))
+        return self._call(lambda target: target.ready(**filters))
 
     def set_priority(self, priority: int, /, **filters: Unpack[BulkFilters]) -> BulkReport:
         """Change the priority of the matching unfinished tasks.

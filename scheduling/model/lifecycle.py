@@ -16,7 +16,7 @@ TRANSITIONS: dict[State | None, dict[str, tuple[State, ...]]] = {
     },
     HELD: {
         "reconciled": (RUNNING,),
-        "released": (SCHEDULED, BLOCKED, READY),
+        "made_ready": (SCHEDULED, BLOCKED, READY),
         "parked": (HELD,),
         "failing": (READY,),
         "unquarantined": (READY,),
@@ -95,8 +95,8 @@ TRANSITIONS: dict[State | None, dict[str, tuple[State, ...]]] = {
 
 EVENT_DESCRIPTIONS: dict[str, str] = {
     "submitted": "accepted",
-    "released": "a client released the held task",
-    "unquarantined": "released from quarantine, because several peers failed together and the task was not the cause",
+    "made_ready": "a client made the held task ready",
+    "unquarantined": "the quarantine ended, because several peers failed together and the task was not the cause",
     "scheduled": "the dependencies have finished, and the task is waiting for its start time",
     "ready": "the task is ready to run",
     "running": "a peer claimed the task",

@@ -81,8 +81,8 @@ def test_live_update_keeps_typed_text_and_selection(page: Page, cluster: Secured
     expect(page.get_by_label("Queue", exact=True)).to_be_focused()
     expect(page.get_by_label("Queue", exact=True)).to_have_value("half-typ")
     page.get_by_label(f"Select {task}").check()
-    page.get_by_role("button", name="Release selected").click()
-    page.get_by_role("button", name="Release 1 task").click()
+    page.get_by_role("button", name="Ready selected").click()
+    page.get_by_role("button", name="Ready 1 task").click()
     assert cluster.wait_for_task("a", task)["state"] == "succeeded"
 
 

@@ -1,4 +1,4 @@
-"""Commands that finish an attempt, cancel a task or release a held task.
+"""Commands that finish an attempt, cancel a task or make a held task ready.
 
 Invariant: only the holder of the current fencing token can finish an attempt, so at most one outcome is committed.
 """
@@ -94,8 +94,8 @@ def cancel(store: Store, command: Cancel) -> Applied:
     return _reject_not_live(store, command.task)
 
 
-def release(store: Store, command: MakeReady) -> Applied:
-    """Release a task from the `held` state so that it can run.
+def make_ready(store: Store, command: MakeReady) -> Applied:
+    """Take a task out of the `held` state so that it can run.
 
     This also resets the number of peer crashes blamed on the task, which may have been the reason for the hold.
     """
@@ -114,7 +114,7 @@ def release(store: Store, command: MakeReady) -> Applied:
         task.not_before_ms = command.not_before_ms
         if task.runtime is not None:
             task.runtime.delay_until_age = 0
-    transitions.enqueue(store, task, "released")
+    transitions.enqueue(store, task, "made_ready")
     return DONE
 
 

@@ -28,7 +28,7 @@ def start_total_timeout(store: Store, task: Task) -> None:
 def restart_total_timeout(store: Store, task: Task) -> None:
     """Give a task a fresh total timeout if the previous one expired and caused the task to be put on hold.
 
-    This is called when an operator releases the task.
+    This is called when an operator makes the task ready.
     """
     if task.runtime is None or task.runtime.total_due or is_in_failure_handler(task):
         return

@@ -330,7 +330,7 @@ def _fail_immediately(store: Store, task: Task, failed_dependency: Tombstone) ->
     """Fail a new task because one of its dependencies has already failed or been cancelled.
 
     A recovery strategy may put the task on hold instead. The count of pending dependencies is therefore decremented, so
-    that the task does not wait for this dependency forever once it is released.
+    that the task does not wait for this dependency forever once it is made ready.
     """
     store.tasks.touch(task.id)
     task.pending_dependencies -= 1

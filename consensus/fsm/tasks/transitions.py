@@ -1,6 +1,6 @@
 """Task state transitions.
 
-Two transitions are implemented elsewhere. `poison` releases a task that was wrongly suspected of crashing peers, and
+Two transitions are implemented elsewhere. `poison` requeues a task that was wrongly suspected of crashing peers, and
 `reconciliation.adoption` applies results from a minority partition.
 
 Invariant: each transition is allowed by `scheduling.model.lifecycle`, appends one event to the task's timeline and

@@ -222,7 +222,7 @@ RUNBOOKS: Final = {
         [
             Step("List the held tasks.", "quorate task list --state held"),
             Step("Read why a task was held.", "quorate task why ID"),
-            Step("Fix the cause and release the task, or cancel it.", "quorate task ready ID"),
+            Step("Fix the cause and make the task ready, or cancel it.", "quorate task ready ID"),
         ],
     ),
     "stuck_saga": Runbook(

@@ -92,7 +92,7 @@ ACTIONS: Final[Mapping[str, BulkScope]] = {
     "retry": BulkScope(frozenset({State.FAILED}), "oldest"),
     "priority": BulkScope(ALL_STATES - TERMINAL_STATES, "newest"),
     "purge": BulkScope(frozenset(TERMINAL_STATES), "newest"),
-    "release": BulkScope(frozenset({State.HELD}), "newest"),
+    "ready": BulkScope(frozenset({State.HELD}), "newest"),
 }
 
 
@@ -106,7 +106,7 @@ class BulkExecutor:
         self._actions: Mapping[str, Callable[[Sequence[Task], int], Awaitable[Sequence[ActionResult]]]] = {
             "cancel": self._cancel,
             "retry": self._retry,
-            "release": self._release,
+            "ready": self._ready,
             "priority": self._set_priority,
             "purge": self._purge,
         }
@@ -122,7 +122,7 @@ class BulkExecutor:
         reason = self._body.reason
         return await asyncio.gather(*[self._propose(Cancel(task.id, reason)) for task in tasks])
 
-    async def _release(self, tasks: Sequence[Task], _index: int) -> Sequence[ActionResult]:
+    async def _ready(self, tasks: Sequence[Task], _index: int) -> Sequence[ActionResult]:
         return await asyncio.gather(*[self._propose(MakeReady(task.id, None)) for task in tasks])
 
     async def _set_priority(self, tasks: Sequence[Task], _index: int) -> Sequence[ActionResult]:

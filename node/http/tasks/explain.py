@@ -41,14 +41,14 @@ def explain_task(task: Task, machine: StateMachine, now: ClusterNow, caller: Cal
 def _explain_held(task: Task, _machine: StateMachine, _now: ClusterNow, info: ExplanationInfo) -> Sequence[str]:
     if task.reason == "quarantined":
         summary = f"the task is quarantined because {task.peer_failures} peers failed while running it"
-        return summary, f"investigate, then release it with POST /v1/tasks/{task.id}/ready or cancel it"
+        return summary, f"investigate, then make it ready with POST /v1/tasks/{task.id}/ready or cancel it"
     if task.reason == "needs_intervention":
         plan = info.plan
         decided = f" (decided by {plan.strategy})" if plan is not None else ""
         summary = f"the task needs operator intervention{decided}{_error_suffix(task.error)}"
-        return summary, f"release it with POST /v1/tasks/{task.id}/ready or cancel it"
+        return summary, f"make it ready with POST /v1/tasks/{task.id}/ready or cancel it"
     by = f" by {task.principal}" if task.principal else ""
-    return f"the task was submitted{by} as held", f"release it with POST /v1/tasks/{task.id}/ready"
+    return f"the task was submitted{by} as held", f"make it ready with POST /v1/tasks/{task.id}/ready"
 
 
 def _explain_scheduled(task: Task, machine: StateMachine, now: ClusterNow, info: ExplanationInfo) -> Sequence[str]:

@@ -155,13 +155,13 @@ def retry(connection: CliConnection, **options: Any) -> None:
         _execute(connection, "retry", client.bulk.retry, client.bulk.preview, options)
 
 
-@bulk.command(epilog=examples("task bulk release --queue imports"))
+@bulk.command(epilog=examples("task bulk ready --queue imports"))
 @with_options(_SELECTION)
 @with_connection
-def release(connection: CliConnection, **options: Any) -> None:
+def ready(connection: CliConnection, **options: Any) -> None:
     """Allow matching held tasks to run."""
     with connection.client() as client:
-        _execute(connection, "release", client.bulk.release, client.bulk.preview, options)
+        _execute(connection, "ready", client.bulk.ready, client.bulk.preview, options)
 
 
 @bulk.command(epilog=examples("task bulk set-priority 50 --label customer=acme"))

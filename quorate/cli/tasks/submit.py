@@ -60,7 +60,7 @@ def _parse_throttle(_ctx: click.Context, _param: click.Parameter, given: str | N
     callback=parse_handler_call,
     help="Handler and arguments to run after the last attempt has failed.",
 )
-@click.option("--held", is_flag=True, default=None, help="Hold the task until `quorate task ready ID` releases it.")
+@click.option("--held", is_flag=True, default=None, help="Hold the task until you run `quorate task ready ID`.")
 @click.option("--config", metavar="NAME", help="Task config that provides defaults for omitted options.")
 @click.option("--namespace", help="Namespace to submit to.")
 @click.option(

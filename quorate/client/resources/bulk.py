@@ -27,7 +27,7 @@ class AsyncBulk(AsyncResource):
         """Count the tasks that an action would affect, without changing them.
 
         Args:
-            action: "cancel", "retry", "release", "priority" or "purge".
+            action: "cancel", "retry", "ready", "priority" or "purge".
             **filters: See `BulkFilters`.
 
         Returns:
@@ -60,7 +60,7 @@ class AsyncBulk(AsyncResource):
         """
         return await self._apply(build_bulk_request("retry", filters))
 
-    async def release(self, **filters: Unpack[BulkFilters]) -> BulkReport:
+    async def ready(self, **filters: Unpack[BulkFilters]) -> BulkReport:
         """Allow the matching held tasks to run, as `client.ready` does for one task.
 
         Args:
@@ -69,7 +69,7 @@ class AsyncBulk(AsyncResource):
         Returns:
             The number of tasks with each outcome.
         """
-        return await self._apply(build_bulk_request("release", filters))
+        return await self._apply(build_bulk_request("ready", filters))
 
     async def set_priority(self, priority: int, /, **filters: Unpack[BulkFilters]) -> BulkReport:
         """Change the priority of the matching unfinished tasks.

@@ -25,7 +25,7 @@ from quorate.scheduling.model.outcomes import Snooze
 Attributes = dict[str, str | int]
 
 READY_EVENTS = frozenset(
-    {"submitted", "released", "ready", "retried", "requeued", "handed_back", "withdrawn", "failing", "unquarantined"}
+    {"submitted", "made_ready", "ready", "retried", "requeued", "handed_back", "withdrawn", "failing", "unquarantined"}
 )
 """The timeline events after which a task can be waiting for a worker."""
 TEXT_MAX_CHARS = 16_000

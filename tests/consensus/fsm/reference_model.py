@@ -148,7 +148,7 @@ class Model:
                 elif other.state == "blocked" and not other.waits:
                     self.enqueue(other)
 
-    def release(self, task: ModelTask) -> None:
+    def make_ready(self, task: ModelTask) -> None:
         task.peer_losses = 0
         self.enqueue(task)
 

@@ -202,7 +202,7 @@ class ModelComparison(RuleBasedStateMachine):
         self.model.pass_time()
 
     @rule(data=st.data())
-    def release(self, data: st.DataObject) -> None:
+    def make_ready(self, data: st.DataObject) -> None:
         task = self.draw_task(data, "held") or self.draw_task(data)
         if task is None:
             return
@@ -210,7 +210,7 @@ class ModelComparison(RuleBasedStateMachine):
             self.rejected(MakeReady(id_of(task.number)))
             return
         self.done(MakeReady(id_of(task.number)))
-        self.model.release(task)
+        self.model.make_ready(task)
         self.model.pass_time()
 
     @rule(data=st.data())

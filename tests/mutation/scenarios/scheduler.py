@@ -170,7 +170,7 @@ def peer_dies_with_hold_on_loss_task() -> None:
     )
     _call(cluster, submitter, MakeReady(task.id))
     cluster.world.start(leader)
-    cluster.run_until(lambda: cluster.ended_everywhere(task.id), 60.0, "the released task finishes")
+    cluster.run_until(lambda: cluster.ended_everywhere(task.id), 60.0, "the task finishes")
     cluster.finish()
 
 

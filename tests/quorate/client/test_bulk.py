@@ -44,7 +44,7 @@ async def test_report_counts_outcomes_and_lists_rejections(site: Site, client: A
 
 async def test_client_has_a_method_for_each_bulk_action(site: Site, client: AsyncClient) -> None:  # noqa: F811
     task = site.peer.put(held=True)
-    assert (await client.bulk.release(all=True)).done == 1
+    assert (await client.bulk.ready(all=True)).done == 1
     assert site.peer.machine.tasks[task].state is State.READY
     assert (await client.bulk.set_priority(7, ids=[task])).done == 1
     assert site.peer.machine.tasks[task].priority == 7
@@ -57,7 +57,7 @@ async def test_client_has_a_method_for_each_bulk_action(site: Site, client: Asyn
         "preview",
         "cancel",
         "retry",
-        "release",
+        "ready",
         "set_priority",
         "purge",
     }
@@ -139,14 +139,14 @@ async def test_cli_exits_with_conflict_if_some_tasks_are_rejected(
     assert needed in capsys.readouterr().out
 
 
-async def test_cli_lists_and_releases_tasks_that_match_search(site: Site, client: AsyncClient) -> None:  # noqa: F811
+async def test_cli_lists_and_readies_tasks_that_match_search(site: Site, client: AsyncClient) -> None:  # noqa: F811
     wanted, other = await client.submit_many(
         {"handler": "builtin.echo", "args": {"order": order}, "held": True} for order in ("o-17", "o-18")
     )
     listed = await run(site, "-o", "json", "task", "list", "--search", "o-17")
     assert [task["id"] for task in msgspec.json.decode(listed.output)] == [wanted.id]
-    released = await run(site, "task", "bulk", "release", "--search", "o-17", "--yes", "1")
-    assert released.exit_code == 0, released.output
+    readied = await run(site, "task", "bulk", "ready", "--search", "o-17", "--yes", "1")
+    assert readied.exit_code == 0, readied.output
     assert [task.id async for task in client.tasks(state="held")] == [other.id]
 
 

@@ -117,9 +117,9 @@ def bulk_actions(cluster: Cluster) -> None:
     assert cluster.task_handle(failed.id).result() == "second"
     cluster.bulk.purge(state="cancelled")
     assert list(cluster.tasks(state="cancelled")) == []
-    (released,) = cluster.submit_many([held(12345)])
-    assert cluster.bulk.release(search="12345").done == 1
-    assert released.exception() is None
+    (readied,) = cluster.submit_many([held(12345)])
+    assert cluster.bulk.ready(search="12345").done == 1
+    assert readied.exception() is None
 
 
 @scenario

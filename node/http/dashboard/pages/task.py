@@ -14,7 +14,7 @@ from quorate.node.http.dashboard.page import PageRequest, Redirect, View, action
 
 ACTIONS: Final = {
     "retry": (tasks.RETRY, "The task will run again."),
-    "release": (tasks.READY, "The task was released."),
+    "ready": (tasks.READY, "The task is no longer held."),
     "cancel": (tasks.CANCEL, "The task was cancelled."),
 }
 LOG_LINES: Final = 100

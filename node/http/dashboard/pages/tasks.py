@@ -58,7 +58,7 @@ class BulkAction(NamedTuple):
 
 ACTIONS: Final = {
     "retry": BulkAction("Retry", "Retried", "They run again with the same arguments.", frozenset({"failed"})),
-    "release": BulkAction("Release", "Released", "They leave the held state and can start.", frozenset({"held"})),
+    "ready": BulkAction("Ready", "Readied", "They leave the held state and can start.", frozenset({"held"})),
     "cancel": BulkAction(
         "Cancel",
         "Cancelled",

@@ -1,4 +1,4 @@
-"""Tests for claiming, finishing, cancelling and releasing tasks."""
+"""Tests for claiming, finishing, cancelling and readying tasks."""
 
 from typing import Any
 
@@ -237,7 +237,7 @@ def test_finish_is_rejected_after_cancel() -> None:
     log.rejected(Finish(id_of(1), 1, (SetResult(b"2"),)), "stale_fence", "fence")
 
 
-def test_task_released_from_hold_still_waits_for_start_time_and_dependencies() -> None:
+def test_held_task_that_is_made_ready_still_waits_for_start_time_and_dependencies() -> None:
     log = LogHarness()
     log.submit(new(1, held=True), new(2, held=True), new(3, held=True, after=(1,)))
     log.done(MakeReady(id_of(1)))
@@ -249,7 +249,7 @@ def test_task_released_from_hold_still_waits_for_start_time_and_dependencies() -
     check_invariants(log.machine)
 
 
-def test_release_is_rejected_for_task_that_is_not_on_hold() -> None:
+def test_ready_is_rejected_for_task_that_is_not_on_hold() -> None:
     log = LogHarness()
     log.submit(new(1), new(2))
     log.cancel(2)

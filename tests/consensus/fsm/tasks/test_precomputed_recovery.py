@@ -78,7 +78,7 @@ def test_precomputed_action_is_applied_for_each_failure_type(failure: str, actio
 
 
 @pytest.mark.parametrize("failure", list(PRECOMPUTED_ACTIONS))
-def test_task_put_on_hold_by_recovery_decision_runs_after_release(failure: str) -> None:
+def test_task_put_on_hold_by_recovery_decision_runs_once_it_is_made_ready(failure: str) -> None:
     log = after_failure(failure, "hold")
     log.wait(2 * TOTAL_MS)
     assert log.state(1) == "held"
@@ -93,7 +93,7 @@ def test_task_put_on_hold_by_recovery_decision_runs_after_release(failure: str) 
     check_invariants(log.machine)
 
 
-def test_task_submitted_after_failed_dependency_can_be_held_and_released() -> None:
+def test_task_submitted_after_failed_dependency_can_be_held_and_made_ready() -> None:
     log = LogHarness()
     log.open()
     log.submit(new(2))

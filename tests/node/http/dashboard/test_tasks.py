@@ -75,12 +75,12 @@ async def test_bulk_action_changes_only_the_tasks_that_were_counted(site: Site, 
     other = site.peer.put(handler="shop.other", held=True)
     site.peer.advance_time(1)
     visitor = Visitor(site)
-    page = await visitor.post(f"confirm-tasks?{query}", [("action", "release:matching"), ("back", "tasks")])
-    assert "Release 3 tasks?" in page.text
+    page = await visitor.post(f"confirm-tasks?{query}", [("action", "ready:matching"), ("back", "tasks")])
+    assert "Ready 3 tasks?" in page.text
     site.peer.advance_time(1)
     later = site.peer.put(handler="shop.ship", held=True)
     page = await visitor.post(f"change-tasks?{query}", page.hidden_fields("change-tasks"))
-    assert "Released 3 tasks." in page.text
+    assert "Readied 3 tasks." in page.text
     states = [site.peer.machine.tasks[task].state for task in (*counted, other, later)]
     assert states == [State.READY] * 3 + [State.HELD] * 2
 
