@@ -21,7 +21,7 @@ def backlog(options: BenchOptions) -> Iterator[Measurement]:
     due = options.choose(20_000, 10_000)
     with BenchCluster(options.directory, INSTRUMENTED) as cluster, quorate.Client(cluster.urls) as client:
         with monitor_host(options.directory) as monitor:
-            client.submit_stream(HELD for _ in range(LIVE))
+            client.submit_many(HELD for _ in range(LIVE))
             yield from measure_lag("backlog", cluster, monitor, f"event-loop lag while submitting {LIVE:,} tasks")
         time.sleep(SETTLE_S)
         memory = max(resident_mb(process.pid) for process in cluster.processes.values())
@@ -68,5 +68,5 @@ def snapshot_everywhere(cluster: BenchCluster, timeout_s: float) -> None:
 def _run_simultaneous_timers(client: quorate.Client, count: int) -> None:
     due_at = (datetime.now(UTC) + timedelta(seconds=DUE_IN_S)).isoformat()
     task = {"handler": "builtin.noop", "not_before": due_at}
-    for handle in client.submit_stream(task for _ in range(count)):
+    for handle in client.submit_many(task for _ in range(count)):
         handle.result()

@@ -32,7 +32,7 @@ def bulk(options: BenchOptions) -> Iterator[Measurement]:
 def submit_and_await(client: quorate.Client, count: int) -> tuple[float, float]:
     """Run `count` no-op tasks, and return the seconds until all were submitted and until all had finished."""
     started = time.perf_counter()
-    handles = client.submit_stream(NOOP for _ in range(count))
+    handles = client.submit_many(NOOP for _ in range(count))
     submit_s = time.perf_counter() - started
     for handle in handles:
         handle.result()

@@ -91,7 +91,7 @@ def _saturated_cluster(
             request_json(connection, "POST", "/v1/tasks", TIMESTAMP_TASK)
         namespace = task_fields.get("namespace", "default")
         client.pause("namespace", namespace)
-        client.submit_stream({**ORDINARY, **task_fields} for _ in range(backlog))
+        client.submit_many({**ORDINARY, **task_fields} for _ in range(backlog))
         client.resume("namespace", namespace)
         wait_until(lambda: _all_peers_busy(cluster), TIMEOUT_S, "all peers are busy")
         time.sleep(RAMP_UP_S)

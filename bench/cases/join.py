@@ -46,7 +46,7 @@ class CommitLatencyProbe:
 def join(options: BenchOptions) -> Iterator[Measurement]:
     live = options.choose(100_000, 20_000)
     with BenchCluster(options.directory) as cluster, quorate.Client(cluster.urls) as client:
-        client.submit_stream(HELD for _ in range(live))
+        client.submit_many(HELD for _ in range(live))
         join_token = client.operations.create_join_token(role="voter")
         with monitor_host(options.directory) as monitor:
             commits = CommitLatencyProbe(cluster.ports[cluster.leader()])

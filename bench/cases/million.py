@@ -17,7 +17,7 @@ from quorate.consensus.storage.snapshot import snapshot_index
 
 CASE = "million"
 STREAM_TASKS = 20_000
-"""Tasks per call of `submit_stream`, which keeps all of its requests in the client's memory."""
+"""Tasks per call of `submit_many`, which keeps all of its requests in the client's memory."""
 PROBES = 300
 PAGE_TASKS = 1_000
 PAUSED_QUEUE = "paused"
@@ -83,7 +83,7 @@ def million(options: BenchOptions) -> Iterator[Measurement]:
 def _submit_backlog(client: quorate.Client, count: int) -> list[str]:
     """Submit tasks in each of the four waiting states in turn, and return their IDs."""
     client.pause("queue", f"default/{PAUSED_QUEUE}")
-    ids = [client.submit_task(_request(0, {"held": True})).id]
+    ids = [client.submit(_request(0, {"held": True})).id]
     options: dict[str, dict[str, Any]] = {
         "ready": {"queue": PAUSED_QUEUE},
         "scheduled": {"delay": 86_400},
@@ -92,7 +92,7 @@ def _submit_backlog(client: quorate.Client, count: int) -> list[str]:
     }
     while len(ids) < count:
         numbers = range(len(ids), min(count, len(ids) + STREAM_TASKS))
-        handles = client.submit_stream(_request(number, options[_state_of(number)]) for number in numbers)
+        handles = client.submit_many(_request(number, options[_state_of(number)]) for number in numbers)
         ids += [handle.id for handle in handles]
     return ids
 

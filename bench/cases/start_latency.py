@@ -104,7 +104,7 @@ def _run_simultaneous_timers(client: quorate.Client) -> tuple[float, dict[str, f
     """Run many tasks that are scheduled for one moment. Return that moment and each task's actual start time."""
     due = math.ceil(time.time()) + DUE_IN_S
     task = {**TIMESTAMP_TASK, "not_before": datetime.fromtimestamp(due, UTC).isoformat()}
-    handles = client.submit_stream(task for _ in range(TIMERS))
+    handles = client.submit_many(task for _ in range(TIMERS))
     if time.time() > due:
         raise RuntimeError(
             f"submitting {TIMERS:,} delayed tasks took more than {DUE_IN_S} s, so their start time has "
@@ -117,7 +117,7 @@ def _time_fan_out(client: quorate.Client, connection: http.client.HTTPConnection
     """Return the seconds from a task's end until its last dependent is ready, according to log timestamps."""
     first = client.options(held=True).submit("builtin.noop")
     waiting = {"handler": "builtin.noop", "after": [first.id]}
-    last = list(client.submit_stream(waiting for _ in range(DEPENDENTS)))[-LAST:]
+    last = list(client.submit_many(waiting for _ in range(DEPENDENTS)))[-LAST:]
     client.ready(first.id)
     for handle in last:
         handle.result()

@@ -43,7 +43,7 @@ async def start_count(text: str, client: Client) -> dict[str, str]:
 @app.get("/counts/{task_id}")
 async def get_count(task_id: str, client: Client) -> dict[str, Any]:
     try:
-        task = await client.task(task_id)
+        task = await client.task(task_id).info()
     except quorate.NotFoundError:
         raise HTTPException(404) from None
     if task.handler != count_words.name:

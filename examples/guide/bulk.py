@@ -12,7 +12,7 @@ def run(client: quorate.Client) -> dict[str, Any]:
     """Submit tasks for two teams, then reprioritize, cancel and purge them."""
     teams = {"red": 5, "blue": 3}
     for team, count in teams.items():
-        client.submit_stream(
+        client.submit_many(
             {"handler": "builtin.noop", "held": True, "queue": "guide", "labels": {"team": team}} for _ in range(count)
         )
     preview = client.bulk.preview("cancel", queue="guide", labels={"team": "red"})

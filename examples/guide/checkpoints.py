@@ -43,7 +43,7 @@ def run(client: quorate.Client) -> dict[str, Any]:
     return {
         "resumed": first,
         "saved": [item.state["done"] for item in saved],
-        "restored": client.handle(once.token).result(timeout=30),
+        "restored": client.task(once.id).result(timeout=30),
     }
 
 

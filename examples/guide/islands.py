@@ -39,7 +39,7 @@ def run(client: quorate.Client) -> dict[str, Any]:
     results: dict[str, Any] = {}
     for label, entry in (("counted", counted), ("booked", booked)):
         (task,) = entry.committed_ids
-        info = client.task(task)
+        info = client.task(task).info()
         results[label] = (entry.state, info.on_partition, info.island, info.on_conflict)
     try:
         client.outbox.put(book.options(island="run").request("12"))

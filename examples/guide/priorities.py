@@ -12,10 +12,10 @@ import quorate
 def start_order(client: quorate.Client) -> list[str]:
     """Queue tasks with different priorities, and return why they waited and the order in which they then started."""
     client.pause("queue", "default/orders", reason="wait until all tasks are queued")
-    plain = client.submit_task({"handler": "builtin.echo", "args": ["plain"], "queue": "orders"})
-    urgent = client.submit_task({"handler": "builtin.echo", "args": ["urgent"], "queue": "orders", "priority": 50})
-    needed = client.submit_task({"handler": "builtin.echo", "args": ["needed"], "queue": "orders"})
-    client.submit_task(
+    plain = client.submit({"handler": "builtin.echo", "args": ["plain"], "queue": "orders"})
+    urgent = client.submit({"handler": "builtin.echo", "args": ["urgent"], "queue": "orders", "priority": 50})
+    needed = client.submit({"handler": "builtin.echo", "args": ["needed"], "queue": "orders"})
+    client.submit(
         {"handler": "builtin.echo", "args": ["dependent"], "queue": "orders", "priority": 90, "after": [needed.id]}
     )
     reason = plain.info().reason
@@ -30,8 +30,7 @@ def one_at_a_time(client: quorate.Client) -> bool:
     """Return whether two tasks with the same throttle key ran without overlapping."""
     gateway = {"key": "gateway", "running": 1}
     calls = [
-        client.submit_task({"handler": "builtin.sleep", "args": {"seconds": 0.1}, "throttle": gateway})
-        for _ in range(2)
+        client.submit({"handler": "builtin.sleep", "args": {"seconds": 0.1}, "throttle": gateway}) for _ in range(2)
     ]
     for call in calls:
         call.result(timeout=30)
@@ -43,10 +42,10 @@ def exceed_quota(client: quorate.Client) -> str:
     """Return the error for a third task in a namespace whose quota is two."""
     client.namespaces.set("guest", weight=1, live=2)
     for _ in range(2 - client.namespaces.get("guest").live_now):
-        client.submit_task({"handler": "builtin.noop", "namespace": "guest", "held": True})
+        client.submit({"handler": "builtin.noop", "namespace": "guest", "held": True})
     with quorate.Client(client.endpoints, timeout=1) as impatient:
         try:
-            impatient.submit_task({"handler": "builtin.noop", "namespace": "guest"})
+            impatient.submit({"handler": "builtin.noop", "namespace": "guest"})
         except quorate.RequestRejectedError as error:
             return str(error)
     return "accepted"

@@ -12,7 +12,6 @@ from quorate.client.coordination.grants import AsyncGrant, AsyncLeadership
 from quorate.client.coordination.limiter import AsyncRateLimiter
 from quorate.client.coordination.votes import AsyncVoteHandle
 from quorate.client.core import CONNECT_TIMEOUT_S, TIMEOUT_S, ClientCore
-from quorate.client.protocol import completion_token
 from quorate.client.protocol.responses import task_result
 from quorate.client.protocol.settings import resolve_settings
 from quorate.client.protocol.tasks import RequestFactory, TaskOptions, TypedHandler, build_task_request, get_converter
@@ -46,12 +45,12 @@ class AsyncSubmitter:
     @overload
     async def submit(self, handler: RequestFactory[P], /, *args: P.args, **kwargs: P.kwargs) -> AsyncHandle[Any]: ...
     @overload
-    async def submit(self, handler: str, /, *args: Any, **kwargs: Any) -> AsyncHandle[Any]: ...
+    async def submit(self, handler: str | Mapping[str, Any], /, *args: Any, **kwargs: Any) -> AsyncHandle[Any]: ...
     async def submit(self, handler: Any, /, *args: Any, **kwargs: Any) -> AsyncHandle[Any]:
         """Submit a task, and return once a majority of the voters has stored it on disk.
 
         Args:
-            handler: A function decorated with `@quorate.task`, or a handler name.
+            handler: A function decorated with `@quorate.task`, a handler name, or a complete task request.
             *args: Positional arguments for the handler.
             **kwargs: Keyword arguments for the handler.
 
@@ -62,7 +61,7 @@ class AsyncSubmitter:
             TypeError: The arguments do not match the handler's signature or annotations, or would change in JSON.
             RequestRejectedError: A field is invalid, or a quota is exceeded.
         """
-        return await self._client.submit_task(build_task_request(handler, args, kwargs, self._options))
+        return (await self._client._submit([build_task_request(handler, args, kwargs, self._options)]))[0]
 
     @overload
     async def run(
@@ -73,14 +72,14 @@ class AsyncSubmitter:
     @overload
     async def run(self, handler: RequestFactory[P], /, *args: P.args, **kwargs: P.kwargs) -> Any: ...
     @overload
-    async def run(self, handler: str, /, *args: Any, **kwargs: Any) -> Any: ...
+    async def run(self, handler: str | Mapping[str, Any], /, *args: Any, **kwargs: Any) -> Any: ...
     async def run(self, handler: Any, /, *args: Any, **kwargs: Any) -> Any:
         """Submit a task and wait indefinitely for its result.
 
         If the task finishes quickly, a single HTTP request both submits it and returns the result.
 
         Args:
-            handler: A function decorated with `@quorate.task`, or a handler name.
+            handler: A function decorated with `@quorate.task`, a handler name, or a complete task request.
             *args: Positional arguments for the handler.
             **kwargs: Keyword arguments for the handler.
 
@@ -93,7 +92,11 @@ class AsyncSubmitter:
             TaskFailedError: The task failed.
             TaskCancelledError: The task was cancelled.
         """
-        return await self._client.run_task(build_task_request(handler, args, kwargs, self._options))
+        request = build_task_request(handler, args, kwargs, self._options)
+        core = self._client._core
+        with core.prepare([request]) as prepared:
+            info = await core.submit_and_poll(prepared)
+        return task_result(info if info.has_ended else await core.wait(info.id), find_converter(request))
 
     @overload
     def map(self, handler: TypedHandler[[T], Coroutine[Any, Any, R]], items: Iterable[T], /) -> AsyncIterator[R]: ...
@@ -120,10 +123,8 @@ class AsyncSubmitter:
             TaskFailedError: The task whose result is due next failed.
             TaskCancelledError: The task whose result is due next was cancelled.
         """
-        handles = await self._client.submit_stream(
-            build_task_request(handler, (item,), {}, self._options) for item in items
-        )
-        for handle in handles:
+        tasks = (build_task_request(handler, (item,), {}, self._options) for item in items)
+        for handle in await self._client._submit(tasks, is_atomic=False):
             yield await handle.result()
 
 
@@ -220,19 +221,11 @@ class AsyncClient(
         """
         return AsyncSubmitter(self, options)
 
-    async def submit_task(self, task: Mapping[str, Any]) -> AsyncHandle[Any]:
-        """Submit a prepared task request.
-
-        Args:
-            task: A request body for `POST /v1/tasks`, such as `charge.request("o-1", 999)`.
-
-        Returns:
-            A handle for waiting on the task.
-        """
-        return (await self.submit_many([task]))[0]
-
     async def submit_many(self, tasks: Iterable[Mapping[str, Any]]) -> list[AsyncHandle[Any]]:
-        """Submit up to 10,000 tasks atomically.
+        """Submit several tasks.
+
+        A batch of up to 10,000 tasks and 4 MiB of JSON is atomic: the cluster accepts all of its tasks or none. A
+        larger one is sent in parts, so an error can leave some of its tasks submitted.
 
         Args:
             tasks: Task requests, such as `charge.request("o-1", 999)`.
@@ -241,58 +234,21 @@ class AsyncClient(
             One handle per task, in order.
 
         Raises:
-            ValueError: The batch is empty or too large.
-            RequestRejectedError: A task is invalid, so none was accepted.
+            RequestRejectedError: A task is invalid. If the batch was sent in parts, all earlier tasks were accepted.
         """
-        with self._core.prepare(tasks) as prepared:
-            ids = await self._core.submit(prepared)
-        return make_batch_handles(self._core, ids, prepared)
-
-    async def submit_stream(self, tasks: Iterable[Mapping[str, Any]]) -> list[AsyncHandle[Any]]:
-        """Submit any number of tasks. Unlike `submit_many`, this is not atomic.
-
-        Args:
-            tasks: Task requests, such as `charge.request("o-1", 999)`.
-
-        Returns:
-            One handle per task, in order.
-
-        Raises:
-            RequestRejectedError: A task was rejected. All earlier tasks, and possibly some later ones, were accepted.
-        """
-        with self._core.prepare(tasks) as prepared:
-            ids = await self._core.submit_stream(prepared)
-        return make_batch_handles(self._core, ids, prepared)
-
-    async def run_task(self, task: Mapping[str, Any]) -> Any:
-        """Submit a prepared task request and wait indefinitely for its result.
-
-        Args:
-            task: A request body for `POST /v1/tasks`, such as `charge.request("o-1", 999)`.
-
-        Returns:
-            The handler's return value. It has the annotated type if a decorated function built the task, and is plain
-            JSON otherwise.
-
-        Raises:
-            TaskFailedError: The task failed.
-            TaskCancelledError: The task was cancelled.
-        """
-        with self._core.prepare([task]) as prepared:
-            info = await self._core.submit_and_poll(prepared)
-        return task_result(info if info.has_ended else await self._core.wait(info.id), find_converter(task))
+        return await self._submit(tasks)
 
     @overload
-    def task_handle(self, task: str, handler: TypedHandler[..., Coroutine[Any, Any, R]]) -> AsyncHandle[R]: ...
+    def task(self, task: str, handler: TypedHandler[..., Coroutine[Any, Any, R]]) -> AsyncHandle[R]: ...
     @overload
-    def task_handle(self, task: str, handler: TypedHandler[..., R]) -> AsyncHandle[R]: ...
+    def task(self, task: str, handler: TypedHandler[..., R]) -> AsyncHandle[R]: ...
     @overload
-    def task_handle(self, task: str, handler: None = None) -> AsyncHandle[Any]: ...
-    def task_handle(self, task: str, handler: Any = None) -> AsyncHandle[Any]:
-        """Create a handle for an existing task from its ID, without contacting the cluster.
+    def task(self, task: str, handler: None = None) -> AsyncHandle[Any]: ...
+    def task(self, task: str, handler: Any = None) -> AsyncHandle[Any]:
+        """Get a handle for an existing task, without contacting the cluster. Its `info` method reads the task.
 
         Args:
-            task: Task ID.
+            task: Task ID, which may come from another process.
             handler: The task's decorated function, which gives the result its annotated type. Without it, the result is
                 plain JSON.
 
@@ -300,28 +256,6 @@ class AsyncClient(
             A handle for the task. Its `key` is empty, because the idempotency key is not known.
         """
         return AsyncHandle(self._core, task, "", get_converter(handler))
-
-    @overload
-    def handle(self, token: str, handler: TypedHandler[..., Coroutine[Any, Any, R]]) -> AsyncHandle[R]: ...
-    @overload
-    def handle(self, token: str, handler: TypedHandler[..., R]) -> AsyncHandle[R]: ...
-    @overload
-    def handle(self, token: str, handler: None = None) -> AsyncHandle[Any]: ...
-    def handle(self, token: str, handler: Any = None) -> AsyncHandle[Any]:
-        """Recreate a task handle from the string in its `token` attribute, without contacting the cluster.
-
-        Args:
-            token: The `token` of a handle, which may come from another process.
-            handler: The task's decorated function, which gives the result its annotated type. Without it, the result is
-                plain JSON.
-
-        Returns:
-            A handle for the same task.
-
-        Raises:
-            ValueError: The token is malformed.
-        """
-        return AsyncHandle(self._core, *completion_token.decode(token), get_converter(handler))
 
     async def close(self) -> None:
         """Release this client's locks and close its connections.
@@ -341,6 +275,11 @@ class AsyncClient(
 
     def __repr__(self) -> str:
         return f"<client of {', '.join(self.endpoints)}>"
+
+    async def _submit(self, tasks: Iterable[Mapping[str, Any]], *, is_atomic: bool = True) -> list[AsyncHandle[Any]]:
+        with self._core.prepare(tasks) as prepared:
+            ids = await self._core.submit(prepared, is_atomic=is_atomic)
+        return make_batch_handles(self._core, ids, prepared)
 
     def _make_lock(self, spec: LockSpec, wait: float | None) -> AsyncLock[AsyncGrant]:
         return AsyncLock(self._core, spec, wait, AsyncGrant)

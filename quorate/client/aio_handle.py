@@ -10,7 +10,7 @@ from quorate.api import tasks as tasks_api
 from quorate.api.explain import PlacementInfo
 from quorate.api.tasks import CancelRequest, TaskInfo
 from quorate.client.core import MIN_DIRECT_WAIT_S, ClientCore, PreparedTasks
-from quorate.client.protocol import completion_token
+from quorate.client.protocol.filters import Consistency
 from quorate.client.protocol.responses import task_error, task_result
 from quorate.client.read_ahead import ResultSlot
 from quorate.conversion.converter import Converter
@@ -26,7 +26,7 @@ class AsyncHandle(Generic[R]):
     """A reference to a task submitted through an `AsyncClient`.
 
     Attributes:
-        id: Task ID.
+        id: Task ID. Any process can pass it to `client.task()` to get a handle for the same task.
         key: Idempotency key of the submission.
     """
 
@@ -42,11 +42,6 @@ class AsyncHandle(Generic[R]):
         """The process that polls for `_future`."""
         self._batch: Sequence[weakref.ref[AsyncHandle[Any]]] = ()
         self._slot: ResultSlot | None = None
-
-    @property
-    def token(self) -> str:
-        """A serializable completion token. Any process can pass it to `client.handle()` to recreate this handle."""
-        return completion_token.encode(self.id, self.key)
 
     async def result(self, timeout: Duration | None = None) -> R:  # noqa: ASYNC109  # as in concurrent.futures
         """Wait for the task to finish and return its result.
@@ -87,8 +82,11 @@ class AsyncHandle(Generic[R]):
         """Return the current state of the task, fetched from the cluster."""
         return (await self.info()).state
 
-    async def info(self) -> TaskInfo:
+    async def info(self, consistency: Consistency = "linearizable") -> TaskInfo:
         """Return the current details of the task.
+
+        Args:
+            consistency: "linearizable", or "stale" to read one peer's local state without quorum.
 
         Raises:
             NotFoundError: The task does not exist or has expired from history.
@@ -96,7 +94,7 @@ class AsyncHandle(Generic[R]):
         future = self._future
         if future is not None and future.done() and future.exception() is None:
             return future.result()
-        return await self._core.transport.call(tasks_api.GET, self.id)
+        return await self._core.transport.call(tasks_api.GET, self.id, query={"consistency": consistency})
 
     async def placement(self) -> PlacementInfo:
         """Return the peers that can run the task, with their scores, and the reasons why the others cannot."""

@@ -1269,21 +1269,6 @@ class Resources(BlockingWrapper[AsyncResources]):
         """Cron and interval schedules."""
         return Schedules(self._runner, AsyncSchedules)
 
-    def task(self, task: str, consistency: Consistency = "linearizable") -> TaskInfo:
-        """Get a task.
-
-        Args:
-            task: Task ID.
-            consistency: "linearizable", or "stale" to read one peer's local state without quorum.
-
-        Returns:
-            The task's current details.
-
-        Raises:
-            NotFoundError: The task does not exist or has expired from history.
-        """
-        return self._call(lambda target: target.task(task, consistency))
-
     def tasks(self, **filters: Unpack[TaskFilters]) -> Iterator[TaskInfo]:
         """List unfinished and finished tasks, fetching pages as needed.
 

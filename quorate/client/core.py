@@ -39,6 +39,8 @@ STREAM_BATCH_SIZE = 1_000
 """Tasks per request in a streamed submission."""
 MAX_BATCH_SIZE = 10_000
 """Maximum number of tasks in an atomic submission."""
+MAX_BATCH_BYTES = 4 * 1024 * 1024
+"""Maximum size of an atomic submission. It matches the default size limit of a request."""
 MIN_DIRECT_WAIT_S = 1.0
 """Shorter waits use a poll that continues in the background, so that a caller who repeats them eventually succeeds."""
 
@@ -133,20 +135,20 @@ class ClientCore:
             raise
         await self.backend.call(partial(manager.__exit__, None, None, None))
 
-    async def submit(self, prepared: PreparedTasks) -> list[str]:
-        """Submit 1 to `MAX_BATCH_SIZE` tasks atomically and return their IDs in order."""
+    async def submit(self, prepared: PreparedTasks, *, is_atomic: bool) -> list[str]:
+        """Submit tasks and return their IDs in order. An atomic batch that is too large is streamed instead."""
         count = len(prepared.bodies)
-        if count == 1:
+        if count == 1 and is_atomic:
             prepared.slot = await self._read_ahead.submit(prepared.tasks[0], prepared.bodies[0])
             return [prepared.slot.task]
-        if not 1 <= count <= MAX_BATCH_SIZE:
-            raise ValueError(f"got {count} tasks, expected 1 to {MAX_BATCH_SIZE} per batch; use submit_stream for more")
-        body = b'{"tasks":[' + b",".join(prepared.bodies) + b"]}"
+        body = b'{"tasks":[' + b",".join(prepared.bodies) + b"]}" if is_atomic and 0 < count <= MAX_BATCH_SIZE else b""
+        if not 0 < len(body) <= MAX_BATCH_BYTES:
+            return await self._submit_stream(prepared)
         request = build_request(tasks_api.SUBMIT, body=body, namespace=namespace_of(prepared.tasks[0]))
         response = await self.transport.send(request)
         return [task.id for task in tasks_api.SUBMIT.decode_as(response.body, TaskBatchInfo).tasks]
 
-    async def submit_stream(self, prepared: PreparedTasks) -> list[str]:
+    async def _submit_stream(self, prepared: PreparedTasks) -> list[str]:
         """Submit any number of tasks in batches.
 
         If the cluster rejects a task, raise that error. The tasks before it remain submitted.

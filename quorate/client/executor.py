@@ -108,7 +108,7 @@ class Executor(BaseExecutor):
             RuntimeError: The executor has been shut down.
         """
         self._check(fn)
-        handle = self._client.submit_task(build_task_request(fn, args, kwargs, self._options))
+        handle = self._client.submit(build_task_request(fn, args, kwargs, self._options))
         return self._make_futures([handle])[0]
 
     def map(
@@ -136,7 +136,7 @@ class Executor(BaseExecutor):
         timeout = to_seconds(timeout)
         self._check(fn)
         tasks = [build_task_request(fn, args, {}, self._options) for args in zip(*iterables, strict=False)]
-        futures = self._make_futures(self._client.submit_stream(tasks)) if tasks else []
+        futures = self._make_futures(self._client._submit(tasks, is_atomic=False))
         now = self._client._runner.core.backend.now
         return _results(futures, None if timeout is None else now() + timeout, now)
 

@@ -11,10 +11,11 @@ from concurrent.futures import CancelledError, Future
 from concurrent.futures import as_completed as futures_as_completed
 from typing import Any, Generic, TypeVar, cast
 
+from quorate.api import tasks as tasks_api
 from quorate.api.explain import PlacementInfo
 from quorate.api.tasks import TaskInfo
 from quorate.client.core import MIN_DIRECT_WAIT_S, ClientCore, PreparedTasks
-from quorate.client.protocol import completion_token
+from quorate.client.protocol.filters import Consistency
 from quorate.client.protocol.responses import task_error, task_result
 from quorate.client.read_ahead import ResultSlot
 from quorate.client.resources.tasks import AsyncTaskMethods
@@ -33,7 +34,7 @@ class Handle(Generic[R]):
     """A thread-safe reference to a task submitted through a `Client`.
 
     Attributes:
-        id: Task ID.
+        id: Task ID. Any process can pass it to `client.task()` to get a handle for the same task.
         key: Idempotency key of the submission.
     """
 
@@ -50,11 +51,6 @@ class Handle(Generic[R]):
         self._info: TaskInfo | None = None
         self._batch: Sequence[weakref.ref[Handle[Any]]] = ()
         self._slot: ResultSlot | None = None
-
-    @property
-    def token(self) -> str:
-        """A serializable completion token. Any process can pass it to `client.handle()` to recreate this handle."""
-        return completion_token.encode(self.id, self.key)
 
     def result(self, timeout: Duration | None = None) -> R:
         """Wait for the task to finish and return its result.
@@ -96,14 +92,19 @@ class Handle(Generic[R]):
         """The current state of the task, fetched from the cluster."""
         return self.info().state
 
-    def info(self) -> TaskInfo:
+    def info(self, consistency: Consistency = "linearizable") -> TaskInfo:
         """Return the current details of the task.
+
+        Args:
+            consistency: "linearizable", or "stale" to read one peer's local state without quorum.
 
         Raises:
             NotFoundError: The task does not exist or has expired from history.
         """
-        cached = self._cached_info()
-        return cached if cached is not None else self._runner.run(lambda core: AsyncTaskMethods(core).task(self.id))
+        query = {"consistency": consistency}
+        return self._cached_info() or self._runner.run(
+            lambda core: core.transport.call(tasks_api.GET, self.id, query=query)
+        )
 
     def placement(self) -> PlacementInfo:
         """Return the peers that can run the task, with their scores, and the reasons why the others cannot."""

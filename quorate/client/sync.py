@@ -13,7 +13,6 @@ from quorate.client.coordination.locks import Election, Lock, Membership
 from quorate.client.coordination.votes import AsyncVoteHandle
 from quorate.client.core import CONNECT_TIMEOUT_S, TIMEOUT_S, ClientCore
 from quorate.client.handle import Handle, iter_results, make_batch_handles
-from quorate.client.protocol import completion_token
 from quorate.client.protocol.responses import task_result
 from quorate.client.protocol.settings import resolve_settings
 from quorate.client.protocol.tasks import RequestFactory, TaskOptions, TypedHandler, build_task_request, get_converter
@@ -46,12 +45,12 @@ class Submitter:
     @overload
     def submit(self, handler: RequestFactory[P], /, *args: P.args, **kwargs: P.kwargs) -> Handle[Any]: ...
     @overload
-    def submit(self, handler: str, /, *args: Any, **kwargs: Any) -> Handle[Any]: ...
+    def submit(self, handler: str | Mapping[str, Any], /, *args: Any, **kwargs: Any) -> Handle[Any]: ...
     def submit(self, handler: Any, /, *args: Any, **kwargs: Any) -> Handle[Any]:
         """Submit a task, and return once a majority of the voters has stored it on disk.
 
         Args:
-            handler: A function decorated with `@quorate.task`, or a handler name.
+            handler: A function decorated with `@quorate.task`, a handler name, or a complete task request.
             *args: Positional arguments for the handler.
             **kwargs: Keyword arguments for the handler.
 
@@ -62,7 +61,7 @@ class Submitter:
             TypeError: The arguments do not match the handler's signature or annotations, or would change in JSON.
             RequestRejectedError: A field is invalid, or a quota is exceeded.
         """
-        return self._client.submit_task(build_task_request(handler, args, kwargs, self._options))
+        return self._client._submit([build_task_request(handler, args, kwargs, self._options)])[0]
 
     @overload
     def run(self, handler: TypedHandler[P, Coroutine[Any, Any, R]], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
@@ -71,14 +70,14 @@ class Submitter:
     @overload
     def run(self, handler: RequestFactory[P], /, *args: P.args, **kwargs: P.kwargs) -> Any: ...
     @overload
-    def run(self, handler: str, /, *args: Any, **kwargs: Any) -> Any: ...
+    def run(self, handler: str | Mapping[str, Any], /, *args: Any, **kwargs: Any) -> Any: ...
     def run(self, handler: Any, /, *args: Any, **kwargs: Any) -> Any:
         """Submit a task and wait indefinitely for its result.
 
         If the task finishes quickly, a single HTTP request both submits it and returns the result.
 
         Args:
-            handler: A function decorated with `@quorate.task`, or a handler name.
+            handler: A function decorated with `@quorate.task`, a handler name, or a complete task request.
             *args: Positional arguments for the handler.
             **kwargs: Keyword arguments for the handler.
 
@@ -91,7 +90,12 @@ class Submitter:
             TaskFailedError: The task failed.
             TaskCancelledError: The task was cancelled.
         """
-        return self._client.run_task(build_task_request(handler, args, kwargs, self._options))
+        request = build_task_request(handler, args, kwargs, self._options)
+        runner = self._client._runner
+        with runner.core.prepare([request]) as prepared:
+            info = runner.run(lambda core: core.submit_and_poll(prepared))
+        ended = info if info.has_ended else runner.run(lambda core: core.wait(info.id))
+        return task_result(ended, find_converter(request))
 
     @overload
     def map(self, handler: TypedHandler[[T], Coroutine[Any, Any, R]], items: Iterable[T], /) -> Iterator[R]: ...
@@ -115,8 +119,8 @@ class Submitter:
             An iterator over the results, in input order. It raises `TaskFailedError` or `TaskCancelledError` when it
             reaches an unsuccessful task.
         """
-        handles = self._client.submit_stream(build_task_request(handler, (item,), {}, self._options) for item in items)
-        return iter_results(self._client._runner, handles)
+        tasks = (build_task_request(handler, (item,), {}, self._options) for item in items)
+        return iter_results(self._client._runner, self._client._submit(tasks, is_atomic=False))
 
 
 class Client(
@@ -201,19 +205,11 @@ class Client(
         """
         return Submitter(self, options)
 
-    def submit_task(self, task: Mapping[str, Any]) -> Handle[Any]:
-        """Submit a prepared task request.
-
-        Args:
-            task: A request body for `POST /v1/tasks`, such as `charge.request("o-1", 999)`.
-
-        Returns:
-            A handle for waiting on the task.
-        """
-        return self.submit_many([task])[0]
-
     def submit_many(self, tasks: Iterable[Mapping[str, Any]]) -> list[Handle[Any]]:
-        """Submit up to 10,000 tasks atomically.
+        """Submit several tasks.
+
+        A batch of up to 10,000 tasks and 4 MiB of JSON is atomic: the cluster accepts all of its tasks or none. A
+        larger one is sent in parts, so an error can leave some of its tasks submitted.
 
         Args:
             tasks: Task requests, such as `charge.request("o-1", 999)`.
@@ -222,60 +218,21 @@ class Client(
             One handle per task, in order.
 
         Raises:
-            ValueError: The batch is empty or too large.
-            RequestRejectedError: A task is invalid, so none was accepted.
+            RequestRejectedError: A task is invalid. If the batch was sent in parts, all earlier tasks were accepted.
         """
-        with self._runner.core.prepare(tasks) as prepared:
-            ids = self._runner.run(lambda core: core.submit(prepared))
-        return make_batch_handles(self._runner, ids, prepared)
-
-    def submit_stream(self, tasks: Iterable[Mapping[str, Any]]) -> list[Handle[Any]]:
-        """Submit any number of tasks. Unlike `submit_many`, this is not atomic.
-
-        Args:
-            tasks: Task requests, such as `charge.request("o-1", 999)`.
-
-        Returns:
-            One handle per task, in order.
-
-        Raises:
-            RequestRejectedError: A task was rejected. All earlier tasks, and possibly some later ones, were accepted.
-        """
-        with self._runner.core.prepare(tasks) as prepared:
-            ids = self._runner.run(lambda core: core.submit_stream(prepared))
-        return make_batch_handles(self._runner, ids, prepared)
-
-    def run_task(self, task: Mapping[str, Any]) -> Any:
-        """Submit a prepared task request and wait indefinitely for its result.
-
-        Args:
-            task: A request body for `POST /v1/tasks`, such as `charge.request("o-1", 999)`.
-
-        Returns:
-            The handler's return value. It has the annotated type if a decorated function built the task, and is plain
-            JSON otherwise.
-
-        Raises:
-            TaskFailedError: The task failed.
-            TaskCancelledError: The task was cancelled.
-        """
-        with self._runner.core.prepare([task]) as prepared:
-            info = self._runner.run(lambda core: core.submit_and_poll(prepared))
-        return task_result(
-            info if info.has_ended else self._runner.run(lambda core: core.wait(info.id)), find_converter(task)
-        )
+        return self._submit(tasks)
 
     @overload
-    def task_handle(self, task: str, handler: TypedHandler[..., Coroutine[Any, Any, R]]) -> Handle[R]: ...
+    def task(self, task: str, handler: TypedHandler[..., Coroutine[Any, Any, R]]) -> Handle[R]: ...
     @overload
-    def task_handle(self, task: str, handler: TypedHandler[..., R]) -> Handle[R]: ...
+    def task(self, task: str, handler: TypedHandler[..., R]) -> Handle[R]: ...
     @overload
-    def task_handle(self, task: str, handler: None = None) -> Handle[Any]: ...
-    def task_handle(self, task: str, handler: Any = None) -> Handle[Any]:
-        """Create a handle for an existing task from its ID, without contacting the cluster.
+    def task(self, task: str, handler: None = None) -> Handle[Any]: ...
+    def task(self, task: str, handler: Any = None) -> Handle[Any]:
+        """Get a handle for an existing task, without contacting the cluster. Its `info` method reads the task.
 
         Args:
-            task: Task ID.
+            task: Task ID, which may come from another process.
             handler: The task's decorated function, which gives the result its annotated type. Without it, the result is
                 plain JSON.
 
@@ -283,28 +240,6 @@ class Client(
             A handle for the task. Its `key` is empty, because the idempotency key is not known.
         """
         return Handle(self._runner, task, "", get_converter(handler))
-
-    @overload
-    def handle(self, token: str, handler: TypedHandler[..., Coroutine[Any, Any, R]]) -> Handle[R]: ...
-    @overload
-    def handle(self, token: str, handler: TypedHandler[..., R]) -> Handle[R]: ...
-    @overload
-    def handle(self, token: str, handler: None = None) -> Handle[Any]: ...
-    def handle(self, token: str, handler: Any = None) -> Handle[Any]:
-        """Recreate a task handle from the string in its `token` attribute, without contacting the cluster.
-
-        Args:
-            token: The `token` of a handle, which may come from another process.
-            handler: The task's decorated function, which gives the result its annotated type. Without it, the result is
-                plain JSON.
-
-        Returns:
-            A handle for the same task.
-
-        Raises:
-            ValueError: The token is malformed.
-        """
-        return Handle(self._runner, *completion_token.decode(token), get_converter(handler))
 
     def close(self) -> None:
         """Release this client's locks and close its connections.
@@ -323,6 +258,11 @@ class Client(
 
     def __repr__(self) -> str:
         return f"<client of {', '.join(self.endpoints)}>"
+
+    def _submit(self, tasks: Iterable[Mapping[str, Any]], *, is_atomic: bool = True) -> list[Handle[Any]]:
+        with self._runner.core.prepare(tasks) as prepared:
+            ids = self._runner.run(lambda core: core.submit(prepared, is_atomic=is_atomic))
+        return make_batch_handles(self._runner, ids, prepared)
 
     def _make_runner(self, timeout_s: float, connect_s: float) -> BlockingRunner:
         backend = BlockingBackend(self._settings)

@@ -35,17 +35,10 @@ class SimulatedClient(Client):
         self._peers = peers
         super().__init__([f"http://{peer}" for peer in peers], token=TOKEN, ca="", cert="", key="", **options)
 
-    def submit_many(self, tasks: Iterable[Mapping[str, Any]]) -> list[Handle[Any]]:
-        return self._record_submissions(super().submit_many, list(tasks))
-
-    def submit_stream(self, tasks: Iterable[Mapping[str, Any]]) -> list[Handle[Any]]:
-        return self._record_submissions(super().submit_stream, list(tasks))
-
-    def _record_submissions(
-        self, submit: Callable[[list[Mapping[str, Any]]], list[Handle[Any]]], tasks: list[Mapping[str, Any]]
-    ) -> list[Handle[Any]]:
+    def _submit(self, tasks: Iterable[Mapping[str, Any]], *, is_atomic: bool = True) -> list[Handle[Any]]:
         """Submit tasks and add them to the transcript."""
-        handles, world = submit(tasks), self._host.world
+        tasks = list(tasks)
+        handles, world = super()._submit(tasks, is_atomic=is_atomic), self._host.world
         for task, handle in zip(tasks, handles, strict=True):
             world.trace.record(world.now, "submit", "", task=handle.id, key=handle.key, handler=task.get("handler", ""))
         return handles

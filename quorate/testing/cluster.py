@@ -10,7 +10,7 @@ Invariants:
 
 import math
 import random
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from types import ModuleType, TracebackType
 from typing import Any, ParamSpec, TypeVar, overload
@@ -186,7 +186,7 @@ class Cluster(SimulatedClient):
         return self._peer_clients[peer]
 
     def info(self, task: str) -> TaskInfo:
-        """Read a task from the most up-to-date running peer. Unlike `task`, this takes no time and needs no quorum.
+        """Read a task from the most up-to-date running peer. Unlike `Handle.info`, this needs no time or quorum.
 
         Args:
             task: Task ID.
@@ -262,7 +262,7 @@ class Cluster(SimulatedClient):
     @overload
     def run(self, handler: RequestFactory[P], /, *args: P.args, **kwargs: P.kwargs) -> Any: ...
     @overload
-    def run(self, handler: str, /, *args: Any, **kwargs: Any) -> Any: ...
+    def run(self, handler: str | Mapping[str, Any], /, *args: Any, **kwargs: Any) -> Any: ...
     def run(self, target: Any, /, *args: Any, **kwargs: Any) -> Any:
         """Advance virtual time by a duration or, given a handler, run a task as `Client.run` does.
 

@@ -57,7 +57,7 @@ def client(live: LiveCluster) -> Iterator[quorate.Client]:
 
 def test_declared_schedule_follows_rolling_deploys(live: LiveCluster, client: quorate.Client) -> None:
     first = eventually(lambda: client.schedules.get("shop.report").last_task or "", 30.0)
-    assert client.task_handle(first).result(30) == "Berlin"
+    assert client.task(first).result(30) == "Berlin"
     assert client.schedules.pause("shop.report").declared_by == ["a", "b", "c"]
     with pytest.raises(quorate.ConflictError, match="declared in the code"):
         client.schedules.delete("shop.report")
@@ -99,7 +99,7 @@ def test_unique_key_and_delay_work_on_every_submission_path(live: LiveCluster, c
     )
     returned = [
         batch[1].id,
-        *(handle.id for handle in client.submit_stream([task, task])),
+        *(handle.id for handle in client.submit_many([task, task])),
         json.loads(printed)["id"],
         live.submit("c", "builtin.echo", unique_key="u", key="lost-response"),
         *client.outbox.put(task).committed_ids,
@@ -113,7 +113,7 @@ def test_unique_key_and_delay_work_on_every_submission_path(live: LiveCluster, c
     live.kill(*live.ids)
     live.start()
     live.wait_until_ready()
-    assert client.submit_task(task).id == first.id
+    assert client.submit(task).id == first.id
     batch[0].cancel()
     assert live.submit("a", "builtin.echo", unique_key="u", key="lost-response") == first.id
     assert quorate.gather(client.submit_many([{**task, "args": {"n": 3}}] * 2), 30) == [{"n": 3}] * 2

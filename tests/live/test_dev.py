@@ -101,7 +101,7 @@ def test_reload_survives_a_syntax_error_and_keeps_tasks(project: Project) -> Non
 
     project.client.ready(queued.id)
     assert queued.result(60) == 3
-    assert project.client.task(finished.id).result == 1
+    assert project.client.task(finished.id).info().result == 1
 
 
 def test_running_task_starts_again_with_the_new_code(project: Project) -> None:

@@ -134,7 +134,7 @@ async def test_two_clusters_on_one_event_loop_are_independent(tmp_path: Path) ->
         handle = await client.submit("builtin.echo", x=1)
         assert await handle.result(timeout=30) == {"x": 1}
         with pytest.raises(quorate.NotFoundError):
-            await other.task(handle.id)
+            await other.task(handle.id).info()
         assert (await other.cluster()).cluster == "two"
 
 

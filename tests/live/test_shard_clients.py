@@ -69,7 +69,7 @@ def test_client_goes_direct_unless_it_has_one_endpoint(
     with connect(cluster, peers) as client:
         north = client.options(namespace="north")
         assert north.run("builtin.echo", n=1) == {"n": 1}
-        assert client.handle(north.submit("builtin.echo", n=2).token).result(30) == {"n": 2}
+        assert client.task(north.submit("builtin.echo", n=2).id).result(30) == {"n": 2}
         assert list(north.map("builtin.echo", range(3))) == [[0], [1], [2]]
         assert Executor(client, {"namespace": "north"}).submit("builtin.echo", n=3).result(30) == {"n": 3}
         group = client.groups.parallel([{"handler": "builtin.noop"}], namespace="north")
@@ -91,7 +91,7 @@ def test_client_discovers_the_peers_of_another_shard(tmp_path: Path, forwarded: 
         eventually(lambda: cluster.url("c") in client.endpoints, 10.0, "discovery of the other shard")
         forwarded.clear()
         cluster.kill("a", "b")
-        assert client.run_task(echo("north")) == {"n": 0}
+        assert client.run(echo("north")) == {"n": 0}
         assert not forwarded
 
 
@@ -99,14 +99,14 @@ def test_client_discovers_the_peers_of_another_shard(tmp_path: Path, forwarded: 
 def test_only_atomic_batches_are_rejected_for_mixed_shards(cluster: ShardedCluster, knows_map: bool) -> None:
     tasks = [echo(namespace, n) for n, namespace in enumerate(["north", "default"] * 6)]
     with connect(cluster) if knows_map else Client([cluster.url("a"), cluster.url("b")]) as client:
-        for handles in client.submit_stream(tasks), [client.submit_task(task) for task in tasks]:
+        for handles in client._submit(tasks, is_atomic=False), [client.submit(task) for task in tasks]:
             assert [handle.result(30)["n"] for handle in handles] == list(range(12))
         with pytest.raises(RequestRejectedError, match=r"'north'.*'office'") as rejected:
             client.submit_many(tasks)
         assert rejected.value.kind == "cross_shard"
         invalid = {"priority": 999}
         with pytest.raises(RequestRejectedError) as rejected:
-            client.submit_stream([*tasks[:3], tasks[3] | invalid, tasks[4] | invalid])
+            client.submit_many([*tasks[:3], tasks[3] | invalid, tasks[4] | invalid, *tasks * 1_000])
         assert rejected.value.field == "tasks[3].priority"
 
 
@@ -118,8 +118,8 @@ async def test_frozen_shard_does_not_block_the_other_in_one_client(own_cluster: 
             return bool(client._transport.router.shard_of("north"))
 
         await eventually_async(knows_map, 10.0, "the shard map")
-        office = [await client.submit_task(echo("default") | {"held": True}) for _ in range(8)]
-        north = [await client.submit_task(echo("north", n) | {"held": n == 0}) for n in range(8)]
+        office = [await client.submit(echo("default") | {"held": True}) for _ in range(8)]
+        north = [await client.submit(echo("north", n) | {"held": n == 0}) for n in range(8)]
         async with client.lock("door"), client.lock("door", namespace="north"):
             own_cluster.signal("a", signal.SIGSTOP)
             blocked = [asyncio.create_task(client.submit("builtin.noop")) for _ in range(MAX_CONNECTIONS + 1)]
@@ -142,7 +142,7 @@ def test_outbox_delivers_to_a_shard_that_was_down(own_cluster: ShardedCluster) -
         assert (entry.peer, entry.state) == ("b", "waiting")
         own_cluster.start("a")
         eventually(lambda: client.outbox.get(entry.number).state == "delivered", 60.0, "the delivery")
-        assert client.task_handle(entry.ids[0]).result(30) == {"n": 5}
+        assert client.task(entry.ids[0]).result(30) == {"n": 5}
 
 
 def test_lock_uses_a_new_session_if_the_map_is_outdated(cluster: ShardedCluster) -> None:

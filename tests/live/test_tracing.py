@@ -93,7 +93,7 @@ def test_trace_covers_retry_children_and_log_records(traced: TracedCluster) -> N
         ],
     )
     handle.result(30)
-    task = traced.client.task(handle.id)
+    task = traced.client.task(handle.id).info()
     assert task.trace_id == trace_id
     assert trace_id.encode() in traced.request("a", "GET", f"/ui/task?id={handle.id}")[1]
     (send,) = traced.receiver.find(trace_id, "send traced.order")
@@ -134,12 +134,12 @@ def test_every_kind_of_submission_continues_the_trace(traced: TracedCluster) -> 
     async def submit_async() -> None:
         async with quorate.AsyncClient([traced.url("a")]) as other:
             await other.submit(leaf)
-            await other.submit_stream([leaf.request(1)])
+            await other.submit_many([leaf.request(1)])
             await other.groups.parallel([leaf.request(1)])
 
     with traced.request_span() as trace_id:
         client.submit_many([leaf.request(1), leaf.request(2)])
-        client.submit_stream([leaf.request(1), leaf.request(2)])
+        client.submit_many([leaf.request(1), leaf.request(2)])
         client.map(leaf, [1])
         client.run(leaf)
         client.outbox.put(leaf.request(1))
@@ -152,7 +152,7 @@ def test_repeated_submission_in_another_trace_is_not_a_key_conflict(traced: Trac
     ids = []
     for _ in range(2):
         with traced.request_span():
-            task = traced.client.submit_task({"handler": "builtin.noop", "key": "repeated"})
+            task = traced.client.submit({"handler": "builtin.noop", "key": "repeated"})
             group = traced.client.groups.parallel([{"handler": "builtin.noop"}], key="repeated-group")
         ids.append((task.id, group.id))
     assert ids[0] == ids[1]
@@ -183,7 +183,7 @@ def test_rejection_and_timeout_are_errors_but_snooze_is_not(traced: TracedCluste
         traced.client.submit(handlers.snooze)
         traced.client.submit(handlers.hang.options(timeout=0.5))
         with pytest.raises(quorate.RequestRejectedError):
-            traced.client.submit_task({"handler": "builtin.noop", "priority": 999})
+            traced.client.submit({"handler": "builtin.noop", "priority": 999})
     paths = ["request", *submission("traced.snooze", 2), *submission("traced.hang"), "request > send builtin.noop"]
     traced.receiver.wait_for(trace_id, paths)
     snoozed = traced.receiver.find(trace_id, "process traced.snooze")[0]
@@ -211,7 +211,7 @@ def test_schedule_does_not_keep_the_trace_of_the_request_that_created_it(traced:
     urllib.request.urlopen(urllib.request.Request(url, json.dumps(body).encode(), headers, method="PUT")).close()
     handle = traced.client.schedules.trigger("yearly")
     assert handle is not None
-    assert traced.client.task(handle.id).trace_id is None
+    assert traced.client.task(handle.id).info().trace_id is None
 
 
 def test_trace_shows_attempt_lost_with_its_worker(traced: TracedCluster) -> None:
@@ -339,7 +339,7 @@ with quorate.Peer(sys.argv[1], "a", handlers=[mail, *otel.discover()]):
     with trace.get_tracer("shop").start_as_current_span("request") as span:
         task = shop_tasks.mail.enqueue().id
     with quorate.Client([sys.argv[2]]) as client:
-        eventually(lambda: client.task(task).has_ended, 30)
+        eventually(lambda: client.task(task).info().has_ended, 30)
 print(f"{span.get_span_context().trace_id:032x}")
 """
 DJANGO_TASKS = """

@@ -87,8 +87,8 @@ def test_every_blocking_call_returns_the_annotated_type(client: quorate.Client) 
     assert quorate.gather(handles) == [PRICE * 2, load("o-1")]
     assert [handle.result() for handle in quorate.as_completed(handles[:1])] == [PRICE * 2]
     assert list(client.map(total, [PRICE])) == [PRICE * 2]
-    assert client.handle(handles[0].token).result() == "39.80"
-    assert client.handle(handles[0].token, total).result() == PRICE * 2
+    assert client.task(handles[0].id).result() == "39.80"
+    assert client.task(handles[0].id, total).result() == PRICE * 2
     with quorate.Executor(client) as executor:
         assert list(executor.map(total, [PRICE], [3])) == [PRICE * 3]
 
@@ -131,7 +131,7 @@ def test_compensation_and_failure_handler_receive_converted_arguments(client: qu
     saga = client.groups.saga([quorate.step(load.request("o-1"), compensate=weekday.request(MONDAY)), reject.request()])
     saga.wait(20)
     undone = [member.id for member in saga.members() if member.stage == "compensation"]
-    assert [client.task(task).result for task in undone] == ["Monday"]
+    assert [client.task(task).info().result for task in undone] == ["Monday"]
 
 
 def test_schedule_outbox_and_staged_task_receive_converted_arguments(client: quorate.Client) -> None:
@@ -139,8 +139,8 @@ def test_schedule_outbox_and_staged_task_receive_converted_arguments(client: quo
     triggered = client.schedules.trigger("typed")
     assert triggered is not None
     assert triggered.result(20) == "Monday"
-    assert client.task_handle(client.outbox.put(weekday.request(MONDAY)).ids[0]).result(20) == "Monday"
-    assert client.task_handle(client.run(stage, PRICE), total).result(20) == PRICE * 3
+    assert client.task(client.outbox.put(weekday.request(MONDAY)).ids[0]).result(20) == "Monday"
+    assert client.task(client.run(stage, PRICE), total).result(20) == PRICE * 3
 
 
 def test_value_without_annotation_is_rejected_with_advice(client: quorate.Client) -> None:

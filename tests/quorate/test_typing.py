@@ -33,7 +33,7 @@ reveal_type(client.options(priority=1).submit(charge, "o-1", 1))
 reveal_type(client.submit("by.name", anything=1).result())
 reveal_type(list(client.map(fetch, ["o-1"])))
 reveal_type(client.submit(fetch, "o-1"))
-reveal_type(client.task_handle("id", fetch).result(timedelta(1)))
+reveal_type(client.task("id", fetch).result(timedelta(1)))
 reveal_type(quorate.gather([handle]))
 reveal_type(quorate.Executor(client).submit(charge, "o-1", 1).result())
 client.submit(charge, "o-1", cents="999")  # wrong

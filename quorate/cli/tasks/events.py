@@ -61,7 +61,7 @@ def _read_events(client: "Client", task: str, index: int | None) -> Iterator[dic
     for entry in client.timeline(task):
         seen.add((entry.kind, entry.at, entry.attempt))
         yield to_dict(entry) | {"at": entry.at.isoformat(timespec="milliseconds").replace("+00:00", "Z")}
-    if index is None or client.task(task).has_ended:
+    if index is None or client.task(task).info().has_ended:
         return
     # The stream starts before the timeline was read, so skip the events that were already printed.
     for event in client.events(f"{index}.{LAST_EVENT_OF_ENTRY}"):

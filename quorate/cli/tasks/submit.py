@@ -142,7 +142,7 @@ def submit(
     with connection.client() as client:
         try:
             handle = arguments.submit_with_args(
-                args, lambda parsed: client.submit_task({"handler": handler, "args": parsed, **given})
+                args, lambda parsed: client.submit({"handler": handler, "args": parsed, **given})
             )
         except OutcomeUnknownError as error:
             hint = f"Retry the command with --key {given['key']}: the task will be created at most once."
@@ -160,7 +160,7 @@ def _submit_file(connection: CliConnection, source: BinaryIO, *, wait: bool, tim
     if not tasks:
         return
     with connection.client() as client:
-        handles = client.submit_stream(tasks)
+        handles = client._submit(tasks, is_atomic=False)  # A file may have tasks for several shards.
         if wait:
             print_results(connection, wait_for_tasks(handles, timeout_s))
             return

@@ -33,7 +33,7 @@ def task() -> None:
 def show(connection: CliConnection, task_id: str, consistency: Any) -> None:
     """Show a task."""
     with connection.client() as client:
-        connection.output.record(to_dict(client.task(task_id, consistency)))
+        connection.output.record(to_dict(client.task(task_id).info(consistency)))
 
 
 @task.command("list", epilog=examples("task list --state failed --ended-after 1h"))

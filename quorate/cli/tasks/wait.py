@@ -37,7 +37,7 @@ def wait(connection: CliConnection, tasks: tuple[str, ...], wait_timeout: float 
     """
     ids = dict.fromkeys(name for word in tasks for name in (sys.stdin.read().split() if word == "-" else [word]))
     with connection.client() as client:
-        ended = wait_for_tasks([client.task_handle(task) for task in ids], wait_timeout)
+        ended = wait_for_tasks([client.task(task) for task in ids], wait_timeout)
     print_results(connection, ended)
 
 

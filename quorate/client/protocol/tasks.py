@@ -114,13 +114,20 @@ class RequestFactory(Protocol[P]):
 
 
 def build_task_request(
-    handler: str | RequestFactory[...], args: Sequence[Any], kwargs: Mapping[str, Any], options: TaskOptions
+    handler: str | Mapping[str, Any] | RequestFactory[...],
+    args: Sequence[Any],
+    kwargs: Mapping[str, Any],
+    options: TaskOptions,
 ) -> dict[str, Any]:
     """Build a task request in which `options` override the handler's defaults.
 
     Raises:
         TypeError: `handler` is not a handler, or the arguments do not match its signature.
     """
+    if isinstance(handler, Mapping):
+        if args or kwargs:
+            raise TypeError(f"{handler.get('handler')}: a task request already has its arguments; pass no others")
+        return {**handler, **options}
     if not isinstance(handler, str):
         if not hasattr(handler, "request"):
             raise TypeError(f"got {handler!r:.100}, expected a function decorated with @quorate.task or a handler name")

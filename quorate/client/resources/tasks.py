@@ -19,21 +19,6 @@ from quorate.client.transport.streams import AsyncStream
 class AsyncTaskMethods(AsyncResource):
     """The client methods that operate on existing tasks."""
 
-    async def task(self, task: str, consistency: Consistency = "linearizable") -> TaskInfo:
-        """Get a task.
-
-        Args:
-            task: Task ID.
-            consistency: "linearizable", or "stale" to read one peer's local state without quorum.
-
-        Returns:
-            The task's current details.
-
-        Raises:
-            NotFoundError: The task does not exist or has expired from history.
-        """
-        return await self._transport.call(tasks_api.GET, task, query={"consistency": consistency})
-
     def tasks(self, **filters: Unpack[TaskFilters]) -> AsyncStream[TaskInfo]:
         """List unfinished and finished tasks, fetching pages as needed.
 

@@ -125,7 +125,7 @@ class QuorateBackend(BaseTaskBackend):
             request["not_before"] = payload.to_aware(task.run_after)
         if result.id:
             request["labels"] = {payload.ID_LABEL: result.id}
-        handle = _shared_client(options).submit_task(request)
+        handle = _shared_client(options).submit(request)
         payload.update_result(result, id=result.id or handle.id, enqueued_at=now)
         signals.task_enqueued.send(type(self), task_result=result)
 
@@ -211,7 +211,7 @@ def submit_on_commit(handler: RequestFactory[P], /, *args: P.args, **kwargs: P.k
     options = _options_of(None)
     request = {"namespace": options.namespace, **build_task_request(handler, args, kwargs, {})}
     request["args"] = copy.deepcopy(request["args"])  # The caller may modify its objects before the commit.
-    _call_on_commit(partial(_shared_client(options).submit_task, request))
+    _call_on_commit(partial(_shared_client(options).submit, request))
 
 
 def _options_of(alias: str | None) -> BackendOptions:
@@ -276,7 +276,7 @@ def _find_task(client: "Client", namespace: str, result_id: str) -> "TaskInfo | 
     if not is_task_id(result_id):
         return None
     try:
-        info = client.task(result_id)
+        info = client.task(result_id).info()
     except NotFoundError:
         return None
     return info if info.namespace == namespace else None

@@ -39,7 +39,7 @@ def test_saga_is_compensated_when_last_step_fails(client: quorate.Client) -> Non
     info = example.order_saga(client, "o-1")
     assert (info.outcome, info.health, info.saga and info.saga.compensated) == ("compensated", "failed", 1)
     refund = client.groups.handle(info.id).members()[-1]
-    assert client.task(refund.id).result == "refunded o-1 (p-o-1-999)"
+    assert client.task(refund.id).info().result == "refunded o-1 (p-o-1-999)"
     with pytest.raises(quorate.GroupFailedError, match="step step-2 has failed: RuntimeError"):
         client.groups.handle(info.id).result()
 

@@ -103,7 +103,7 @@ def test_async_api(tasks):
 
 def test_priority_and_queue_reach_the_cluster(tasks):
     results = [tasks.add.enqueue(1), tasks.add.using(priority=-3, queue_name="default").enqueue(1)]
-    stored = [get_client().task(result.id) for result in results]
+    stored = [get_client().task(result.id).info() for result in results]
     loaded = [tasks.add.get_result(result.id).task for result in results]
     assert [(task.priority, task.queue) for task in stored] == [(7, "mail"), (-3, "default")]
     assert [(task.priority, task.queue_name) for task in loaded] == [(7, "mail"), (-3, "default")]
@@ -117,7 +117,7 @@ def test_run_after_delays_the_task_and_cancellation_fails_it(tasks, use_tz):
         result = tasks.add.using(run_after=run_after).enqueue(1)
         loaded = tasks.add.get_result(result.id)
     assert (loaded.status, loaded.task.run_after) == ("READY", run_after)
-    stored = get_client().task(result.id)
+    stored = get_client().task(result.id).info()
     assert stored.state == "scheduled"
     assert abs(stored.not_before - expected) < timedelta(minutes=10)
     get_client().cancel(result.id)
@@ -266,7 +266,7 @@ def test_submit_on_commit(tasks):
     client = get_client()
     last, first = client.tasks(handler=invoice.name)
     assert (first.args, first.priority, last.args) == ({"names": ["committed"]}, 3, {"names": ["no transaction"]})
-    assert client.task_handle(first.id).result(60) == 1
+    assert client.task(first.id).result(60) == 1
 
 
 # --- Connections ---

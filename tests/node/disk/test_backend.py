@@ -36,7 +36,7 @@ def test_storage_plugin_persists_wal_across_restart(single_peer: LiveCluster) ->
     wal_directories = [path.parent.name for path in single_peer.file.parent.rglob("wal-*")]
     assert set(wal_directories) == {"own"}
     with quorate.Peer(single_peer.file, "a") as peer, quorate.Client([peer.url]) as client:
-        assert client.task(held).state is quorate.State.HELD
+        assert client.task(held).info().state is quorate.State.HELD
 
 
 def test_unknown_storage_plugin_is_rejected(single_peer: LiveCluster) -> None:

@@ -102,5 +102,5 @@ def test_defaults_apply_in_simulated_cluster() -> None:
             quorate.task("defaults.child", queue="slow", priority=7)(child), quorate.task("defaults.parent")(parent)
         )
         name = cluster.submit("defaults.parent").result()
-        info = cluster.task(name)
+        info = cluster.task(name).info()
         assert (info.queue, info.priority) == ("slow", 7)

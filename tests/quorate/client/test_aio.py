@@ -71,7 +71,7 @@ async def test_task_errors_are_raised_when_awaited(connected: AsyncClient) -> No
     assert await cancelled.cancel()
     assert isinstance(await cancelled.exception(timeout=5), TaskCancelledError)
     with pytest.raises(NotFoundError):
-        await connected.task("01ARZ3NDEKTSV4RRFFQ69G5FAV")
+        await connected.task("01ARZ3NDEKTSV4RRFFQ69G5FAV").info()
 
 
 async def test_gather_waits_for_thousands_of_tasks_in_one_request(cluster: FakeCluster, connected: AsyncClient) -> None:
@@ -108,10 +108,10 @@ async def test_unreachable_cluster_raises_connect_error() -> None:
             await unreachable.cluster()
 
 
-async def test_task_handle_can_be_recreated_from_its_completion_token(connected: AsyncClient) -> None:
+async def test_task_handle_can_be_recreated_from_its_id(connected: AsyncClient) -> None:
     task = await connected.submit("builtin.echo", n=1)
-    again = connected.handle(task.token)
-    assert (again.id, again.key, await again.result(timeout=5)) == (task.id, task.key, {"n": 1})
+    again = connected.task(task.id)
+    assert (again.id, await again.result(timeout=5)) == (task.id, {"n": 1})
 
 
 async def test_close_fails_pending_result_call(cluster: FakeCluster) -> None:

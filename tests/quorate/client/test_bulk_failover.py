@@ -39,7 +39,7 @@ def test_bulk_cancel_applies_once_per_task_despite_leader_crash(tmp_path: Path) 
         peers = children_of(process.pid)
         addresses = [line.split()[-1] for line in file.read_text().splitlines() if " http: " in line]
         with Client(addresses) as setup:
-            setup.submit_stream({"handler": "builtin.noop", "held": True, "queue": "q"} for _ in range(TASKS))
+            setup.submit_many({"handler": "builtin.noop", "held": True, "queue": "q"} for _ in range(TASKS))
             leader = setup.cluster().leader
         assert leader is not None
         victim = process_of(leader, peers)

@@ -159,15 +159,15 @@ def test_request_rejected_for_invalid_field_is_not_retried(cluster: FakeCluster,
 
 
 def test_rejected_streaming_submission_reports_index_of_invalid_task(cluster: FakeCluster, client: Client) -> None:
-    tasks = [{"handler": "builtin.noop"}] * 1_200 + [{"handler": "unknown.handler"}]
+    tasks = [{"handler": "builtin.noop"}] * 10_200 + [{"handler": "unknown.handler"}]
     with pytest.raises(RequestRejectedError) as raised:
-        client.submit_stream(tasks)
-    assert raised.value.field == "tasks[1200].handler"
+        client.submit_many(tasks)
+    assert raised.value.field == "tasks[10200].handler"
 
 
 def test_missing_task_raises_not_found(cluster: FakeCluster, client: Client) -> None:
     with pytest.raises(NotFoundError):
-        client.task("01ARZ3NDEKTSV4RRFFQ69G5FAV")
+        client.task("01ARZ3NDEKTSV4RRFFQ69G5FAV").info()
 
 
 def test_finished_task_cannot_be_cancelled(cluster: FakeCluster, client: Client) -> None:
@@ -209,7 +209,7 @@ def test_retried_cancel_succeeds(cluster: FakeCluster, client: Client) -> None:
     handle = client.submit("builtin.sleep")
     cluster.peers[0].script.append("drop-after")
     assert handle.cancel("no longer wanted")
-    assert client.task(handle.id).reason == "no longer wanted"
+    assert client.task(handle.id).info().reason == "no longer wanted"
 
 
 def test_closed_client_raises_runtime_error(cluster: FakeCluster) -> None:

@@ -115,7 +115,7 @@ def test_waiting_for_result_can_be_retried_after_an_error(cluster: FakeCluster) 
 
 def test_missing_task_does_not_affect_other_waits(cluster: FakeCluster, client: Client) -> None:
     present = client.submit("builtin.noop")
-    absent = client.handle("qt1.01ARZ3NDEKTSV4RRFFQ69G5FAV.")
+    absent = client.task("01ARZ3NDEKTSV4RRFFQ69G5FAV")
     quorate.client.handle.watch_all([absent, present])
     assert present.result(timeout=5) is None
     with pytest.raises(NotFoundError):
@@ -131,14 +131,14 @@ def test_many_separate_waits_all_complete(cluster: FakeCluster, client: Client) 
 
 
 def test_completion_token_works_in_another_process(cluster: FakeCluster, client: Client) -> None:
-    handle = client.options(key="schlüssel/7").submit("builtin.echo", n=7)
+    handle = client.submit("builtin.echo", n=7)
     program = (
-        "import sys, json, quorate; h = quorate.Client().handle(sys.argv[1]);"
-        " print(json.dumps([h.id, h.key, h.result(timeout=10), h.token]))"
+        "import sys, json, quorate; h = quorate.Client().task(sys.argv[1]);"
+        " print(json.dumps([h.id, h.result(timeout=10)]))"
     )
     environment = {**os.environ, "QUORATE_ENDPOINTS": ",".join(cluster.endpoints)}
     result = subprocess.run(
-        [sys.executable, "-c", program, handle.token],
+        [sys.executable, "-c", program, handle.id],
         cwd=ROOT,
         env=environment,
         capture_output=True,
@@ -147,16 +147,8 @@ def test_completion_token_works_in_another_process(cluster: FakeCluster, client:
         check=False,
     )
     assert result.returncode == 0, result.stderr
-    assert json.loads(result.stdout) == [handle.id, "schlüssel/7", {"n": 7}, handle.token]
+    assert json.loads(result.stdout) == [handle.id, {"n": 7}]
     assert result.stderr == "", "an unclosed client must exit without warnings"
-
-
-@pytest.mark.parametrize(
-    "token", ["", "abc", "qt1.short.", "qt0.01ARZ3NDEKTSV4RRFFQ69G5FAV.", "qt1.01ARZ3NDEKTSV4RRFFQ69G5FAV.%"]
-)
-def test_invalid_completion_token_is_rejected(client: Client, token: str) -> None:
-    with pytest.raises(ValueError, match="token"):
-        client.handle(token)
 
 
 def test_threads_share_a_client(client: Client) -> None:

@@ -80,11 +80,13 @@ def test_failure_handler_error_does_not_replace_task_error(client: quorate.Clien
 def test_task_submitted_by_handler_name_gets_default_options_of_handler_unless_overridden(
     client: quorate.Client,
 ) -> None:
-    defaulted = client.task(client.submit("f.declares", a=1).id)
+    defaulted = client.submit("f.declares", a=1).info()
     assert (defaulted.queue, defaulted.priority, defaulted.timeout) == ("own", 3, 7)
     assert defaulted.retry is not None
     assert (defaulted.retry.max, defaulted.retry.preset) == (99, "online")
-    overridden = client.task(client.options(queue="q", priority=0, timeout=1, retry={}).submit("f.declares", a=1).id)
+    overridden = client.task(
+        client.options(queue="q", priority=0, timeout=1, retry={}).submit("f.declares", a=1).id
+    ).info()
     assert (
         overridden.queue,
         overridden.priority,
@@ -109,7 +111,7 @@ def test_mismatched_arguments_are_rejected_with_parameter_name(
     client: quorate.Client, args: dict[str, Any], field: str
 ) -> None:
     with pytest.raises(quorate.RequestRejectedError) as raised:
-        client.submit_task(args)
+        client.submit(args)
     assert raised.value.problem["field"] == field
 
 

@@ -18,9 +18,9 @@ READS: dict[str, Call] = {
     "preview": lambda client: client.bulk.preview("cancel", all=True),
 }
 WRITES: dict[str, Call] = {
-    "submit": lambda client: client.submit_task(NOOP),
+    "submit": lambda client: client.submit(NOOP),
     "batch": lambda client: client.submit_many([NOOP, NOOP]),
-    "stream": lambda client: client.submit_stream([NOOP]),
+    "stream": lambda client: client.map("builtin.echo", [1]),
     "kv": lambda client: client.kv.put("k", 1),
     "outbox": lambda client: client.outbox.put(NOOP),
 }

@@ -86,7 +86,7 @@ def test_refusing_one_task_sends_nothing(cluster: FakeCluster) -> None:
 
     tasks = [NOOP, {"handler": "builtin.shell"}]
     with Client(cluster.endpoints, middleware=[refuse_shell]) as client:
-        for submit in (client.submit_many, client.submit_stream, client.groups.parallel):
+        for submit in (client.submit_many, client.groups.parallel):
             with pytest.raises(PermissionError):
                 submit(tasks)
     assert not any(peer.requests for peer in cluster.peers)
@@ -106,7 +106,7 @@ def test_middleware_sees_error_and_key_but_cannot_suppress_error(cluster: FakeCl
 
     cluster.peers[0].script.extend([UNKNOWN] * 100)
     with Client(cluster.endpoints[0], timeout=10.0, middleware=[remember, remember]) as client:
-        submit = client.submit_task if path == "submit" else client.outbox.put
+        submit = client.submit if path == "submit" else client.outbox.put
         with pytest.raises(quorate.OutcomeUnknownError):
             submit(NOOP)
     assert len(unconfirmed) == 2

@@ -53,8 +53,8 @@ def test_invalid_arguments_fail_before_any_request(cluster: FakeCluster, client:
         client.submit("orders.charge", order=object())
     with pytest.raises(TypeError, match=r"len.*expected a function decorated with @quorate\.task"):
         client.submit(len, [1])  # type: ignore[call-overload]
-    with pytest.raises(ValueError, match="expected 1 to 10000"):
-        client.submit_many([{"handler": "builtin.noop"}] * 10_001)
+    with pytest.raises(TypeError, match="already has its arguments"):
+        client.submit({"handler": "builtin.echo"}, 1)
     assert not any(peer.requests for peer in cluster.peers)
 
 
@@ -74,10 +74,10 @@ def test_task_can_refer_to_task_from_earlier_batch_of_streaming_submission(
     task's ID.
     """
     tasks: list[dict[str, Any]] = [{"handler": "builtin.noop", "ref": "first"}]
-    tasks += [{"handler": "builtin.noop"}] * 1_500
+    tasks += [{"handler": "builtin.noop"}] * 10_000
     result = {"$result": "first", "path": "a"}
     tasks += [{"handler": "builtin.echo", "after": ["first"], "args": {"deep": [result], "first": "first"}}]
-    handles = client.submit_stream(tasks)
+    handles = client.submit_many(tasks)
     sent = cluster.submitted[handles[-1].id]
     assert sent["after"] == [handles[0].id]
     assert sent["args"] == {"deep": [{"$result": handles[0].id, "path": "a"}], "first": "first"}
@@ -92,7 +92,7 @@ def test_tasks_are_listed_page_by_page(client: Client) -> None:
 
 def test_client_can_take_task_off_hold_and_retry_failed_task(client: Client) -> None:
     held = client.options(held=True).submit("builtin.sleep")
-    assert client.task(held.id).state is State.HELD
+    assert client.task(held.id).info().state is State.HELD
     assert client.ready(held.id).state is State.RUNNING
     later = client.ready(client.options(held=True).submit("builtin.sleep").id, datetime(2036, 1, 1, tzinfo=UTC))
     assert (later.state, later.not_before) == (State.SCHEDULED, datetime(2036, 1, 1, tzinfo=UTC))

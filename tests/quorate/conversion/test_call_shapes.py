@@ -39,7 +39,7 @@ def pass_result(returned: Any, value: Any, received: Any, path: str = "") -> Any
         cluster.register(producer, consumer)
         group = cluster.groups.sequential([producer.request(), consumer.request(reference)])
         group.wait()
-        return cluster.task_handle(group.members()[-1].id).result()
+        return cluster.task(group.members()[-1].id).result()
 
 
 @pytest.mark.parametrize(

@@ -238,7 +238,7 @@ def test_submit_middleware_applies_to_client_and_to_handlers(cluster: Cluster) -
 
     cluster.register(label, parent)
     handle = cluster.connect(middleware=[label]).submit(parent)
-    assert handle.info().labels == cluster.task(handle.result()).labels == {"seen": "yes"}
+    assert handle.info().labels == cluster.task(handle.result()).info().labels == {"seen": "yes"}
 
 
 @pytest.mark.filterwarnings("error")

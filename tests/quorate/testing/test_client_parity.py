@@ -67,22 +67,22 @@ def held(n: int) -> dict[str, Any]:
 
 @scenario
 def submissions(cluster: Cluster) -> None:
-    assert cluster.run(double, 1) == cluster.run_task(double.request(1)) == 2
+    assert cluster.run(double, 1) == cluster.run(double.request(1)) == 2
     assert list(cluster.map(double, range(3))) == [0, 2, 4]
     assert cluster.options(priority=5).submit(double, 2).result() == 4
     assert quorate.gather(cluster.submit_many([double.request(1), double.request(2)]), timeout=5) == [2, 4]
-    handle = cluster.submit_task(held(3))
+    handle = cluster.submit(held(3))
     assert (handle.state, handle.done(), handle.info().id) == ("held", False, handle.id)
     assert cluster.why(handle.id).state == "held"
     assert handle.placement().id == cluster.placement(handle.id).id == handle.id
     cluster.ready(handle.id)
-    assert cluster.handle(handle.token).result() == cluster.task_handle(handle.id).future().result().result == 6
+    assert cluster.task(handle.id).result() == cluster.task(handle.id).future().result().result == 6
     assert len(cluster.timeline(handle.id)) >= 3
     assert [part.status for part in cluster.logs(handle.id, follow=True)] == ["unavailable"]
     assert cluster.progress(handle.id).status == "not_running"
-    first, second = cluster.submit_stream([held(1), held(2)])
+    first, second = cluster.submit_many([held(1), held(2)])
     assert first.cancel()
-    assert cluster.cancel(second.id).state == cluster.task(first.id).state == "cancelled"
+    assert cluster.cancel(second.id).state == cluster.task(first.id).info().state == "cancelled"
     assert [task.id for task in cluster.tasks(state="cancelled")] == [second.id, first.id]
 
 
@@ -94,7 +94,7 @@ def retries_and_checkpoints(cluster: Cluster) -> None:
     assert (newest.state, oldest.state) == ("second", "first")
     cluster.restore(handle.id, oldest.checkpoint)
     cluster.retry(handle.id)
-    assert cluster.task_handle(handle.id).result() == "first"
+    assert cluster.task(handle.id).result() == "first"
 
 
 @scenario
@@ -114,7 +114,7 @@ def bulk_actions(cluster: Cluster) -> None:
     assert waiting[0].info().priority == 7
     cluster.bulk.cancel(state="held")
     cluster.bulk.retry(handler="parity.fail_once")
-    assert cluster.task_handle(failed.id).result() == "second"
+    assert cluster.task(failed.id).result() == "second"
     cluster.bulk.purge(state="cancelled")
     assert list(cluster.tasks(state="cancelled")) == []
     (readied,) = cluster.submit_many([held(12345)])
@@ -280,7 +280,7 @@ def partitions(cluster: Cluster) -> None:
         assert isolated.outbox.get(kept.number) in isolated.outbox.list()
         assert isolated.reconciliations.pending_upload().pending_uploads == 1
     cluster.run(10)
-    assert cluster.task_handle(kept.ids[0]).result() == 2
+    assert cluster.task(kept.ids[0]).result() == 2
     reconciliations = cluster.reconciliations
     (upload,), (conflict,) = reconciliations.list(), reconciliations.conflicts()
     assert (reconciliations.get(upload.id).peer, reconciliations.conflict(conflict.id).task) == (peer, handle.id)
@@ -409,4 +409,4 @@ def test_cluster_hides_no_attribute_of_client() -> None:
     with quorate.Client() as client:
         inherited = {name for name in dir(client) if not name.startswith("__")}
     overridden = inherited & {*vars(Cluster), *vars(SimulatedClient)} - {"_abc_impl"}
-    assert overridden == {"close", "run", "submit_many", "submit_stream", "_make_runner"}
+    assert overridden == {"close", "run", "_submit", "_make_runner"}

@@ -202,7 +202,7 @@ def test_downtime_counts_towards_delays_and_retention(site: Cluster) -> None:
     with pytest.raises(NotFoundError):
         site.kv.get("cache")
     with pytest.raises(NotFoundError):
-        site.task(ended.id)
+        site.task(ended.id).info()
 
 
 @pytest.mark.parametrize("by_s", [YEAR, 10 * DAY])

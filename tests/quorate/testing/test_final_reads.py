@@ -24,7 +24,7 @@ def test_result_of_succeeded_task_needs_no_read_index(cluster: Cluster) -> None:
     handle = client.submit("builtin.echo", 1)
     assert handle.result() == [1]
     assert count_reads(cluster) == before
-    assert client.task_handle(handle.id).result() == [1]
+    assert client.task(handle.id).result() == [1]
     assert count_reads(cluster) > before, "a lookup by ID is linearizable"
 
 

@@ -91,7 +91,7 @@ class Application:
             {"handler": "mixed.unknown", "allow_unknown_handler": True},
             {"requires": {"gpu": 1}},
         ]
-        self.tasks.append(self.cluster.submit_task(self.request() | choice(options)).id)
+        self.tasks.append(self.cluster.submit(self.request() | choice(options)).id)
 
     def submit_group(self) -> None:
         groups, requests = self.cluster.groups, [self.request() for _ in range(3)]

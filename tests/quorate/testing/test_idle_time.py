@@ -390,7 +390,7 @@ def test_history_and_idempotency_key_expire_after_retention(cluster: Cluster) ->
     assert cluster.options(key="once").submit("builtin.noop").id == first.id
     cluster.run(0.2 * DAY)
     with pytest.raises(quorate.NotFoundError):
-        cluster.task(first.id)
+        cluster.task(first.id).info()
     second = cluster.options(key="once").submit("builtin.noop")
     second.result()
     assert second.id != first.id
@@ -416,7 +416,7 @@ def test_offline_site_retries_its_tasks_for_three_days(peers: int) -> None:
             assert [b.at - a.at for a, b in pairwise(cluster.effects())] == [about(DAY)] * 2
             assert client.cluster().stale_s == about(3 * DAY + 10, 2)
         cluster.run(HOUR)
-        assert cluster.task(entry.ids[0]).state == "succeeded"
+        assert cluster.task(entry.ids[0]).info().state == "succeeded"
         cluster.check()
         assert steps_of(cluster) < 2_000 * peers
 

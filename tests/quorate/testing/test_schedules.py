@@ -36,7 +36,7 @@ def test_handler_can_delay_task_relative_to_cluster_time(cluster: Cluster) -> No
 
     cluster.register(plan, start_time)
     due = cluster.run(plan)
-    children = [cluster.task_handle(task.id) for task in cluster.tasks(handler="t.start_time")]
+    children = [cluster.task(task.id) for task in cluster.tasks(handler="t.start_time")]
     assert [0 <= started - due < 1 for started in quorate.gather(children)] == [True, True]
 
 

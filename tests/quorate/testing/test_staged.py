@@ -226,12 +226,12 @@ def test_failure_handler_and_manual_retry_stage_different_tasks(cluster: Cluster
     cluster.register(alert, ship)
     task = cluster.options(on_failure=alert.request()).submit(ship).id
     for _ in range(2):
-        assert isinstance(cluster.task_handle(task).exception(), TaskFailedError)
+        assert isinstance(cluster.task(task).exception(), TaskFailedError)
         cluster.run(1)
         if len(list(cluster.tasks(handler="builtin.echo"))) == 2:
             cluster.effect("repaired")
         cluster.retry(task)
     cluster.run(1)
-    assert cluster.task(task).state == "succeeded"
+    assert cluster.task(task).info().state == "succeeded"
     children = sorted(str(child.result) for child in cluster.tasks(handler="builtin.echo"))
     assert children == ["{'text': 'alert'}", "{'text': 'alert'}", "{'text': 'shipped'}"]
