@@ -32,6 +32,7 @@ from quorate.scheduling.model.hooks import (
     on_worker_stop,
     submit_middleware,
 )
+from quorate.scheduling.model.islands import Partition
 from quorate.scheduling.model.outcomes import Fail, RetryAfter, Snooze
 from quorate.scheduling.model.task import Retry, State
 from quorate.tasks import TaskFunction, task
@@ -105,6 +106,7 @@ __all__ = [
     "OccurrenceInfo",
     "OutboxDelivery",
     "OutcomeUnknownError",
+    "Partition",
     "PauseInfo",
     "Peer",
     "PrimitiveInfo",

@@ -10,9 +10,9 @@ import inspect
 import os
 import re
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from types import FrameType, ModuleType
-from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, Protocol, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Protocol, TypeVar, Unpack, overload
 
 import msgspec
 
@@ -31,8 +31,7 @@ from quorate.scheduling.model.handler import (
     record_in_module,
     signature_of,
 )
-from quorate.scheduling.model.islands import IslandRule
-from quorate.scheduling.model.options import OnConflict, OnPartition
+from quorate.scheduling.model.islands import Partition, PartitionRule
 from quorate.scheduling.model.rollout import FIRST_VERSION
 from quorate.scheduling.model.task import Retry
 from quorate.scheduling.policy.retry import MAX_SCHEDULE_DELAY_S, resolve_retry
@@ -182,10 +181,7 @@ def task(
     check: Callable[[Any], bool] | None = None,
     checkpoint_interval: Duration | None = None,
     idempotent: bool = False,
-    on_partition: OnPartition | None = None,
-    island: Literal["wait", "run"] | None = None,
-    on_conflict: OnConflict | None = None,
-    merge: str | None = None,
+    partition: Partition | Mapping[str, Any] | None = None,
     version: str = FIRST_VERSION,
     cron: CronOption | None = None,
 ) -> TaskDecorator: ...
@@ -201,10 +197,7 @@ def task(  # noqa: PLR0913 - optional keyword arguments
     check: Callable[[Any], bool] | None = None,
     checkpoint_interval: Duration | None = None,
     idempotent: bool = False,
-    on_partition: OnPartition | None = None,
-    island: Literal["wait", "run"] | None = None,
-    on_conflict: OnConflict | None = None,
-    merge: str | None = None,
+    partition: Partition | Mapping[str, Any] | None = None,
     version: str = FIRST_VERSION,
     cron: CronOption | None = None,
 ) -> TaskFunction[..., Any] | TaskDecorator:
@@ -227,10 +220,7 @@ def task(  # noqa: PLR0913 - optional keyword arguments
         check: Predicate that decides whether an attempt may resume from a checkpoint's state.
         checkpoint_interval: Seconds after which `Context.checkpoint_due` becomes true.
         idempotent: Whether running the same task twice is harmless.
-        on_partition: What happens to a running attempt when its peer loses quorum.
-        island: Whether tasks may start on peers that are cut off from the majority ("run") or not ("wait").
-        on_conflict: How to resolve conflicting outcomes after a network partition heals.
-        merge: Name of the handler that merges conflicting results.
+        partition: How the handler's tasks behave in a network partition.
         version: Version of the handler. A rollout decides which version each task uses.
         cron: Run the handler on a schedule: a rule such as "0 9 * * *" (in UTC), a `Cron` with further options, or a
             list of them. The schedule exists for as long as the code of a peer declares it.
@@ -247,8 +237,7 @@ def task(  # noqa: PLR0913 - optional keyword arguments
     _require_type("priority", priority, int | None, "an integer from -100 to 100")
     _require_type("idempotent", idempotent, bool, "True or False")
     _require_type("version", version, str, 'a string such as "2"')
-    for field, text in {"queue": queue, "merge": merge}.items():
-        _require_type(field, text, str | None, "a name")
+    _require_type("queue", queue, str | None, "a name")
     for field, duration in {"timeout": timeout, "checkpoint_interval": checkpoint_interval}.items():
         _require_type(field, to_seconds(duration), int | float | None, "seconds or a timedelta")
 
@@ -270,7 +259,7 @@ def task(  # noqa: PLR0913 - optional keyword arguments
             checkpoint_check=check,
             checkpoint_interval_s=to_seconds(checkpoint_interval),
             idempotent=idempotent,
-            islands=IslandRule(on_partition, island, on_conflict, merge),
+            partition=msgspec.convert(msgspec.to_builtins(partition or {}), PartitionRule),
             version=version,
             local_types=_find_local_types(caller),
         )
@@ -349,7 +338,7 @@ def _check_options(handler: Handler) -> None:
             _require_type("retry.schedule", delay_s, int | float, "seconds or a timedelta")
             if not 0 <= delay_s <= MAX_SCHEDULE_DELAY_S:
                 raise ValueError(f"retry.schedule of handler {handler.name!r} has {delay_s!r}: expected 0 to 366 days")
-        options = {"retry": handler.retry, "breaker": handler.breaker, "islands": handler.islands}
+        options = {"retry": handler.retry, "breaker": handler.breaker, "partition": handler.partition}
         msgspec.convert(msgspec.to_builtins({"name": handler.name, **options}), Declaration)
     except msgspec.ValidationError as error:
         raise ValueError(f"invalid option of handler {handler.name!r}: {error}") from None

@@ -10,7 +10,7 @@ from bench.cluster import IDS, BenchCluster, wait_until
 from bench.measurement import Measurement
 from bench.probes import monitor_host
 
-TASK = {"handler": "builtin.noop", "island": "run"}
+TASK = {"handler": "builtin.noop", "partition": {"island": "run"}}
 BATCH_SIZE = 500
 RUN_TIMEOUT_S = 300.0
 RECONCILE_TIMEOUT_S = 120.0

@@ -65,13 +65,13 @@ from quorate.scheduling.policy.priority import PRIORITY_STEP_MS
 def on_partition(task: Task) -> OnPartition:
     """Return what an attempt does when its peer loses the quorum. The default is `stop`."""
     options = task.options
-    return "stop" if options is None or options.island is None else options.island.on_partition
+    return "stop" if options is None or options.partition is None else options.partition.on_partition
 
 
 def can_run_offline(task: NewTask) -> bool:
     """Return whether a task opted in to running in a minority partition and needs no cluster state to start."""
     options = task.options
-    if options is None or options.island is None or not options.island.run:
+    if options is None or options.partition is None or not options.partition.run:
         return False
     if task.held or task.after or task.not_before_ms or task.delay_ms:
         return False

@@ -114,7 +114,7 @@ LEVELS: Mapping[int, FeatureLevel] = {
         ),
         fields={ScheduleSpec: ("config", "overrides")},
         hints={
-            Declaration: ("idempotent", "islands", "is_async", "signatures"),
+            Declaration: ("idempotent", "partition", "is_async", "signatures"),
             Signature: ("schema", "positional_types", "named_types", "var_positional_type", "var_keyword_type"),
             commands.PeerDescriptor: ("versions", "threads", "async_slots"),
             commands.FireSchedule: ("priority_offset_ms",),

@@ -9,7 +9,11 @@ from typing import Any
 import quorate
 
 
-@quorate.task("guide.count", idempotent=True, on_partition="finish", island="run", on_conflict="keep_latest")
+@quorate.task(
+    "guide.count",
+    idempotent=True,
+    partition=quorate.Partition(on_partition="finish", island="run", on_conflict="keep_latest"),
+)
 def count(shelf: str) -> int:
     """Count the stock on a shelf. If both sides of a network partition run this task, the later result is kept."""
     return len(shelf)
@@ -32,17 +36,15 @@ HANDLERS = (count, book, unbook)
 def run(client: quorate.Client) -> dict[str, Any]:
     """Submit through the local peer's outbox, which stores tasks while there is no quorum."""
     counted = client.outbox.put(count.request("A-12"))
-    compensation = {"handler": "guide.unbook"}
-    booked = client.outbox.put(
-        book.options(island="run", on_conflict="compensate", compensate=compensation).request("12")
-    )
+    undoable = quorate.Partition(island="run", on_conflict="compensate", compensate=unbook.request("12"))
+    booked = client.outbox.put(book.options(partition=undoable).request("12"))
     results: dict[str, Any] = {}
     for label, entry in (("counted", counted), ("booked", booked)):
         (task,) = entry.committed_ids
-        info = client.task(task).info()
-        results[label] = (entry.state, info.on_partition, info.island, info.on_conflict)
+        if options := client.task(task).info().partition:
+            results[label] = (entry.state, options.on_partition, options.island, options.on_conflict)
     try:
-        client.outbox.put(book.options(island="run").request("12"))
+        client.outbox.put(book.options(partition={"island": "run"}).request("12"))
     except quorate.RequestRejectedError as error:
         results["refused"] = error.field
     return {**results, "island peers": client.island}

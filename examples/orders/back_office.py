@@ -42,7 +42,7 @@ def send_newsletter(country: str) -> None:
     _send_mail(f"Newsletter for {country}")
 
 
-@quorate.task("warehouse.count_stock", idempotent=True, island="run", on_conflict="ask")
+@quorate.task("warehouse.count_stock", idempotent=True, partition=quorate.Partition(island="run", on_conflict="ask"))
 def count_stock(shelf: str) -> dict[str, str | int]:
     """Count the goods on a shelf. If both sides of a partition count them, an operator chooses the result."""
     return {"shelf": shelf, "units": random.randint(100, 999)}

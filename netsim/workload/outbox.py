@@ -17,7 +17,7 @@ from quorate.netsim.workload.slow_clients import pick_live_host
 from quorate.netsim.world.clock import SeededEntropy
 from quorate.netsim.world.workers import HANDLER, MERGE_HANDLER, HandlerBehavior
 from quorate.netsim.world.world import World
-from quorate.scheduling.model.options import Compensation, IslandOptions, OnConflict
+from quorate.scheduling.model.options import Compensation, OnConflict, PartitionOptions
 from quorate.scheduling.model.task import NewTask, TaskOptions
 
 COMPENSATION = Compensation(HANDLER, msgspec.json.encode(HandlerBehavior(0.05, 0)))
@@ -49,7 +49,7 @@ class SimOutboxClient:
             timeout_ms=TIMEOUT_MS + round(params.run_s * 1000),
             retry=RETRY,
             options=TaskOptions(
-                island=IslandOptions(
+                partition=PartitionOptions(
                     params.on_partition,
                     params.run_offline,
                     params.on_conflict,

@@ -19,7 +19,7 @@ from quorate.api.types import MAX_TIMEOUT_S
 from quorate.node.admission.errors import invalid_field
 from quorate.scheduling.model.configs import TaskConfigRecord
 from quorate.scheduling.model.declaration import Declaration
-from quorate.scheduling.model.islands import EMPTY_ISLAND_RULE, IslandRule
+from quorate.scheduling.model.islands import EMPTY_PARTITION_RULE, PartitionRule
 from quorate.scheduling.model.task import Retry, split_errors
 from quorate.scheduling.policy.retry import resolve_retry
 
@@ -71,7 +71,7 @@ class TaskDefaults(msgspec.Struct, frozen=True):
     namespace_retry: NamespaceRetryLookup = _lookup_nothing
     retry: Retry | None = None
     """Default retry policy from the cluster file."""
-    queues: Mapping[str, IslandRule] = {}
+    queues: Mapping[str, PartitionRule] = {}
     """Default behavior of tasks during a network partition, by queue name, from the cluster file."""
 
 
@@ -86,7 +86,7 @@ class EffectiveOptions(msgspec.Struct, frozen=True):
     timeout_ms: int
     retry: Retry | None
     idempotent: bool
-    islands: tuple[IslandRule, ...]
+    partition_rules: tuple[PartitionRule, ...]
     """The rules for the task's behavior during a network partition. The handler's rule overrides the queue's."""
 
 
@@ -109,14 +109,14 @@ def apply_defaults(request: TaskRequest, defaults: TaskDefaults, attempt_timeout
             ),
         )
     queue = _or_default(request.queue, queue)
-    island_rules = (None if declaration is None else declaration.islands, defaults.queues.get(queue))
+    rules = (None if declaration is None else declaration.partition, defaults.queues.get(queue))
     return EffectiveOptions(
         queue=queue,
         priority=_or_default(request.priority, priority),
         timeout_ms=timeout_ms,
         retry=_resolve_retry(request, declaration, defaults),
         idempotent=declaration is not None and declaration.idempotent,
-        islands=tuple([rule for rule in island_rules if rule is not None and rule != EMPTY_ISLAND_RULE]),
+        partition_rules=tuple([rule for rule in rules if rule is not None and rule != EMPTY_PARTITION_RULE]),
     )
 
 

@@ -155,10 +155,8 @@ def _check_template(request: GroupRequest, path: str, template: TaskRequest) -> 
         )
     if template.compensate is not None and request.mode != "saga":
         raise invalid_field(f"{path}.compensate", "a group member can have `compensate` only if the mode is `saga`")
-    if template.on_conflict == "compensate":
-        raise invalid_field(
-            f"{path}.on_conflict", "`on_conflict: compensate` is not supported for group members; choose another policy"
-        )
+    if template.partition is not None and template.partition.compensate is not None:
+        raise invalid_field(f"{path}.partition.compensate", "a group member cannot have a partition compensation")
     if template.ref is not None and request.mode not in ("sequential", "saga", "parallel"):
         raise invalid_field(
             f"{path}.ref", f"a group of mode {request.mode} names its tasks automatically; remove `ref`"

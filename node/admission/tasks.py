@@ -16,7 +16,7 @@ from typing import Any, Final
 import msgspec
 from msgspec import UNSET
 
-from quorate.api.tasks import FailureHandlerRequest, TaskRequest
+from quorate.api.tasks import FailureHandlerRequest, PartitionRequest, TaskRequest
 from quorate.conversion.plain import round_numbers
 from quorate.node.admission.decode import MAX_DEPTH, check_depth
 from quorate.node.admission.defaults import (
@@ -32,12 +32,18 @@ from quorate.node.security.authorization import AccessDeniedError, Caller
 from quorate.scheduling.model import hlc
 from quorate.scheduling.model.configs import TaskConfigRecord, attach_config
 from quorate.scheduling.model.islands import (
-    EMPTY_ISLAND_RULE,
-    InvalidIslandRuleError,
-    IslandRule,
-    resolve_island_options,
+    InvalidPartitionRuleError,
+    PartitionRule,
+    resolve_partition_options,
 )
-from quorate.scheduling.model.options import Compensation, Constraint, HandlerCall, IslandOptions, TaskOptions, Throttle
+from quorate.scheduling.model.options import (
+    Compensation,
+    Constraint,
+    HandlerCall,
+    PartitionOptions,
+    TaskOptions,
+    Throttle,
+)
 from quorate.scheduling.model.task import NewTask, TaskId
 from quorate.scheduling.model.types import MAX_MS
 from quorate.scheduling.model.ulid import is_task_id
@@ -249,7 +255,7 @@ def build_task(
     after = _resolve_dependencies(request.after, refs) if request.after else ()
     args = _encode_args(request.args, "args", frozenset(request.after), refs, context.args_bytes)
     effective = apply_defaults(request, context.defaults, context.attempt_timeout_ms)
-    island = _build_island_options(request, task, context, effective)
+    partition = _build_partition_options(request, task, context, effective)
     not_before_ms = to_epoch_ms(request.not_before, "not_before")
     deadline_ms = to_epoch_ms(request.deadline, "deadline")
     if not_before_ms and request.delay:
@@ -273,7 +279,7 @@ def build_task(
         labels=request.labels or None,
         principal=context.caller.principal,
         trace=request.traceparent or context.trace,
-        options=_build_options(request, context, island),
+        options=_build_options(request, context, partition),
         delay_ms=round(request.delay * 1000),
         dependency_scope=context.caller.dependency_scope if after else None,
     )
@@ -295,34 +301,40 @@ def _build_with_config(
     return msgspec.structs.replace(new_task, digest=context.caller.bind_digest(digest))
 
 
-def _build_island_options(
+def _build_partition_options(
     request: TaskRequest, task: TaskId, context: SubmissionContext, effective: EffectiveOptions
-) -> IslandOptions | None:
+) -> PartitionOptions | None:
     """Resolve how the task behaves in a minority partition. Return None for the default behaviour."""
-    requested = IslandRule(request.on_partition, request.island, request.on_conflict, request.merge)
-    compensation = build_compensation(request, task, context, {request.ref or "self": task})
-    if requested == EMPTY_ISLAND_RULE and compensation is None and not effective.islands:
-        return None
-    try:
-        island = resolve_island_options(requested, effective.islands, compensation, idempotent=effective.idempotent)
-    except InvalidIslandRuleError as error:
-        raise invalid_field(error.field, str(error)) from None
-    if compensation is not None and (island is None or not (island.run or island.on_conflict == "compensate")):
-        detail = (
-            "the compensation would never run; use `compensate` only in a saga (POST /v1/groups), or "
-            "with one of the network partition options `island: run` and `on_conflict: compensate`"
-        )
+    if request.compensate is not None:
+        detail = "only a saga step (POST /v1/groups) can have `compensate`; did you mean `partition.compensate`?"
         raise invalid_field("compensate", detail)
-    return island
+    if request.partition is None and not effective.partition_rules:
+        return None
+    given = request.partition or PartitionRequest()
+    rule = PartitionRule(given.on_partition, given.island, given.on_conflict, given.merge)
+    try:
+        undone = msgspec.structs.replace(request, compensate=given.compensate)
+        compensation = build_compensation(undone, task, context, {request.ref or "self": task})
+        options = resolve_partition_options(
+            rule, effective.partition_rules, compensation, idempotent=effective.idempotent
+        )
+    except ProblemError as problem:
+        raise problem.with_field_prefix("partition") from None
+    except InvalidPartitionRuleError as error:
+        raise invalid_field(f"partition.{error.field}", str(error)) from None
+    if compensation is not None and (options is None or not (options.run or options.on_conflict == "compensate")):
+        detail = "the compensation would never run; also set `island: run` or `on_conflict: compensate`"
+        raise invalid_field("partition.compensate", detail)
+    return options
 
 
 def _build_options(
-    request: TaskRequest, context: SubmissionContext, island: IslandOptions | None
+    request: TaskRequest, context: SubmissionContext, partition: PartitionOptions | None
 ) -> TaskOptions | None:
     """Build the task's rarely used options. Return None if the request sets none of them, to save memory."""
     fields = _collect_options(request, context.region)
-    if island is not None:
-        fields["island"] = island
+    if partition is not None:
+        fields["partition"] = partition
     if request.unique_key is not None:
         fields["unique_key"] = request.unique_key
     if request.on_failure is not None:
@@ -516,10 +528,10 @@ def _compute_digest(request: TaskRequest, not_before_ms: int, deadline_ms: int) 
         request.config,
         request.delay,
         request.unique_key,
+        request.partition,
+        request.compensate,
     )
-    partition_options = (request.on_partition, request.island, request.on_conflict, request.merge, request.compensate)
-    encoded = _canonical((*contents, partition_options) if any(partition_options) else contents)
-    return hashlib.sha256(encoded).digest()[:16]
+    return hashlib.sha256(_canonical(contents)).digest()[:16]
 
 
 def parse_resources(requested: Mapping[str, float | str]) -> dict[str, int]:

@@ -20,7 +20,7 @@ from quorate.consensus.protocol.ports import MAX_FRAME_BYTES
 from quorate.node.config.errors import ConfigProblem
 from quorate.node.config.failures import FailuresConfig, breaker_rule
 from quorate.node.config.source import ConfigSource
-from quorate.scheduling.model.islands import IslandRule
+from quorate.scheduling.model.islands import PartitionRule
 from quorate.scheduling.model.shards import ShardMap
 from quorate.scheduling.placement import resources
 
@@ -384,7 +384,7 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
     """Automatic replacement of offline voters."""
     failures: FailuresConfig = FailuresConfig()
     """Default retry policy, circuit breakers and recovery plugins."""
-    queues: dict[Identifier, IslandRule] = {}
+    queues: dict[Identifier, PartitionRule] = {}
     """Default behavior of tasks in a minority partition, by queue name."""
     priority_policy: PluginName | None = None
     """Name of a plugin that orders ready tasks. Defaults to the built-in policy."""

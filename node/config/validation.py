@@ -12,7 +12,7 @@ from quorate.consensus.protocol.commands.sessions import MAX_LABELS
 from quorate.consensus.protocol.members import MAX_VOTERS
 from quorate.node.config.errors import ConfigProblem
 from quorate.node.config.model import Address, ClusterConfig
-from quorate.scheduling.model.islands import InvalidIslandRuleError, check_queue_rule
+from quorate.scheduling.model.islands import InvalidPartitionRuleError, check_queue_rule
 from quorate.scheduling.model.shards import MAX_ASSIGNED_NAMESPACES, MAX_SHARDS, derive_tag
 from quorate.scheduling.placement.resources import MAX_RESOURCES, InvalidAmountError, parse_amount
 
@@ -222,7 +222,7 @@ def _check_queue_policies(config: ClusterConfig) -> Iterator[ConfigProblem]:
     for queue, rule in config.queues.items():
         try:
             check_queue_rule(rule)
-        except InvalidIslandRuleError as error:
+        except InvalidPartitionRuleError as error:
             yield config.source.problem(f"queues.{queue}.{error.field}", str(error), "see docs/guide/islands.md")
 
 

@@ -36,7 +36,7 @@ from quorate.scheduling.model.effects import (
     checksum_of,
 )
 from quorate.scheduling.model.hooks import Hook, apply_submit_middleware
-from quorate.scheduling.model.islands import IslandRule
+from quorate.scheduling.model.islands import PartitionRule
 from quorate.scheduling.model.task import Attempt, NewTask, Retry, TaskId, unique_key_of
 from quorate.scheduling.model.types import MAX_TOKEN
 
@@ -105,7 +105,7 @@ class StagingSettings(msgspec.Struct, frozen=True):
     principals: dict[str, Permissions] = {}
     retry: Retry | None = None
     """Retry policy used when the task, its handler and its namespace set none."""
-    queues: dict[str, IslandRule] = {}
+    queues: dict[str, PartitionRule] = {}
     """Default behavior in a minority partition, by queue name."""
 
 

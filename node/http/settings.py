@@ -14,7 +14,7 @@ from quorate.node.admin.join_bundle import JoinBundleIssuer
 from quorate.node.security.authorization import Permissions
 from quorate.node.system.open_files import FileBudget
 from quorate.scheduling.model.declaration import Declaration
-from quorate.scheduling.model.islands import IslandRule
+from quorate.scheduling.model.islands import PartitionRule
 from quorate.scheduling.model.shards import ShardMap
 from quorate.scheduling.model.task import Retry
 from quorate.scheduling.placement.strategies import PlacementPolicy
@@ -87,7 +87,7 @@ class HttpSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Retry policy used when the task, its handler and its namespace have none."""
     handlers: Mapping[str, Declaration] = {}
     """The options and signatures of this peer's handlers, so that it can validate tasks right after startup."""
-    queues: Mapping[str, IslandRule] = {}
+    queues: Mapping[str, PartitionRule] = {}
     """Rules for running tasks without quorum, by queue."""
     host_names: frozenset[str] = frozenset()
     """Accepted `Host` names, lowercase and without port. IP addresses and `localhost` are always accepted."""

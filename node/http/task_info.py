@@ -11,6 +11,7 @@ import msgspec
 from quorate.api.tasks import (
     ErrorInfo,
     HandlerCallInfo,
+    PartitionInfo,
     RecoveryPlanInfo,
     RetryInfo,
     TaskInfo,
@@ -24,7 +25,7 @@ from quorate.node.http.serialization import NULL, OMITTED, format_hlc, format_op
 from quorate.node.security.authorization import Caller
 from quorate.scheduling.model.group import user_key
 from quorate.scheduling.model.lifecycle import EVENT_DESCRIPTIONS
-from quorate.scheduling.model.options import IslandOptions, RecoveryPlan, TaskOptions, Throttle
+from quorate.scheduling.model.options import PartitionOptions, RecoveryPlan, TaskOptions, Throttle
 from quorate.scheduling.model.task import TERMINAL_STATES, State, Task, TaskError, TimelineEvent, decode_timeline
 from quorate.scheduling.model.tracing import trace_id_of
 from quorate.scheduling.placement.constraints import dump_constraints
@@ -96,8 +97,8 @@ def render_task(task: Task, machine: StateMachine, caller: Caller) -> TaskInfo:
         _add_options(info, task.options)
         if task.options.schedule:
             info.schedule, info.occurrence = task.options.schedule, format_optional_time(task.options.occurrence_ms)
-        if task.options.island is not None:
-            _add_island_options(info, task.options.island)
+        if task.options.partition is not None:
+            info.partition = _render_partition(task.options.partition)
         _add_failure_handler(info, task)
     if task.runtime is not None and task.runtime.plans:
         info.recovery = render_recovery(task)
@@ -151,13 +152,15 @@ def _add_options(info: TaskInfo, options: TaskOptions) -> None:
         info.config = options.config
 
 
-def _add_island_options(info: TaskInfo, island: IslandOptions) -> None:
-    info.on_partition, info.island = island.on_partition, "run" if island.run else "wait"
-    info.on_conflict = island.on_conflict
-    if island.merge:
-        info.merge = island.merge
-    if island.compensation is not None:
-        info.compensate = HandlerCallInfo(island.compensation.handler, msgspec.Raw(island.compensation.args))
+def _render_partition(options: PartitionOptions) -> PartitionInfo:
+    undo = options.compensation
+    return PartitionInfo(
+        options.on_partition,
+        "run" if options.run else "wait",
+        options.on_conflict,
+        options.merge or None,
+        None if undo is None else HandlerCallInfo(undo.handler, msgspec.Raw(undo.args)),
+    )
 
 
 def read_timeline(task: Task) -> list[TimelineEvent]:

@@ -137,6 +137,25 @@ class CompensationRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=Tru
     timeout: AttemptSeconds | None = None
 
 
+class PartitionRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """How a task behaves in a network partition. Omitted fields default to the handler's, then to the queue's.
+
+    Attributes:
+        on_partition: What happens to a running attempt when its peer loses quorum.
+        island: Whether the task may run without a quorum if it is submitted to a peer that is cut off from the
+            majority.
+        on_conflict: Which result to keep if both sides of the partition handled the task.
+        merge: Handler that combines the two results when `on_conflict` is `merge`.
+        compensate: Handler that undoes a run on the minority side that conflicts with the majority's.
+    """
+
+    on_partition: OnPartition | None = None
+    island: Literal["wait", "run"] | None = None
+    on_conflict: OnConflict | None = None
+    merge: HandlerName | None = None
+    compensate: CompensationRequest | None = None
+
+
 class ThrottleRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Concurrency and rate limits shared by all tasks in a namespace that use the same key.
 
@@ -189,14 +208,8 @@ class TaskRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
         on_failure: Handler to run after the final failure.
         labels: User-defined labels for filtering.
         on_dependency_failure: Whether the task fails or still runs when a dependency fails or is cancelled.
-        compensate: Handler that undoes the task if its saga fails, or if its run during a network partition conflicts
-            with the majority's.
-        on_partition: What happens to a running attempt when its peer loses quorum. This field, `island`, `on_conflict`
-            and `merge` default to the handler's settings, then to the queue's.
-        island: Whether the task may run without a quorum if it is submitted to a peer that is cut off from the
-            majority.
-        on_conflict: Which result to keep if both sides of a network partition handled the task.
-        merge: Handler that combines the two results when `on_conflict` is `merge`.
+        compensate: Handler that undoes the task if its saga fails.
+        partition: How the task behaves in a network partition.
         requires: Resources that each attempt reserves on its peer. Peers are never overcommitted.
         where: Placement constraints. The task runs only on peers that satisfy all of them.
         prefer: Placement preferences. Peers that satisfy more of them rank higher.
@@ -229,10 +242,7 @@ class TaskRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
     labels: Labels = {}
     on_dependency_failure: Literal["fail", "run"] = "fail"
     compensate: CompensationRequest | None = None
-    on_partition: OnPartition | None = None
-    island: Literal["wait", "run"] | None = None
-    on_conflict: OnConflict | None = None
-    merge: HandlerName | None = None
+    partition: PartitionRequest | None = None
     requires: Requires = {}
     where: Where = {}
     prefer: Where = {}
@@ -339,6 +349,25 @@ class HandlerCallInfo(msgspec.Struct):
     args: Any
 
 
+class PartitionInfo(msgspec.Struct):
+    """How a task behaves in a network partition, with its defaults applied.
+
+    Attributes:
+        on_partition: What happens to a running attempt when its peer loses quorum.
+        island: Whether the task may run without a quorum if it is submitted to a peer that is cut off from the
+            majority.
+        on_conflict: Which result to keep if both sides of the partition handled the task.
+        merge: Handler that combines the two results when `on_conflict` is `merge`.
+        compensate: Handler that undoes a run on the minority side that conflicts with the majority's.
+    """
+
+    on_partition: str
+    island: str
+    on_conflict: str
+    merge: str | None = None
+    compensate: HandlerCallInfo | None = None
+
+
 class ThrottleInfo(msgspec.Struct, omit_defaults=True):
     """The concurrency and rate limits that a task shares with all tasks that have the same throttle key.
 
@@ -426,13 +455,8 @@ class TaskInfo(msgspec.Struct):
         throttle: Concurrency and rate limits shared with other tasks.
         group: ID of the task's group.
         stage: Role of the task in its group, such as `map` or `reduce`.
-        compensate: Handler that undoes the task if its saga fails, or if its run during a network partition conflicts
-            with the majority's.
-        on_partition: What happens to a running attempt when its peer loses quorum.
-        island: Whether the task may run without a quorum if it is submitted to a peer that is cut off from the
-            majority.
-        on_conflict: Which result to keep if both sides of a network partition handled the task.
-        merge: Handler that combines the two results when `on_conflict` is `merge`.
+        compensate: Handler that undoes the task if its saga fails.
+        partition: How the task behaves in a network partition. Omitted if every option has its default value.
         config: The task config that was applied, as `name@version`.
         version: Handler version that a rollout selected for the latest attempt.
         unique_key: Key that prevents duplicates of the task while it is unfinished.
@@ -481,10 +505,7 @@ class TaskInfo(msgspec.Struct):
     group: str = ""
     stage: str = ""
     compensate: HandlerCallInfo | None = None
-    on_partition: str = "stop"
-    island: str = "wait"
-    on_conflict: str = "keep_majority"
-    merge: str | None = None
+    partition: PartitionInfo | None = None
     config: str = ""
     version: str = ""
     unique_key: str | None = None

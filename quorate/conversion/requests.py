@@ -17,7 +17,8 @@ BY_NAME_ADVICE: Final = (
     "submit the decorated function instead of its name so that its annotations apply, or pass the JSON form"
 )
 _CONVERTED_OPTIONS: Final = frozenset(
-    {"after", "retry", "throttle", "on_failure", "compensate", "timeout", "total_timeout", "delay", "not_before"}
+    {"after", "retry", "throttle", "on_failure", "compensate", "partition"}
+    | {"timeout", "total_timeout", "delay", "not_before"}
 )
 
 
@@ -53,7 +54,17 @@ def normalize_request(request: Mapping[str, Any]) -> Mapping[str, Any]:
         changed["on_failure"] = _check_arguments(call, "on_failure.args")
     if isinstance(compensation := request.get("compensate"), Mapping):
         changed["compensate"] = _check_arguments(build_compensation(compensation), "compensate.args")
+    if "partition" in request:
+        changed["partition"] = _normalize_partition(request["partition"])
     return changed
+
+
+def _normalize_partition(partition: object) -> object:
+    if isinstance(partition, msgspec.Struct):
+        partition = {name: value for name, value in msgspec.structs.asdict(partition).items() if value is not None}
+    if not isinstance(partition, Mapping) or not isinstance(compensation := partition.get("compensate"), Mapping):
+        return partition
+    return {**partition, "compensate": _check_arguments(build_compensation(compensation), "partition.compensate.args")}
 
 
 def _check_arguments(request: Mapping[str, Any], field: str) -> Mapping[str, Any]:

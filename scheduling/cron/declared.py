@@ -7,7 +7,7 @@ import msgspec
 
 from quorate.scheduling.cron.schedule import ScheduleSpec
 from quorate.scheduling.model.declaration import Declaration
-from quorate.scheduling.model.islands import EMPTY_ISLAND_RULE, IslandRule, resolve_island_options
+from quorate.scheduling.model.islands import EMPTY_PARTITION_RULE, PartitionRule, resolve_partition_options
 from quorate.scheduling.model.schedules import DECLARED_SCHEDULE_PRINCIPAL, NamePart
 from quorate.scheduling.model.task import NewTask, Retry, TaskId, TaskOptions
 from quorate.scheduling.policy.retry import resolve_retry
@@ -18,7 +18,7 @@ class ClusterDefaults(msgspec.Struct, frozen=True):
 
     timeout_ms: int = 300_000
     retry: Retry | None = None
-    queues: Mapping[str, IslandRule] = MappingProxyType({})
+    queues: Mapping[str, PartitionRule] = MappingProxyType({})
 
 
 class DeclaredSchedule(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -53,8 +53,8 @@ def define_schedules(declaration: Declaration, defaults: ClusterDefaults) -> lis
 
 def _build_template(declaration: Declaration, namespace: str, args: bytes, defaults: ClusterDefaults) -> NewTask:
     queue = declaration.queue or "default"
-    rules = (declaration.islands, defaults.queues.get(queue, EMPTY_ISLAND_RULE))
-    island = resolve_island_options(EMPTY_ISLAND_RULE, rules, None, idempotent=declaration.idempotent)
+    rules = (declaration.partition, defaults.queues.get(queue, EMPTY_PARTITION_RULE))
+    partition = resolve_partition_options(EMPTY_PARTITION_RULE, rules, None, idempotent=declaration.idempotent)
     retry = declaration.retry or defaults.retry
     return NewTask(
         TaskId(""),
@@ -66,5 +66,5 @@ def _build_template(declaration: Declaration, namespace: str, args: bytes, defau
         timeout_ms=defaults.timeout_ms if declaration.timeout_ms is None else declaration.timeout_ms,
         retry=None if retry is None else resolve_retry(retry),
         principal=DECLARED_SCHEDULE_PRINCIPAL,
-        options=None if island is None else TaskOptions(island=island),
+        options=None if partition is None else TaskOptions(partition=partition),
     )

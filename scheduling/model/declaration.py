@@ -17,7 +17,7 @@ from quorate.conversion.plain import ConversionError
 from quorate.conversion.schema import ANY, Budget, Index, Indexes, Schema, check_value
 from quorate.scheduling.model.breaker import BreakerRule
 from quorate.scheduling.model.handler import Handler
-from quorate.scheduling.model.islands import EMPTY_ISLAND_RULE, IslandRule
+from quorate.scheduling.model.islands import EMPTY_PARTITION_RULE, PartitionRule
 from quorate.scheduling.model.schedules import ScheduleDeclaration
 from quorate.scheduling.model.task import Retry
 from quorate.scheduling.model.types import Ms, Priority
@@ -62,7 +62,7 @@ class Declaration(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknow
     isolation: Annotated[str, msgspec.Meta(max_length=16)] = "thread"
     breaker: BreakerRule | None = None
     idempotent: bool = False
-    islands: IslandRule = EMPTY_ISLAND_RULE
+    partition: PartitionRule = EMPTY_PARTITION_RULE
     schedules: tuple[ScheduleDeclaration, ...] = ()
     is_async: bool = False
     """Whether the handler is an `async def` function, which counts towards a peer's async concurrency limit."""
@@ -96,7 +96,7 @@ def _declare_version(handler: Handler) -> Declaration:
         isolation=handler.isolation,
         breaker=handler.breaker,
         idempotent=handler.idempotent,
-        islands=handler.islands,
+        partition=handler.partition,
         schedules=handler.schedules,
         is_async=handler.is_async,
     )

@@ -15,7 +15,12 @@ from typing import Any, Literal, get_args
 from quorate.conversion.converter import Converter
 from quorate.conversion.plain import ConversionError
 from quorate.scheduling.model.breaker import BreakerRule
-from quorate.scheduling.model.islands import EMPTY_ISLAND_RULE, InvalidIslandRuleError, IslandRule, check_handler_rule
+from quorate.scheduling.model.islands import (
+    EMPTY_PARTITION_RULE,
+    InvalidPartitionRuleError,
+    PartitionRule,
+    check_handler_rule,
+)
 from quorate.scheduling.model.rollout import FIRST_VERSION, VERSION_DESCRIPTION, VERSION_PATTERN
 from quorate.scheduling.model.schedules import ScheduleDeclaration
 from quorate.scheduling.model.task import Retry
@@ -65,7 +70,7 @@ class Handler:
     """Seconds between checkpoints, as used by `Context.checkpoint_due`."""
     idempotent: bool = False
     """Whether running the same task twice is harmless."""
-    islands: IslandRule = EMPTY_ISLAND_RULE
+    partition: PartitionRule = EMPTY_PARTITION_RULE
     """How the handler's tasks behave in a minority partition."""
     version: str = FIRST_VERSION
     """A peer can serve several versions of a handler. A rollout selects the version for each task."""
@@ -99,9 +104,9 @@ class Handler:
             raise ValueError(f"priority of handler {self.name!r} is {self.priority}: expected -100 to 100")
         self._check_checkpoints()
         try:
-            check_handler_rule(self.islands, idempotent=self.idempotent)
-        except InvalidIslandRuleError as error:
-            raise ValueError(f"{error.field} of handler {self.name!r}: {error}") from None
+            check_handler_rule(self.partition, idempotent=self.idempotent)
+        except InvalidPartitionRuleError as error:
+            raise ValueError(f"partition.{error.field} of handler {self.name!r}: {error}") from None
         signature = signature_of(self.function)
         by_name = {inspect.Parameter.POSITIONAL_OR_KEYWORD, inspect.Parameter.KEYWORD_ONLY}
         named = [parameter for parameter in signature.parameters.values() if parameter.kind in by_name]

@@ -6,19 +6,19 @@ The option `island="run"` lets a task run without a quorum, so the task may run 
 option is ignored when it is inherited from the handler or queue, and is an error when it is set on the task itself.
 """
 
-from collections.abc import Sequence
-from typing import Annotated, Literal, TypeVar
+from collections.abc import Mapping, Sequence
+from typing import Annotated, Any, Literal, TypeVar
 
 import msgspec
 
-from quorate.scheduling.model.options import Compensation, IslandOptions, OnConflict, OnPartition
+from quorate.scheduling.model.options import Compensation, OnConflict, OnPartition, PartitionOptions
 
 T = TypeVar("T")
 
 Name = Annotated[str, msgspec.Meta(min_length=1, max_length=128)]
 
 
-class IslandRule(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True, gc=False):
+class PartitionRule(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True, gc=False):
     """The network partition options of a task, handler or queue. None means that an option is unset."""
 
     on_partition: OnPartition | None = None
@@ -31,10 +31,29 @@ class IslandRule(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown
     """Name of the handler that combines both results if `on_conflict` is `merge`."""
 
 
-EMPTY_ISLAND_RULE = IslandRule()
+class Partition(PartitionRule, frozen=True):
+    """How a task behaves when a network partition cuts its peer off from the majority.
+
+    An option that is None is inherited from the handler, and then from the queue.
+
+    Attributes:
+        on_partition: Whether a running attempt stops ("stop", the default), finishes ("finish") or is also retried
+            without a quorum ("continue").
+        island: Whether a task in a peer's outbox waits for a quorum ("wait", the default) or may run without one
+            ("run").
+        on_conflict: Which result to keep if the task ran on both sides. The default is "keep_majority".
+        merge: Name of the handler that combines both results if `on_conflict` is "merge".
+        compensate: The call that undoes a run on the minority side, such as `unbook.request("12")`. With
+            `{"handler": name}`, it receives the task's own arguments.
+    """
+
+    compensate: Mapping[str, Any] | None = None
 
 
-class InvalidIslandRuleError(ValueError):
+EMPTY_PARTITION_RULE = PartitionRule()
+
+
+class InvalidPartitionRuleError(ValueError):
     """The network partition options contradict each other. `field` names the offending option."""
 
     def __init__(self, field: str, problem: str) -> None:
@@ -42,9 +61,9 @@ class InvalidIslandRuleError(ValueError):
         self.field = field
 
 
-def resolve_island_options(
-    task_rule: IslandRule, defaults: Sequence[IslandRule], compensation: Compensation | None, *, idempotent: bool
-) -> IslandOptions | None:
+def resolve_partition_options(
+    task_rule: PartitionRule, defaults: Sequence[PartitionRule], compensation: Compensation | None, *, idempotent: bool
+) -> PartitionOptions | None:
     """Merge a task's network partition options with its inherited defaults.
 
     Args:
@@ -57,7 +76,7 @@ def resolve_island_options(
         The merged options, or None if all of them have their built-in values.
 
     Raises:
-        InvalidIslandRuleError: The options contradict each other.
+        InvalidPartitionRuleError: The options contradict each other.
     """
     rules = (task_rule, *defaults)
     may_run_twice = idempotent or compensation is not None
@@ -66,16 +85,16 @@ def resolve_island_options(
             "`run` can execute the task on both sides of a partition, but its handler is not declared "
             "idempotent; declare `idempotent=True` or set `compensate`"
         )
-        raise InvalidIslandRuleError("island", problem)
+        raise InvalidPartitionRuleError("island", problem)
     merge = _first_set([rule.merge for rule in rules])
     on_conflict: OnConflict = _first_set([rule.on_conflict for rule in rules]) or "keep_majority"
     if on_conflict == "merge" and merge is None:
-        raise InvalidIslandRuleError("merge", "a merge handler is required when `on_conflict` is `merge`")
+        raise InvalidPartitionRuleError("merge", "a merge handler is required when `on_conflict` is `merge`")
     if on_conflict == "compensate" and compensation is None:
-        raise InvalidIslandRuleError("compensate", "a compensation is required when `on_conflict` is `compensate`")
+        raise InvalidPartitionRuleError("compensate", "a compensation is required when `on_conflict` is `compensate`")
     if task_rule.merge is not None and on_conflict != "merge":
-        raise InvalidIslandRuleError("merge", f"a merge handler requires `on_conflict: merge`, got `{on_conflict}`")
-    options = IslandOptions(
+        raise InvalidPartitionRuleError("merge", f"a merge handler requires `on_conflict: merge`, got `{on_conflict}`")
+    options = PartitionOptions(
         on_partition=_first_set([rule.on_partition for rule in rules]) or "stop",
         run=may_run_twice and _first_set([rule.island for rule in rules]) == "run",
         on_conflict=on_conflict,
@@ -85,14 +104,14 @@ def resolve_island_options(
     return None if options == _DEFAULT_OPTIONS else options
 
 
-def check_handler_rule(rule: IslandRule, *, idempotent: bool) -> None:
-    """Raise `InvalidIslandRuleError` if a handler's network partition options are inconsistent."""
+def check_handler_rule(rule: PartitionRule, *, idempotent: bool) -> None:
+    """Raise `InvalidPartitionRuleError` if a handler's network partition options are inconsistent."""
     if rule.island == "run" and not idempotent:
-        raise InvalidIslandRuleError("island", "`run` requires `idempotent=True`, because the task may run twice")
+        raise InvalidPartitionRuleError("island", "`run` requires `idempotent=True`, because the task may run twice")
     _check_common(rule)
 
 
-def check_queue_rule(rule: IslandRule) -> None:
+def check_queue_rule(rule: PartitionRule) -> None:
     """Validate a queue's options for network partitions.
 
     Unlike a handler, a queue can set `island="run"` (run without a quorum) without being declared idempotent. The
@@ -101,17 +120,17 @@ def check_queue_rule(rule: IslandRule) -> None:
     _check_common(rule)
 
 
-def _check_common(rule: IslandRule) -> None:
+def _check_common(rule: PartitionRule) -> None:
     if rule.on_conflict == "compensate":
-        raise InvalidIslandRuleError(
+        raise InvalidPartitionRuleError(
             "on_conflict", "`compensate` can be set only on a task, together with its compensation"
         )
     if (rule.on_conflict == "merge") != (rule.merge is not None):
-        raise InvalidIslandRuleError("merge", "`on_conflict: merge` and a `merge` handler must be set together")
+        raise InvalidPartitionRuleError("merge", "`on_conflict: merge` and a `merge` handler must be set together")
 
 
 def _first_set(values: Sequence[T | None]) -> T | None:
     return next((value for value in values if value is not None), None)
 
 
-_DEFAULT_OPTIONS = IslandOptions()
+_DEFAULT_OPTIONS = PartitionOptions()

@@ -80,7 +80,7 @@ class PrecomputedRecovery(msgspec.Struct, frozen=True, array_like=True, forbid_u
     recovery_ms: Ms = 0
 
 
-class IslandOptions(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True, gc=False):
+class PartitionOptions(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True, gc=False):
     """How a task behaves on an island (a minority partition). See `consensus/islands/DESIGN.md`."""
 
     on_partition: OnPartition = "stop"
@@ -137,7 +137,7 @@ class TaskOptions(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknow
     schedule: str = ""
     """The schedule that created the task, as `namespace/name`."""
     occurrence_ms: Ms = 0
-    island: IslandOptions | None = None
+    partition: PartitionOptions | None = None
     precomputed_recovery: tuple[PrecomputedRecovery, ...] = ()
     """What to do if the task's peer fails, a dependency fails or the total timeout expires, decided at submission."""
     unique_key: str = ""

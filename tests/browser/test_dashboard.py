@@ -186,7 +186,7 @@ def test_broken_link_between_other_peers_is_shown(page: Page, cluster: SecuredCl
 def test_partitioned_peer_shows_its_staleness_and_operator_resolves_conflict(
     page: Page, cluster: SecuredCluster, log_in: LogIn
 ) -> None:
-    task = {"handler": "shop.count_stock", "key": "shelf-12", "island": "run", "on_conflict": "ask"}
+    task = {"handler": "shop.count_stock", "key": "shelf-12", "partition": {"island": "run", "on_conflict": "ask"}}
     log_in("c")
     open_menu(page, "Reconciliation")
     rule = cluster.loop.run(cluster.links.add_rule(both_directions("c", "ab"), HoldTraffic()))

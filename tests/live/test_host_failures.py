@@ -261,7 +261,7 @@ def test_peer_that_restarts_without_a_quorum_keeps_pauses_and_stale_reads(cluste
         assert 0 < float(response.headers["Quorate-Stale-Seconds"]) < 60
 
     def offline_results(queue: str) -> Callable[[], Any]:
-        body = {"handler": "builtin.echo", "queue": queue, "island": "run"}
+        body = {"handler": "builtin.echo", "queue": queue, "partition": {"island": "run"}}
         status, entry = cluster.request("a", "POST", "/v1/tasks?accept=local", body)
         assert status == 202, entry
         return lambda: cluster.request("a", "GET", f"/v1/outbox/{entry['number']}")[1].get("offline_results")

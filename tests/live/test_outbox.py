@@ -60,7 +60,7 @@ def test_tasks_and_results_stored_without_quorum_are_delivered_even_after_peer_i
     with quorate.Client([f"127.0.0.1:{linked.http_port['c']}"], timeout=60) as site:
         eventually(lambda: site.outbox.list() == [] and site.island == ("c",), 30, "c reports the partition")
         queued = site.outbox.put({"handler": "builtin.echo", "args": {"order": 1}})
-        offline = site.outbox.put({"handler": "builtin.echo", "args": {"order": 2}, "island": "run"})
+        offline = site.outbox.put({"handler": "builtin.echo", "args": {"order": 2}, "partition": {"island": "run"}})
         assert (queued.state, queued.peer, queued.committed_ids) == ("waiting", "c", [])
         eventually(lambda: bool(site.outbox.get(offline.number).offline_results), 30, "the task ran on c")
         linked.kill("c")

@@ -243,7 +243,7 @@ def test_trace_survives_killed_peer_and_lost_quorum(traced: TracedCluster) -> No
         eventually(lambda: site.outbox.list() == [] and site.island == (survivor,), 30, "the quorum is lost")
         with traced.request_span() as trace_id:
             stored = site.outbox.put(handlers.leaf.request(1))
-            site.outbox.put({"handler": "builtin.echo", "island": "run"})
+            site.outbox.put({"handler": "builtin.echo", "partition": {"island": "run"}})
             site.outbox.put({"handler": "builtin.noop", "after": ["01JD2X5Q8ZK4M7N9P3R6T1V0WB"]})
         eventually(lambda: traced.receiver.find(trace_id, "process builtin.echo"), 30, "the task ran offline")
         traced.start(victim, other, env=traced.env)

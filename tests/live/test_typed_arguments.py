@@ -176,7 +176,10 @@ def test_http_keeps_the_digits_of_a_decimal(live: LiveCluster, price: str, resul
         ('"args": ["1", true]', "args.count"),
         ('"args": {"price": 1e999}', "args[...]"),
         (f'"args": [1], "on_failure": {{"handler": "{weekday.name}", "args": [1]}}', "on_failure.args.day"),
-        (f'"args": [1], "island": "run", "compensate": {{"handler": "{weekday.name}"}}', "compensate.args.day"),
+        (
+            f'"args": [1], "partition": {{"island": "run", "compensate": {{"handler": "{weekday.name}"}}}}',
+            "partition.compensate.args.day",
+        ),
     ],
 )
 def test_http_rejects_a_mismatch_at_submission(live: LiveCluster, fields: str, field: str) -> None:

@@ -135,7 +135,7 @@ def test_generator_function_is_rejected() -> None:
         ({"idempotent": "no"}, "idempotent: got 'no'"),
         ({"breaker": 5}, "breaker: got 5"),
         ({"breaker": quorate.Breaker(failures=0)}, r"breaker\.failures"),
-        ({"on_partition": "wait"}, "on_partition"),
+        ({"partition": {"on_partition": "wait"}}, "on_partition"),
     ],
 )
 def test_invalid_option_fails_at_the_decorator(options: dict[str, Any], message: str) -> None:

@@ -20,12 +20,12 @@ from quorate.consensus.fsm.store.tables import encode
 from quorate.consensus.fsm.tasks.failures import is_in_failure_handler
 from quorate.consensus.protocol.commands import SetError, SetResult
 from quorate.consensus.protocol.commands.reconciliation import OfflineResult
-from quorate.scheduling.model.options import IslandOptions
+from quorate.scheduling.model.options import PartitionOptions
 from quorate.scheduling.model.task import TERMINAL_STATES, State, Task, TaskId
 
 CONFLICTS_MAX = 10_000
 CONFLICT_BYTES_MAX = 64 << 20
-DEFAULT_OPTIONS = IslandOptions()
+DEFAULT_OPTIONS = PartitionOptions()
 
 
 def is_full(store: Store) -> bool:
@@ -67,11 +67,11 @@ def create(
     return conflict
 
 
-def _island_options(offline_result: OfflineResult, task: Task | None) -> IslandOptions:
+def _island_options(offline_result: OfflineResult, task: Task | None) -> PartitionOptions:
     options = (
         offline_result.new.options if offline_result.new is not None else task.options if task is not None else None
     )
-    return options.island if options is not None and options.island is not None else DEFAULT_OPTIONS
+    return options.partition if options is not None and options.partition is not None else DEFAULT_OPTIONS
 
 
 def set_phase(store: Store, conflict: ConflictRecord, phase: Phase, awaits: TaskId = NO_TASK, detail: str = "") -> None:

@@ -10,7 +10,7 @@ import msgspec
 
 from quorate.consensus.fsm.records.sorted_index import UniqueSortedIndex
 from quorate.consensus.protocol.commands.reconciliation import OfflineResult, PartitionEpisode
-from quorate.scheduling.model.options import IslandOptions, OnConflict
+from quorate.scheduling.model.options import OnConflict, PartitionOptions
 from quorate.scheduling.model.task import Count, HlcTimestamp, Instant, State, TaskError, TaskId
 
 EpisodeKey = tuple[str, int]
@@ -112,7 +112,7 @@ class ConflictRecord(msgspec.Struct, array_like=True, gc=False):
     record: bytes = b""
     """The ended task as msgpack, retained while the conflict is open."""
     phase: Phase = "settled"
-    options: IslandOptions | None = None
+    options: PartitionOptions | None = None
     """The task's network partition options, retained while the conflict is open."""
     awaits: TaskId = NO_TASK
     """The task that the conflict is waiting for: the conflicting task itself, or a merge or compensation task."""

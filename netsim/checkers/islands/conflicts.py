@@ -80,7 +80,7 @@ class ConflictResolutionChecker(LedgerChecker):
                 self._check(found, offline, self._majority_results.get(task))
 
     def _check(self, task: Task, offline: list[CompetingResult], majority: CompetingResult | None) -> None:
-        island = None if task.options is None else task.options.island
+        island = None if task.options is None else task.options.partition
         rule = "keep_majority" if island is None else island.on_conflict
         results = [*offline, majority] if majority is not None and majority.result is not None else offline
         if rule == "merge" and task.state is State.SUCCEEDED:

@@ -49,7 +49,8 @@ class ShopOrder(msgspec.Struct, frozen=True):
         if self.mode == "runs":
             return {**request, "queue": QUEUE}
         compensation = {"handler": UNPACK, "args": {"run": {"$result": "self", "path": "run"}}}
-        return {**request, "handler": PACK, "queue": QUEUE, "on_conflict": "compensate", "compensate": compensation}
+        partition = {"on_conflict": "compensate", "compensate": compensation}
+        return {**request, "handler": PACK, "queue": QUEUE, "partition": partition}
 
 
 def generate_order(rng: random.Random, number: str) -> ShopOrder:

@@ -68,7 +68,7 @@ async def _find_succeeded(service: HttpService, request: HttpRequest, wait_s: fl
         task = peer.find(task.id)
     if task is None or task.state is not State.SUCCEEDED:
         return None
-    return task if task.options is None or task.options.island is None else None
+    return task if task.options is None or task.options.partition is None else None
 
 
 @route(api.EXISTS)

@@ -60,9 +60,10 @@ def _validate_task(service: HttpService, position: int, task: TaskRequest, budge
     calls = [("", task.handler, task.args)]
     if task.on_failure is not None:
         calls.append(("on_failure.", task.on_failure.handler, task.on_failure.args))
-    if task.compensate is not None:
-        compensation_args = task.args if task.compensate.args is None else task.compensate.args
-        calls.append(("compensate.", task.compensate.handler, compensation_args))
+    merge, undo = (None, None) if task.partition is None else (task.partition.merge, task.partition.compensate)
+    for prefix, call in (("compensate.", task.compensate), ("partition.compensate.", undo)):
+        if call is not None:
+            calls.append((prefix, call.handler, task.args if call.args is None else call.args))
     for prefix, handler, args in calls:
         if not task.allow_unknown_handler and _is_unknown(service, handler):
             yield InvalidTask(position, f"{prefix}handler", unknown_handler_message(handler))
@@ -71,8 +72,8 @@ def _validate_task(service: HttpService, position: int, task: TaskRequest, budge
         if mismatch is not None:
             yield InvalidTask(position, f"{prefix}args{mismatch[0]}", mismatch[1])
             return
-    if task.merge is not None and not task.allow_unknown_handler and _is_unknown(service, task.merge):
-        yield InvalidTask(position, "merge", unknown_handler_message(task.merge))
+    if merge is not None and not task.allow_unknown_handler and _is_unknown(service, merge):
+        yield InvalidTask(position, "partition.merge", unknown_handler_message(merge))
 
 
 def check_strategy(service: HttpService, strategy: str) -> None:

@@ -24,7 +24,7 @@ def island() -> None:
     """Manage work done by peers cut off from the majority.
 
     An island is a group of peers on the minority side of a network partition. Its peers can store new tasks in a local
-    outbox, and run those that were submitted with `--island run`. When the network heals, they upload their results,
+    outbox, and run those with the partition option `island=run`. When the network heals, they upload their results,
     and the cluster records any conflicts with its own results. This process is called reconciliation.
     """
 

@@ -8,8 +8,8 @@ import msgspec
 from quorate.cli.common.arguments import submit_with_args
 from quorate.cli.common.connection import CliConnection, with_connection
 from quorate.cli.common.help import examples
-from quorate.cli.common.options import KEY, NAMESPACE, with_options
-from quorate.cli.common.task_options import DELAY, PARTITION_OPTIONS, UNIQUE_KEY
+from quorate.cli.common.options import KEY, NAMESPACE
+from quorate.cli.common.task_options import DELAY, PARTITION, UNIQUE_KEY
 
 COLUMNS = ("number", "state", "accepted_at", "ids", "committed_ids", "offline_results", "reason")
 
@@ -22,21 +22,21 @@ def outbox() -> None:
     """
 
 
-@outbox.command(epilog=examples("island outbox put shop.count shelf=A-12 --island run"))
+@outbox.command(epilog=examples("island outbox put shop.count shelf=A-12 --partition island=run"))
 @click.argument("handler")
 @click.argument("args", nargs=-1, metavar="[NAME=VALUE...]")
 @NAMESPACE
 @KEY
 @UNIQUE_KEY
 @DELAY
-@with_options(PARTITION_OPTIONS)
+@PARTITION
 @with_connection
 def put(connection: CliConnection, handler: str, args: tuple[str, ...], **fields: Any) -> None:
     """Submit a task, or store it if there is no quorum.
 
-    A peer without a quorum keeps the task in its local outbox and delivers it to the cluster later. With `--island
-    run`, the peers that are cut off from the majority may run the task in the meantime. In a sharded cluster, a peer
-    also keeps the task if it cannot reach the shard of its namespace.
+    A peer without a quorum keeps the task in its local outbox and delivers it to the cluster later. With `--partition
+    island=run`, the peers that are cut off from the majority may run the task in the meantime. In a sharded cluster, a
+    peer also keeps the task if it cannot reach the shard of its namespace.
     """
     given = {name: value for name, value in fields.items() if value is not None}
     with connection.client() as client:

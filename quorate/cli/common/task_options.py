@@ -22,6 +22,16 @@ def parse_handler_call(_ctx: click.Context, _param: click.Parameter, given: str 
         raise click.BadParameter(f"the arguments of {handler} are not JSON: {error}") from None
 
 
+def _parse_partition(ctx: click.Context, param: click.Parameter, given: tuple[str, ...]) -> dict[str, Any] | None:
+    options: dict[str, Any] = {}
+    for item in given:
+        name, _, value = item.partition("=")
+        if not value:
+            raise click.BadParameter(f"got {item!r}, expected NAME=VALUE, such as island=run")
+        options[name] = parse_handler_call(ctx, param, value) if name == "compensate" else value
+    return options or None
+
+
 UNIQUE_KEY = click.option(
     "--unique-key",
     metavar="KEY",
@@ -33,35 +43,14 @@ DELAY = click.option(
     metavar="SECONDS",
     help="Start no earlier than this long after the cluster accepts the task.",
 )
-PARTITION_OPTIONS = (
-    click.option(
-        "--on-partition",
-        type=click.Choice(["stop", "finish", "continue"]),
-        help="What a running attempt does if its peer loses contact with the majority.",
-    ),
-    click.option(
-        "--island",
-        type=click.Choice(["wait", "run"]),
-        help=(
-            "If the task is submitted to a peer that is cut off from the majority: `run` it anyway, or "
-            "`wait` for a quorum."
-        ),
-    ),
-    click.option(
-        "--on-conflict",
-        type=click.Choice(["keep_majority", "keep_first", "keep_latest", "merge", "compensate", "ask"]),
-        help="Which result to keep if both sides of a network partition handled the task.",
-    ),
-    click.option(
-        "--merge",
-        metavar="HANDLER",
-        help=("With `--on-conflict merge`: handler that combines the results from both sides of a network partition."),
-    ),
-    click.option(
-        "--compensate",
-        metavar="HANDLER[=JSON]",
-        callback=parse_handler_call,
-        help="Handler and arguments that undo the task's work on the minority side of a network partition.",
+PARTITION = click.option(
+    "--partition",
+    multiple=True,
+    metavar="NAME=VALUE",
+    callback=_parse_partition,
+    help=(
+        "Behavior in a network partition: on_partition=stop|finish|continue, island=wait|run, on_conflict=POLICY, "
+        "merge=HANDLER or compensate=HANDLER[=JSON]. Repeatable."
     ),
 )
 

@@ -12,7 +12,7 @@ from quorate.cli.common.filters import parse_labels
 from quorate.cli.common.help import examples
 from quorate.cli.common.options import KEY, with_options
 from quorate.cli.common.output import to_dict
-from quorate.cli.common.task_options import DELAY, PARTITION_OPTIONS, TASK_OPTIONS, UNIQUE_KEY, parse_handler_call
+from quorate.cli.common.task_options import DELAY, PARTITION, TASK_OPTIONS, UNIQUE_KEY, parse_handler_call
 from quorate.cli.tasks.placement import parse_amounts, parse_constraint_options
 from quorate.cli.tasks.wait import WAIT_TIMEOUT, print_results, wait_for_tasks
 from quorate.client.protocol.tasks import new_key
@@ -101,7 +101,7 @@ def _parse_throttle(_ctx: click.Context, _param: click.Parameter, given: str | N
 @click.option(
     "--strategy", help="Placement strategy: spread, round-robin, load, capability, geographic, cost or a plugin."
 )
-@with_options(PARTITION_OPTIONS)
+@PARTITION
 @click.option(
     "--file",
     "source",

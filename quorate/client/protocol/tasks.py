@@ -16,6 +16,7 @@ from quorate.conversion.durations import Duration
 from quorate.conversion.plain import ConversionError
 from quorate.conversion.requests import normalize_request
 from quorate.scheduling.model.handler import HandlerDefinition
+from quorate.scheduling.model.islands import Partition
 from quorate.scheduling.model.task import Retry
 
 P = ParamSpec("P")
@@ -59,11 +60,8 @@ class TaskOptions(TypedDict, total=False):
         strategy: Name of the placement strategy.
         throttle: Limit shared by all tasks with the same throttle key.
         on_dependency_failure: Action to take if a task in `after` does not succeed.
-        on_partition: What happens to a running attempt when its peer loses quorum.
-        island: Whether the task may start on peers that are cut off from the majority ("run") or not ("wait").
-        on_conflict: How to resolve conflicting outcomes after a network partition heals.
-        merge: Name of the handler that merges conflicting results.
-        compensate: Handler that undoes an attempt made on the minority side of a network partition.
+        partition: How the task behaves in a network partition.
+        compensate: Handler that undoes a step that a handler adds to its saga.
         config: Name of a task config that supplies defaults.
         allow_unknown_handler: Accept the task even if no peer has registered its handler.
     """
@@ -90,10 +88,7 @@ class TaskOptions(TypedDict, total=False):
     strategy: str
     throttle: Mapping[str, Any]
     on_dependency_failure: str
-    on_partition: str
-    island: str
-    on_conflict: str
-    merge: str
+    partition: Partition | Mapping[str, Any]
     compensate: Mapping[str, Any]
     config: str
     allow_unknown_handler: bool

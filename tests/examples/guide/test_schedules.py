@@ -45,7 +45,7 @@ def test_only_tasks_safe_to_run_twice_may_opt_in_to_running_without_quorum(clien
     assert islands.run(client) == {
         "counted": ("delivered", "finish", "run", "keep_latest"),
         "booked": ("delivered", "stop", "run", "compensate"),
-        "refused": "island",
+        "refused": "partition.island",
         "island peers": (),
     }
 

@@ -8,7 +8,7 @@ from quorate.consensus.protocol.commands import Done
 from quorate.consensus.protocol.ports import PeerId
 from quorate.netsim.workload.outbox import merge_handler_for
 from quorate.netsim.world.workers import fences_in
-from quorate.scheduling.model.options import IslandOptions, OnConflict
+from quorate.scheduling.model.options import OnConflict, PartitionOptions
 from quorate.scheduling.model.task import Task, TaskId, TaskOptions
 from tests.mutation.scenarios.harness import ReplyRecorder, ScenarioCluster, require
 
@@ -137,7 +137,7 @@ def _submit_to_outbox(
 ) -> list[TaskId]:
     """Submit tasks that may run without a quorum to the peer's outbox, its local queue during network partitions."""
     cluster.workers(peer_id).run_s, cluster.workers(peer_id).failure_rate = (0.02, 0.05), 0.0
-    options = TaskOptions(island=IslandOptions(run=True, on_conflict=rule, merge=merge_handler_for(rule)))
+    options = TaskOptions(partition=PartitionOptions(run=True, on_conflict=rule, merge=merge_handler_for(rule)))
     tasks = [replace(cluster.new_task(peer_id, key=key), options=options) for _ in range(count)]
     cluster.record.outbox_keys.update({task.id: key for task in tasks if key})
     cluster.record.outbox_owners.update({task.id: peer_id for task in tasks})

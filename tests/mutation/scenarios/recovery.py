@@ -12,7 +12,7 @@ from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.raft.core.identity import DiskIdentity, read_identity
 from quorate.consensus.storage.backup_format import BackupState, read
 from quorate.netsim.checkers.raft.recoveries import FencesAcrossRecoveries, SupersededPeersIdle
-from quorate.scheduling.model.options import IslandOptions, TaskOptions
+from quorate.scheduling.model.options import PartitionOptions, TaskOptions
 from tests.mutation.scenarios.harness import SETUP, ReplyRecorder, ScenarioCluster, require
 
 OLD_CLUSTER_CHECK = "old_cluster_isolation"
@@ -182,7 +182,7 @@ def attempt_runs_when_cluster_is_superseded() -> None:
     workers = [cluster.workers(peer) for peer in "bc"]
     for each in workers:
         each.run_s = (200.0, 200.0)
-    options = TaskOptions(island=IslandOptions(on_partition="continue"))
+    options = TaskOptions(partition=PartitionOptions(on_partition="continue"))
     cluster.submit("b", [replace(cluster.new_task("b"), options=options)])
     cluster.run_until(lambda: any(each.running for each in workers), 15.0, "the attempt starts")
     losses = [each.lease_losses for each in workers]

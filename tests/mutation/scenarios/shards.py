@@ -4,7 +4,7 @@ from msgspec.structs import replace
 
 from quorate.consensus.protocol.commands import ActivateShard, Command, RecordOwners, ShardGroup, TransferNamespace
 from quorate.netsim.scenario.scenario import LOCAL_SHARD, OTHER_SHARDS
-from quorate.scheduling.model.options import IslandOptions
+from quorate.scheduling.model.options import PartitionOptions
 from quorate.scheduling.model.shards import ShardMap
 from quorate.scheduling.model.task import TaskOptions
 from tests.mutation.scenarios.harness import SETUP, ReplyRecorder, ScenarioCluster, require
@@ -20,7 +20,7 @@ def namespace_moves_while_island_uses_it() -> None:
     island = cluster.peer(cluster.others(leader.id)[0])
     with cluster.partition(island.id):
         cluster.run(3.0)
-        options = TaskOptions(island=IslandOptions(run=True))
+        options = TaskOptions(partition=PartitionOptions(run=True))
         island.islands.outbox.accept(
             [replace(cluster.new_task(island.id), namespace=NAMESPACE, options=options)], ReplyRecorder()
         )

@@ -8,11 +8,11 @@ from quorate.netsim.runner.play import play, run_until_tombstones_deleted
 from quorate.netsim.scenario.scenario import Fault, Operation, Scenario
 from quorate.netsim.world.workers import HandlerBehavior, StartedAttempt
 from quorate.netsim.world.world import World
-from quorate.scheduling.model.options import Constraint, IslandOptions, OnPartition
+from quorate.scheduling.model.options import Constraint, OnPartition, PartitionOptions
 from quorate.scheduling.model.task import TERMINAL_STATES, NewTask, Retry, State, Task, TaskId, TaskOptions
 from tests.netsim.cluster import ReplyRecorder, cluster, leader_id, others, running, submit, wait_for_reply, workers_of
 
-RUN = TaskOptions(island=IslandOptions(run=True))
+RUN = TaskOptions(partition=PartitionOptions(run=True))
 
 
 def accept(world: World, peer_id: str, run_s: float = 0.1, key: str = "", options: TaskOptions = RUN) -> TaskId:
@@ -144,7 +144,7 @@ def test_running_task_attempt_can_finish_during_network_partition(mode: OnPartit
     world = cluster()
     leader = leader_id(world)
     island = others(world, leader)[0]
-    pinned = TaskOptions(island=IslandOptions(on_partition=mode), where=(Constraint("peer", "=", (island,)),))
+    pinned = TaskOptions(partition=PartitionOptions(on_partition=mode), where=(Constraint("peer", "=", (island,)),))
     peer, reply = running(world, leader), ReplyRecorder()
     args = msgspec.json.encode(HandlerBehavior(5.0, failures))
     peer.submit(

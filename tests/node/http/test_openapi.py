@@ -132,8 +132,8 @@ async def test_every_operation_returns_documented_status_and_content_type(site: 
                 endpoint.decode(await response.read())
 
 
-ELSEWHERE = {"config"}
-"""Task fields that this module skips because `resources/test_configs.py` tests them."""
+ELSEWHERE = {"compensate", "config"}
+"""Task fields that this module skips because the tests of groups and task configs cover them."""
 
 
 async def test_task_schema_matches_server_validation(site: Site) -> None:

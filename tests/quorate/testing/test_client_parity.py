@@ -267,7 +267,9 @@ def unsupported_operations(cluster: Cluster) -> None:
 
 @scenario
 def partitions(cluster: Cluster) -> None:
-    handle = cluster.options(on_partition="continue", on_conflict="ask").submit(count_stock)
+    handle = cluster.options(partition=quorate.Partition(on_partition="continue", on_conflict="ask")).submit(
+        count_stock
+    )
     cluster.run(1)
     peer = handle.info().peer
     assert peer is not None

@@ -411,7 +411,7 @@ def test_offline_site_retries_its_tasks_for_three_days(peers: int) -> None:
         client = cluster.via(site[0])
         with cluster.partition(*site):
             cluster.run(10)
-            entry = client.outbox.put(upload.options(island="run").request())
+            entry = client.outbox.put(upload.options(partition={"island": "run"}).request())
             cluster.run(3 * DAY)
             assert [b.at - a.at for a, b in pairwise(cluster.effects())] == [about(DAY)] * 2
             assert client.cluster().stale_s == about(3 * DAY + 10, 2)

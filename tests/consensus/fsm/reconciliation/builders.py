@@ -8,7 +8,7 @@ from quorate.consensus.protocol.commands import (
     SetError,
     SetResult,
 )
-from quorate.scheduling.model.options import IslandOptions, OnConflict
+from quorate.scheduling.model.options import OnConflict, PartitionOptions
 from quorate.scheduling.model.task import NewTask, TaskError, TaskOptions
 from tests.consensus.fsm.harness import START_MS, LogHarness, id_of, new
 
@@ -21,7 +21,7 @@ def stamp(ms: int) -> int:
 
 
 def with_rule(rule: OnConflict, **overrides: object) -> TaskOptions:
-    return TaskOptions(island=IslandOptions(run=True, on_conflict=rule, **overrides))  # type: ignore[arg-type]
+    return TaskOptions(partition=PartitionOptions(run=True, on_conflict=rule, **overrides))  # type: ignore[arg-type]
 
 
 def offline_result(

@@ -19,7 +19,7 @@ from quorate.consensus.protocol.commands import (
 )
 from quorate.scheduling.cron.declared import ClusterDefaults, DeclaredSchedule, define_schedules
 from quorate.scheduling.model.declaration import Declaration
-from quorate.scheduling.model.islands import IslandRule
+from quorate.scheduling.model.islands import PartitionRule
 from quorate.scheduling.model.schedules import ScheduleDeclaration
 from quorate.scheduling.model.task import Retry
 from tests.consensus.fsm.harness import START_MS, TTL_MS, LogHarness, check_invariants, id_of
@@ -179,7 +179,7 @@ def test_retry_policy_comes_from_the_handler_then_the_namespace_then_the_cluster
 ) -> None:
     schedules = (ScheduleDeclaration("report", "@daily"),)
     declaration = Declaration("h", retry=Retry(max=handler) if handler else None, queue="q", schedules=schedules)
-    defaults = ClusterDefaults(7_000, Retry(max=3), {"q": IslandRule(on_partition="finish")})
+    defaults = ClusterDefaults(7_000, Retry(max=3), {"q": PartitionRule(on_partition="finish")})
     log = Deploys()
     log.start("a", *define_schedules(declaration, defaults))
     log.done(SetNamespace("default", retry=msgspec.msgpack.encode(Retry(max=namespace)) if namespace else b""))
@@ -187,5 +187,5 @@ def test_retry_policy_comes_from_the_handler_then_the_namespace_then_the_cluster
     task = log.task(1)
     assert (task.retry, task.queue, task.timeout_ms) == (Retry(max=expected), "q", 7_000)
     assert task.options is not None
-    assert task.options.island is not None
-    assert task.options.island.on_partition == "finish"
+    assert task.options.partition is not None
+    assert task.options.partition.on_partition == "finish"

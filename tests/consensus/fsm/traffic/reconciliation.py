@@ -12,7 +12,7 @@ from quorate.consensus.protocol.commands import (
     StageTasks,
 )
 from quorate.scheduling.model.limits import ConflictResolution
-from quorate.scheduling.model.options import Compensation, IslandOptions, OnConflict
+from quorate.scheduling.model.options import Compensation, OnConflict, PartitionOptions
 from quorate.scheduling.model.task import NewTask, TaskError, TaskOptions
 from tests.consensus.fsm.harness import id_of
 from tests.consensus.fsm.reconciliation.builders import episode, offline_result, stamp
@@ -53,7 +53,7 @@ def _offline_result(rng: Random, machine: StateMachine, last: int, nth: int) -> 
         "h",
         b"{}",
         key=f"k{rng.randrange(40)}",
-        options=TaskOptions(island=IslandOptions(on_conflict=rng.choice(RULES), merge="h", compensation=UNDO)),
+        options=TaskOptions(partition=PartitionOptions(on_conflict=rng.choice(RULES), merge="h", compensation=UNDO)),
     )
     return offline_result(new, *ops, peer=peer, ended=ended)
 

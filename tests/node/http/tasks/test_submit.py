@@ -9,7 +9,7 @@ from quorate.consensus.protocol.commands import Refused
 from quorate.node.admission.errors import _REJECTIONS
 from quorate.node.http import HttpSettings
 from quorate.scheduling.model.declaration import Declaration, Signature
-from quorate.scheduling.model.islands import IslandRule
+from quorate.scheduling.model.islands import PartitionRule
 from quorate.scheduling.model.task import Retry, State
 from tests.node.http.conftest import OpenSite, Site
 from tests.polling import eventually_async
@@ -53,11 +53,13 @@ FULL: dict[str, Any] = {
     "prefer": {"capability": ["disk"]},
     "strategy": "load",
     "throttle": {"key": "gateway", "running": 2, "starts": 5, "per": 1.5},
-    "on_partition": "continue",
-    "island": "run",
-    "on_conflict": "merge",
-    "merge": "shop.charge",
-    "compensate": {"handler": "shop.charge", "args": {"refund": {"$result": "first", "path": "id"}}},
+    "partition": {
+        "on_partition": "continue",
+        "island": "run",
+        "on_conflict": "merge",
+        "merge": "shop.charge",
+        "compensate": {"handler": "shop.charge", "args": {"refund": {"$result": "first", "path": "id"}}},
+    },
     "allow_unknown_handler": False,
     "traceparent": f"00-{'c' * 32}-{'d' * 16}-01",
 }
@@ -96,22 +98,27 @@ async def test_every_task_field_is_stored_and_returned(site: Site) -> None:
         "on_dependency_failure",
     ):
         assert data[name] == FULL[name], name
-    for name in ("requires", "where", "prefer", "strategy", "on_partition", "island", "on_conflict", "merge"):
+    for name in ("requires", "where", "prefer", "strategy"):
         assert data[name] == FULL[name], name
-    assert data["compensate"]["args"] == {"refund": {"$result": data["id"], "path": "id", "or": None}}
+    undo = {"handler": "shop.charge", "args": {"refund": {"$result": data["id"], "path": "id", "or": None}}}
+    assert data["partition"] == FULL["partition"] | {"compensate": undo}
 
 
 async def test_network_partition_options_default_to_handler_and_queue_settings(
     open_site: OpenSite,
 ) -> None:
-    declared = Declaration("mine.add", idempotent=True, islands=IslandRule(on_partition="finish"))
-    queues = {"edge": IslandRule(on_partition="continue", island="run"), "default": IslandRule(on_conflict="ask")}
+    declared = Declaration("mine.add", idempotent=True, partition=PartitionRule(on_partition="finish"))
+    queues = {"edge": PartitionRule(on_partition="continue", island="run"), "default": PartitionRule(on_conflict="ask")}
     site = await open_site(HttpSettings(handlers={"mine.add": declared}, queues=queues))
     _, data = await site.post("/v1/tasks", {"handler": "mine.add", "queue": "edge"})
-    assert (data["on_partition"], data["island"], data["on_conflict"]) == ("finish", "run", "keep_majority")
+    assert (
+        data["partition"].items() >= {"on_partition": "finish", "island": "run", "on_conflict": "keep_majority"}.items()
+    )
     _, data = await site.post("/v1/tasks", {"handler": "shop.ship", "queue": "edge"})
-    assert (data["on_partition"], data["island"]) == ("continue", "wait"), "the handler is not idempotent"
-    assert (await site.post("/v1/tasks", {"handler": "mine.add"}))[1]["on_conflict"] == "ask"
+    assert (data["partition"]["on_partition"], data["partition"]["island"]) == ("continue", "wait"), (
+        "the handler is not idempotent"
+    )
+    assert (await site.post("/v1/tasks", {"handler": "mine.add"}))[1]["partition"]["on_conflict"] == "ask"
 
 
 async def test_submit_applies_documented_defaults(site: Site) -> None:
