@@ -85,6 +85,9 @@ class InvalidResponseError(ConnectError):
 class TaskFailedError(QuorateError):
     """The awaited task failed.
 
+    The error is also an instance of the exception class that the handler raised, or of the nearest base class that this
+    process has imported, so `except ZeroDivisionError` catches it. It does not have that exception's own attributes.
+
     Attributes:
         task: Task ID.
         type: Class name of the exception that the last attempt raised.
@@ -93,12 +96,12 @@ class TaskFailedError(QuorateError):
         traceback: Formatted traceback from the peer that ran the attempt. Python prints it with this exception.
     """
 
-    def __init__(self, task: str, error: Mapping[str, str]) -> None:
+    def __init__(self, task: str, error: Mapping[str, Any]) -> None:
         self.task = task
-        self.type = error.get("type", "")
-        self.message = error.get("message", "")
-        self.code = error.get("code", "")
-        self.traceback = error.get("traceback", "")
+        self.type: str = error.get("type", "")
+        self.message: str = error.get("message", "")
+        self.code: str = error.get("code", "")
+        self.traceback: str = error.get("traceback", "")
         super().__init__(f"task {task} failed: {self.type}: {self.message}")
         if self.traceback:
             self.add_note(f"\nRemote traceback of task {task}:\n{self.traceback.rstrip()}")

@@ -54,14 +54,13 @@ class RecoveryPlanner:
     def _describe_failure(self, machine: StateMachine, task: Task, outcome: Failed) -> FailureContext:
         in_failure_handler = task.runtime is not None and task.runtime.failing
         return FailureContext(
-            failure=classify(outcome.error, outcome.kinds),
+            failure=classify(outcome.error),
             task=task.id,
             handler=task.current_handler,
             namespace=task.namespace,
             attempt=task.attempt,
             failures=task.failures + 1,
             error=outcome.error,
-            kinds=outcome.kinds,
             retry_override=outcome.retry_override,
             delay_ms=outcome.delay_ms,
             retry=task.retry,
@@ -169,7 +168,6 @@ def _hypothetical_failure(task: NewTask, failure: StateMachineFailure, run_ms: i
         attempt=0,
         failures=0,
         error=TaskError(ERROR_TYPES[failure], ""),
-        kinds=(ERROR_TYPES[failure],),
         retry_override="",
         delay_ms=0,
         retry=task.retry,

@@ -81,7 +81,7 @@ class ContinuedAttempts:
     def _retry_offline(self, record: Task, fence: int, failed: Failed) -> bool:
         """Schedule a local retry, which has no fencing token, if the task's retry policy allows one."""
         failures = record.failures + 1
-        delay_ms = next_retry_ms(record.retry, record.id, failures, failed.error, failed.kinds)
+        delay_ms = next_retry_ms(record.retry, record.id, failures, failed.error)
         if delay_ms is None or failed.retry_override == "fail" or record.current_handler != record.handler:
             return False
         attempt = Attempt(

@@ -169,7 +169,7 @@ class OfflineRunner:
             job.failures += 1
             delay_ms = None
             if outcome.retry_override != "fail":
-                delay_ms = next_retry_ms(job.retry, task, job.failures, outcome.error, outcome.kinds)
+                delay_ms = next_retry_ms(job.retry, task, job.failures, outcome.error)
             if delay_ms is None:
                 self._complete(job, (SetError(outcome.error, None),))
             else:

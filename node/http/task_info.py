@@ -10,6 +10,7 @@ import msgspec
 
 from quorate.api.tasks import (
     ErrorInfo,
+    GroupedErrorInfo,
     HandlerCallInfo,
     PartitionInfo,
     RecoveryPlanInfo,
@@ -36,7 +37,10 @@ _OPTIONAL_FIELDS: Final = (OMITTED,) * len(TaskInfo.__struct_fields__[TaskInfo._
 
 
 def render_error(error: TaskError | None) -> ErrorInfo | None:
-    return None if error is None else ErrorInfo(error.type, expand_message(error.message), error.code, error.traceback)
+    if error is None:
+        return None
+    members = tuple(GroupedErrorInfo(part.type, part.message, part.code, part.classes) for part in error.members)
+    return ErrorInfo(error.type, expand_message(error.message), error.code, error.traceback, error.classes, members)
 
 
 def render_retry(task: Task) -> RetryInfo | None:

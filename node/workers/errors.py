@@ -8,6 +8,7 @@ import traceback
 from types import TracebackType
 
 from quorate.scheduling.model.task import TaskError
+from quorate.scheduling.model.types import RaisedError
 
 MESSAGE_MAX = 2_000
 TRACEBACK_MAX = 8_000
@@ -15,14 +16,18 @@ TRACEBACK_MAX = 8_000
 DETAIL_LEVELS = ((20, 1_000), (8, 400), (2, 200))
 """Frames per exception and characters per message. A traceback uses the first level at which it fits."""
 CODE_MAX = 100
-KINDS_MAX = 16
-"""Maximum number of class names recorded from the exception's MRO."""
+CLASSES_MAX = 16
+"""Maximum number of classes recorded from the exception's MRO."""
+CLASS_NAME_MAX = 200
+MEMBERS_MAX = 16
+"""Maximum number of exceptions recorded from a group. Those that differ in class or code come first."""
+MEMBER_MESSAGE_MAX = 200
 CODE_ATTRIBUTES = ("code", "sqlstate", "pgcode", "status_code", "status", "errno")
 """Attributes in which HTTP clients, database drivers and the OS store error codes."""
 
 
-def to_task_error(exception: BaseException) -> TaskError:
-    """Build a `TaskError` from an exception.
+def to_task_error(exception: BaseException, raised: BaseException | None = None) -> TaskError:
+    """Build a `TaskError` from an exception, with the traceback of `raised` if the exception is a part of that group.
 
     The code is the first string or integer among `CODE_ATTRIBUTES` of the exception or its `response`. An errno is
     converted to its name, such as `ECONNREFUSED`.
@@ -31,7 +36,36 @@ def to_task_error(exception: BaseException) -> TaskError:
         type=sanitize(type(exception).__name__, CODE_MAX),
         message=sanitize(_message(exception), MESSAGE_MAX),
         code=_code(exception),
-        traceback=_traceback(exception),
+        traceback=_traceback(exception if raised is None else raised),
+        classes=_class_names(exception),
+        members=_describe_members(exception) if isinstance(exception, BaseExceptionGroup) else (),
+    )
+
+
+def flatten_group(exception: BaseException) -> list[BaseException]:
+    """Return the exceptions inside a group and its nested groups, or else the exception itself."""
+    leaves, pending = [], [exception]
+    while pending:
+        if isinstance(current := pending.pop(), BaseExceptionGroup):
+            # A subclass may override the attribute.
+            pending += reversed(vars(BaseExceptionGroup)["exceptions"].__get__(current))
+        else:
+            leaves.append(current)
+    return leaves
+
+
+def _describe_members(group: BaseException) -> tuple[RaisedError, ...]:
+    leaves = flatten_group(group)
+    first = {(type(leaf), _code(leaf)): n for n, leaf in reversed(list(enumerate(leaves)))}
+    chosen = list(dict.fromkeys([*sorted(first.values()), *range(len(leaves))]))[:MEMBERS_MAX]
+    return tuple(
+        RaisedError(
+            type=sanitize(type(leaf).__name__, CODE_MAX),
+            message=sanitize(_message(leaf), MEMBER_MESSAGE_MAX),
+            code=_code(leaf),
+            classes=_class_names(leaf),
+        )
+        for leaf in (leaves[n] for n in sorted(chosen))
     )
 
 
@@ -43,10 +77,10 @@ def _message(exception: BaseException) -> str:
         return f"(str() of the exception raised {type(error).__name__})"
 
 
-def exception_class_names(exception: BaseException) -> tuple[str, ...]:
-    """Return the names of the exception's class and its bases, which `retry.on` is matched against."""
-    names = [kind.__name__ for kind in type(exception).__mro__ if kind is not object]
-    return tuple(dict.fromkeys(sanitize(name, CODE_MAX) for name in names[:KINDS_MAX]))
+def _class_names(exception: BaseException) -> tuple[str, ...]:
+    # A caller finds each class through its bases, so a very deep hierarchy keeps the general ones.
+    classes = [cls for cls in type(exception).__mro__ if issubclass(cls, BaseException)][-CLASSES_MAX:]
+    return tuple(sanitize(f"{cls.__module__}:{cls.__qualname__}", CLASS_NAME_MAX) for cls in classes)
 
 
 def _code(exception: BaseException) -> str:

@@ -16,13 +16,23 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from dataclasses import FrozenInstanceError
 from typing import Any, NoReturn
 
+from quorate.errors import TaskFailedError
 from quorate.node.handlers.context import Context, reset_current, set_current
 from quorate.node.workers.arguments import encode_result, prepare_arguments
-from quorate.node.workers.errors import exception_class_names, sanitize, skip_own_frames, to_task_error
+from quorate.node.workers.errors import flatten_group, sanitize, skip_own_frames, to_task_error
 from quorate.node.workers.output import finish_printed_lines
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.outcomes import Fail, RetryAfter, Snooze
-from quorate.scheduling.model.task import Attempt, AttemptOutcome, Failed, Returned, Snoozed, Succeeded, TaskError
+from quorate.scheduling.model.task import (
+    Attempt,
+    AttemptOutcome,
+    Failed,
+    RetryOverride,
+    Returned,
+    Snoozed,
+    Succeeded,
+    TaskError,
+)
 
 SNOOZE_REASON_MAX = 200
 """Maximum number of characters recorded from the reason that a handler gives when it postpones its task."""
@@ -167,13 +177,14 @@ async def _await_until_stopped(awaitable: Awaitable[Any], context: Context) -> A
 def _succeed(value: Any, handler: Handler, context: Context, result_max_bytes: int) -> AttemptOutcome:
     result = encode_result(value, handler, result_max_bytes)
     if isinstance(result, TaskError):
-        return _fail(result, context)
+        # The handler has done all of its work, which a retry would repeat only to fail in the same way.
+        return _fail(result, context, "fail")
     return Succeeded(result, context.staged, context.elapsed_ms, context.effects)
 
 
-def _fail(error: TaskError, context: Context) -> Failed:
+def _fail(error: TaskError, context: Context, retry_override: RetryOverride = "") -> Failed:
     log_failure(context, error)
-    return Failed(error, context.elapsed_ms)
+    return Failed(error, context.elapsed_ms, retry_override)
 
 
 def _outcome_from_exception(exception: BaseException, context: Context) -> AttemptOutcome:
@@ -183,17 +194,29 @@ def _outcome_from_exception(exception: BaseException, context: Context) -> Attem
     if isinstance(exception, FrozenInstanceError) and "__traceback__" in str(exception):
         # `contextlib` assigns to an exception that passes through a middleware, which fails for a frozen dataclass.
         exception = exception.__context__ or exception
-    if isinstance(exception, Snooze):
-        return Snoozed(round(exception.seconds * 1000), sanitize(str(exception.reason), SNOOZE_REASON_MAX))
+    instruction = _find_instruction(exception)
+    if isinstance(instruction, Snooze):
+        return Snoozed(round(instruction.seconds * 1000), sanitize(str(instruction.reason), SNOOZE_REASON_MAX))
     # An assignment would raise if the exception is a frozen dataclass.
     BaseException.with_traceback(exception, skip_own_frames(exception.__traceback__, __file__))
-    error, class_names, elapsed_ms = to_task_error(exception), exception_class_names(exception), context.elapsed_ms
+    error = to_task_error(exception if instruction is None else instruction, exception)
     log_failure(context, error, exception)
-    if isinstance(exception, Fail):
-        return Failed(error, elapsed_ms, class_names, "fail")
-    if isinstance(exception, RetryAfter):
-        return Failed(error, elapsed_ms, class_names, "retry", round(exception.seconds * 1000))
-    return Failed(error, elapsed_ms, class_names)
+    if isinstance(instruction, RetryAfter):
+        return Failed(error, context.elapsed_ms, "retry", round(instruction.seconds * 1000))
+    return Failed(error, context.elapsed_ms, "" if instruction is None else "fail")
+
+
+def _find_instruction(exception: BaseException) -> Fail | RetryAfter | Snooze | None:
+    """Return the instruction that decides the outcome. In an exception group, `Snooze` must not hide a failure."""
+    leaves = flatten_group(exception)
+    # The error of another task has that task's exception class, but is no instruction for this one.
+    own = [leaf for leaf in leaves if not isinstance(leaf, TaskFailedError)]
+    if failures := [leaf for leaf in own if isinstance(leaf, Fail)]:
+        return failures[0]
+    if retries := [leaf for leaf in own if isinstance(leaf, RetryAfter)]:
+        return max(retries, key=lambda retry: retry.seconds)
+    snoozes = [leaf for leaf in own if isinstance(leaf, Snooze)]
+    return max(snoozes, key=lambda snooze: snooze.seconds) if len(snoozes) == len(leaves) else None
 
 
 def log_failure(context: Context, error: TaskError, exception: BaseException | None = None) -> None:

@@ -298,7 +298,7 @@ class AttemptRunner:
             self._send(message, batch)
         except (msgspec.EncodeError, OverflowError, TypeError, UnicodeError) as error:
             problem = TaskError("ResultNotSerializable", f"cannot send the attempt's outcome: {type(error).__name__}")
-            self._send(AttemptFinished(message.slot, Failed(problem)), batch)
+            self._send(AttemptFinished(message.slot, Failed(problem, retry_override="fail")), batch)
 
     def call_peer(self, attempt: Attempt, request: RpcRequest) -> RpcResponse:
         """Send a handler's request to the peer and wait for the response."""

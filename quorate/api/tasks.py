@@ -305,6 +305,22 @@ class CheckpointRestoreRequest(msgspec.Struct, frozen=True, forbid_unknown_field
     checkpoint: Annotated[int, Meta(ge=1, le=1 << 48, description="a checkpoint number of this task")]
 
 
+class GroupedErrorInfo(msgspec.Struct):
+    """An exception inside an exception group.
+
+    Attributes:
+        type: Name of the exception class.
+        message: The start of the exception message.
+        code: Application-specific error code, if any.
+        classes: The exception's class and its bases, each as `module:qualified_name`, most specific first.
+    """
+
+    type: str = ""
+    message: str = ""
+    code: str = ""
+    classes: tuple[str, ...] = ()
+
+
 class ErrorInfo(msgspec.Struct):
     """The exception that failed an attempt.
 
@@ -313,12 +329,17 @@ class ErrorInfo(msgspec.Struct):
         message: Exception message.
         code: Application-specific error code, if any.
         traceback: Formatted traceback.
+        classes: The exception's class and its bases, each as `module:qualified_name`, most specific first. It is empty
+            if the cluster detected the error, as it does a timeout.
+        members: Up to 16 of the exceptions inside an exception group, at any depth.
     """
 
     type: str = ""
     message: str = ""
     code: str = ""
     traceback: str = ""
+    classes: tuple[str, ...] = ()
+    members: tuple[GroupedErrorInfo, ...] = ()
 
 
 class RetryInfo(msgspec.Struct, omit_defaults=True):

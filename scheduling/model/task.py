@@ -376,10 +376,8 @@ class Failed(msgspec.Struct, frozen=True, tag=True):
 
     error: TaskError
     ran_ms: int = 0
-    kinds: tuple[str, ...] = ()
-    """Names of the error's class and its base classes, most specific first."""
     retry_override: RetryOverride = ""
-    """`fail` if the handler raised `Fail`, `retry` if it raised `RetryAfter`, and otherwise empty."""
+    """`fail` after `Fail` or a result that cannot be stored, `retry` after `RetryAfter`, and otherwise empty."""
     delay_ms: Ms = 0
 
 

@@ -47,10 +47,25 @@ class State(StrEnum):
 TERMINAL_STATES = frozenset({State.SUCCEEDED, State.FAILED, State.CANCELLED})
 
 
-class TaskError(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
-    """The error that caused an attempt or a task to fail."""
+class RaisedError(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
+    """The description of one exception."""
 
     type: str
     message: str
     code: str = ""
     traceback: str = ""
+    classes: tuple[str, ...] = ()
+    """The exception's class and its bases, each as `module:qualified_name`, most specific first."""
+
+    @property
+    def kinds(self) -> tuple[str, ...]:
+        """The unqualified names of the exception's class and all of its bases."""
+        names = [name.rpartition(":")[2].rpartition(".")[2] for name in self.classes]
+        return tuple(dict.fromkeys([self.type, *names]))
+
+
+class TaskError(RaisedError, frozen=True, gc=False):
+    """The error that caused an attempt or a task to fail."""
+
+    members: tuple[RaisedError, ...] = ()
+    """The exceptions inside an exception group, at any depth."""

@@ -52,10 +52,8 @@ class FailureContext(msgspec.Struct, frozen=True):
     failures: Count
     """Failed attempts since the submission or the last manual retry, including this one."""
     error: TaskError
-    kinds: tuple[str, ...]
-    """Names of the error's class and its base classes."""
     retry_override: RetryOverride
-    """`fail` if the handler raised `Fail`, `retry` if it raised `RetryAfter`, and otherwise empty."""
+    """`fail` after `Fail` or a result that cannot be stored, `retry` after `RetryAfter`, and otherwise empty."""
     delay_ms: Ms
     retry: Retry | None
     has_failure_handler: bool
@@ -111,17 +109,15 @@ def _default_delay_ms(context: FailureContext) -> int | None:
         return context.delay_ms if context.retry_override == "retry" and backoff_ms is not None else backoff_ms
     if context.retry_override == "retry":
         return context.delay_ms if context.retry is not None and context.failures <= context.retry.max else None
-    return next_retry_ms(context.retry, context.task, context.failures, context.error, context.kinds)
+    return next_retry_ms(context.retry, context.task, context.failures, context.error)
 
 
-def classify(error: TaskError, kinds: tuple[str, ...]) -> FailureType:
+def classify(error: TaskError) -> FailureType:
     """Classify an attempt's error. A `TimeoutError` raised by the handler itself also counts as a timeout."""
-    if error.type == TIMEOUT_ERROR_TYPE or TIMEOUT_ERROR_TYPE in kinds:
-        return "timeout"
-    if (
-        "MemoryError" in kinds
-        or error.type in _RESOURCE_ERRORS
-        or (error.code in _RESOURCE_ERRORS and "OSError" in kinds)
-    ):
-        return "resources"
+    for part in (error, *error.members):
+        kinds = part.kinds
+        if TIMEOUT_ERROR_TYPE in kinds:
+            return "timeout"
+        if not _RESOURCE_ERRORS.isdisjoint(kinds) or (part.code in _RESOURCE_ERRORS and "OSError" in kinds):
+            return "resources"
     return "handler_error"

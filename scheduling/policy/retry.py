@@ -10,6 +10,7 @@ from hashlib import blake2b
 import msgspec
 
 from quorate.scheduling.model.task import Retry, TaskError, TaskId
+from quorate.scheduling.model.types import RaisedError
 
 INITIAL_BACKOFF_MS = 2_000
 MAX_BACKOFF_MS = 300_000
@@ -29,7 +30,7 @@ PRESETS: dict[str, Retry] = {
 
 FAILURE_HANDLER_RETRY = Retry(max=30)
 """The retry policy of every `on_failure` handler. Its 30 retries span about two hours."""
-PERMANENT_ERRORS = frozenset({"Fail", "BadArguments", "MissingResult", "ResultNotSerializable", "ResultTooLarge"})
+PERMANENT_ERRORS = frozenset({"Fail", "BadArguments", "MissingResult"})
 """Errors after which a failure handler is not retried, because another attempt would fail in the same way."""
 
 
@@ -61,19 +62,17 @@ def retry_delay_ms(retry: Retry, task: TaskId, nth: int) -> int:
     return half_ms + _jitter(task, nth) % (half_ms + 1)
 
 
-def is_retryable(retry: Retry, error: TaskError, kinds: tuple[str, ...] = ()) -> bool:
-    """Return whether the error or a base class in `kinds` matches `retry.on`. An empty filter matches every error."""
-    return not retry.on or any(_matches_error(name, error, kinds) for name in retry.on)
+def is_retryable(retry: Retry, error: TaskError) -> bool:
+    """Return whether `retry.on` matches the error or an exception inside it. An empty filter matches every error."""
+    return not retry.on or any(_matches_error(name, part) for part in (error, *error.members) for name in retry.on)
 
 
-def _matches_error(name: str, error: TaskError, kinds: tuple[str, ...]) -> bool:
+def _matches_error(name: str, error: RaisedError) -> bool:
     kind, colon, code = name.partition(":")
-    return (kind == error.type or kind in kinds) and (not colon or code == error.code)
+    return kind in error.kinds and (not colon or code == error.code)
 
 
-def next_retry_ms(
-    retry: Retry | None, task: TaskId, failures: int, error: TaskError, kinds: tuple[str, ...] = ()
-) -> int | None:
+def next_retry_ms(retry: Retry | None, task: TaskId, failures: int, error: TaskError) -> int | None:
     """Compute the backoff before the next attempt.
 
     Args:
@@ -81,12 +80,11 @@ def next_retry_ms(
         task: Task ID, which seeds the jitter.
         failures: Number of failed attempts, including this one.
         error: The error that this attempt raised.
-        kinds: Names of the error's class and its base classes.
 
     Returns:
         The delay in milliseconds, or None if the task must not be retried.
     """
-    if retry is None or failures > retry.max or not is_retryable(retry, error, kinds):
+    if retry is None or failures > retry.max or not is_retryable(retry, error):
         return None
     return retry_delay_ms(retry, task, failures)
 

@@ -14,6 +14,7 @@ from quorate.cli.common.help import examples
 from quorate.cli.common.output import to_dict
 from quorate.client.handle import as_completed
 from quorate.client.protocol.responses import task_error
+from quorate.errors import TaskFailedError
 from quorate.scheduling.model.task import State
 
 if TYPE_CHECKING:
@@ -69,7 +70,9 @@ def print_results(connection: CliConnection, ended: Sequence[TaskInfo]) -> None:
         connection.output.rows(COLUMNS, shown)
     failures = [failure for task in ended if (failure := task_error(task))]
     if len(failures) == 1:
-        raise failures[0]
+        # Click and the CLI would mistake the task's `OSError` or `EOFError` for their own.
+        error = failures[0]
+        raise TaskFailedError(error.task, vars(error)) if isinstance(error, TaskFailedError) else error
     if failures:
         message = f"{len(failures)} of {len(ended)} tasks did not succeed."
         raise CommandError(message, "Run `quorate task show ID` for details.", ExitCode.FAILED)

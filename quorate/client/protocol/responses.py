@@ -8,6 +8,7 @@ import msgspec
 from quorate.api import tasks as tasks_api
 from quorate.api.endpoint import Endpoint
 from quorate.api.tasks import AcceptedLineInfo, MissingTaskInfo, RejectedLineInfo, TaskInfo
+from quorate.client.protocol.task_errors import make_task_error
 from quorate.conversion.converter import Converter
 from quorate.errors import (
     NotFoundError,
@@ -26,7 +27,7 @@ U = TypeVar("U")
 def task_error(task: TaskInfo) -> TaskFailedError | TaskCancelledError | None:
     """Return the exception for a failed or cancelled task, or None for any other state."""
     if task.state is State.FAILED:
-        return TaskFailedError(task.id, msgspec.structs.asdict(task.error) if task.error else {})
+        return make_task_error(task.id, msgspec.to_builtins(task.error) if task.error else {})
     if task.state is State.CANCELLED:
         return TaskCancelledError(task.id, task.reason or "")
     return None

@@ -4,7 +4,6 @@ Invariant: a task that is enqueued inside a transaction is submitted only after 
 """
 
 import atexit
-import builtins
 import copy
 import re
 import sys
@@ -298,23 +297,14 @@ def _errors(info: "TaskInfo") -> list[TaskError]:
     if (error := info.error) is None or not error.type:
         return []
     traceback = error.traceback or f"{error.type}: {error.message}"
-    return [TaskError(exception_class_path=exception_class_path(error.type, error.traceback), traceback=traceback)]
+    return [TaskError(exception_class_path=exception_class_path(error.classes), traceback=traceback)]
 
 
-def exception_class_path(name: str, traceback: str) -> str:
-    """Find the import path of an exception class, of which the cluster stores only the name, in its traceback.
+def exception_class_path(classes: Sequence[str]) -> str:
+    """Return the import path of an error's class, if this process has imported it.
 
-    Errors that are not Python exceptions, such as a timeout that the cluster enforced, map to `TaskFailedError`.
-    So do classes that this process has not imported: Django imports the path, and the traceback contains the
-    exception's message, in which untrusted input could name any module.
+    Django imports the path, so it must not name any other module. Errors that are not Python exceptions, such as a
+    timeout that the cluster enforced, map to `TaskFailedError`.
     """
-    modules = re.findall(rf"^(?:  \| )?((?:[\w<>]+\.)*){re.escape(name)}(?::|$)", traceback, re.MULTILINE)
-    if modules and modules[-1]:
-        path = f"{modules[-1]}{name}"
-        return path if _is_imported(path) else "quorate.TaskFailedError"
-    return f"builtins.{name}" if hasattr(builtins, name) else "quorate.TaskFailedError"
-
-
-def _is_imported(path: str) -> bool:
-    module, _, name = path.rpartition(".")
-    return name in getattr(sys.modules.get(module), "__dict__", ())
+    module, _, name = classes[0].partition(":") if classes else ("", "", "")
+    return f"{module}.{name}" if name in getattr(sys.modules.get(module), "__dict__", ()) else "quorate.TaskFailedError"

@@ -7,7 +7,7 @@ from quorate.scheduling.model.task import Failed, TaskError
 from quorate.scheduling.policy.recovery import FailureContext, RecoveryDecision
 from tests.consensus.fsm.harness import LogHarness, new
 
-FAILED = Failed(TaskError("MemoryError", "too large"), 40, ("MemoryError", "Exception"))
+FAILED = Failed(TaskError("MemoryError", "too large"), 40)
 
 
 class StubStrategy:

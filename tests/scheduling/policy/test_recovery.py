@@ -17,7 +17,6 @@ CASE = FailureContext(
     attempt=1,
     failures=1,
     error=TaskError("E", "it broke"),
-    kinds=("E", "Exception"),
     retry_override="",
     delay_ms=0,
     retry=None,
@@ -49,8 +48,7 @@ def test_task_fails_by_default_only_after_its_retries_and_failure_handler_have_r
     context = msgspec.structs.replace(
         CASE,
         failures=failures,
-        error=TaskError(kind, ""),
-        kinds=(kind, "Exception"),
+        error=TaskError(kind, "", classes=(f"app:{kind}", "builtins:Exception")),
         retry_override=retry_override,
         retry=None if most is None else Retry(max=most, on=on, schedule=(1,)),
         has_failure_handler=handler,
@@ -101,8 +99,9 @@ def test_explicit_retry_delay_overrides_retry_schedule_which_overrides_exponenti
 
 
 def test_classify_maps_errors_to_failure_types() -> None:
-    assert classify(TaskError("TimeoutError", ""), ()) == "timeout"
-    assert classify(TaskError("ReadTimeout", ""), ("ReadTimeout", "TimeoutError", "OSError")) == "timeout"
-    assert classify(TaskError("MemoryError", ""), ("MemoryError", "Exception")) == "resources"
-    assert classify(TaskError("OSError", "", "ENOSPC"), ("OSError", "Exception")) == "resources"
-    assert classify(TaskError("ValueError", "", "ENOSPC"), ("ValueError",)) == "handler_error"
+    assert classify(TaskError("TimeoutError", "")) == "timeout"
+    assert classify(TaskError("ReadTimeout", "", classes=("app:ReadTimeout", "builtins:TimeoutError"))) == "timeout"
+    assert classify(TaskError("MemoryError", "")) == "resources"
+    assert classify(TaskError("OSError", "", "ENOSPC")) == "resources"
+    assert classify(TaskError("ValueError", "", "ENOSPC")) == "handler_error"
+    assert classify(TaskError("ExceptionGroup", "", members=(TaskError("MemoryError", ""),))) == "resources"

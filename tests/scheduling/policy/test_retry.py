@@ -95,7 +95,7 @@ def test_retry_error_filter_is_parsed_into_exception_names_and_error_codes() -> 
     assert split_errors(" Exception1;Exception2:ErrorCode2 ;") == ("Exception1", "Exception2:ErrorCode2")
 
 
-NAMES = st.sampled_from(("A", "B", "A.b"))
+NAMES = st.sampled_from(("A", "B", "Ab"))
 CODES = st.sampled_from(("", "1", "x:y"))
 
 
@@ -110,7 +110,8 @@ def test_retry_error_filter_matches_exception_class_or_base_class_and_error_code
 ) -> None:
     rule = Retry(max=1, on=tuple(f"{name}:{wanted}" if wanted else name for name, wanted in on))
     named = any(name in (kind, *ancestors) and wanted in ("", code) for name, wanted in on)
-    assert is_retryable(rule, TaskError(kind, "", code), tuple(ancestors)) == (named or not on)
+    error = TaskError(kind, "", code, classes=tuple(f"app:{name}" for name in ancestors))
+    assert is_retryable(rule, error) == (named or not on)
 
 
 def test_failure_handler_retries_stop_at_limit_or_permanent_error() -> None:

@@ -216,6 +216,8 @@ async def test_submit_with_prefer_wait_header_waits_for_whole_batch(site: Site) 
         "message": "no response",
         "code": "503",
         "traceback": "line 1",
+        "classes": [],
+        "members": [],
     }
 
 
