@@ -27,7 +27,7 @@ DYNAMIC_CODE: dict[str, str] = {
     "tests/netsim/stock/files.py": "its journal's own source, over simulated files",
     "tests/netsim/stock/peer.py": "the same source, unguarded, in the simulated world",
     "tests/quorate/test_errors.py": "checks that exceptions survive pickling, which process pools require",
-    "tests/quorate/client/protocol/test_task_errors.py": "checks that exceptions survive pickling, which process pools require",
+    "tests/quorate/client/protocol/test_task_errors.py": "checks that task errors survive pickling",
 }
 
 DYNAMIC_MODULES = {"pickle", "cPickle", "_pickle", "cloudpickle", "dill", "marshal", "shelve"}
