@@ -13,6 +13,7 @@ from zlib import crc32
 
 import msgspec
 
+from quorate.conversion.references import escape_data
 from quorate.scheduling.model.handler import TIMEOUT_MAX_S, BadArguments
 from quorate.scheduling.model.schedules import (
     MAX_DECLARED_ARGS_BYTES,
@@ -159,9 +160,9 @@ def _encode_args(args: object, request: RequestBuilder) -> bytes:
         task = request(**args) if isinstance(args, Mapping) else request(*args)
     except BadArguments as error:
         raise TypeError(f"{error}; pass the handler's arguments with quorate.Cron(rule, args=...)") from None
-    encoded = msgspec.json.encode(task["args"])
+    encoded = msgspec.json.encode(escape_data(task["args"]))
     if len(encoded) > MAX_DECLARED_ARGS_BYTES:
         raise ValueError(f"args take {len(encoded):,} bytes as JSON, expected at most {MAX_DECLARED_ARGS_BYTES:,}")
     if b'"$result":' in encoded:
-        raise ValueError("args contain a `$result` reference, but a scheduled task has no dependencies")
+        raise ValueError("args contain a handle, but a scheduled task has no dependencies")
     return encoded

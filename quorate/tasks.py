@@ -19,6 +19,7 @@ import msgspec
 from quorate.client.protocol.tasks import TaskOptions
 from quorate.conversion.durations import Duration, to_seconds
 from quorate.conversion.plain import ConversionError
+from quorate.conversion.references import add_dependencies
 from quorate.cron import CronOption, declare_schedules
 from quorate.scheduling.model.breaker import BreakerRule as Breaker
 from quorate.scheduling.model.declaration import Declaration
@@ -68,7 +69,7 @@ class ConfiguredTask(Generic[P]):
         Raises:
             TypeError: The arguments do not match the handler's signature or annotations.
         """
-        return (
+        return add_dependencies(
             _declared_fields(self._handler) | dict(self._options) | {"args": _args_field(self._handler, args, kwargs)}
         )
 
@@ -118,7 +119,7 @@ class TaskFunction(HandlerDefinition, Generic[P, R_co]):
         Raises:
             TypeError: The arguments do not match the handler's signature or annotations.
         """
-        return _declared_fields(self.handler) | {"args": _args_field(self.handler, args, kwargs)}
+        return add_dependencies(_declared_fields(self.handler) | {"args": _args_field(self.handler, args, kwargs)})
 
     def template(self) -> dict[str, Any]:
         """Return a task request without arguments. A pipeline or map-reduce group adds an input item to it."""

@@ -477,8 +477,8 @@ def _resolve_result_refs(value: Any, field: str, after: frozenset[str], refs: Ma
     if name not in after:
         raise invalid_field(
             f"{field}.{RESULT}",
-            f"the result of {name!r} is used, but that task is not a dependency; add it to `after` (the key "
-            "`$result` is reserved for references, so send data that contains it as a JSON string)",
+            f"the result of {name!r} is used, but that task is not a dependency; add it to `after` (in data, "
+            "write the key as `$$result`)",
         )
     path = value.get("path", "")
     if not isinstance(path, str) or len(path) > MAX_PATH or ("path" in value and not all(path.split("."))):

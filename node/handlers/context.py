@@ -115,7 +115,7 @@ class Context:
     Every parameter that takes seconds also accepts a `timedelta`.
 
     Attributes:
-        args: The handler's arguments, with `$result` references resolved and converted to the annotated types.
+        args: The handler's arguments, with the results of dependencies filled in, converted to the annotated types.
         cancelled: Signal that is set when the task is cancelled, the attempt times out or the peer shuts down.
         lost: Signal that is set when the peer's lease expires. Another peer may then be running the task, so external
             writes need the fencing token.
@@ -395,7 +395,7 @@ class Context:
             **kwargs: Keyword arguments for the handler.
 
         Returns:
-            A handle with the new task's ID, which other staged tasks can list in `after`.
+            A handle with the new task's ID, which other staged tasks accept as an argument or in `after`.
 
         Raises:
             ConversionError: The arguments do not match the decorated function's signature or annotations.

@@ -13,7 +13,7 @@ Invariants:
 import itertools
 import re
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, ParamSpec, Protocol
+from typing import Any, NoReturn, ParamSpec, Protocol
 
 import msgspec
 
@@ -21,6 +21,7 @@ from quorate.api.endpoint import Permission
 from quorate.consensus.protocol.commands import Acquire
 from quorate.consensus.protocol.handler_rpc import DefaultsReply, GetDefaults, GetValue, RpcRequest, RpcResponse
 from quorate.conversion.plain import require_plain
+from quorate.conversion.references import HasOutput
 from quorate.conversion.requests import normalize_request
 from quorate.errors import QuorateError
 from quorate.node.security.authorization import AccessDeniedError, Permissions, identify_task
@@ -62,33 +63,30 @@ This is harmless, because an unresponsive peer cannot commit the new task either
 """
 
 
-class StagedHandle:
+class StagedHandle(HasOutput[Any]):
     """A reference to a staged task, which is created when the submitting attempt succeeds.
+
+    Pass it to other staged tasks, as an argument or in `after`. Because the task does not exist yet, the methods of
+    `Handle` that wait for it, read it or cancel it raise `RuntimeError`.
 
     Attributes:
         id: The ID that the task will have. If the task repeats an idempotency key or a unique key, it is not created,
             and other staged tasks that list this ID in `after` depend on the existing task instead.
     """
 
-    __slots__ = ("id",)
+    __slots__ = ()
 
     def __init__(self, task: TaskId) -> None:
         self.id = task
 
-    def result(self, timeout: float | None = None) -> Any:
-        """Fail immediately, because waiting for a staged task would deadlock.
-
-        Args:
-            timeout: Accepted for compatibility with `Handle.result`.
-
-        Raises:
-            RuntimeError: Always. The task does not exist until the current attempt has finished.
-        """
+    def _reject(self, *_args: Any, **_kwargs: Any) -> NoReturn:
         raise RuntimeError(
-            f"cannot wait for task {self.id} (timeout={timeout}), because a task submitted by a handler "
-            "is created only after this handler returns; submit another task that lists it in `after` "
-            "instead"
+            f"cannot wait for task {self.id}, read it or cancel it, because a task that a handler submits exists only "
+            "after this handler returns; pass the handle as an argument to another task, which receives the result"
         )
+
+    result = exception = done = info = placement = cancel = future = _reject
+    state = key = _future = property(_reject)  # `gather` and `as_completed` start by reading `_future`.
 
     def __repr__(self) -> str:
         return f"<staged task {self.id}>"

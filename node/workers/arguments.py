@@ -24,8 +24,8 @@ from quorate.scheduling.policy.graph import (
     map_references,
 )
 
-RESULT_MARKER = b'"$result'
-"""Bytes that show whether JSON arguments may contain a `$result` reference.
+RESULT_MARKER = b"$result"
+"""Bytes that show whether JSON arguments may contain a `$result` reference or an escaped key.
 
 Arguments are re-encoded at submission, so JSON escape sequences cannot hide a reference from this search.
 """

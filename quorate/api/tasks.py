@@ -186,7 +186,7 @@ class TaskRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
     Attributes:
         handler: Name of the registered handler.
         args: Keyword arguments (object) or positional arguments (array). `{"$result": "<ref or id>", "path": "a.b"}` is
-            replaced by the result of a task listed in `after`.
+            replaced by the result of a task listed in `after`. In data, write the key `$result` as `$$result`.
         key: Idempotency key. Repeating the request returns the first task. Reusing the key with a different body fails
             with 422.
         unique_key: While an unfinished task has the same namespace, handler and unique key, the submission returns that
@@ -260,7 +260,7 @@ class TaskBatchRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         tasks: The tasks to submit.
     """
 
-    tasks: Annotated[list[TaskRequest], Meta(min_length=1)]
+    tasks: list[TaskRequest]
 
 
 class WaitRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -271,7 +271,7 @@ class WaitRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         wait: Maximum time to wait, in seconds.
     """
 
-    ids: Annotated[list[UlidString], Meta(min_length=1)]
+    ids: list[UlidString]
     wait: WaitSeconds = 30.0
 
 

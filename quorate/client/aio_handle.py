@@ -3,7 +3,7 @@
 import asyncio
 import weakref
 from collections.abc import AsyncIterator, Iterable, Sequence
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, TypeVar, cast
 
 from quorate.api import explain as explain_api
 from quorate.api import tasks as tasks_api
@@ -15,6 +15,7 @@ from quorate.client.protocol.responses import task_error, task_result
 from quorate.client.read_ahead import ResultSlot
 from quorate.conversion.converter import Converter
 from quorate.conversion.durations import Duration, to_seconds
+from quorate.conversion.references import HasOutput
 from quorate.conversion.requests import find_converter
 from quorate.errors import ConflictError, TaskCancelledError, TaskFailedError
 from quorate.scheduling.model.task import State
@@ -22,15 +23,17 @@ from quorate.scheduling.model.task import State
 R = TypeVar("R")
 
 
-class AsyncHandle(Generic[R]):
+class AsyncHandle(HasOutput[R]):
     """A reference to a task submitted through an `AsyncClient`.
+
+    As an argument of another task, a handle stands for this task's result, and the other task waits for it.
 
     Attributes:
         id: Task ID. Any process can pass it to `client.task()` to get a handle for the same task.
         key: Idempotency key of the submission.
     """
 
-    __slots__ = ("__weakref__", "_batch", "_converter", "_core", "_future", "_pid", "_slot", "id", "key")
+    __slots__ = ("__weakref__", "_batch", "_converter", "_core", "_future", "_pid", "_slot", "key")
 
     def __init__(self, core: ClientCore, task: str, key: str, converter: Converter | None = None) -> None:
         self.id = task

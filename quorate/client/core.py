@@ -159,7 +159,7 @@ class ClientCore:
             tasks = prepared.tasks[offset : offset + STREAM_BATCH_SIZE]
             bodies = prepared.bodies[offset : offset + STREAM_BATCH_SIZE]
             if ids_by_ref:
-                bodies = encode_tasks(resolve_refs(task, ids_by_ref) for task in tasks)
+                bodies = [resolve_refs(body, ids_by_ref) for body in bodies]
             accepted = await self._submit_by_shard(tasks, bodies, offset)
             ids_by_ref |= {
                 task["ref"]: task_id for task, task_id in zip(tasks, accepted, strict=True) if task.get("ref")

@@ -9,7 +9,7 @@ import weakref
 from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import CancelledError, Future
 from concurrent.futures import as_completed as futures_as_completed
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, TypeVar, cast
 
 from quorate.api import tasks as tasks_api
 from quorate.api.explain import PlacementInfo
@@ -23,6 +23,7 @@ from quorate.client.runner import BlockingRunner
 from quorate.client.transport.waiter import WaitOutcome
 from quorate.conversion.converter import Converter
 from quorate.conversion.durations import Duration, to_seconds
+from quorate.conversion.references import HasOutput
 from quorate.conversion.requests import find_converter
 from quorate.errors import ConflictError, TaskCancelledError, TaskFailedError
 from quorate.scheduling.model.task import State
@@ -30,15 +31,17 @@ from quorate.scheduling.model.task import State
 R = TypeVar("R")
 
 
-class Handle(Generic[R]):
+class Handle(HasOutput[R]):
     """A thread-safe reference to a task submitted through a `Client`.
+
+    As an argument of another task, a handle stands for this task's result, and the other task waits for it.
 
     Attributes:
         id: Task ID. Any process can pass it to `client.task()` to get a handle for the same task.
         key: Idempotency key of the submission.
     """
 
-    __slots__ = ("__weakref__", "_batch", "_converter", "_future", "_info", "_pid", "_runner", "_slot", "id", "key")
+    __slots__ = ("__weakref__", "_batch", "_converter", "_future", "_info", "_pid", "_runner", "_slot", "key")
 
     def __init__(self, runner: BlockingRunner, task: str, key: str, converter: Converter | None = None) -> None:
         self.id = task

@@ -12,11 +12,11 @@ from quorate.conversion.plain import (
     JSON_NAMES,
     SCALARS,
     ConversionError,
-    is_reference,
     round_numbers,
     to_plain,
     unwrap_numpy,
 )
+from quorate.conversion.references import Placeholder, Reference, is_reference
 from quorate.conversion.schema import ANY, ENTRIES_MAX, NODES_MAX, SCHEMA_MAX_BYTES, TEXT_MAX, TypeNode
 
 
@@ -34,9 +34,11 @@ class Codec(ABC):
     unchanged: frozenset[type] = frozenset()
 
     def encode(self, value: Any, references: bool) -> Any:
-        """Return the JSON form of a value. With `references`, a `$result` placeholder may stand for any part of it."""
+        """Return the JSON form of a value. With `references`, a handle or a reference may stand for any part of it."""
         if type(value) in self.unchanged:
             return value
+        if isinstance(value, (Placeholder, Reference)):
+            return to_plain(value, references)
         if references and is_reference(value):
             return self._encode_reference(value)
         return self._encode(value, references)
@@ -73,8 +75,8 @@ class AnyCodec(Codec):
     def __init__(self, has_exact_numbers: Callable[[], bool]) -> None:
         self._has_exact_numbers = has_exact_numbers
 
-    def _encode(self, value: Any, references: bool) -> Any:  # noqa: ARG002
-        return to_plain(value)
+    def _encode(self, value: Any, references: bool) -> Any:
+        return to_plain(value, references)
 
     def decode(self, data: Any) -> Any:
         return round_numbers(data) if self._has_exact_numbers() else data

@@ -12,7 +12,8 @@ from typing import Any, NamedTuple, TypeVar
 from quorate.conversion.annotations import Scope, UnresolvedNameError, UnsupportedTypeError
 from quorate.conversion.codec import Codec
 from quorate.conversion.compiler import Compiler, make_unusable
-from quorate.conversion.plain import ConversionError, UntypedValueError, is_reference, require_plain
+from quorate.conversion.plain import ConversionError, UntypedValueError, require_plain
+from quorate.conversion.references import is_reference
 
 Parameter = inspect.Parameter
 EncodedT = TypeVar("EncodedT", "EncodedObject", "EncodedArray")
@@ -122,7 +123,7 @@ class Converter:
             raise TypeError(f"{subject} of handler {self.name!r}: {error}") from None
 
     def encode_arguments(self, arguments: list[Any] | dict[str, Any]) -> "EncodedObject | EncodedArray":
-        """Return the JSON form of positional or keyword arguments. They may contain `$result` references."""
+        """Return the JSON form of positional or keyword arguments. They may contain handles."""
         if isinstance(arguments, list):
             return self.attach(EncodedArray(self.encode_positional(n, value) for n, value in enumerate(arguments)))
         if is_reference(arguments):

@@ -9,6 +9,7 @@ from typing import Any, Final, Self
 
 import msgspec
 
+from quorate.conversion.references import Placeholder, Reference
 from quorate.errors import QuorateError
 
 NoneType = type(None)
@@ -66,11 +67,6 @@ def describe_json(data: object) -> str:
     return JSON_NAMES.get(type(data), type(data).__name__)
 
 
-def is_reference(value: object) -> bool:
-    """Return whether a value is a placeholder for the results of other tasks."""
-    return type(value) is dict and ("$result" in value or value.get("$results") == "after")
-
-
 def unwrap_numpy(value: Any) -> Any:
     """Return the Python equivalent of a NumPy boolean, number or string, and any other value unchanged."""
     numpy = sys.modules.get("numpy")
@@ -85,52 +81,62 @@ def check_finite(value: float) -> float:
     return value
 
 
-def to_plain(value: Any) -> Any:
-    """Return a value as plain JSON data, or raise `ConversionError` if JSON would change it."""
+def to_plain(value: Any, references: bool = False) -> Any:
+    """Return a value as plain JSON data, or raise `ConversionError`. With `references`, it may contain handles."""
     kind = type(value)
     if kind in SCALARS or kind is msgspec.Raw:
         return value
     if kind is float:
         return check_finite(value)
     if kind is dict:
-        return _to_plain_object(value)
+        return _to_plain_object(value, references)
     if kind is list:
-        return _to_plain_array(value)
+        return _to_plain_array(value, references)
+    if isinstance(value, Placeholder | Reference):
+        if not references:
+            raise ConversionError("a handle can only be an argument of a task; use its `id` or its result instead")
+        return value if isinstance(value, Reference) else Reference({"$result": value.id})
     unwrapped = unwrap_numpy(value)
     if type(unwrapped) is kind:
         raise UntypedValueError(f"a value of type {kind.__name__} is not plain JSON and would not keep its type")
     return to_plain(unwrapped)
 
 
-def _to_plain_object(value: dict[Any, Any]) -> dict[str, Any]:
+def _to_plain_object(value: dict[Any, Any], references: bool) -> dict[str, Any]:
     data = {}
     for key, item in value.items():
         name = key if type(key) is str else unwrap_numpy(key)
         if type(name) is not str:
             raise UntypedValueError(f"a key of type {type(key).__name__} is not plain JSON and would become a string")
         try:
-            data[name] = item if type(item) in SCALARS else to_plain(item)
+            data[name] = item if type(item) in SCALARS else to_plain(item, references)
         except ConversionError as error:
             raise error.inside(name) from None
     return data
 
 
-def _to_plain_array(value: list[Any]) -> list[Any]:
+def _to_plain_array(value: list[Any], references: bool) -> list[Any]:
     if SCALARS.issuperset(map(type, value)):
         return value.copy()
     data: list[Any] = []
     try:
         for item in value:
-            data.append(to_plain(item))  # noqa: PERF401 - the error needs the index
+            data.append(to_plain(item, references))  # noqa: PERF401 - the error needs the index
     except ConversionError as error:
         raise error.inside(len(data)) from None
     return data
 
 
-def require_plain(name: str, value: Any, advice: str = "convert it first, for example with msgspec.to_builtins") -> Any:
+def require_plain(
+    name: str,
+    value: Any,
+    advice: str = "convert it first, for example with msgspec.to_builtins",
+    *,
+    references: bool = False,
+) -> Any:
     """Like `to_plain`, but an error calls the value `name` and ends with `advice`."""
     try:
-        return to_plain(value)
+        return to_plain(value, references)
     except UntypedValueError as error:
         raise ConversionError(f"{error.problem}; {advice}", name + error.path) from None
     except ConversionError as error:

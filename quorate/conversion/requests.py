@@ -12,6 +12,7 @@ import msgspec
 from quorate.conversion.converter import Converter, EncodedArray, EncodedObject
 from quorate.conversion.durations import convert_durations, to_seconds
 from quorate.conversion.plain import ConversionError, require_plain
+from quorate.conversion.references import add_dependencies, escape_data, find_handles, may_have_references
 
 BY_NAME_ADVICE: Final = (
     "submit the decorated function instead of its name so that its annotations apply, or pass the JSON form"
@@ -28,13 +29,18 @@ def find_converter(request: Mapping[str, Any]) -> Converter | None:
     return converter if converter is not None and converter.name == request.get("handler") else None
 
 
-def normalize_request(request: Mapping[str, Any]) -> Mapping[str, Any]:
+def normalize_request(request: Mapping[str, Any], *, is_group_member: bool = False) -> Mapping[str, Any]:
     """Convert the arguments, handles, durations, retry policy and nested requests of a task request.
+
+    The arguments of a group's member are not escaped, because they can refer to other members without `after`.
 
     Raises:
         ConversionError: An argument that no annotation has converted is not plain JSON, or `not_before` is a duration.
     """
     request = _check_arguments(request, "args")
+    if may_have_references(args := request.get("args")):
+        listed = {getattr(name, "id", name) for name in request.get("after") or ()} - set(find_handles(args))
+        request = add_dependencies(request) | ({} if is_group_member else {"args": escape_data(args, listed)})
     if _CONVERTED_OPTIONS.isdisjoint(request):
         return request
     if isinstance(request.get("not_before"), timedelta):
@@ -51,7 +57,9 @@ def normalize_request(request: Mapping[str, Any]) -> Mapping[str, Any]:
     if isinstance(on_failure := request.get("on_failure"), Mapping):
         # `request()` may add task options, but a failure handler accepts only these two fields.
         call = {name: value for name, value in on_failure.items() if name in ("handler", "args")}
-        changed["on_failure"] = _check_arguments(call, "on_failure.args")
+        changed["on_failure"] = escape_data(dict(_check_arguments(call, "on_failure.args")))
+        if any(find_handles(changed["on_failure"])):
+            raise ConversionError("on_failure: a failure handler cannot receive a handle; pass its `id` instead")
     if isinstance(compensation := request.get("compensate"), Mapping):
         changed["compensate"] = _check_arguments(build_compensation(compensation), "compensate.args")
     if "partition" in request:
@@ -72,7 +80,7 @@ def _check_arguments(request: Mapping[str, Any], field: str) -> Mapping[str, Any
     if not args or isinstance(args, EncodedObject | EncodedArray):
         return request
     container = dict(args) if isinstance(args, Mapping) else list(args) if isinstance(args, tuple) else args
-    return {**request, "args": require_plain(field, container, BY_NAME_ADVICE)}
+    return {**request, "args": require_plain(field, container, BY_NAME_ADVICE, references=True)}
 
 
 def build_compensation(compensation: Mapping[str, Any]) -> dict[str, Any]:

@@ -14,7 +14,8 @@ from typing import Annotated, Any, Final
 import msgspec
 
 from quorate.conversion.formats import FORMATS, parse_formatted
-from quorate.conversion.plain import JSON_NAMES, ConversionError, NoneType, describe_json, encode_json, is_reference
+from quorate.conversion.plain import JSON_NAMES, ConversionError, NoneType, describe_json, encode_json
+from quorate.conversion.references import is_reference
 
 NODES_MAX: Final = 128
 ENTRIES_MAX: Final = 256

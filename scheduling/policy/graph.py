@@ -7,6 +7,8 @@ Afterwards `after` and every `{"$result": ...}` contain only task IDs, and the a
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from typing import NamedTuple, TypeVar
 
+from quorate.conversion.references import unescape_key
+
 Json = None | bool | int | float | str | list["Json"] | dict[str, "Json"]
 """A decoded JSON value."""
 
@@ -102,12 +104,12 @@ def fill_results(args: Json, results: Mapping[str, Json]) -> Json:
                 raise
             return reference.value["or"]
 
-    return _replace_references(args, fill, MAX_DEPTH)
+    return map_references(args, fill)
 
 
 def map_references(args: Json, replacement: Callable[["ResultReference"], Json]) -> Json:
-    """Replace each reference in the arguments with the value that `replacement` returns for it."""
-    return _replace_references(args, replacement, MAX_DEPTH)
+    """Replace each reference in the arguments with what `replacement` returns for it, and unescape keys."""
+    return _replace_references(args, replacement, MAX_DEPTH, unescape_key)
 
 
 def _look_up_result(reference: "ResultReference", results: Mapping[str, Json]) -> Json:
@@ -158,14 +160,16 @@ def _parse_reference(value: dict[str, Json]) -> ResultReference | None:
     return None
 
 
-def _replace_references(value: Json, replacement: Callable[[ResultReference], Json], depth: int) -> Json:
+def _replace_references(
+    value: Json, replacement: Callable[[ResultReference], Json], depth: int, rename: Callable[[str], str] = str
+) -> Json:
     if not isinstance(value, list | dict):
         return value
     if depth == 0:
         raise NestingTooDeepError(f"the arguments are nested deeper than {MAX_DEPTH} levels")
     if isinstance(value, list):
-        return [_replace_references(item, replacement, depth - 1) for item in value]
+        return [_replace_references(item, replacement, depth - 1, rename) for item in value]
     reference = _parse_reference(value)
     if reference is not None:
         return replacement(reference)
-    return {key: _replace_references(item, replacement, depth - 1) for key, item in value.items()}
+    return {rename(key): _replace_references(item, replacement, depth - 1, rename) for key, item in value.items()}

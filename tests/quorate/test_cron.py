@@ -10,6 +10,7 @@ import pytest
 
 import quorate
 from quorate import Cron
+from quorate.conversion.references import Output
 from quorate.node.handlers.registry import DuplicateHandlerError, HandlerRegistry
 from quorate.scheduling.model.declaration import Declaration, declare
 from quorate.scheduling.model.schedules import ScheduleDeclaration
@@ -76,7 +77,7 @@ def invalid(**options: Any) -> Cron:
         (invalid(args={"town": "Berlin"}), TypeError, "town"),
         (invalid(args=[object()]), TypeError, "object"),
         (invalid(args=["x" * 3_000]), ValueError, "at most 2,048"),
-        (invalid(args=[{"$result": "a"}]), (TypeError, ValueError), ""),
+        (invalid(args=[Output("a")]), (TypeError, ValueError), ""),
     ],
 )
 def test_mistake_fails_at_the_decorator(cron: Any, kind: type[Exception], message: str) -> None:

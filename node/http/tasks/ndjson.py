@@ -97,7 +97,7 @@ class _SubmitStream:
             self._response.force_close()
             await self._write(self._encode_result(_InputLine(self._line_number + 1, problem=problem)))
         if not self._response.prepared:
-            raise ProblemError(400, "bad_request", "the body is empty; expected one task object per line")
+            await self._start()
         await self._response.write_eof()
         return self._response
 

@@ -58,6 +58,8 @@ async def post_tasks(service: HttpService, request: HttpRequest) -> web.StreamRe
     wait_s = request.result_wait_s()
     key = request.idempotency_key()
     body = await request.json_body()
+    if count_tasks(body) == 1 and is_batch(body) and not decode_batch(service, body):
+        return service.responses.json(b'{"tasks":[]}', status=201)
     if not is_local or service.peer.isolated_s <= ISOLATED_S:
         post = _post_batch if is_batch(body) else _post_single
         try:

@@ -96,7 +96,7 @@ def build_template(task: TaskTemplate) -> dict[str, Any]:
     """Build the task template for a group that runs one task per input item, with the item as an argument."""
     if isinstance(task, str):
         return {"handler": task}
-    return dict(normalize_request(task.template() if isinstance(task, HasTemplate) else task))
+    return dict(normalize_request(task.template() if isinstance(task, HasTemplate) else task, is_group_member=True))
 
 
 def build_group_request(mode: str, fields: Mapping[str, Any], options: GroupOptions) -> dict[str, Any]:
@@ -127,7 +127,7 @@ def find_converters(tasks: Iterable[TaskObject]) -> dict[str, Converter]:
 
 def encode_members(tasks: Iterable[TaskObject]) -> list[Any]:
     """Encode task requests for embedding in a group request."""
-    return [msgspec.Raw(task) for task in encode_tasks(tasks)]
+    return [msgspec.Raw(task) for task in encode_tasks(tasks, is_group=True)]
 
 
 def group_tasks(group: Mapping[str, Any]) -> list[TaskObject]:

@@ -13,11 +13,12 @@ import msgspec
 
 from quorate.conversion.converter import Converter
 from quorate.conversion.durations import Duration
-from quorate.conversion.plain import ConversionError
+from quorate.conversion.plain import ConversionError, decode_exact
 from quorate.conversion.requests import normalize_request
 from quorate.scheduling.model.handler import HandlerDefinition
 from quorate.scheduling.model.islands import Partition
 from quorate.scheduling.model.task import Retry
+from quorate.scheduling.policy.graph import rewrite_results
 
 P = ParamSpec("P")
 R_co = TypeVar("R_co", covariant=True)
@@ -50,7 +51,7 @@ class TaskOptions(TypedDict, total=False):
         total_timeout: Seconds allowed for all attempts together.
         timeout: Seconds allowed per attempt, or 0 for no limit.
         held: Keep the task from running until `client.ready` is called.
-        after: Handles or IDs of the tasks that must finish first.
+        after: Handles or IDs of the tasks that must finish first. Handles among the arguments are added to it.
         retry: Retry policy.
         on_failure: Handler to run if the task fails, such as `cleanup.request(order)`.
         labels: Labels for filtering.
@@ -141,12 +142,12 @@ def get_converter(handler: object) -> Converter | None:
     return handler.handler.converter
 
 
-def encode_tasks(tasks: Iterable[Mapping[str, Any]]) -> list[bytes]:
+def encode_tasks(tasks: Iterable[Mapping[str, Any]], *, is_group: bool = False) -> list[bytes]:
     """Encode each task as JSON. A `TypeError` or `ValueError` identifies the task that cannot be encoded."""
     lines = []
     for n, task in enumerate(tasks):
         try:
-            lines.append(_encode(normalize_request(task)))
+            lines.append(_encode(normalize_request(task, is_group_member=is_group)))
         except ConversionError as error:
             raise ConversionError(f"task {n} ({task.get('handler')}) cannot be sent as JSON: {error}") from None
         except (TypeError, ValueError, OverflowError, RecursionError) as error:
@@ -174,34 +175,17 @@ def new_key() -> str:
     return f"auto-{time.time_ns() // 1_000_000:011x}{os.urandom(10).hex()}"
 
 
-RESULT_REF = "$result"
-
-
-def resolve_refs(task: Mapping[str, Any], ids: Mapping[str, str]) -> dict[str, Any]:
+def resolve_refs(body: bytes, ids: Mapping[str, str]) -> bytes:
     """Replace references to tasks of earlier batches with their task IDs, in `after` and `$result` fields.
 
     A `ref` is a name by which the tasks of one request refer to each other, so it means nothing in a later request.
     `ids` maps the refs of earlier batches to task IDs. Other refs are left for the cluster to validate.
     """
-    changed = dict(task)
-    if after := task.get("after"):
-        changed["after"] = [ids.get(name, name) if isinstance(name, str) else name for name in after]
-    if "args" in task:
-        changed["args"] = _resolve_result_refs(task["args"], ids)
-    return changed
-
-
-def _resolve_result_refs(value: Any, ids: Mapping[str, str]) -> Any:
-    if isinstance(value, dict):
-        return {
-            name: ids.get(part, part)
-            if name == RESULT_REF and isinstance(part, str)
-            else _resolve_result_refs(part, ids)
-            for name, part in value.items()
-        }
-    if isinstance(value, list | tuple):
-        return [_resolve_result_refs(part, ids) for part in value]
-    return value
+    task = decode_exact(body)
+    if not isinstance(after := task.get("after"), list):
+        return body
+    task["after"] = [ids.get(name, name) if isinstance(name, str) else name for name in after]
+    return _encode(task | {"args": rewrite_results(task["args"], ids)} if "args" in task else task)
 
 
 def ensure_key(request: Mapping[str, Any], make_key: Callable[[], str]) -> Mapping[str, Any]:

@@ -37,6 +37,7 @@ from quorate.contrib.django.api import (
 from quorate.errors import NotFoundError
 from quorate.scheduling.model.task import State
 from quorate.scheduling.model.ulid import is_task_id
+from quorate.scheduling.policy.graph import map_references
 
 if TYPE_CHECKING:
     from quorate.api.tasks import TaskInfo
@@ -140,7 +141,8 @@ class QuorateBackend(BaseTaskBackend):
         task = None if info is None else catalog.find(info.handler)
         if info is None or task is None:
             raise TaskResultDoesNotExist(result_id)
-        result = payload.decode_arguments(task, info.id, info.queue, info.args or {}, self.alias)
+        arguments: Any = map_references(info.args or {}, lambda reference: reference.value)
+        result = payload.decode_arguments(task, info.id, info.queue, arguments, self.alias)
         peers, started_at = _attempts(client, info)
         payload.update_result(
             result,

@@ -13,7 +13,9 @@ from typing import Any, NamedTuple
 import pytest
 
 import quorate
+from quorate.context import StagedHandle
 from quorate.node.security import authorization, tokens
+from quorate.scheduling.model.task import TaskId
 from tests.live.processes import LiveCluster
 from tests.polling import eventually
 
@@ -61,13 +63,13 @@ def follow(task: str, detached: bool = False) -> str:
     """Stage a task that receives the result of `task`."""
     context = quorate.current()
     submit = context.submit_detached if detached else context.submit
-    return submit(identity.options(after=[task]), {"$result": task}).id
+    return submit(identity, StagedHandle(TaskId(task))).id
 
 
 @quorate.task(name="tenants.chain")
 def chain() -> None:
     context = quorate.current()
-    context.submit(identity.options(after=[context.submit(identity, 1).id]), 2)
+    context.submit(identity, context.submit(identity, 1))
 
 
 @quorate.task(name="tenants.spawn")

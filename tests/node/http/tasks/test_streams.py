@@ -123,9 +123,21 @@ async def test_ndjson_submission_rejects_prefer_wait_header(site: Site) -> None:
     assert not site.peer.submitted
 
 
-async def test_ndjson_rejects_empty_body_and_oversized_line(site: Site) -> None:
-    assert (await _stream(site, b"\n\n"))[0] == 400
+async def test_empty_batches_succeed_without_a_quorum(site: Site) -> None:
+    site.peer.quorum = False
+    assert await _stream(site, b"\n\n") == await _stream(site) == (200, [])
+    for path in ("/v1/tasks", "/v1/tasks?accept=local"):
+        async with site.http.post(path, json={"tasks": []}) as response:
+            assert (response.status, await response.json()) == (201, {"tasks": []})
+    assert not site.peer.submitted
 
+
+async def test_waiting_for_no_tasks_returns_at_once(site: Site) -> None:
+    async with site.http.post("/v1/tasks/wait", json={"ids": [], "wait": 60}) as response:
+        assert (response.status, await response.read()) == (200, b"")
+
+
+async def test_ndjson_rejects_oversized_line(site: Site) -> None:
     async def endless() -> AsyncIterator[bytes]:
         while True:
             yield b"x" * 100_000
