@@ -115,6 +115,7 @@ def build_attempt(machine: StateMachine, task: Task, fence: int, now: float) -> 
         id_key=machine.id_key,
         timeline=task.timeline,
         event_count=task.event_count,
+        lineage=task.lineage,
         producers=_find_producers(machine, task) if task.after and b'"$result' in task.current_args else {},
     )
 

@@ -439,13 +439,9 @@ class StateMachine:
             if tombstone is not None and tombstone.result is not None
         }
 
-    def select(self, task_filter: TaskFilter, above: int, limit: int, scan: int = SCAN_LIMIT) -> TaskSelection:
-        """Return matching unfinished tasks with `seq > above`, oldest first."""
-        return tasks.select(self._store, task_filter, self._store.seqs.above(above), limit, scan)
-
     def select_newest(self, task_filter: TaskFilter, below: int, limit: int, scan: int = SCAN_LIMIT) -> TaskSelection:
         """Return matching unfinished tasks with `seq < below`, newest first."""
-        return tasks.select(self._store, task_filter, self._store.seqs.below(below), limit, scan)
+        return tasks.select_newest(self._store, task_filter, below, limit, scan)
 
     def counts(self) -> dict[str, dict[State, int]]:
         """Count unfinished tasks by queue and state."""

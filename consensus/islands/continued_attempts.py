@@ -100,6 +100,7 @@ class ContinuedAttempts:
             trace=record.trace,
             checkpoints=self._island.machine.kv.resume_candidates(record.id),
             on_partition="continue",
+            lineage=record.lineage,
         )
         not_before = self._island.now() + delay_ms / 1000
         job = OfflineJob(self._me, attempt, record.retry, None, fence, 1, failures, record.started_stamp, not_before)

@@ -66,6 +66,7 @@ from quorate.netsim.checkers.tasks.failure_handlers import FailureHandledOnce
 from quorate.netsim.checkers.tasks.groups import GroupConcurrency, GroupCountsChecker, GroupOutcomeChecker, GroupsFinish
 from quorate.netsim.checkers.tasks.handlers import HandlersStopped, HandlersWarned, SuspectsIsolated, ValidStart
 from quorate.netsim.checkers.tasks.leases import LeaseSafety
+from quorate.netsim.checkers.tasks.lineage import LineageRecorded
 from quorate.netsim.checkers.tasks.linearizability import Linearizable
 from quorate.netsim.checkers.tasks.peer_failures import RecoveryTracked
 from quorate.netsim.checkers.tasks.purge import PermanentPurge
@@ -246,6 +247,7 @@ def application_checkers(world: World) -> list[Checker]:
         FailureHandledOnce(ledger),
         RecoveryTracked(ledger),
         AtomicEffects(world, ledger),
+        LineageRecorded(world, ledger),
         CheckpointResumes(world, ledger),
         OneElected(event_log),
         LossReportedOnce(event_log),
@@ -275,6 +277,7 @@ def scheduling_checkers(world: World, record: ClientRecord, ledger: Ledger) -> l
         BreakersEnforced(world, ledger),
         RecoveryTracked(ledger),
         AtomicEffects(world, ledger),
+        LineageRecorded(world, ledger),
         CheckpointResumes(world, ledger),
         KvLinearizable(record),
         PermanentPurge(world, record, ledger),

@@ -66,6 +66,7 @@ class HandlerScript(StrictSpec, frozen=True):
         staged_tasks: Number of tasks that are committed with the result, along with a key-value write.
         stage_invalid: Whether to also stage a task that the cluster will reject.
         loses_worker: Whether attempts are lost with their shared worker until the task runs isolated.
+        generations: Number of further generations, in which the staged tasks stage tasks themselves.
     """
 
     checkpoints: NonNegative = 0
@@ -73,6 +74,7 @@ class HandlerScript(StrictSpec, frozen=True):
     staged_tasks: NonNegative = 0
     stage_invalid: bool = False
     loses_worker: bool = False
+    generations: NonNegative = 0
 
 
 class ScheduleParams(StrictSpec, frozen=True, tag="schedule"):

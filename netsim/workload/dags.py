@@ -110,6 +110,7 @@ def behavior_of(leaf: TaskFlow) -> HandlerBehavior:
         script.staged_tasks,
         script.stage_invalid,
         loses_worker=script.loses_worker,
+        generations=script.generations,
     )
 
 

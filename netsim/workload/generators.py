@@ -99,13 +99,14 @@ def _random_options(rng: SeededEntropy, conditions: Conditions) -> TaskOptionsSp
 
 
 def _random_script(rng: SeededEntropy) -> HandlerScript:
-    return HandlerScript(
+    script = HandlerScript(
         checkpoints=rng.below(4),
         snoozes=rng.below(3) if rng.with_probability(0.4) else 0,
         staged_tasks=rng.below(3),
         stage_invalid=rng.with_probability(0.15),
         loses_worker=rng.with_probability(0.15),
     )
+    return replace(script, generations=2) if script.staged_tasks == 1 and not script.checkpoints else script
 
 
 # --- Control operations

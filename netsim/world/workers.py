@@ -80,6 +80,7 @@ class HandlerBehavior(msgspec.Struct, frozen=True, omit_defaults=True):
         worker: Whether the handler consumes its group's work queue.
         loses_worker: Whether each attempt is lost with its worker until the task runs isolated.
         target: The namespace of the staged tasks and key, if it is not the task's own.
+        generations: Number of further generations, in which the child tasks stage tasks in the same way.
     """
 
     run_s: float
@@ -91,6 +92,7 @@ class HandlerBehavior(msgspec.Struct, frozen=True, omit_defaults=True):
     worker: bool = False
     loses_worker: bool = False
     target: str = ""
+    generations: int = 0
 
 
 class ProcessedItem(NamedTuple):
@@ -138,8 +140,11 @@ CUSTOM_EVENT = "staged"
 def success_with_effects(attempt: Attempt, behavior: HandlerBehavior) -> Succeeded:
     """Build a successful outcome that also commits child tasks, a key-value write and a custom event."""
     namespace = behavior.target or attempt.namespace
+    args = _QUICK
+    if behavior.generations:
+        args = _ENCODER.encode(HandlerBehavior(0.01, 0, stages=behavior.stages, generations=behavior.generations - 1))
     tasks = [
-        NewTask(child, HANDLER, _QUICK, namespace=namespace, options=_child_options(attempt, child))
+        NewTask(child, HANDLER, args, namespace=namespace, options=_child_options(attempt, child))
         for child in [derive(attempt.task, n) for n in range(behavior.stages)]
     ]
     if behavior.invalid:

@@ -278,6 +278,16 @@ class Context:
         return name in self._attempt.rollouts
 
     @property
+    def parent(self) -> str | None:
+        """The ID of the task that created this task, or None if a client or a schedule did."""
+        return None if self._attempt.lineage is None else self._attempt.lineage.parent
+
+    @property
+    def root(self) -> str | None:
+        """The ID of this task's ancestor that has no parent itself, or None if this task has no parent."""
+        return None if self._attempt.lineage is None else self._attempt.lineage.root
+
+    @property
     def schedule(self) -> str:
         """The schedule that created this task, as `namespace/name`, or "" if there is none."""
         return self._attempt.schedule

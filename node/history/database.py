@@ -16,7 +16,7 @@ from xxhash import xxh3_64_intdigest
 from quorate.node.system.private_files import open_private, restrict_file
 
 FILE_NAME = "history.sqlite"
-FORMAT = 5
+FORMAT = 6
 BUSY_TIMEOUT_MS = 5_000
 WAL_BYTES = 20 * 1024 * 1024
 """The size to which SQLite's write-ahead log shrinks after a long read or a large transaction has made it grow."""
@@ -41,6 +41,8 @@ CREATE TABLE ended (
     submitted_ms INTEGER NOT NULL,
     "group" TEXT NOT NULL,
     schedule TEXT NOT NULL,
+    parent TEXT NOT NULL,
+    root TEXT NOT NULL,
     error TEXT NOT NULL,
     reason TEXT NOT NULL,
     labelled INTEGER NOT NULL,
@@ -56,6 +58,8 @@ CREATE INDEX ended_by_queue ON ended (queue, seq, state, namespace) WHERE queue 
 CREATE INDEX ended_by_namespace ON ended (namespace, seq, state, queue) WHERE namespace <> 'default';
 CREATE INDEX ended_by_group ON ended ("group", seq) WHERE "group" <> '';
 CREATE INDEX ended_by_schedule ON ended (schedule, seq) WHERE schedule <> '';
+CREATE INDEX ended_by_parent ON ended (parent, seq, state) WHERE parent <> '';
+CREATE INDEX ended_by_root ON ended (root, seq, state) WHERE root <> '';
 CREATE INDEX ended_by_error ON ended (error, seq) WHERE error <> '';
 CREATE INDEX failed_by_time ON ended (ended_ms, ended_age, namespace, handler, error, state) WHERE state = 'failed';
 CREATE INDEX failed_by_namespace ON ended (namespace, ended_ms, ended_age, handler, error, state)

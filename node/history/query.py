@@ -40,6 +40,8 @@ def build_list_query(
 def _choose_index(task_filter: TaskFilter) -> str:
     """Choose an index. SQLite has no statistics here, and cannot know that failures are rarer than a handler."""
     candidates = (
+        ("ended_by_parent", task_filter.parent is not None),
+        ("ended_by_root", task_filter.root is not None),
         ("ended_by_group", task_filter.group is not None),
         ("ended_by_schedule", task_filter.schedule is not None),
         ("ended_by_error", task_filter.error is not None),
@@ -65,6 +67,8 @@ def _conditions(
         ("reason", task_filter.reason, None),
         ('"group"', task_filter.group, ""),
         ("schedule", task_filter.schedule, ""),
+        ("parent", task_filter.parent, ""),
+        ("root", task_filter.root, ""),
         ("error", task_filter.error, ""),
     ):
         if value is not None:

@@ -27,13 +27,13 @@ SPARE_PAGES = 64
 SPARE_DIVISOR = 32
 """Free pages are retained for reuse until they exceed both `SPARE_PAGES` and 1/32 of the file."""
 
-_COLUMNS = 18
+_COLUMNS = 20
 _ROWS_PER_CALL = (512, 64, 8, 1)
 _ROW = f"({', '.join('?' * _COLUMNS)})"
 _INSERT = """
 INSERT INTO ended (
     end_seq, id, seq, namespace, queue, handler, state, key, ended_ms, ended_age, submitted_ms, "group", schedule,
-    error, reason, labelled, checksum, record
+    parent, root, error, reason, labelled, checksum, record
 ) VALUES """
 _NEWER_WINS = """
 ON CONFLICT (end_seq) DO NOTHING
@@ -182,7 +182,7 @@ class HistoryWriter:
 
 def _to_columns(row: Task) -> tuple[ColumnValue, ...]:
     record = _encode(row)
-    options = row.options
+    options, lineage = row.options, row.lineage
     return (
         row.end_seq,
         row.id,
@@ -197,6 +197,8 @@ def _to_columns(row: Task) -> tuple[ColumnValue, ...]:
         row.submitted_stamp >> 16,
         "" if options is None else options.group,
         "" if options is None else options.schedule,
+        "" if lineage is None else lineage.parent,
+        "" if lineage is None else lineage.root,
         "" if row.error is None else row.error.type,
         row.reason,
         1 if row.labels else 0,

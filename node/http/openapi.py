@@ -63,6 +63,8 @@ _QUERY: Final[dict[str, dict[str, Any]]] = {
     "label": {"type": "string", "description": "Required labels, as comma-separated name=value pairs."},
     "group": {**msgspec.json.schema(UlidString), "description": "Group ID."},
     "schedule": {**msgspec.json.schema(ScheduleName), "description": "Schedule, as namespace/name."},
+    "parent": {**msgspec.json.schema(UlidString), "description": "Match only the children of this task."},
+    "root": {**msgspec.json.schema(UlidString), "description": "Match only tasks that have this task as their root."},
     "reason": {
         "type": "string",
         "description": "Match only tasks that are in their current state for this reason, such as `quota`.",

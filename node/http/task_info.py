@@ -110,12 +110,14 @@ def render_task(task: Task, machine: StateMachine, caller: Caller) -> TaskInfo:
         info.version = task.runtime.version
     if task.trace:
         info.trace_id = trace_id_of(task.trace)
+    if task.lineage is not None:
+        info.parent, info.root = task.lineage.visible_in(caller.permissions.namespaces)
     return info
 
 
 def _redact(task: Task, *, is_own: bool) -> Task:
     """Remove what the handlers produced and, unless the caller submitted the task, what the submitter supplied."""
-    task = msgspec.structs.replace(task, result=None, error=None, reason="", runtime=None)
+    task = msgspec.structs.replace(task, result=None, error=None, reason="", runtime=None, lineage=None)
     return task if is_own else msgspec.structs.replace(task, args=b"null", key="", labels=None, options=None, trace="")
 
 

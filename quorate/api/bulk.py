@@ -36,6 +36,8 @@ class TaskFilterRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True,
         labels: Labels that the task must have.
         group: Group ID.
         schedule: Schedule that created the task, as `namespace/name`.
+        parent: Selects only the children of this task.
+        root: Selects only tasks that have this task as their root.
         reason: Why the task is in its current state, such as `quota`.
         error: Type of the latest error.
         search: Case-sensitive text in the handler name, idempotency key, latest error or first 16 KiB of arguments.
@@ -53,6 +55,8 @@ class TaskFilterRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True,
     labels: Annotated[dict[Identifier, LabelValue], Meta(max_length=MAX_FILTER_LABELS)] = {}
     group: UlidString | None = None
     schedule: ScheduleName | None = None
+    parent: UlidString | None = None
+    root: UlidString | None = None
     reason: Annotated[str, Meta(min_length=1, max_length=200)] | None = None
     error: ErrorName | None = None
     search: SearchText | None = None

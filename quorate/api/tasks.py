@@ -44,6 +44,8 @@ EVENT_FILTERS: Final = ("namespace", "queue", "state", "handler", "label", "grou
 """Query parameters that filter both the task list and the event stream."""
 TASK_FILTERS: Final = (
     *EVENT_FILTERS,
+    "parent",
+    "root",
     "reason",
     "error",
     "search",
@@ -482,6 +484,8 @@ class TaskInfo(msgspec.Struct):
         version: Handler version that a rollout selected for the latest attempt.
         unique_key: Key that prevents duplicates of the task while it is unfinished.
         trace_id: ID of the trace in which the task was submitted, as 32 hexadecimal digits.
+        parent: ID of the task that created this task. Null if there is none, or if the caller may not read it.
+        root: ID of the ancestor that has no parent itself. Null if there is none, or if the caller may not read it.
     """
 
     id: str
@@ -531,6 +535,8 @@ class TaskInfo(msgspec.Struct):
     version: str = ""
     unique_key: str | None = None
     trace_id: str | None = None
+    parent: str | None = None
+    root: str | None = None
 
     @property
     def has_ended(self) -> bool:

@@ -7,7 +7,7 @@ Fields named `*_stamp` are hybrid logical clock timestamps, `*_ms` are durations
 `*_elapsed` are milliseconds of cluster monotonic time, and `*_age` add the cluster's downtime to that.
 """
 
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from typing import TYPE_CHECKING, Annotated, Literal
 
 import msgspec
@@ -37,6 +37,7 @@ __all__ = [
     "Failed",
     "HlcTimestamp",
     "Instant",
+    "Lineage",
     "Ms",
     "NewTask",
     "Priority",
@@ -54,6 +55,7 @@ __all__ = [
     "TimelineEvent",
     "UniqueKey",
     "decode_timeline",
+    "lineage_below",
     "live_bytes_of",
     "total_args_bytes",
     "unique_key_of",
@@ -150,6 +152,25 @@ class NewTask(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, 
     """The namespaces in which the tasks in `after` must be, or None for any. The proposing peer checks this."""
 
 
+class Lineage(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The task that created a task, and the ancestor that has no parent itself.
+
+    Only the state machine assigns a lineage. A submission has no field for it, so it cannot be forged.
+    """
+
+    parent: TaskId
+    parent_namespace: str
+    root: TaskId
+    root_namespace: str
+
+    def visible_in(self, namespaces: Container[str] | None) -> tuple[TaskId | None, TaskId | None]:
+        """Return the parent and the root, with None for one that is outside `namespaces`, if those are given."""
+        return (
+            self.parent if namespaces is None or self.parent_namespace in namespaces else None,
+            self.root if namespaces is None or self.root_namespace in namespaces else None,
+        )
+
+
 class Task(msgspec.Struct, array_like=True, gc=False):
     """The replicated record of a task. Field order is the storage format, so only append fields."""
 
@@ -214,6 +235,7 @@ class Task(msgspec.Struct, array_like=True, gc=False):
     """When the task became ready. Unlike `ready_stamp`, it keeps the order of the queue if the clocks are set."""
     ended_age: Instant = 0
     """The cluster's age, without revoked downtime, at which the task ended and its retention period began."""
+    lineage: Lineage | None = None
 
     @property
     def started_attempts(self) -> int:
@@ -238,6 +260,13 @@ class Task(msgspec.Struct, array_like=True, gc=False):
         if self.runtime is None or not self.runtime.failing or self.options is None:
             return None
         return self.options.on_failure
+
+
+def lineage_below(parent: Task) -> Lineage:
+    """Return the lineage of the tasks that `parent` creates."""
+    if parent.lineage is None:
+        return Lineage(parent.id, parent.namespace, parent.id, parent.namespace)
+    return Lineage(parent.id, parent.namespace, parent.lineage.root, parent.lineage.root_namespace)
 
 
 def total_args_bytes(task: "Task | NewTask") -> int:
@@ -346,6 +375,7 @@ class Attempt(msgspec.Struct, frozen=True):
     timeline: bytes = b""
     """The task's encoded timeline up to the start of this attempt. It is empty if the attempt has no fencing token."""
     event_count: Count = 0
+    lineage: Lineage | None = None
 
     @property
     def owner_id(self) -> str:

@@ -10,6 +10,7 @@ from typing import Any
 import httpx
 import pytest
 
+import quorate
 from quorate.scheduling.model.shards import derive_tag, tag_of
 from tests.live.shards import ShardedCluster
 from tests.polling import eventually
@@ -37,6 +38,11 @@ def touch(kind: str, namespace: str) -> None:
 @quorate.task(name="parent")
 def parent() -> str:
     return quorate.current().submit("builtin.noop").id
+
+@quorate.task(name="descend")
+def descend(depth: int) -> list[str | None]:
+    context = quorate.current()
+    return [context.parent, context.root, context.submit(descend, depth - 1).id if depth else None]
 """
 
 
@@ -124,6 +130,17 @@ def test_task_that_a_handler_submits_is_found_from_other_shards(cluster: Sharded
     child = cluster.wait_for_task("a", cluster.submit("a", "parent", namespace="north"))["result"]
     assert tag_of(child) == derive_tag("north")
     assert cluster.wait_for_task("c", child)["state"] == "succeeded"
+
+
+def test_lineage_reaches_handlers_and_is_listed_through_other_shards(cluster: ShardedCluster) -> None:
+    root = cluster.submit("a", "descend", namespace="north", args=[2])
+    *links, child = cluster.wait_for_task("a", root)["result"]
+    assert links == [None, None]
+    grandchild = cluster.wait_for_task("a", child)["result"][2]
+    assert cluster.wait_for_task("c", grandchild)["result"] == [child, root, None]
+    with quorate.Client([cluster.url("a")]) as client:
+        assert [(task.id, task.root) for task in client.tasks(parent=child)] == [(grandchild, root)]
+        assert [(task.id, task.parent) for task in client.tasks(root=root)] == [(grandchild, child), (child, root)]
 
 
 def test_session_holds_locks_in_its_own_shard_only(cluster: ShardedCluster) -> None:

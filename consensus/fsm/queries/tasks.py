@@ -33,6 +33,10 @@ class TaskFilter(msgspec.Struct, frozen=True):
     group: str | None = None
     schedule: str | None = None
     """Schedule name, as `namespace/name`."""
+    parent: TaskId | None = None
+    root: TaskId | None = None
+    lineage_scope: frozenset[str] | None = None
+    """The namespaces in which `parent` and `root` must be, or None for any. Links to other tenants never match."""
     reason: str | None = None
     error: str | None = None
     """Type of the task's last error."""
@@ -68,6 +72,8 @@ class TaskFilter(msgspec.Struct, frozen=True):
             self.labels
             or self.group is not None
             or self.schedule is not None
+            or self.parent is not None
+            or self.root is not None
             or self.error is not None
             or self.ids is not None
             or self.search is not None
@@ -80,10 +86,13 @@ class TaskFilter(msgspec.Struct, frozen=True):
     def _matches_extended(self, task: Task) -> bool:
         options, labels = task.options, task.labels or {}
         submitted_ms, ended_ms = task.submitted_stamp >> 16, task.ended_stamp >> 16
+        parent, root = (None, None) if task.lineage is None else task.lineage.visible_in(self.lineage_scope)
         return (
             all(labels.get(name) == value for name, value in self.labels)
             and (self.group is None or (options is not None and options.group == self.group))
             and (self.schedule is None or (options is not None and options.schedule == self.schedule))
+            and self.parent in (None, parent)
+            and self.root in (None, root)
             and (self.error is None or (task.error is not None and task.error.type == self.error))
             and (self.ids is None or task.id in self.ids)
             and (self.submitted_before_ms is None or submitted_ms < self.submitted_before_ms)
@@ -124,15 +133,25 @@ class TaskSelection(msgspec.Struct, frozen=True):
     stopped_at: int | None
 
 
-def select(store: Store, task_filter: TaskFilter, ids: Iterator[TaskId], limit: int, scan: int) -> TaskSelection:
-    """Return up to `limit` matching tasks, scanning at most `scan` of the `ids`."""
+def select_newest(store: Store, task_filter: TaskFilter, below: int, limit: int, scan: int) -> TaskSelection:
+    """Return up to `limit` matching tasks with `seq < below`, newest first, scanning at most `scan` tasks."""
     chosen: list[Task] = []
-    for scanned, task in enumerate(map(store.tasks.records.__getitem__, ids), start=1):
+    for scanned, task in enumerate(_candidates(store, task_filter, below), start=1):
         if task_filter.matches(task) and (task_filter.reason is None or task_filter.reason == reason_of(store, task)):
             chosen.append(task)
         if len(chosen) == limit or scanned == scan:
             return TaskSelection(chosen, task.seq)
     return TaskSelection(chosen, None)
+
+
+def _candidates(store: Store, task_filter: TaskFilter, below: int) -> Iterator[Task]:
+    if task_filter.parent is not None:
+        seqs = store.children.get(task_filter.parent)
+    elif task_filter.root is not None:
+        seqs = store.descendants.get(task_filter.root)
+    else:
+        return map(store.tasks.records.__getitem__, store.seqs.below(below))
+    return map(store.by_seq.__getitem__, () if seqs is None else seqs.irange(None, below - 1, reverse=True))
 
 
 def reason_of(store: Store, task: Task) -> str:

@@ -41,7 +41,7 @@ def decide(store: Store, conflict: ConflictRecord) -> None:
             store, conflict, "needs_intervention", detail="the conflict policy requires manual resolution"
         )
     elif rule == "compensate":
-        resolution_tasks.compensate(store, conflict)
+        resolution_tasks.compensate(store, conflict, current_task(store, conflict))
     elif cluster is None or conflict.cause == "key_reused" or island.state is FAILED or _has_majority(store, conflict):
         conflicts.settle(store, conflict, "cluster")
     elif cluster.state is FAILED:

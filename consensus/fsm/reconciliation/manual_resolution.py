@@ -39,7 +39,7 @@ def resolve(store: Store, command: ResolveConflict) -> Applied:
         case "merge":
             resolution_tasks.merge(store, conflict, conflict_policies.current_task(store, conflict))
         case "compensate":
-            resolution_tasks.compensate(store, conflict)
+            resolution_tasks.compensate(store, conflict, conflict_policies.current_task(store, conflict))
     return _result_of(conflict)
 
 

@@ -11,7 +11,7 @@ from quorate.consensus.fsm.tasks.submit import SubmissionPlan, apply_submission,
 from quorate.consensus.protocol.commands import FinishedDependency
 from quorate.scheduling.model import ulid
 from quorate.scheduling.model.shards import derive_tag
-from quorate.scheduling.model.task import NewTask, Retry, State, Task, TaskId
+from quorate.scheduling.model.task import NewTask, Retry, State, Task, TaskId, lineage_below
 
 MERGE_RETRIES = 20
 ID_ENTROPY = 1 << 79
@@ -45,12 +45,12 @@ def merge(store: Store, conflict: ConflictRecord, task: Task | None) -> None:
         trace=task.trace,
         principal=conflict.principal,
     )
-    _submit(store, new)
+    _submit(store, new, task)
     conflicts.set_phase(store, conflict, "merging", new.id)
     conflict.merge_base = task.end_seq
 
 
-def compensate(store: Store, conflict: ConflictRecord) -> None:
+def compensate(store: Store, conflict: ConflictRecord, task: Task | None) -> None:
     """Submit the compensation task that undoes what a task did in a minority partition.
 
     A `$result` reference to the original task in the compensation's arguments resolves to the minority side's result.
@@ -73,7 +73,8 @@ def compensate(store: Store, conflict: ConflictRecord) -> None:
         trace="" if offline_result.new is None else offline_result.new.trace,
         principal=conflict.principal,
     )
-    _submit(store, new)
+    # If a key was reused, the cluster's task is not the one that is being undone.
+    _submit(store, new, None if conflict.cause == "key_reused" else task)
     conflicts.set_phase(store, conflict, "compensating", new.id)
 
 
@@ -95,5 +96,6 @@ def _new_id(store: Store) -> TaskId:
     return task if shard is None or shard.name == shard.default else ulid.with_tag(task, derive_tag(shard.name))
 
 
-def _submit(store: Store, new: NewTask) -> None:
-    apply_submission(store, SubmissionPlan(ids=[new.id], new={new.id: new}, after={new.id: new.after}))
+def _submit(store: Store, new: NewTask, parent: Task | None) -> None:
+    plan = SubmissionPlan(ids=[new.id], new={new.id: new}, after={new.id: new.after})
+    apply_submission(store, plan, None if parent is None else lineage_below(parent))

@@ -8,7 +8,7 @@ import msgspec
 
 from quorate.scheduling.model.group import GroupOutcome, GroupPhase, MaxParallel, MemberOutcome, Mode, Percent
 from quorate.scheduling.model.options import Compensation
-from quorate.scheduling.model.task import Count, HlcTimestamp, Instant, Ms, TaskId
+from quorate.scheduling.model.task import Count, HlcTimestamp, Instant, Lineage, Ms, TaskId
 from quorate.scheduling.model.types import Priority
 
 
@@ -105,6 +105,7 @@ class GroupMember(msgspec.Struct, array_like=True, gc=False):
     """Labels of a saga step, which its compensation inherits."""
     principal: str = ""
     """The principal of a saga step, on whose behalf its compensation runs."""
+    compensation_lineage: Lineage | None = None
 
     @property
     def saga_bytes(self) -> int:

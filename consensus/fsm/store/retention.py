@@ -13,10 +13,12 @@ from quorate.scheduling.model.task import Task
 BLOCKS = 128
 """The history expires in blocks of about 1/128 of `Limits.history_bytes`, so that the state needs no size per task."""
 PAGE_BYTES = 4_096
-ROW_BYTES = 200
+ROW_BYTES = 216
 """The size of the fixed fields in a history row."""
 INDEX_BYTES = 130
 """The size of the fixed fields in the index entries of a history row."""
+LINEAGE_BYTES = 128
+"""The size of a parent and a root in a history row. Their index entries take about as much again."""
 LABEL_BYTES = 24
 ID_BYTES = 28
 
@@ -32,12 +34,13 @@ def payload_bytes(task: Task) -> int:
 def _stored_bytes(task: Task, payload: int) -> int:
     """Estimate the disk space of a history row, including its index entries and the unused part of its pages."""
     names = len(task.namespace) + len(task.queue) + len(task.handler) + len(task.key)
-    row = ROW_BYTES + 2 * names + len(task.principal) + len(task.trace) + payload
+    lineage = 0 if task.lineage is None else LINEAGE_BYTES
+    row = ROW_BYTES + 2 * names + len(task.principal) + len(task.trace) + payload + lineage
     row = PAGE_BYTES // (PAGE_BYTES // row) if row <= PAGE_BYTES else -(-row // PAGE_BYTES) * PAGE_BYTES
     if task.labels:
         # Each label is also stored in a table and in the index of that table.
         row += 2 * (len(encode(task.labels)) + LABEL_BYTES * len(task.labels))
-    return row + INDEX_BYTES + names
+    return row + INDEX_BYTES + names + lineage
 
 
 def add_to_history(store: Store, task: Task, payload: int) -> None:

@@ -22,7 +22,8 @@ from quorate.consensus.fsm.records.kv import KvIndex
 from quorate.consensus.fsm.records.locks import LockIndex, LockTicket
 from quorate.consensus.fsm.records.peer_failures import PeerFailure
 from quorate.consensus.fsm.records.schedules import ScheduleIndex, ScheduleRecord
-from quorate.consensus.fsm.records.sorted_index import UniqueSortedIndex
+from quorate.consensus.fsm.records.sort_keys import SortedInts
+from quorate.consensus.fsm.records.sorted_index import SortedIndex, UniqueSortedIndex
 from quorate.consensus.fsm.records.votes import VoteIndex, VoteRecord
 from quorate.consensus.fsm.store.capacity import ResourceUsage
 from quorate.consensus.fsm.store.group_index import GroupIndex
@@ -82,6 +83,10 @@ class Store(Tables):
         """
         self.dependents: dict[TaskId, array[int]] = {}
         """For each task, the sorted `seq` of the unfinished tasks that depend on it."""
+        self.children: dict[TaskId, SortedInts] = {}
+        """For each task, the `seq` of the unfinished tasks whose parent it is."""
+        self.descendants: dict[TaskId, SortedInts] = {}
+        """For each task, the `seq` of the unfinished tasks whose root it is."""
         self.running: dict[str, dict[TaskId, Task]] = {}
         self.resource_usage = ResourceUsage()
         self.namespace_counts: dict[str, NamespaceCounts] = {}
@@ -190,8 +195,15 @@ class Store(Tables):
                 self.schedule_index.begin(task, task.options.schedule, self.schedules.records)
             if task.options.group:
                 self.group_index.begin(TaskId(task.options.group), task.seq)
+        if task.lineage is not None:
+            self.children.setdefault(task.lineage.parent, SortedIndex()).add(task.seq)
+            self.descendants.setdefault(task.lineage.root, SortedIndex()).add(task.seq)
         if self.conflict_index.awaiting:
             self.conflict_index.mark_live(task.id)
+        if task.after:
+            self._attach_dependent(task)
+
+    def _attach_dependent(self, task: Task) -> None:
         for dependency in task.after:
             waiting = self.dependents.get(dependency)
             if waiting is None:
@@ -224,6 +236,9 @@ class Store(Tables):
                 self.schedule_index.end(task, task.options.schedule, self.schedules.records)
             if task.options.group:
                 self.group_index.end(TaskId(task.options.group), task.seq)
+        if task.lineage is not None:
+            _remove_seq(self.children, task.lineage.parent, task.seq)
+            _remove_seq(self.descendants, task.lineage.root, task.seq)
         if self.conflict_index.awaiting:
             self.conflict_index.mark_ended(task.id)
         for dependency in task.after:
@@ -405,3 +420,9 @@ class Store(Tables):
         self.idempotency_index.sort()
         self.tombstone_expiry = deque(sorted(self.tombstone_expiry, key=lambda waiting: waiting[2]))
         self.notify_queue = deque(sorted(self.notify_queue, key=lambda waiting: waiting[1]))
+
+
+def _remove_seq(index: dict[TaskId, SortedInts], key: TaskId, seq: int) -> None:
+    index[key].remove(seq)
+    if not index[key]:
+        del index[key]

@@ -30,7 +30,7 @@ from quorate.scheduling.model.effects import (
     StagedArrival,
     StagedRelease,
 )
-from quorate.scheduling.model.task import Task, TaskError, TaskId
+from quorate.scheduling.model.task import Task, TaskError, TaskId, lineage_below
 
 Operation = StageTasks | Effect
 
@@ -172,7 +172,7 @@ def _apply_all(store: Store, task: Task, validated: ValidatedEffects) -> None:
         for event in validated.events:
             transitions.record_custom_event(store, task, event.name, event.data)
     if validated.tasks is not None:
-        apply_submission(store, validated.tasks)
+        apply_submission(store, validated.tasks, lineage_below(task))
 
 
 def error_of(effect: RejectedEffect) -> TaskError:

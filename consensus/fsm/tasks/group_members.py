@@ -16,7 +16,7 @@ from quorate.consensus.protocol.events import GroupEvent
 from quorate.scheduling.model.group import COMPENSATION_STAGE, MEMBERS_MAX, MemberOutcome, exceeds_tolerance
 from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.options import Throttle
-from quorate.scheduling.model.task import NewTask, State, Task, TaskError, TaskId
+from quorate.scheduling.model.task import NewTask, State, Task, TaskError, TaskId, lineage_below
 
 SUCCEEDED, FAILED, CANCELLED = State.SUCCEEDED, State.FAILED, State.CANCELLED
 
@@ -76,7 +76,7 @@ def join(store: Store, task: Task) -> None:
     member = GroupMember(task.id, group.id, group.last, options.stage, ref, task.handler, task.after)
     if group.mode == "saga" and options.compensate is not None:
         member.compensation, member.priority, member.labels = options.compensate, task.priority, task.labels
-        member.principal = task.principal
+        member.principal, member.compensation_lineage = task.principal, lineage_below(task)
     store.members.put(task.id, member)
     store.attach_member(member)
 

@@ -295,7 +295,8 @@ def _compensate_one(store: Store, group: GroupRecord) -> None:
         options=TaskOptions(group=group.id, stage=COMPENSATION_STAGE, ref=f"undo-{step.ref}"[:128]),
     )
     group.compensation_task = task
-    apply_submission(store, SubmissionPlan(ids=[task], new={task: new}, after={task: spec.needs}))
+    plan = SubmissionPlan(ids=[task], new={task: new}, after={task: spec.needs})
+    apply_submission(store, plan, step.compensation_lineage)
     compensation = store.members.records[task]
     store.members.touch(task)
     compensation.compensates = step.task

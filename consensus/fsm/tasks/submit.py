@@ -33,6 +33,7 @@ from quorate.consensus.protocol.commands import Applied, Done, FinishedDependenc
 from quorate.scheduling.model.options import TaskRuntime
 from quorate.scheduling.model.task import (
     TERMINAL_STATES,
+    Lineage,
     NewTask,
     State,
     Task,
@@ -229,8 +230,8 @@ def _check_limits(store: Store, plan: SubmissionPlan) -> Refused | None:
     return rejection
 
 
-def apply_submission(store: Store, plan: SubmissionPlan) -> None:
-    """Create the tasks of a validated submission."""
+def apply_submission(store: Store, plan: SubmissionPlan, lineage: Lineage | None = None) -> None:
+    """Create the tasks of a validated submission. They have a `lineage` if another task creates them."""
     if store.namespaces.records:
         namespaces.consume_tokens(store, plan.new.values())
     for found in plan.found.values():
@@ -248,6 +249,7 @@ def apply_submission(store: Store, plan: SubmissionPlan) -> None:
             args = args.replace(name.encode(), plan.aliases.get(name, name).encode())
         store.now.seq += 1
         task = _new_record(store, new, args, after)
+        task.lineage = lineage
         if task.options is not None and task.options.group:
             join(store, task)
         failed_dependency = _begin(store, task, new.held, "submitted")

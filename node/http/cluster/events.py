@@ -83,7 +83,7 @@ class WatchTarget(NamedTuple):
 @route(api.STREAM)
 async def get_events(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     query = request.query
-    task_filter = parse_filter(query)
+    task_filter = parse_filter(query, request.caller)
     target = _parse_target(query)
     request.authorize(task_filter.namespace)
     after = _parse_event_id(request.raw.headers.get("Last-Event-ID"), "Last-Event-ID") or _parse_event_id(

@@ -68,8 +68,8 @@ def _select_shard(name: str, request: PageRequest, shard_map: ShardMap) -> str:
         # The error page for a foreign namespace must not reveal its shard.
         allowed = request.caller.permissions.namespaces
         return shard_map.shard_of(namespace) if allowed is None or namespace in allowed else request.cluster.shard
-    if group := request.query.get("group"):
-        return shard_map.shard_of_id(group) or ""
+    if related := request.query.get("group") or request.query.get("parent") or request.query.get("root"):
+        return shard_map.shard_of_id(related) or ""
     shard = request.query.get("shard", "" if name in MERGED_PAGES | _BULK_ACTIONS else request.cluster.shard)
     if shard and shard not in shard_map.names:
         raise invalid_field("shard", f"this cluster has no shard {shard[:64]!r}")

@@ -24,6 +24,8 @@ from quorate.scheduling.model.task import State
 
 PROBE_TIMEOUT_S: Final = 1.8
 MAX_NAMESPACES: Final = 200
+_SHARD_FILTERS: Final = ("namespace", "group", "schedule", "parent", "root")
+"""The filters that match the items of only one shard."""
 
 
 class _ProbeResponse(msgspec.Struct):
@@ -32,7 +34,7 @@ class _ProbeResponse(msgspec.Struct):
 
 def spans_shards(service: HttpService, request: HttpRequest) -> bool:
     """Return whether a request for the status or a listing is for all shards rather than this one."""
-    names_shard = request.shard or any(name in request.query for name in ("namespace", "group", "schedule"))
+    names_shard = request.shard or any(name in request.query for name in _SHARD_FILTERS)
     return service.shards.enabled and not (names_shard or request.is_forwarded)
 
 

@@ -33,6 +33,8 @@ class _Filter(msgspec.Struct):
     namespace: str | None = None
     group: str | None = None
     schedule: str | None = None
+    parent: str | None = None
+    root: str | None = None
 
 
 class _Task(msgspec.Struct):
@@ -73,8 +75,9 @@ async def find_subjects(endpoint: Endpoint[Any], request: HttpRequest) -> Subjec
     if endpoint.name == "resume":
         return _paused(query.get("kind", ""), query.get("name", ""))
     if endpoint.name in UNFILTERED_OPERATIONS or query.get("all_namespaces", "false") != "false":
+        group = query.get("group") or query.get("task")
         return _filtered(
-            _Filter(query.get("namespace"), query.get("group") or query.get("task"), query.get("schedule"))
+            _Filter(query.get("namespace"), group, query.get("schedule"), query.get("parent"), query.get("root"))
         )
     try:
         return await _find_in_body(endpoint, request)
@@ -102,7 +105,9 @@ async def _find_in_body(endpoint: Endpoint[Any], request: HttpRequest) -> Subjec
 
 def _filtered(task_filter: _Filter) -> Subjects:
     namespace = task_filter.namespace or (task_filter.schedule or "").partition("/")[0]
-    return Subjects((namespace,)) if namespace else Subjects(ids=(task_filter.group,) if task_filter.group else ())
+    # A handler can submit tasks only to its own shard, so a task is in the shard of its parent and its root.
+    related = task_filter.group or task_filter.parent or task_filter.root
+    return Subjects((namespace,)) if namespace else Subjects(ids=(related,) if related else ())
 
 
 def _paused(kind: str, name: str) -> Subjects:

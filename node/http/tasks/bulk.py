@@ -207,7 +207,8 @@ def parse_cursor(body: BulkRequest, last_seq: int) -> BulkCursor:
 async def post_bulk(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     body = decode(await request.json_body(), BulkRequest)
     action = ACTIONS[body.action]
-    task_filter = _validate_request(body, action)
+    _validate_request(body, action)
+    task_filter = build_filter(body.filter, request.caller)
     request.authorize(task_filter.namespace, "filter.namespace")
     if body.dry_run:
         request.caller.check_permission("read", "dry_run")
@@ -219,8 +220,8 @@ async def post_bulk(service: HttpService, request: HttpRequest) -> web.StreamRes
         return await _BulkStream(service, request, body, task_filter, position).run(index)
 
 
-def _validate_request(body: BulkRequest, action: BulkScope) -> TaskFilter:
-    """Check that the fields of the request are consistent with its action, and return the filter."""
+def _validate_request(body: BulkRequest, action: BulkScope) -> None:
+    """Check that the fields of the request are consistent with its action."""
     if body.filter.is_empty and not body.all:
         raise invalid_field("filter", "an empty filter matches every task; add a filter or confirm with `all: true`")
     if body.all and not body.filter.is_empty:
@@ -239,7 +240,6 @@ def _validate_request(body: BulkRequest, action: BulkScope) -> TaskFilter:
                 f"tasks in these states: {states}"
             ),
         )
-    return build_filter(body.filter)
 
 
 async def _fetch_page(

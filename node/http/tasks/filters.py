@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 from datetime import datetime
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import msgspec
 
@@ -12,6 +12,7 @@ from quorate.api.types import ErrorName, HandlerName, Identifier, ScheduleName, 
 from quorate.consensus.fsm import TaskFilter
 from quorate.node.admission.errors import invalid_field
 from quorate.node.admission.tasks import to_epoch_ms
+from quorate.node.security.authorization import Caller
 from quorate.scheduling.model.task import State, TaskId
 
 _PARAMETER_TYPES: Final[Mapping[str, Any]] = {
@@ -20,12 +21,14 @@ _PARAMETER_TYPES: Final[Mapping[str, Any]] = {
     "handler": HandlerName,
     "group": UlidString,
     "schedule": ScheduleName,
+    "parent": UlidString,
+    "root": UlidString,
     "error": ErrorName,
     "search": SearchText,
 }
 
 
-def parse_filter(query: Mapping[str, str]) -> TaskFilter:
+def parse_filter(query: Mapping[str, str], caller: Caller) -> TaskFilter:
     """Build a filter from query parameters. Raise a `ProblemError` that names any invalid parameter."""
     for name, kind in _PARAMETER_TYPES.items():
         if name in query:
@@ -38,6 +41,9 @@ def parse_filter(query: Mapping[str, str]) -> TaskFilter:
         labels=parse_labels(query.get("label")),
         group=query.get("group"),
         schedule=query.get("schedule"),
+        parent=cast(TaskId | None, query.get("parent")),
+        root=cast(TaskId | None, query.get("root")),
+        lineage_scope=caller.permissions.namespaces,
         reason=query.get("reason"),
         error=query.get("error"),
         search=query.get("search"),
@@ -94,7 +100,7 @@ def parse_time(name: str, query: Mapping[str, str]) -> int | None:
     return to_epoch_ms(at, name)
 
 
-def build_filter(body: TaskFilterRequest) -> TaskFilter:
+def build_filter(body: TaskFilterRequest, caller: Caller) -> TaskFilter:
     """Build a filter from the body of a bulk request."""
     times = {
         f"{name}_ms": None if at is None else to_epoch_ms(at, f"filter.{name}")
@@ -109,6 +115,9 @@ def build_filter(body: TaskFilterRequest) -> TaskFilter:
         labels=tuple(sorted(body.labels.items())),
         group=body.group,
         schedule=body.schedule,
+        parent=cast(TaskId | None, body.parent),
+        root=cast(TaskId | None, body.root),
+        lineage_scope=caller.permissions.namespaces,
         reason=body.reason,
         error=body.error,
         search=body.search,

@@ -51,7 +51,7 @@ def decode_cursor(cursor: str | None) -> int:
 @merge_shards(api.LIST, "tasks", position_cursor=encode_cursor)
 async def list_tasks(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     query = request.query
-    task_filter = parse_filter(query)
+    task_filter = parse_filter(query, request.caller)
     request.authorize(task_filter.namespace)
     limit = parse_limit(query.get("limit"))
     before_seq = decode_cursor(query.get("cursor"))

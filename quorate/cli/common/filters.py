@@ -61,6 +61,8 @@ STREAM_FILTERS = (
 )
 FILTERS = (
     *STREAM_FILTERS,
+    click.option("--parent", metavar="ID", help="Select only the children of this task."),
+    click.option("--root", metavar="ID", help="Select only the descendants of this task, which has no parent."),
     click.option(
         "--state-reason",
         help="Select only tasks that are in their current state for this reason, such as `quota` or `paused`.",

@@ -36,7 +36,10 @@ def show(connection: CliConnection, task_id: str, consistency: Any) -> None:
         connection.output.record(to_dict(client.task(task_id).info(consistency)))
 
 
-@task.command("list", epilog=examples("task list --state failed --ended-after 1h"))
+@task.command(
+    "list",
+    epilog=examples("task list --state failed --ended-after 1h", "task list --parent 01JD2X5Q8ZK4M7N9P3R6T1V0WB"),
+)
 @with_options(FILTERS)
 @LIMIT
 @CONSISTENCY

@@ -20,6 +20,8 @@ class BulkFilters(EventFilters, total=False):
     """Selects the tasks for a bulk action, together with the fields of `EventFilters`.
 
     Attributes:
+        parent: ID of the task that created the task.
+        root: ID of the task's ancestor that has no parent itself.
         reason: Reason why the task is waiting, such as "quota" or "paused".
         error: Type of the task's last error.
         search: Case-sensitive text in the handler name, idempotency key, last error or first 16 KiB of arguments.
@@ -33,6 +35,8 @@ class BulkFilters(EventFilters, total=False):
         cursor: The cursor of an earlier report, from which to continue.
     """
 
+    parent: str
+    root: str
     reason: str
     error: str
     search: str

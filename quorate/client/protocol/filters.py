@@ -50,6 +50,8 @@ class TaskFilters(EventFilters, total=False):
     """Filters for `client.tasks`, in addition to those of `EventFilters`.
 
     Attributes:
+        parent: ID of the task that created the task.
+        root: ID of the task's ancestor that has no parent itself.
         reason: Reason why the task is waiting, such as "quota" or "paused".
         error: Type of the task's last error.
         search: Case-sensitive text in the handler name, idempotency key, last error or first 16 KiB of arguments.
@@ -60,6 +62,8 @@ class TaskFilters(EventFilters, total=False):
         consistency: "linearizable" (the default) or "stale".
     """
 
+    parent: str
+    root: str
     reason: str
     error: str
     search: str

@@ -252,6 +252,9 @@ def check_invariants(machine: StateMachine) -> None:
         assert [keys.get((record.namespace, record.key)) for record in keyed] == [record.id for record in keyed]
     for derived in ("unique_keys", "dependents", "namespace_counts", "live_bytes", "tombstone_bytes"):
         assert getattr(restored, derived) == getattr(store, derived), derived
+    for index in ("children", "descendants"):
+        kept, loaded = ({key: list(seqs) for key, seqs in getattr(one, index).items()} for one in (store, restored))
+        assert kept == loaded, index
     original, copied = dump_index(store.value_index), dump_index(restored.value_index)
     for values in ("size", "by_lease", "expiring", "orphans"):
         assert copied[values] == original[values], values

@@ -12,7 +12,7 @@ from quorate.consensus.fsm.tasks import actions, checkpoint_retention, checkpoin
 from quorate.consensus.protocol.commands import Applied, Refused, SaveCheckpoint
 from quorate.consensus.replica.history import HistoryBackfill
 from quorate.scheduling.model.effects import DeleteValue, PutValue
-from quorate.scheduling.model.task import Task, TaskError
+from quorate.scheduling.model.task import Lineage, Task, TaskError
 from tests.mutation.patch import Patcher
 
 LATE_S = 3.0
@@ -42,6 +42,16 @@ def emit_uncommitted_events(patch: Patcher) -> None:
         return error
 
     patch.setattr(effects, "commit", mutated)
+
+
+def forget_parent_of_staged_tasks(patch: Patcher) -> None:
+    """Create the tasks that a handler staged without a parent."""
+    patch.setattr(effects, "lineage_below", lambda _parent: None)
+
+
+def record_parent_as_root(patch: Patcher) -> None:
+    """Record a task's parent as its root, even if the parent has a parent itself."""
+    patch.setattr(effects, "lineage_below", lambda task: Lineage(task.id, task.namespace, task.id, task.namespace))
 
 
 def save_checkpoint_without_fence_check(patch: Patcher) -> None:

@@ -357,6 +357,8 @@ INJECTED_BUGS = [
     InjectedBug("rollouts_enforced", scheduler.ignore_rollout_completion, ROLLED_OUT),
     InjectedBug("atomic_effects", scheduler.succeed_despite_rejected_effects, TASK_OPTIONS),
     InjectedBug("atomic_effects", effects.apply_kv_writes_of_rejected_attempt, TASK_OPTIONS),
+    InjectedBug("lineage_recorded", effects.forget_parent_of_staged_tasks, TASK_OPTIONS),
+    InjectedBug("lineage_recorded", effects.record_parent_as_root, TASK_OPTIONS),
     InjectedBug("checkpoint_resumes", effects.resume_from_oldest_checkpoint, TASK_OPTIONS),
     InjectedBug("kv_linearizable", effects.ignore_expected_kv_version, TASK_OPTIONS),
     InjectedBug("permanent_purge", effects.acknowledge_purge_without_purging, TASK_OPTIONS),

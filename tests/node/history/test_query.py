@@ -17,7 +17,7 @@ from quorate.node.history.query import build_list_query
 from quorate.node.history.reader import HistoryReader
 from quorate.node.history.store import row_matches
 from quorate.node.history.writer import HistoryBatch, HistoryWriter
-from quorate.scheduling.model.task import State, Task, TaskError, TaskId, TaskOptions
+from quorate.scheduling.model.task import Lineage, State, Task, TaskError, TaskId, TaskOptions
 from tests.node.history.rows import row
 
 WORDS = st.sampled_from(["a", "b"])
@@ -45,6 +45,7 @@ def rows(draw: st.DrawFn) -> list[Task]:
             "reason": draw(st.sampled_from(["", "a"])),
             "labels": draw(MAYBE_LABELS),
             "options": draw(MAYBE_OPTIONS),
+            "lineage": draw(st.none() | st.builds(Lineage, WORDS, NAMES, WORDS, NAMES)),
             "error": draw(MAYBE_ERROR),
             "submitted_stamp": draw(TIMES) << 16,
             "ended_stamp": draw(TIMES) << 16,
@@ -63,6 +64,8 @@ FILTERS = st.builds(
     labels=st.lists(st.tuples(st.sampled_from(["x", "y"]), WORDS), max_size=2).map(tuple),
     group=st.none() | WORDS,
     schedule=st.none() | WORDS,
+    parent=st.none() | WORDS,
+    root=st.none() | WORDS,
     reason=st.none() | st.sampled_from(["a", "b"]),
     error=st.none() | WORDS,
     submitted_before_ms=st.none() | TIMES,
@@ -86,6 +89,8 @@ def reference_matches(task_filter: TaskFilter, task: Task) -> bool:
         "reason": task.reason,
         "group": task.options.group if task.options else "",
         "schedule": task.options.schedule if task.options else "",
+        "parent": task.lineage and task.lineage.parent,
+        "root": task.lineage and task.lineage.root,
         "error": task.error.type if task.error else "",
     }
     times = {"submitted": task.submitted_stamp >> 16, "ended": task.ended_stamp >> 16}
@@ -151,6 +156,8 @@ def test_id_filter_selects_exactly_those_tasks(tasks: list[Task], chosen: set[in
         (TaskFilter(namespace="a", queue="default"), "ended_by_namespace (namespace=? AND "),
         (TaskFilter(group="a", state=State.FAILED), "ended_by_group (group=? AND "),
         (TaskFilter(schedule="a"), "ended_by_schedule (schedule=? AND "),
+        (TaskFilter(parent=TaskId("a"), state=State.FAILED), "ended_by_parent (parent=? AND "),
+        (TaskFilter(root=TaskId("a"), namespace="a"), "ended_by_root (root=? AND "),
         (TaskFilter(error="a", state=State.FAILED), "ended_by_error (error=? AND "),
     ],
 )

@@ -6,10 +6,10 @@ from typing import Any
 import pytest
 
 from quorate.consensus.fsm import SeqRange, TaskFilter
-from quorate.consensus.protocol.commands import Limits, SetLimits
+from quorate.consensus.protocol.commands import Finish, Limits, SetLimits, SetResult, StageTasks
 from quorate.node.history.store import BATCH_BYTES
 from quorate.node.history.writer import HistoryBatch, HistoryWriter
-from tests.consensus.fsm.harness import LogHarness, new
+from tests.consensus.fsm.harness import LogHarness, id_of, new
 from tests.node.history.harness import NO_FLOOR, HistoryHarness, end_seqs, wait_until_durable
 from tests.node.history.rows import row
 from tests.polling import wait_until
@@ -17,7 +17,7 @@ from tests.polling import wait_until
 MIB = 1024 * 1024
 LARGE = bytes(250_000)
 LIMIT_BYTES = 2 * MIB
-EMPTY_INDEX_BYTES = 8 * 4096
+EMPTY_INDEX_BYTES = 10 * 4096
 """An index uses one page even if it has no entries, which is noticeable at such a small limit."""
 
 
@@ -50,8 +50,23 @@ async def test_files_stay_near_the_byte_limit(harness: HistoryHarness, count: in
     await wait_until_durable(history)
     await wait_until(lambda: size_on_disk(harness) < 1.15 * LIMIT_BYTES + EMPTY_INDEX_BYTES)
     await wait_until(lambda: history.rows_between(0, count, 1)[0].end_seq == floor[0] + 1)
-    assert size_on_disk(harness) > 0.6 * LIMIT_BYTES
     assert end_seqs(history.rows_between(0, count, 10 * MIB)) == list(range(floor[0] + 1, count + 1))
+
+
+async def test_byte_limit_covers_parents_and_roots(harness: HistoryHarness) -> None:
+    history, log = harness.open(), LogHarness()
+    log.done(SetLimits(Limits(history_bytes=LIMIT_BYTES)))
+    log.open()
+    log.submit(new(1))
+    for number in range(1, 5_000):
+        log.renew("a")
+        child = StageTasks((new(number + 1),), log.machine.index)
+        log.done(Finish(id_of(number), log.claim(number), (child, SetResult(b"1"))))
+        history.append(log.machine.index, log.changes[-1].ended)
+    history.shrink(log.machine.history_floor())
+    await wait_until_durable(history)
+    await wait_until(lambda: size_on_disk(harness) < 1.15 * LIMIT_BYTES + EMPTY_INDEX_BYTES)
+    assert size_on_disk(harness) > 0.6 * LIMIT_BYTES
 
 
 async def test_idle_pruning_leaves_the_files_unchanged_if_nothing_has_expired(

@@ -37,6 +37,7 @@ from quorate.consensus.protocol.commands import (
     RetryTask,
     SetError,
     SetResult,
+    StageTasks,
     Submit,
     SubmitGroup,
     Unknown,
@@ -462,6 +463,12 @@ class FakePeer:
 
     def succeed(self, task: TaskId, result: bytes = b"null") -> None:
         self._apply(Finish(task, self.start(task), (SetResult(result),)))
+
+    def stage(self, parent: TaskId, count: int, namespace: str = "default") -> list[TaskId]:
+        """Run a task whose handler submits `count` tasks, and return their IDs."""
+        tasks = tuple(NewTask(self.new_id(), "shop.charge", b"{}", namespace) for _ in range(count))
+        self._apply(Finish(parent, self.start(parent), (StageTasks(tasks, self.machine.index), SetResult(b"null"))))
+        return [task.id for task in tasks]
 
     def fail(self, task: TaskId) -> None:
         error = TaskError("GatewayDown", "no response", "503", "line 1")

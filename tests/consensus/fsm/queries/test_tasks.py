@@ -26,20 +26,19 @@ def test_task_listing_applies_filters_in_oldest_first_and_newest_first_order() -
         (TaskFilter(namespace="n"), [4]),
         (TaskFilter(namespace="n", queue="slow"), []),
     ):
-        assert [task.id for task in machine.select(task_filter, 0, 10).tasks] == [id_of(number) for number in numbers]
         newest = machine.select_newest(task_filter, 1 << 40, 10).tasks
         assert [task.id for task in newest] == [id_of(number) for number in reversed(numbers)]
 
 
 def test_task_listing_returns_cursor_when_page_is_full_or_scan_limit_is_reached() -> None:
     machine = five().machine
-    first = machine.select(TaskFilter(), 0, 2)
-    assert [task.seq for task in first.tasks] == [1, 2]
-    assert first.stopped_at == 2
-    rest = machine.select(TaskFilter(), first.stopped_at, 10)
-    assert ([task.seq for task in rest.tasks], rest.stopped_at) == ([3, 4, 5], None)
-    bounded = machine.select(TaskFilter(handler="g"), 0, 10, scan=2)
-    assert (bounded.tasks, bounded.stopped_at) == ([], 2)
+    first = machine.select_newest(TaskFilter(), 6, 2)
+    assert [task.seq for task in first.tasks] == [5, 4]
+    assert first.stopped_at == 4
+    rest = machine.select_newest(TaskFilter(), first.stopped_at, 10)
+    assert ([task.seq for task in rest.tasks], rest.stopped_at) == ([3, 2, 1], None)
+    bounded = machine.select_newest(TaskFilter(handler="g"), 6, 10, scan=2)
+    assert (bounded.tasks, bounded.stopped_at) == ([], 4)
     assert [task.seq for task in machine.select_newest(TaskFilter(), 4, 2).tasks] == [3, 2]
 
 

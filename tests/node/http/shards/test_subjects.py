@@ -53,6 +53,8 @@ async def test_namespaced_operation_is_routed_or_known_to_be_per_shard(name: str
         ("locks", None, {"all_namespaces": ""}, Subjects()),
         ("list", None, {}, Subjects()),
         ("list", None, {"group": "g"}, Subjects(ids=("g",))),
+        ("list", None, {"parent": "p"}, Subjects(ids=("p",))),
+        ("bulk", {"filter": {"root": "r"}}, {}, Subjects(ids=("r",))),
         ("bulk", {"filter": {"schedule": "a/nightly"}}, {}, Subjects(("a",))),
         ("pause", {"kind": "queue", "name": "a/slow"}, {}, Subjects(("a",))),
         ("pause", {"kind": "handler", "name": "a"}, {}, Subjects()),
