@@ -22,6 +22,7 @@ from quorate.consensus.execution.plugins import RecoveryPlanner, TaskAnnotator
 from quorate.consensus.execution.proctor import Proctor
 from quorate.consensus.execution.successors import find_successors
 from quorate.consensus.fsm import StateMachine
+from quorate.consensus.fsm.records.sort_keys import sort_priority
 from quorate.consensus.protocol.commands import (
     Claim,
     Command,
@@ -59,7 +60,6 @@ from quorate.scheduling.model.task import (
     TaskError,
     TaskId,
 )
-from quorate.scheduling.policy.priority import PRIORITY_STEP_MS
 
 
 def on_partition(task: Task) -> OnPartition:
@@ -98,7 +98,7 @@ def build_attempt(machine: StateMachine, task: Task, fence: int, now: float) -> 
         labels=task.labels or {},
         trace=task.trace,
         seq=task.seq,
-        priority=task.priority,
+        priority=sort_priority(task),
         failure=_failure_handled_by(task),
         group=machine.groups.group_for_children(task),
         mode=machine.groups.mode_of(task),
@@ -150,12 +150,6 @@ MAX_BATCHED_RESULT_BYTES = 1_024
 """A larger result gets a `Finish` command of its own, so that a `CommitResults` command stays small."""
 
 ProposeFunction = Callable[[Command, float, Reply], None]
-
-
-def requested_priority_offset(task: NewTask) -> int:
-    """Return how many milliseconds of extra waiting time a new task is credited with because of its priority."""
-    offset_ms = task.options.priority_offset_ms if task.options is not None else None
-    return task.priority * PRIORITY_STEP_MS if offset_ms is None else offset_ms
 
 
 def _must_resend(outcome: Outcome) -> bool:
@@ -310,7 +304,7 @@ class AttemptManager:
         claimable = [task for task in tasks if self._can_claim_immediately(task)]
         if not claimable:
             return
-        claimable.sort(key=lambda task: -requested_priority_offset(task))
+        claimable.sort(key=lambda task: -task.priority)
         free = self.free_slots()
         placed = self.planner.place_new(machine, claimable, self._nearby_peers(), len(self._held), free)
         for peer, assigned in placed.items():

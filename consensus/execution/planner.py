@@ -19,7 +19,7 @@ import msgspec
 
 from quorate.consensus.execution.placement import is_distant, is_spread, placement_policy_for, rank_peers
 from quorate.consensus.fsm import PeerSession, StateMachine
-from quorate.consensus.fsm.records.sort_keys import order_key, priority_offset_of
+from quorate.consensus.fsm.records.sort_keys import order_key, sort_priority
 from quorate.consensus.fsm.store.slots import SlotUsage
 from quorate.consensus.protocol.commands import PeerDescriptor
 from quorate.consensus.protocol.ports import ISOLATED_TASK, PeerId
@@ -28,7 +28,7 @@ from quorate.scheduling.placement.affinity import by_affinity
 from quorate.scheduling.placement.balance import load_bound
 from quorate.scheduling.placement.candidate import PeerLoad
 from quorate.scheduling.placement.strategies import SPREAD, PlacementPolicy
-from quorate.scheduling.policy.priority import PRIORITY_STEP_MS
+from quorate.scheduling.policy.priority import PROMOTION_AGE_MS
 
 MAX_URGENT = 64
 """The capacity of `UrgentQueue`. High-priority tasks that do not fit are claimed in the normal way."""
@@ -51,16 +51,15 @@ class UrgentQueue:
         """Remember the new tasks whose priority puts them ahead of the ready task that this peer would claim next.
 
         Only tasks in the same queue as that ready task qualify, because the order between different queues is decided
-        by fair sharing and not by priority.
+        by fair sharing and not by priority. No task qualifies once the ready task has waited for long, because a
+        stream of them would take every free slot before a promoted task could.
         """
         head = next(iter(machine.assignment_candidates(session, session.info.handlers, 1)), None)
-        if head is None:
+        if head is None or elapsed - head.ready_elapsed >= PROMOTION_AGE_MS:
             return
-        head_rank_ms = head.ready_elapsed - priority_offset_of(head)
         for task in urgent:
-            is_first = elapsed - task.priority * PRIORITY_STEP_MS < head_rank_ms
             if (
-                is_first
+                task.priority > sort_priority(head)
                 and (task.namespace, task.queue) == (head.namespace, head.queue)
                 and len(self._tasks) < MAX_URGENT
             ):

@@ -10,7 +10,6 @@ Invariants:
   quorum returns.
 """
 
-from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from typing import NamedTuple
 
@@ -20,6 +19,7 @@ from quorate.consensus.islands.view import HEARTBEAT_TIMEOUT_S, LastHeartbeat
 from quorate.consensus.protocol.messages import MAX_UNASSIGNED, UnassignedTask
 from quorate.consensus.protocol.ports import PeerId
 from quorate.scheduling.model.task import NewTask, TaskId
+from quorate.scheduling.policy.priority import LocalQueue
 
 DUPLICATE_HOLD_S = 10.0
 """How long a duplicate task stays in the outbox after a network partition heals.
@@ -42,14 +42,15 @@ class IslandAssignment(NamedTuple):
 class OutboxAssignments:
     def __init__(self, me: PeerId) -> None:
         self._me = me
-        self._queue: deque[NewTask] = deque()
+        self._queue: LocalQueue[NewTask] = LocalQueue()
         self._unassigned: dict[TaskId, NewTask] = {}
         self.active: dict[TaskId, IslandAssignment] = {}
         self._duplicates: dict[TaskId, float] = {}
         """For each task that was skipped as a duplicate, the earliest time to deliver it to the cluster."""
 
     def enqueue(self, tasks: Iterable[NewTask]) -> None:
-        self._queue.extend([task for task in tasks if can_run_offline(task)])
+        for task in filter(can_run_offline, tasks):
+            self._queue.push(task, task.priority)
 
     def begin(self, tasks: Iterable[NewTask]) -> None:
         """Queue the tasks in the outbox for assignment to reachable peers when a network partition starts."""
@@ -78,7 +79,7 @@ class OutboxAssignments:
         for task in [task for task in self._unassigned.values() if not is_runnable(task)]:
             del self._unassigned[task.id]
         while self._queue and len(self._unassigned) < limit:
-            task = self._queue.popleft()
+            task = self._queue.pop()
             if is_runnable(task):
                 self._unassigned[task.id] = task
         return tuple(
@@ -122,14 +123,14 @@ class OutboxAssignments:
         """Queue an unfinished task again, unless that has already happened."""
         assignment = self.active.pop(task, None)
         if assignment is not None:
-            self._queue.append(assignment.task)
+            self._queue.push(assignment.task, assignment.task.priority)
 
     def requeue_lost(self, latest: Mapping[PeerId, LastHeartbeat], now: float) -> None:
         """Requeue each task whose assigned peer has stopped responding, has restarted or never received the task."""
         for assignment in list(self.active.values()):
             if assignment.runner != self._me and _is_lost(assignment, latest.get(assignment.runner), now):
                 del self.active[assignment.task.id]
-                self._queue.appendleft(assignment.task)
+                self._queue.push(assignment.task, assignment.task.priority, is_first=True)
 
 
 def _is_lost(assignment: IslandAssignment, latest: LastHeartbeat | None, now: float) -> bool:

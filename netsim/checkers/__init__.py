@@ -49,6 +49,7 @@ from quorate.netsim.checkers.scheduling.fairness import NoStarvation
 from quorate.netsim.checkers.scheduling.ownership import NamespaceOwnership
 from quorate.netsim.checkers.scheduling.pauses import OfflinePausesEnforced, PausesEnforced
 from quorate.netsim.checkers.scheduling.placement import PlacementEnforced
+from quorate.netsim.checkers.scheduling.priorities import PriorityOrder
 from quorate.netsim.checkers.scheduling.quotas import QuotasEnforced, ThrottlesEnforced
 from quorate.netsim.checkers.scheduling.rollouts import RolloutsEnforced
 from quorate.netsim.checkers.scheduling.schedules import OccurrenceOnce
@@ -213,7 +214,8 @@ def application_checkers(world: World) -> list[Checker]:
     - `OccurrenceOnce` and `DeclaredSchedules`: schedules have a fixed interval and differ in their arguments.
     - `BreakersEnforced`: all handlers have the same breaker rule.
     - `VoteOutcome`: every ballot is valid, and a vote has few voters and is never closed early.
-    - `RolloutsEnforced`, `ArgumentsAccepted` and `ConflictResolutionChecker`: tasks use the simulator's handler.
+    - `RolloutsEnforced`, `ArgumentsAccepted`, `PriorityOrder` and `ConflictResolutionChecker`: tasks use the
+      simulator's handler.
     """
     progress, logs = ProgressTracker(), DurableLogs(world)
     event_log, commits = MergedEventLog(), CommitTracker(progress, logs)
@@ -268,6 +270,7 @@ def scheduling_checkers(world: World, record: ClientRecord, ledger: Ledger) -> l
         RolloutsEnforced(world, ledger),
         ArgumentsAccepted(ledger),
         NoStarvation(world, ledger),
+        PriorityOrder(world, ledger),
         DeadlinesEnforced(ledger),
         DelaysEnforced(record, ledger),
         UniqueWhilePending(record, ledger),

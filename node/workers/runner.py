@@ -250,7 +250,7 @@ class AttemptRunner:
             self._async_slots.add(slot)
             self._loop.spawn(self._run_async, active)
         else:
-            self._threads.put(active, max(0, attempt.priority))
+            self._threads.put(active, attempt.priority)
 
     # --- Attempts ---
 

@@ -6,11 +6,11 @@ Invariants:
   burst of short jobs stays on the few threads that get the GIL.
 """
 
-import heapq
-import itertools
 import threading
 from collections.abc import Callable
 from typing import Generic, TypeVar
+
+from quorate.scheduling.policy.priority import LocalQueue
 
 IDLE_TIMEOUT_S = 10.0
 """Threads beyond the minimum exit after being idle for this long."""
@@ -25,9 +25,8 @@ class ThreadPool(Generic[T]):
         self._min_threads = min_threads
         self._start_threads = start_threads
         self._lock = threading.Lock()
-        self._queue: list[tuple[int, int, T]] = []
-        """The waiting jobs, as a heap. The peer limits its size."""
-        self._order = itertools.count()
+        self._queue: LocalQueue[T] = LocalQueue()
+        """The waiting jobs. The peer limits their number."""
         self._idle: list[threading.Lock] = []
         """One held lock for each idle thread. The last thread is woken first, because its connections are warm."""
         self._waking = False
@@ -42,7 +41,7 @@ class ThreadPool(Generic[T]):
 
     def put(self, job: T, priority: int) -> None:
         with self._lock:
-            heapq.heappush(self._queue, (-priority, next(self._order), job))
+            self._queue.push(job, priority)
             self._wake_one()
 
     def set_limit(self, limit: int) -> None:
@@ -73,7 +72,7 @@ class ThreadPool(Generic[T]):
             self._threads -= 1
 
     def _run_next(self) -> None:
-        job = heapq.heappop(self._queue)[2]
+        job = self._queue.pop()
         self._running += 1
         self._wake_one()
         self._lock.release()

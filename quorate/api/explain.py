@@ -95,7 +95,7 @@ class TaskGroupInfo(msgspec.Struct):
 class QueuePositionInfo(msgspec.Struct):
     """The position of a ready task in its queue.
 
-    Tasks that have waited longest run first. A task's priority counts as additional waiting time.
+    Higher priorities run first. Within a priority, the task that has waited longest runs first.
 
     Attributes:
         ahead: Number of tasks ahead of this one.
@@ -103,8 +103,7 @@ class QueuePositionInfo(msgspec.Struct):
         queue: Queue name.
         priority: Priority, from -100 to 100.
         inherited_priority: Priority inherited from dependent tasks.
-        priority_offset_s: Seconds of waiting time credited to the task for its priority, deadline, dependents and
-            failures.
+        priority_offset_s: Seconds of waiting time credited to the task for its deadline, dependents and failures.
         waiting_s: Seconds since the task became ready.
         deadline: Time by which the task should finish.
     """

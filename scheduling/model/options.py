@@ -189,6 +189,8 @@ class TaskRuntime(msgspec.Struct, omit_defaults=True, gc=False):
     Dependent tasks and a near deadline increase it, and failed attempts decrease it. It is computed when the task
     becomes ready and when these inputs change.
     """
+    promoted: bool = False
+    """Whether the task was moved to the front of its queue, because higher priorities kept overtaking it."""
     total_due: Instant = 0
     """The cluster monotonic time at which the total timeout expires, or 0 for never."""
     delay_until_age: Instant = 0

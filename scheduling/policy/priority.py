@@ -1,36 +1,36 @@
 """Compute the order of ready tasks.
 
-Tasks are sorted by the time at which they became ready minus a priority offset, so an important task is treated as if
-it had waited longer. This resembles the virtual start time in weighted fair queueing. The sort key does not depend on
-the current time, so waiting tasks never need to be sorted again.
+Tasks are sorted by priority, and then by the time at which they became ready minus an offset, so an urgent task is
+treated as if it had waited longer. The sort key does not depend on the current time, so waiting tasks never need to be
+sorted again.
 
-Invariant: no task starves. The offset is bounded, so within one queue a task is never overtaken by one that became
-ready more than `MAX_OVERTAKE_MS` later.
+Invariant: no task starves. The offset is bounded, and about one start in `PROMOTION_INTERVAL` promotes the oldest task
+that it has overtaken to the front of the queue.
 """
 
-from typing import Final, Protocol
+from collections import deque
+from itertools import count
+from typing import Final, Generic, Protocol, TypeVar
 
 import msgspec
 
 from quorate.scheduling.model.types import Ms, Priority
 
-PRIORITY_STEP_MS: Final = 10_000
-"""Each priority level moves a task ahead in its queue as if it had waited ten seconds longer."""
+T = TypeVar("T")
+
+PROMOTION_INTERVAL: Final = 10
+"""While higher priorities keep the workers busy, lower ones get about one start in this many."""
+PROMOTION_AGE_MS: Final = 5_000
+"""How long a task must have waited to be promoted. A short burst of tasks therefore starts in strict priority order."""
+PROMOTED: Final = 101
+"""The priority by which a promoted task is sorted."""
 DEADLINE_HORIZON_MS: Final = 600_000
-"""A deadline raises a task's priority only if the task must start within this many milliseconds to meet it."""
+"""A deadline moves a task ahead only if the task must start within this many milliseconds to meet it."""
 MAX_CHAIN_BOOST_MS: Final = 300_000
 """Upper limit on the extra waiting time (ms) credited to a task because long-running tasks depend on it."""
 FAILURE_PENALTY_MS: Final = 1_000
 """Each failed attempt makes a task sort in its queue as if it had become ready this much later."""
 MAX_PENALIZED_FAILURES: Final = 30
-PRIORITY_STEPS: Final = 200
-MAX_OVERTAKE_MS: Final = (
-    PRIORITY_STEPS * PRIORITY_STEP_MS
-    + DEADLINE_HORIZON_MS
-    + MAX_CHAIN_BOOST_MS
-    + MAX_PENALIZED_FAILURES * FAILURE_PENALTY_MS
-)
-"""A task is never overtaken by one that became ready more than this much later (just under 49 minutes)."""
 MAX_OFFSET_MS: Final = 1 << 40
 """The largest offset that a priority plugin can apply to a task's queue position, about 34 years.
 
@@ -68,20 +68,17 @@ class PriorityPolicy(Protocol):
     def priority_offset_ms(self, inputs: PriorityInputs) -> int:
         """Return the extra waiting time (ms) to credit to the task. Higher values make it run sooner.
 
-        The queue is sorted by waiting time plus this value, which may be negative.
+        The queue is sorted by waiting time plus this value, which may be negative. It replaces the task's priority.
         """
 
 
-class DefaultPriorityPolicy:
-    """Combines priority, deadline urgency, the run time of dependents and a penalty for failures."""
-
-    def priority_offset_ms(self, inputs: PriorityInputs) -> int:
-        return (
-            inputs.priority * PRIORITY_STEP_MS
-            + _urgency_ms(inputs)
-            + min(inputs.tail_ms, MAX_CHAIN_BOOST_MS)
-            - min(inputs.failures, MAX_PENALIZED_FAILURES) * FAILURE_PENALTY_MS
-        )
+def boost_ms(inputs: PriorityInputs) -> int:
+    """Return how far a task's deadline, dependents and failures move it ahead of other tasks of the same priority."""
+    return (
+        _urgency_ms(inputs)
+        + min(inputs.tail_ms, MAX_CHAIN_BOOST_MS)
+        - min(inputs.failures, MAX_PENALIZED_FAILURES) * FAILURE_PENALTY_MS
+    )
 
 
 def _urgency_ms(inputs: PriorityInputs) -> int:
@@ -112,4 +109,45 @@ def evaluate_policy(policy: PriorityPolicy, inputs: PriorityInputs) -> int:
     return max(-MAX_OFFSET_MS, min(MAX_OFFSET_MS, offset_ms))
 
 
-DEFAULT_PRIORITY_POLICY: Final = DefaultPriorityPolicy()
+def is_promotion_turn(fence: int) -> bool:
+    """Return whether the start with this fencing token promotes a task.
+
+    Fibonacci hashing (Knuth, volume 3, section 6.4) spreads the turns evenly, even over a queue that gets only every
+    second or every tenth token.
+    """
+    return fence * 0x9E3779B9 & 0xFFFFFFFF >= (1 << 32) - (1 << 32) // PROMOTION_INTERVAL
+
+
+class LocalQueue(Generic[T]):
+    """A priority queue outside the replicated state, in which every `PROMOTION_INTERVAL`th turn serves the oldest."""
+
+    def __init__(self) -> None:
+        self._by_priority: dict[int, deque[tuple[int, T]]] = {}
+        self._order = count()
+        self._overtakes = 0
+
+    def __bool__(self) -> bool:
+        return bool(self._by_priority)
+
+    def push(self, item: T, priority: int, *, is_first: bool = False) -> None:
+        """Add an item behind the others of its priority, or in front of them."""
+        items = self._by_priority.setdefault(priority, deque())
+        if is_first:
+            items.appendleft((-1, item))
+        else:
+            items.append((next(self._order), item))
+
+    def pop(self) -> T:
+        queues = self._by_priority
+        priority = max(queues)
+        if len(queues) > 1:
+            self._overtakes += 1
+            if self._overtakes % PROMOTION_INTERVAL == 0:
+                priority = min(queues, key=lambda other: queues[other][0][0])
+        item = queues[priority].popleft()[1]
+        if not queues[priority]:
+            del queues[priority]
+        return item
+
+    def clear(self) -> None:
+        self._by_priority.clear()

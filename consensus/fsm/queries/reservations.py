@@ -20,10 +20,7 @@ from quorate.scheduling.model.task import Task
 from quorate.scheduling.placement.affinity import by_affinity
 
 STARVATION_MS = 10_000
-"""How long a ready task waits for resources before a peer starts to keep resources free for it.
-
-The value matches `PRIORITY_STEP_MS`, the time by which one priority level moves a task ahead in its queue.
-"""
+"""How long a ready task waits for resources before a peer starts to keep resources free for it."""
 MAX_STARVED_CLASSES = 16
 """Maximum number of long-waiting tasks that are considered when peers reserve resources.
 

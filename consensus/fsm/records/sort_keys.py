@@ -4,12 +4,18 @@ Invariant: a task's key does not change while the task is in the ready queue. Co
 remove the task first. Keys are computed and never stored.
 """
 
+from collections.abc import Iterable
+
 from quorate.consensus.fsm.records.sorted_index import SortedIndex
 from quorate.scheduling.model.task import Task
-from quorate.scheduling.policy.priority import PRIORITY_STEP_MS
+from quorate.scheduling.policy.priority import PROMOTED
 
 SEQ_BITS = 48
 SEQ_MASK = (1 << SEQ_BITS) - 1
+PRIORITY_UNIT = 1 << 100
+"""The distance between the keys of adjacent priorities. It is more than twice the range of the rest of a key."""
+MAX_PROMOTED = 8
+"""Maximum number of promoted tasks per scheduling class or throttle, so that blocked ones do not use every turn."""
 
 
 SortedInts = SortedIndex[int]
@@ -25,20 +31,54 @@ def seq_in(number: int) -> int:
 
 
 def order_key(task: Task) -> int:
-    """Return a task's sort key in its queue: the time it became ready, moved earlier for a higher priority."""
-    if task.options is None and task.runtime is None:  # Inlined fast path.
-        return (task.ready_elapsed - task.priority * PRIORITY_STEP_MS) << SEQ_BITS | task.seq
-    return with_seq(task.ready_elapsed - priority_offset_of(task), task.seq)
+    """Return a task's sort key in its queue: its priority, and then the time at which it became ready."""
+    if task.options is None and task.runtime is None and not task.priority:  # Inlined fast path.
+        return task.ready_elapsed << SEQ_BITS | task.seq
+    return with_seq(task.ready_elapsed - priority_offset_of(task), task.seq) - sort_priority(task) * PRIORITY_UNIT
+
+
+def effective_priority(task: Task) -> int:
+    """Return the higher of the task's own priority and the priority inherited from its dependents."""
+    inherited = task.runtime.inherited_priority if task.runtime is not None else None
+    return task.priority if inherited is None else max(task.priority, inherited)
+
+
+def sort_priority(task: Task) -> int:
+    """Return the priority by which a task is sorted. The offset from a priority plugin replaces the task's priority."""
+    if task.runtime is not None and task.runtime.promoted:
+        return PROMOTED
+    if task.options is not None and task.options.priority_offset_ms is not None:
+        return 0
+    return effective_priority(task)
 
 
 def priority_offset_of(task: Task) -> int:
     """Return the milliseconds to subtract from the time at which a task became ready when its queue is sorted.
 
-    A priority plugin can set this offset. Otherwise it follows from the task's priority, deadline, dependent tasks and
-    failed attempts.
+    A priority plugin can set this offset. Otherwise it follows from the task's deadline, dependent tasks and failed
+    attempts.
     """
     options, runtime = task.options, task.runtime
     if options is not None and options.priority_offset_ms is not None:
         return options.priority_offset_ms
-    own = task.priority * PRIORITY_STEP_MS
-    return own if runtime is None else own + runtime.boost_ms
+    return 0 if runtime is None else runtime.boost_ms
+
+
+def oldest_below(priority: int, ready_before: int, queues: Iterable[SortedInts]) -> int | None:
+    """Return the `seq` of the oldest task in `queues` that has a lower priority and was ready before the given time."""
+    oldest = limit = with_seq(ready_before, 0)
+    for keys in queues:
+        if not keys.head or keys.bisect_left(_end_of(PROMOTED)) >= MAX_PROMOTED:
+            continue
+        position = keys.bisect_left(_end_of(priority))
+        while position < len(keys):
+            first = keys[position]
+            lower = -((first + PRIORITY_UNIT // 2) // PRIORITY_UNIT)
+            oldest = min(oldest, first + lower * PRIORITY_UNIT)
+            position = keys.bisect_left(_end_of(lower))
+    return None if oldest == limit else seq_in(oldest)
+
+
+def _end_of(priority: int) -> int:
+    """Return a number between the keys of one priority and those of the next lower one."""
+    return PRIORITY_UNIT // 2 - priority * PRIORITY_UNIT

@@ -1,4 +1,4 @@
-"""Priority boosts from dependents, deadlines and failed attempts.
+"""Priority boosts from dependents, deadlines and failed attempts, and the promotion of overtaken tasks.
 
 Invariants:
 - `TaskRuntime.boost_ms` is computed when a task becomes ready and when its dependents change. It is stored because it
@@ -14,14 +14,15 @@ from heapq import heapify, heappop, heappush
 import msgspec
 
 from quorate.consensus.fsm.records.namespaces import RunTime
+from quorate.consensus.fsm.records.sort_keys import effective_priority, oldest_below, sort_priority
 from quorate.consensus.fsm.store.store import Store
 from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.task import State, Task, TaskRuntime
 from quorate.scheduling.policy.priority import (
-    DEFAULT_PRIORITY_POLICY,
     MAX_CHAIN_BOOST_MS,
-    PRIORITY_STEP_MS,
+    PROMOTION_AGE_MS,
     PriorityInputs,
+    boost_ms,
     latest_start_ms,
 )
 
@@ -79,14 +80,30 @@ def update_boost(store: Store, task: Task) -> None:
     runtime = task.runtime
     if runtime is None and not (task.deadline_ms or task.failures):
         return
-    boost_ms = (
-        DEFAULT_PRIORITY_POLICY.priority_offset_ms(priority_inputs(store, task)) - task.priority * PRIORITY_STEP_MS
-    )
+    boost = boost_ms(priority_inputs(store, task))
     if runtime is None:
-        if boost_ms:
-            task.runtime = TaskRuntime(boost_ms=boost_ms)
+        if boost:
+            task.runtime = TaskRuntime(boost_ms=boost)
     else:
-        runtime.boost_ms = boost_ms
+        runtime.boost_ms = boost
+
+
+def find_overtaken(store: Store, task: Task) -> Task | None:
+    """Return the oldest task of a lower priority that waits in the same queue or throttle as a ready task."""
+    if task.runtime is not None and task.runtime.promoted:
+        return None
+    queues = store.ready.queued_with(task) + store.throttle_index.queued_with(task)
+    seq = oldest_below(sort_priority(task), store.now.elapsed - PROMOTION_AGE_MS, queues)
+    return None if seq is None else store.by_seq[seq]
+
+
+def promote(store: Store, task: Task) -> None:
+    """Move a ready task to the front of its queue."""
+    store.tasks.touch(task.id)
+    store.leave(task)
+    task.runtime = task.runtime if task.runtime is not None else TaskRuntime()
+    task.runtime.promoted = True
+    store.enter(task)
 
 
 def priority_inputs(store: Store, task: Task) -> PriorityInputs:
@@ -106,12 +123,6 @@ def priority_inputs(store: Store, task: Task) -> PriorityInputs:
 
 
 EMPTY_RUNTIME = TaskRuntime()
-
-
-def effective_priority(task: Task) -> int:
-    """Return the higher of the task's own priority and the priority inherited from its dependents."""
-    inherited = task.runtime.inherited_priority if task.runtime is not None else None
-    return task.priority if inherited is None else max(task.priority, inherited)
 
 
 class Urgency(msgspec.Struct, frozen=True, gc=False):

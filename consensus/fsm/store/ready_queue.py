@@ -204,8 +204,12 @@ class ReadyQueue:
 
     def ahead_of(self, task: Task, key: int) -> int:
         """Count the ready tasks in the queue of `task` whose sort key is lower than `key`."""
+        return sum([keys.bisect_left(key) for keys in self.queued_with(task)])
+
+    def queued_with(self, task: Task) -> list[SortedInts]:
+        """Return the sort keys of each scheduling class in the queue of a ready task."""
         classes = self._classes[_class_key(task)].queue.by_handler.values()
-        return sum([task_class.keys.bisect_left(key) for handler_classes in classes for task_class in handler_classes])
+        return [task_class.keys for handler_classes in classes for task_class in handler_classes]
 
     def class_heads(self) -> Iterator[tuple[int, int]]:
         """Yield (first task's sequence number, task count) for each set of interchangeable ready tasks.

@@ -165,6 +165,11 @@ class ThrottleIndex:
         key = key_of(task)
         return 0 if key is None else self._queues[key].waiting.bisect_left(order_key(task))
 
+    def queued_with(self, task: Task) -> list[SortedInts]:
+        """Return the sort keys of the ready tasks that share a task's throttle, if it has one."""
+        key = key_of(task)
+        return [] if key is None else [self._queues[key].waiting]
+
     def wake_one(self, elapsed: int) -> bool:
         """Update one throttle whose timer is due, dropping the start times that have left its rate limit's window.
 

@@ -12,7 +12,7 @@ import msgspec
 from quorate.consensus.fsm.records.core import NotifyState, Tombstone
 from quorate.consensus.fsm.records.locks import attempt_lease
 from quorate.consensus.fsm.resources.breakers import end_probe, start_probe
-from quorate.consensus.fsm.resources.priority import record_run_time, update_boost
+from quorate.consensus.fsm.resources.priority import find_overtaken, promote, record_run_time, update_boost
 from quorate.consensus.fsm.resources.rollouts import assign_variants
 from quorate.consensus.fsm.store.retention import add_to_history, payload_bytes
 from quorate.consensus.fsm.store.store import Store
@@ -25,6 +25,7 @@ from quorate.consensus.fsm.tasks.tombstones import TOMBSTONE_MS, drop_if_unused
 from quorate.consensus.fsm.tasks.work_queues import finish_item, requeue_item
 from quorate.consensus.protocol.events import TaskEvent
 from quorate.scheduling.model.task import MAX_TIMELINE_EVENTS, State, Task, TaskError, TimelineEvent, total_args_bytes
+from quorate.scheduling.policy.priority import is_promotion_turn
 
 DETAIL_CHARS = 200
 NEEDS_INTERVENTION = "needs_intervention"
@@ -101,6 +102,8 @@ def _pending_start(store: Store, task: Task) -> tuple[int, bool] | None:
 def _mark_ready(store: Store, task: Task) -> None:
     task.state, task.due_ms, task.due_by_age = READY, 0, False
     task.ready_stamp, task.ready_elapsed = store.now.stamp, store.now.elapsed
+    if task.runtime is not None:
+        task.runtime.promoted = False
     update_boost(store, task)
 
 
@@ -135,13 +138,16 @@ def start(store: Store, task: Task, peer: str, incarnation: int) -> None:
         store.ready.charge(task)
     if task.options is not None:
         store.throttle_index.start(task, now.elapsed)
-    store.leave(task)
     now.fence += 1
+    overtaken = find_overtaken(store, task) if is_promotion_turn(now.fence) else None
+    store.leave(task)
     task.state, task.peer, task.incarnation = RUNNING, peer, incarnation
     task.attempt, task.fence, task.started_stamp = task.started_attempts + 1, now.fence, now.stamp
     if task.timeout_ms:
         task.due_ms = now.elapsed + task.timeout_ms + store.bounds.attempt_grace_ms
     store.enter(task)
+    if overtaken is not None:
+        promote(store, overtaken)
     adjust_running(store, peer, 1)
     if store.breaker_index.tripped:
         start_probe(store, task)

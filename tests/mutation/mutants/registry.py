@@ -249,6 +249,8 @@ _ALL = (
     Mutant(scheduler.accept_more_than_the_quota, "", (), (("tenants", 7),)),
     Mutant(scheduler.skip_fair_share_charge, "", ("late_namespace_behind_backlog",)),
     Mutant(scheduler.schedule_in_global_fifo_order, "", ("single_tasks_during_flood",)),
+    Mutant(scheduler.ignore_priorities, "", ("urgent_stream_meets_old_backlog",)),
+    Mutant(scheduler.never_promote, "", ("urgent_stream_meets_old_backlog",)),
     Mutant(scheduler.ignore_throttle_concurrency, "", ("throttled_tasks_with_idle_workers",)),
     Mutant(scheduler.leak_throttle_slots, "", (), (("scheduling", 0),)),
     Mutant(scheduler.ignore_throttle_rate, "", (), (("scheduling", 5),)),

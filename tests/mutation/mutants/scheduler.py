@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from quorate.consensus.execution import placement
 from quorate.consensus.fsm import dispatch, housekeeping
+from quorate.consensus.fsm.records import sort_keys
 from quorate.consensus.fsm.resources import breakers, configs, namespaces, pauses, rollouts
 from quorate.consensus.fsm.store import capacity, fair_share, throttles, versions
 from quorate.consensus.fsm.store.capacity import ResourceUsage
@@ -52,6 +53,16 @@ def schedule_in_global_fifo_order(patch: Patcher) -> None:
         return merge(*[keys_of(member) for member in self.members.values()])
 
     patch.setattr(fair_share.FairScheduler, "iter_keys", mutated)
+
+
+def ignore_priorities(patch: Patcher) -> None:
+    """Start the tasks of a queue in the order in which they became ready."""
+    patch.setattr(sort_keys, "sort_priority", always(0))
+
+
+def never_promote(patch: Patcher) -> None:
+    """Start a task only when no task with a higher priority is ready."""
+    patch.setattr(transitions, "is_promotion_turn", always(False))
 
 
 def ignore_pauses(patch: Patcher) -> None:

@@ -40,6 +40,22 @@ def late_namespace_behind_backlog() -> None:
     cluster.finish()
 
 
+def urgent_stream_meets_old_backlog() -> None:
+    """Submit more urgent tasks than the workers can run, one at a time, while a backlog waits. Both must advance."""
+    cluster = ScenarioCluster(131)
+    leader = cluster.leader()
+    for peer in cluster.ids:
+        cluster.workers(peer).run_s, cluster.workers(peer).failure_rate = (0.3, 0.5), 0.0
+    backlog = [replace(cluster.new_task(leader), priority=-100) for _ in range(FLOOD_TASKS // 2)]
+    cluster.submit(leader, backlog)
+    cluster.run(4.0)
+    for _ in range(FLOOD_TASKS // 2):
+        cluster.submit(leader, [replace(cluster.new_task(leader), priority=1)])
+        cluster.run(0.01)
+    cluster.run_until(lambda: not cluster.peer(leader).machine.tasks, 120.0, "all tasks finish")
+    cluster.finish()
+
+
 def throttled_tasks_with_idle_workers() -> None:
     """Submit tasks that share a concurrency limit of one while every peer has free worker slots."""
     cluster = ScenarioCluster(122)

@@ -417,6 +417,7 @@ INJECTED_BUGS = [
 ]
 
 DIRECTED = {
+    "priority_order": "never_promote",
     "increasing_attempts": "lower_attempt_on_withdrawal",
     "waiters_woken": "keep_waiting_for_purged_task",
     "withdrawn_never_started": "start_without_confirmation",

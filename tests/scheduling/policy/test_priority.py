@@ -3,17 +3,16 @@
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from msgspec.structs import replace
 
 from quorate.scheduling.policy.priority import (
     DEADLINE_HORIZON_MS,
-    DEFAULT_PRIORITY_POLICY,
     MAX_CHAIN_BOOST_MS,
     MAX_OFFSET_MS,
-    MAX_OVERTAKE_MS,
-    PRIORITY_STEP_MS,
+    LocalQueue,
     PriorityInputs,
+    boost_ms,
     evaluate_policy,
+    is_promotion_turn,
     latest_start_ms,
 )
 
@@ -39,32 +38,27 @@ def inputs(**more: int) -> PriorityInputs:
 
 
 @given(INPUTS, INPUTS)
-def test_priority_offsets_of_any_two_tasks_differ_by_a_bounded_amount(
-    task: PriorityInputs, other: PriorityInputs
-) -> None:
-    assert (
-        abs(DEFAULT_PRIORITY_POLICY.priority_offset_ms(task) - DEFAULT_PRIORITY_POLICY.priority_offset_ms(other))
-        <= MAX_OVERTAKE_MS
-    )
+def test_boosts_of_any_two_tasks_differ_by_less_than_16_minutes(task: PriorityInputs, other: PriorityInputs) -> None:
+    assert abs(boost_ms(task) - boost_ms(other)) < 16 * 60_000
 
 
-@given(INPUTS)
-def test_each_priority_point_gives_task_a_fixed_head_start_in_the_queue(task: PriorityInputs) -> None:
-    if task.priority < 100:
-        higher = replace(task, priority=task.priority + 1)
-        assert (
-            DEFAULT_PRIORITY_POLICY.priority_offset_ms(higher) - DEFAULT_PRIORITY_POLICY.priority_offset_ms(task)
-            == PRIORITY_STEP_MS
-        )
+@pytest.mark.parametrize("stride", [1, 2, 3, 5, 10, 100])
+def test_queue_gets_its_share_of_promotions_whichever_tokens_it_gets(stride: int) -> None:
+    assert 90 <= sum(is_promotion_turn(7 + n * stride) for n in range(1_000)) <= 110
+
+
+def test_local_queue_serves_the_oldest_item_on_every_tenth_turn() -> None:
+    queue = LocalQueue[str]()
+    for priority, item in [(-1, "l")] * 3 + [(0, "m")] + [(1, "H")] * 20:
+        queue.push(item, priority)
+    assert "".join(queue.pop() for _ in range(24)) == "HHHHHHHHHlHHHHHHHHHlHHml"
+    assert not queue
 
 
 @given(st.integers(1, 1 << 40), st.integers(1, 1 << 40), st.integers(0, 1 << 30))
 def test_giving_task_an_earlier_deadline_never_worsens_its_queue_position(first: int, second: int, run_ms: int) -> None:
     near, far = sorted((NOW_MS + first, NOW_MS + second))
-    starts = [
-        DEFAULT_PRIORITY_POLICY.priority_offset_ms(inputs(deadline_ms=deadline, run_ms=run_ms))
-        for deadline in (near, far)
-    ]
+    starts = [boost_ms(inputs(deadline_ms=deadline, run_ms=run_ms)) for deadline in (near, far)]
     assert starts[0] >= starts[1] >= 0
 
 
@@ -72,7 +66,7 @@ def test_giving_task_an_earlier_deadline_never_worsens_its_queue_position(first:
     ("more", "expected_ms"),
     [
         ({}, 0),
-        ({"priority": 3}, 3 * PRIORITY_STEP_MS),
+        ({"priority": 3}, 0),
         ({"deadline_ms": NOW_MS + 2 * DEADLINE_HORIZON_MS}, 0),
         ({"deadline_ms": NOW_MS + DEADLINE_HORIZON_MS, "run_ms": 5_000}, 5_000),
         ({"deadline_ms": NOW_MS - 1}, DEADLINE_HORIZON_MS),
@@ -84,7 +78,7 @@ def test_giving_task_an_earlier_deadline_never_worsens_its_queue_position(first:
     ],
 )
 def test_each_task_attribute_changes_priority_offset_as_documented(more: dict[str, int], expected_ms: int) -> None:
-    assert DEFAULT_PRIORITY_POLICY.priority_offset_ms(inputs(**more)) == expected_ms
+    assert boost_ms(inputs(**more)) == expected_ms
 
 
 def test_latest_start_time_satisfies_both_own_and_inherited_deadline() -> None:

@@ -12,10 +12,9 @@ from hypothesis import strategies as st
 from quorate.consensus.fsm import StateMachine
 from quorate.consensus.fsm.records.sort_keys import order_key, priority_offset_of
 from quorate.consensus.fsm.resources.priority import MAX_RUN_MS
-from quorate.consensus.protocol.commands import Claim, OpenSession, PeerDescriptor, SetNamespace, SetPriority
-from quorate.scheduling.model.options import TaskOptions
+from quorate.consensus.protocol.commands import Claim, OpenSession, Pause, PeerDescriptor, SetNamespace, SetPriority
+from quorate.scheduling.model.options import TaskOptions, Throttle
 from quorate.scheduling.model.task import Retry, Task, TaskId
-from quorate.scheduling.policy.priority import MAX_OVERTAKE_MS
 from tests.consensus.fsm.harness import LogHarness, check_invariants, copy_of, id_of, new
 
 SPACES = "abc"
@@ -102,7 +101,7 @@ def test_fair_share_matches_reference_model(steps: list[Any], weights: dict[str,
             number += 1
             _, namespace, queue, priority = step
             log.submit(new(number, namespace=namespace, queue=queue, priority=priority))
-            model.add(namespace, queue, (log.wall_ms - priority * 10_000, number))
+            model.add(namespace, queue, (-priority, number))
         elif step[0] == "restore":
             log.machine = copy_of(log.machine)
         else:
@@ -119,7 +118,7 @@ def test_fair_share_matches_reference_model(steps: list[Any], weights: dict[str,
 
 
 @given(st.lists(st.tuples(st.integers(-100, 100), st.integers(0, 400_000)), max_size=30), st.data())
-def test_queue_is_ordered_by_ready_time_and_priority(requests: list[tuple[int, int]], data: st.DataObject) -> None:
+def test_queue_is_ordered_by_priority_and_then_by_age(requests: list[tuple[int, int]], data: st.DataObject) -> None:
     log = LogHarness()
     open_peer(log)
     rows = {}
@@ -131,7 +130,7 @@ def test_queue_is_ordered_by_ready_time_and_priority(requests: list[tuple[int, i
         number = data.draw(st.sampled_from(sorted(rows)))
         rows[number][1] = data.draw(st.integers(-100, 100))
         log.done(SetPriority(id_of(number), rows[number][1]))
-    expected = sorted(rows, key=lambda number: (rows[number][0] - rows[number][1] * 10_000, number))
+    expected = sorted(rows, key=lambda number: (-rows[number][1], number))
     assert head(log.machine) == [id_of(number) for number in expected]
 
 
@@ -242,21 +241,77 @@ def test_task_that_failed_once_is_queued_behind_slightly_newer_task() -> None:
     check_invariants(log.machine)
 
 
-@given(st.lists(st.integers(-100, 100), min_size=2, max_size=8), st.integers(0, 1 << 32))
-def test_low_priority_task_is_overtaken_only_for_bounded_time(priorities: list[int], later_ms: int) -> None:
+DAYS_MS = 3 * 24 * 3600 * 1000
+GATE = TaskOptions(throttle=Throttle("gate", running=1))
+
+
+def run_first(log: LogHarness) -> Task:
+    (task,) = log.machine.ready_for(log.machine.sessions["a"], 1)
+    log.run(next(number for number in range(1, 2_000) if id_of(number) == task.id))
+    return task
+
+
+@pytest.mark.parametrize("options", [None, GATE], ids=["plain", "throttled"])
+@pytest.mark.parametrize(("low", "high"), [(0, 100), (0, 1), (-100, 0), (99, 100)])
+def test_higher_priority_overtakes_backlog_that_is_days_old(low: int, high: int, options: TaskOptions | None) -> None:
     log = LogHarness()
     open_peer(log)
-    log.submit(new(1, priority=-100))
-    log.elapsed += MAX_OVERTAKE_MS + later_ms
-    for number, priority in enumerate(priorities, start=2):
-        log.submit(new(number, priority=priority, deadline_ms=log.wall_ms))
-    assert head(log.machine)[0] == id_of(1)
+    log.submit(*[new(number, priority=low, options=options) for number in range(1, 200)])
+    log.wait(DAYS_MS)
+    log.submit(new(500, priority=high, options=options))
+    assert head(log.machine, 1) == [id_of(500)]
+
+
+def test_retry_of_higher_priority_overtakes_old_backlog() -> None:
+    log = LogHarness()
+    open_peer(log)
+    log.submit(new(1), new(2, priority=1, retry=Retry(max=1)))
+    log.claim(2)
+    log.fail(2, retry_ms=DAYS_MS)
+    log.wait(DAYS_MS + 1)
+    assert head(log.machine) == [id_of(2), id_of(1)]
+
+
+@pytest.mark.parametrize("obstacle", ["none", "throttle", "other queues", "paused handler"])
+def test_lower_priorities_get_a_share_of_a_continuous_stream_oldest_first(obstacle: str) -> None:
+    log = LogHarness()
+    open_peer(log, handlers=("h", "g"))
+    options = GATE if obstacle == "throttle" else None
+    if obstacle == "paused handler":
+        log.done(Pause("handler", "g"))
+        log.submit(*[new(number, handler="g") for number in range(1_000, 1_100)])
+    if obstacle == "other queues":
+        log.submit(*[new(number, queue="other") for number in range(1_000, 1_400)])
+    log.submit(*[new(number, priority=-100 if number % 2 else 5, options=options) for number in range(1, 60)])
+    log.wait(6_000)
+    started = []
+    for number in range(100, 400):
+        log.submit(new(number, priority=100, options=options))
+        task = run_first(log)
+        started += [task] if task.queue == "default" else []
+        if number == 250:
+            log.machine = copy_of(log.machine)
+    low = [task.id for task in started if task.priority < 100]
+    assert 0.05 < len(low) / len(started) < 0.15
+    assert low == [id_of(number) for number in range(1, len(low) + 1)]
+    check_invariants(log.machine)
+
+
+def test_burst_of_tasks_starts_in_strict_priority_order() -> None:
+    log = LogHarness()
+    open_peer(log)
+    log.submit(*[new(number, priority=number) for number in range(1, 60)])
+    assert [run_first(log).priority for _ in range(59)] == list(range(59, 0, -1))
 
 
 def test_queue_position_computed_by_priority_policy_overrides_numeric_task_priority() -> None:
     log = LogHarness()
     open_peer(log)
-    log.submit(new(1, priority=100), new(2, options=TaskOptions(priority_offset_ms=2_000_000)), new(3))
+    log.submit(
+        new(1, priority=100, options=TaskOptions(priority_offset_ms=1_000)),
+        new(2, options=TaskOptions(priority_offset_ms=2_000)),
+        new(3),
+    )
     assert head(log.machine) == [id_of(number) for number in (2, 1, 3)]
     log.done(SetPriority(id_of(2), 0, -5))
     assert head(log.machine) == [id_of(number) for number in (1, 3, 2)]

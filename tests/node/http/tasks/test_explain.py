@@ -114,7 +114,7 @@ async def test_explains_queue_position(site: Site) -> None:
     assert (data["position"]["ahead"], data["position"]["priority"], data["position"]["priority_offset_s"]) == (
         2,
         -5,
-        -50.0,
+        0,
     )
     assert "2 tasks are ahead of it in queue default of namespace default" in data["explanation"]
     data = await explain(site, high)
