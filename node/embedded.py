@@ -5,6 +5,7 @@ handlers, event loop policy and garbage collector unchanged.
 """
 
 import asyncio
+import contextvars
 import threading
 from collections.abc import Iterable
 from os import PathLike
@@ -194,7 +195,10 @@ class Peer:
     # --- In a background thread ---
 
     def __enter__(self) -> "Peer":
-        self._thread = threading.Thread(target=self._run, name=f"quorate-{self.id}", daemon=True)
+        # Handlers start from the context variables that the application has set so far.
+        self._thread = threading.Thread(
+            target=contextvars.copy_context().run, args=(self._run,), name=f"quorate-{self.id}", daemon=True
+        )
         self._thread.start()
         self._started.wait()
         if self._failure is not None:

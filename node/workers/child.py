@@ -178,6 +178,7 @@ def main(socket_fd: int, memory_fd: int) -> None:
         # An application may configure logging when it is imported or in a start hook.
         configure_worker_logging(init.settings.logging)
         runner.start()
+        runner.startup_threads = frozenset(threading.enumerate())
         capture_printed_lines(configure_worker_logging(init.settings.logging))
     except (HandlerModuleError, ValueError) as error:
         connection.send(WorkerFailed(str(error)), False)

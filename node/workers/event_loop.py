@@ -5,6 +5,7 @@ Invariant: the loop runs in a thread of its own until it is closed. Neither `Sys
 """
 
 import asyncio
+import contextvars
 import logging
 import threading
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
@@ -63,11 +64,13 @@ class HandlerLoop:
     def call_soon(self, callback: Callable[[], object]) -> None:
         self._ensure_started().call_soon_threadsafe(callback)
 
-    def spawn(self, function: Callable[[T], Coroutine[Any, Any, None]], argument: T) -> None:
-        """Run `function(argument)` as an asyncio task."""
+    def spawn(
+        self, function: Callable[[T], Coroutine[Any, Any, None]], argument: T, variables: contextvars.Context
+    ) -> None:
+        """Run `function(argument)` as an asyncio task with the given context variables."""
 
         def create_task() -> None:
-            task = asyncio.create_task(function(argument))
+            task = asyncio.create_task(function(argument), context=variables)
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
 

@@ -4,6 +4,7 @@ The same class runs in a worker process and, for an embedded peer, in the applic
 
 Invariants:
 - Every `RunAttempt` is answered by exactly one `AttemptFinished`.
+- Every attempt starts from its own copy of the context variables that the imports and the start hooks have set.
 - An attempt learns of an expired lease from this host's clock, without a message from the peer.
 - A thread or asyncio task that a handler starts inherits its context, but may serve other attempts. What it logs
   reaches the attempt's log only while the attempt runs, and only if the process has seen no other namespace.
@@ -25,10 +26,11 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from quorate.callers import TASK_FINDERS
 from quorate.consensus.protocol.commands import Refused, Unknown
 from quorate.consensus.protocol.handler_rpc import RPC_TIMEOUT_S, RpcRequest, RpcResponse
 from quorate.consensus.protocol.telemetry import LineLevel, Progress
-from quorate.node.handlers.context import Context, set_current
+from quorate.node.handlers.context import Context, current_or_none, set_current
 from quorate.node.handlers.registry import HandlerModuleError, HandlerRegistry
 from quorate.node.handlers.signals import LeaseSignal
 from quorate.node.task_logs.files import OFFLINE, LogId, LogWriter
@@ -54,6 +56,7 @@ from quorate.node.workers.ipc import (
 )
 from quorate.node.workers.shared_state import SharedState
 from quorate.node.workers.thread_pool import ThreadPool
+from quorate.node.workers.variables import capture_variables, copy_variables
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.hooks import Hook, OutboxDelivery
 from quorate.scheduling.model.task import Attempt, Failed, Returned, TaskError, TaskId
@@ -159,6 +162,9 @@ class AttemptRunner:
         self._requests: dict[int, Future[RpcResponse]] = {}
         self._request_numbers = itertools.count()
         self._unsent_progress: dict[tuple[TaskId, int], Progress] = {}
+        self._variables = contextvars.Context()
+        self.startup_threads: frozenset[threading.Thread] | None = None
+        """If the worker has its own process, the threads that no handler has started."""
         self._stopped = threading.Event()
         self._deliveries: queue.Queue[OutboxDelivery | None] = queue.Queue(maxsize=DELIVERIES_MAX + 1)
         """Outbox deliveries that wait for their hooks. None follows the last one, and always has room."""
@@ -177,6 +183,8 @@ class AttemptRunner:
                 raise HandlerModuleError(
                     f"the start hook {hook.name} failed: {type(error).__name__}: {error}"
                 ) from error
+        self._variables = copy_variables()
+        TASK_FINDERS.append(self._find_calling_task)
         threading.Thread(target=self._monitor, name="quorate-monitor", daemon=True).start()
 
     def serve(self) -> None:
@@ -195,11 +203,21 @@ class AttemptRunner:
             except (Exception, SystemExit):
                 log.exception("The stop hook %s failed", hook.name)
         self._loop.close()
+        TASK_FINDERS.remove(self._find_calling_task)
 
     def _run_hook(self, hook: Hook, *args: object) -> None:
         result = hook(*args)
         if inspect.isawaitable(result):
-            self._loop.run(result)
+            for variable, value in self._loop.run(capture_variables(result)).items():
+                variable.set(value)
+
+    def _find_calling_task(self) -> str:
+        if (context := current_or_none()) is not None and context.recorder is not None:
+            return context.task
+        if self.startup_threads is None or threading.current_thread() in self.startup_threads:
+            return ""
+        # A handler's thread does not inherit its context. Any running task identifies the cluster equally well.
+        return next((active.attempt.task for active in list(self._active.values())), "")
 
     # --- Messages from the peer ---
 
@@ -248,7 +266,7 @@ class AttemptRunner:
         active = self._active[slot] = ActiveAttempt(slot, attempt, handler, context, channel)
         if handler.is_async:
             self._async_slots.add(slot)
-            self._loop.spawn(self._run_async, active)
+            self._loop.spawn(self._run_async, active, copy_variables(self._variables))
         else:
             self._threads.put(active, attempt.priority)
 
@@ -260,8 +278,7 @@ class AttemptRunner:
             return
         channel.thread = threading.get_ident()
         cpu_s = time.thread_time()
-        # Context variables that a handler sets must not be visible to the next attempt on this thread.
-        outcome = contextvars.copy_context().run(
+        outcome = copy_variables(self._variables).run(
             invoke_handler,
             handler,
             attempt,

@@ -46,6 +46,7 @@ from quorate.node.workers.ipc import (
 from quorate.node.workers.output import capture_log_records, copy_printed_lines, install_record_factory
 from quorate.node.workers.runner import AttemptRunner
 from quorate.node.workers.shared_state import SLOTS, SharedState, create_memory_file
+from quorate.node.workers.variables import copy_variables
 from quorate.scheduling.model.task import Attempt, TaskId
 from quorate.streams import child_output
 
@@ -380,7 +381,9 @@ class LocalWorker(Worker):
         """The context of calls into the peer. With a handler's context, the peer would log as part of its task."""
         self._drain_scheduled = False
         self._exited = False
-        threading.Thread(target=self._serve, args=(load, settings), name="quorate-hooks", daemon=True).start()
+        threading.Thread(
+            target=copy_variables().run, args=(self._serve, load, settings), name="quorate-hooks", daemon=True
+        ).start()
 
     def sample(self, now: float, elapsed_s: float) -> None:
         """Do nothing, because the peer can neither replace this worker nor add another."""

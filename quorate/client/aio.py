@@ -123,6 +123,7 @@ class AsyncSubmitter:
             TaskFailedError: The task whose result is due next failed.
             TaskCancelledError: The task whose result is due next was cancelled.
         """
+        await self._client._core.deadlock_guard.check()
         tasks = (build_task_request(handler, (item,), {}, self._options) for item in items)
         for handle in await self._client._submit(tasks, is_atomic=False):
             yield await handle.result()

@@ -27,6 +27,7 @@ from quorate.client.protocol.tasks import encode_tasks, ensure_key, resolve_refs
 from quorate.client.read_ahead import ReadAhead, ResultSlot
 from quorate.client.sessions.session import SessionPool
 from quorate.client.transport.backend import Backend
+from quorate.client.transport.deadlocks import DeadlockGuard
 from quorate.client.transport.http import LONG_POLL_S, REOPEN_PAUSE_S, HttpTransport
 from quorate.client.transport.waiter import MAX_STREAMS, TaskWaiter, WaitOutcome
 from quorate.errors import OutcomeUnknownError, QuorateError, RequestRejectedError
@@ -71,8 +72,9 @@ class ClientCore:
 
     def _reset(self) -> None:
         self.pid = os.getpid()
-        self._waiters = defaultdict[str, TaskWaiter](partial(TaskWaiter, self.transport))
-        """One waiter for each shard, by tag."""
+        self._waiters: dict[tuple[str, bool], TaskWaiter] = {}
+        """The waiters by the tag of their shard and by whether they serve handlers."""
+        self.deadlock_guard = DeadlockGuard(self.transport)
         self._read_ahead = ReadAhead(self.transport)
         self.sessions = SessionPool(self.transport)
         self._direct_waits = 0
@@ -225,6 +227,7 @@ class ClientCore:
 
     async def submit_and_poll(self, prepared: PreparedTasks) -> TaskInfo:
         """Submit one task, and wait for it for the duration of one long poll in the same HTTP request."""
+        await self.deadlock_guard.check()
         headers = {"Prefer": f"wait={format_seconds(LONG_POLL_S)}"}
         body, namespace = prepared.bodies[0], namespace_of(prepared.tasks[0])
         return await self.transport.call(
@@ -237,12 +240,12 @@ class ClientCore:
         If the task has a `slot`, its result may already have arrived, or arrive in a batch with later ones.
 
         Returns:
-            The finished task, or None at once if too many callers are doing this. They should use `watch` instead.
+            The finished task, or None at once for a handler or if too many callers are doing this. They use `watch`.
 
         Raises:
             TimeoutError: The task did not finish in time.
         """
-        if self._direct_waits >= MAX_STREAMS:
+        if self._direct_waits >= MAX_STREAMS or self.deadlock_guard.detect_handler():
             return None
         self._direct_waits += 1
         try:
@@ -263,7 +266,11 @@ class ClientCore:
 
     def waiter_for(self, task: str) -> TaskWaiter:
         """Return the waiter of a task's shard. No poll spans shards, so an unreachable shard delays no other."""
-        return self._waiters[tag_of(task)]
+        in_handler = self.deadlock_guard.detect_handler()
+        key = tag_of(task), in_handler
+        if key not in self._waiters:
+            self._waiters[key] = TaskWaiter(self.transport, self.deadlock_guard if in_handler else None)
+        return self._waiters[key]
 
     def watch(self, futures: Sequence[tuple[str, AnyFuture]]) -> None:
         """Start polling for the given tasks, and resolve each task's future when it finishes or when polling fails."""

@@ -119,6 +119,7 @@ class Submitter:
             An iterator over the results, in input order. It raises `TaskFailedError` or `TaskCancelledError` when it
             reaches an unsuccessful task.
         """
+        self._client._runner.run(lambda core: core.deadlock_guard.check())
         tasks = (build_task_request(handler, (item,), {}, self._options) for item in items)
         return iter_results(self._client._runner, self._client._submit(tasks, is_atomic=False))
 

@@ -633,7 +633,7 @@ class Cluster(SimulatedClient):
 
     def _make_workers(self, host: SimHost, done: AttemptCallback, observer: WorkObserver) -> WorkerPort:
         entropy = self._world.stream(f"work {host.id} {host.boot_id}")
-        workers = LockstepWorkers(self._world, host, self._registry, done, observer, entropy)
+        workers = LockstepWorkers(self._world, host, self._registry, done, observer, entropy, self._hooks.variables)
         self._workers.append(workers)
         return workers
 

@@ -7,6 +7,7 @@ hook runs once per cluster, not once per peer. Hooks run on the test's thread an
 import asyncio
 from contextlib import ExitStack
 
+from quorate.node.workers.variables import copy_variables
 from quorate.scheduling.model.hooks import Hook, Hooks
 from quorate.testing.process_loop import switch_loop
 
@@ -14,6 +15,8 @@ from quorate.testing.process_loop import switch_loop
 class HookRunner:
     def __init__(self, hooks: Hooks) -> None:
         self._hooks = hooks
+        self.variables = copy_variables()
+        """The context variables of the hooks, which each attempt copies. What the test sets later is not included."""
         self._started = 0
         """The number of start hooks that have returned."""
         self._is_running = False
@@ -36,11 +39,11 @@ class HookRunner:
 
     def _call(self, hook: Hook) -> None:
         if not hook.is_async:
-            hook()
+            self.variables.run(hook)
             return
         self._runner = self._runner or asyncio.Runner(loop_factory=asyncio.new_event_loop)
         with switch_loop(None):
-            self._runner.run(hook())
+            self._runner.run(hook(), context=self.variables)
 
     def _close_loop(self) -> None:
         runner, self._runner = self._runner, None

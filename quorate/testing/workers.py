@@ -7,6 +7,7 @@ Invariants:
 - The handlers of a frozen peer are suspended, and those of a killed peer are stopped with `PeerDied`.
 """
 
+import contextvars
 from collections.abc import Callable
 
 from quorate.consensus.protocol import commands
@@ -19,6 +20,7 @@ from quorate.netsim.world.workers import SLOTS, WorkObserver
 from quorate.netsim.world.world import AttemptCallback, World
 from quorate.node.handlers.registry import HandlerRegistry
 from quorate.node.workers.invocation import invoke_handler
+from quorate.node.workers.variables import copy_variables
 from quorate.scheduling.model.task import Attempt, AttemptOutcome, Failed, Returned, TaskError, TaskId
 from quorate.testing.attempt import VirtualAttempt
 
@@ -40,6 +42,7 @@ class LockstepWorkers:
         done: AttemptCallback,
         observer: WorkObserver,
         entropy: Entropy,
+        variables: contextvars.Context,
     ) -> None:
         self.runs: dict[tuple[TaskId, int], VirtualAttempt] = {}
         """Attempts whose threads may still be running, even if an outcome such as a timeout was already reported."""
@@ -52,6 +55,7 @@ class LockstepWorkers:
         self._done = done
         self._observer = observer
         self._entropy = entropy
+        self._variables = variables
 
     @property
     def is_over(self) -> bool:
@@ -127,7 +131,9 @@ class LockstepWorkers:
         run.context.started_at = run.clock.monotonic()
         run.context.hooks = self._registry.hooks
         run.context.find_handler = self._registry.get
-        run.outcome = invoke_handler(handler, run.attempt, run.context, RESULT_MAX_BYTES)
+        run.outcome = copy_variables(self._variables).run(
+            invoke_handler, handler, run.attempt, run.context, RESULT_MAX_BYTES
+        )
 
     def _finish(self, run: VirtualAttempt, outcome: AttemptOutcome) -> None:
         self.runs.pop((run.attempt.task, run.attempt.fence), None)

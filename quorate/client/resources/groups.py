@@ -27,6 +27,7 @@ from quorate.client.protocol.groups import (
 from quorate.client.protocol.messages import build_request, format_seconds, namespace_of
 from quorate.client.protocol.responses import task_result
 from quorate.client.protocol.tasks import ensure_key
+from quorate.client.transport.deadlocks import WaitInHandlerError
 from quorate.client.transport.http import LONG_POLL_S
 from quorate.client.transport.streams import AsyncStream, collect
 from quorate.conversion.converter import Converter
@@ -70,11 +71,15 @@ class AsyncGroupHandle(AsyncResource):
         """
         timeout = to_seconds(timeout)
         deadline = self._backend.deadline_after(timeout)
+        guard = self._core.deadlock_guard
+        may_wait = not (guard.detect_handler() and await guard.is_own_cluster())
         while True:
-            wait_s = max(0.0, min(LONG_POLL_S, deadline - self._backend.now()))
+            wait_s = max(0.0, min(LONG_POLL_S if may_wait else 0.0, deadline - self._backend.now()))
             info = await AsyncGroups(self._core).get(self.id, wait_s)
             if info.has_ended or info.phase == "parked":
                 return info
+            if not may_wait:
+                raise WaitInHandlerError
             if self._backend.now() >= deadline:
                 raise TimeoutError(f"group {self.id} did not finish within {timeout} s; it is {info.phase}")
 

@@ -14,6 +14,7 @@ from quorate.api.tasks import TaskInfo, WaitRequest
 from quorate.client.protocol.messages import build_request
 from quorate.client.protocol.responses import decode_wait_line
 from quorate.client.transport.backend import BackgroundTask
+from quorate.client.transport.deadlocks import DeadlockGuard, WaitInHandlerError
 from quorate.client.transport.http import LONG_POLL_S, HttpTransport
 from quorate.errors import ConnectError, QuorateError
 
@@ -40,9 +41,13 @@ class CompletionListener(Protocol):
 
 
 class TaskWaiter:
-    """Notifies listeners when their tasks, which must belong to one shard, finish. Not thread-safe."""
+    """Notifies listeners when their tasks, which must belong to one shard, finish. Not thread-safe.
 
-    def __init__(self, transport: HttpTransport) -> None:
+    A waiter with a `guard` serves handlers. On their own cluster, it reports only the tasks that have already finished.
+    """
+
+    def __init__(self, transport: HttpTransport, guard: DeadlockGuard | None = None) -> None:
+        self._guard = guard
         self._transport = transport
         self._listeners: dict[str, list[CompletionListener]] = {}
         self._pending: list[str] = []
@@ -98,12 +103,16 @@ class TaskWaiter:
             if not ids:
                 return
             before = len(ids)
-            body = WaitRequest(list(ids), LONG_POLL_S)
-            request = build_request(tasks_api.WAIT, body=body, wait_s=LONG_POLL_S, identifier=body.ids[0])
             try:
+                wait_s = 0 if self._guard is not None and await self._guard.is_own_cluster() else LONG_POLL_S
+                body = WaitRequest(list(ids), wait_s)
+                request = build_request(tasks_api.WAIT, body=body, wait_s=wait_s, identifier=body.ids[0])
                 await self._transport.long_poll(request, on_lines)
             except QuorateError as error:
                 self._fail(ids, error)
+                return
+            if not wait_s:
+                self._fail(ids, WaitInHandlerError())
                 return
             if len(ids) == before:
                 await self._transport.backend.sleep(NO_PROGRESS_PAUSE_S)

@@ -1,12 +1,14 @@
 """Tests for worker hooks in a simulated cluster."""
 
 import asyncio
+import contextvars
 from collections.abc import Iterator
 
 import pytest
 
 import quorate
 from quorate.testing import Cluster
+from tests.live import context_handlers
 
 
 def test_hooks_run_once_before_first_and_after_last_attempt() -> None:
@@ -90,3 +92,15 @@ def test_attempt_middleware_wraps_handlers_in_virtual_time(cluster: Cluster) -> 
     cluster.run("builtin.sleep", seconds=5)
     cluster.run(sleep)
     assert durations == {"builtin.sleep": 5, "t.async_sleep": 7}
+
+
+def test_every_attempt_starts_from_the_context_variables_of_the_startup() -> None:
+    def run_test() -> None:
+        context_handlers.configure()
+        with Cluster() as cluster:
+            cluster.register(context_handlers)
+            context_handlers.REGION.set("set by the caller")
+            for handler in context_handlers.READERS * 2:
+                assert cluster.submit(handler).result() == context_handlers.EXPECTED_VARIABLES
+
+    contextvars.Context().run(run_test)
