@@ -21,7 +21,6 @@ from quorate.api.endpoint import JSON, PROBLEM_TYPE_PREFIX
 from quorate.api.shards import FORWARDED_HEADER, LEADER_HEADER, PRINCIPAL_HEADER, SHARD_HEADER
 from quorate.api.types import ProblemInfo
 from quorate.consensus.protocol.revocations import Certificate
-from quorate.http_wire import ResponseParser
 from quorate.node.admission.errors import ProblemError
 from quorate.node.http.overload import SMALL_BODY_BYTES
 from quorate.node.http.request import MAX_TIMEOUT_S, MIN_TIMEOUT_S, HttpRequest
@@ -34,6 +33,7 @@ from quorate.node.http.shards.connections import (
     ShardConnection,
 )
 from quorate.node.http.shards.credentials import KEY_HEADER, Assertion, PeerKeys
+from quorate.node.http.shards.wire import ResponseParser
 from quorate.node.system.open_files import open_file_limit
 from quorate.tls_errors import REMOTE_CLOCK_HINT
 

@@ -15,7 +15,7 @@ from collections.abc import Callable, Mapping
 from typing import Final, cast
 from urllib.parse import urlsplit
 
-from quorate.http_wire import ResponseParser, encode_request
+from quorate.node.http.shards.wire import ResponseParser, encode_request
 from quorate.tls_errors import REMOTE_CLOCK_HINT, explain_validity_error_async
 
 CONNECT_TIMEOUT_S: Final = 1.0

@@ -16,14 +16,16 @@ import socket
 import threading
 import types
 from collections import defaultdict, deque
-from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterable, Mapping, Sequence
 from functools import partial
-from typing import Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from quorate.client.protocol.messages import ClientRequest
 from quorate.client.protocol.settings import ConnectionSettings
 from quorate.client.transport.backend import MAX_CONNECTIONS, Backend, BackgroundTask, ResponseStream, Signal
-from quorate.client.transport.connections import Connection, ConnectionPool
+
+if TYPE_CHECKING:
+    from quorate.client.transport.connections import Exchange
 
 T = TypeVar("T")
 
@@ -47,8 +49,8 @@ class _Task:
         self.is_cancelled = False
         self.is_helper = False
         """Whether the task shares the work of a `gather` call, which cancels it and can also finish without it."""
-        self.connection: Connection | None = None
-        """The connection on which the task is blocked."""
+        self.exchange: Exchange | None = None
+        """The HTTP exchange on which the task is blocked."""
         self.wakeup: threading.Lock | None = None
         """The lock on which the task is blocked."""
         self.callbacks: deque[Callable[[], None]] = deque()
@@ -61,8 +63,8 @@ class _Task:
     def cancel(self) -> None:
         self.is_cancelled = True
         self.wake()
-        if self.connection is not None:
-            self.connection.interrupt()
+        if self.exchange is not None:
+            self.exchange.interrupt()
 
 
 @types.coroutine
@@ -74,7 +76,9 @@ class BlockingBackend(Backend):
     """Runs a client in the threads that call it."""
 
     def __init__(self, settings: ConnectionSettings) -> None:
-        self._connections = ConnectionPool(settings)
+        from quorate.client.transport.connections import ConnectionPools  # only a program with a client needs urllib3
+
+        self._connections = ConnectionPools(settings)
         self._current = _Task()
         """The task of the thread that holds the lock."""
         self._reset()
@@ -176,24 +180,24 @@ class BlockingBackend(Backend):
 
     async def open(self, endpoint: str, request: ClientRequest) -> ResponseStream:
         async with contextlib.nullcontext() if request.wait_s else self._request_slots[request.shard]:
-            response = _Response(self, self._connections.acquire(endpoint))
+            response = _Response(self, self._connections.begin(endpoint))
             try:
-                await self._use(response.connection, partial(response.connection.send, request))
+                await self._use(response.exchange, partial(response.exchange.send, request))
             except BaseException:
                 response.close()
                 raise
             return response
 
-    async def _use(self, connection: Connection, operation: Callable[[float], T]) -> T:
+    async def _use(self, exchange: "Exchange", operation: Callable[[float], T]) -> T:
         """Run a blocking operation with the task's deadline, in a way that cancellation can interrupt."""
         task = self._current
-        task.connection = connection
+        task.exchange = exchange
         if self.is_closed or task.is_cancelled:
-            connection.interrupt()
+            exchange.interrupt()
         try:
             return await _block(partial(operation, task.deadline))
         finally:
-            task.connection = None
+            task.exchange = None
 
     async def resolve(self, host: str) -> set[str]:
         found = await _block(partial(socket.getaddrinfo, host, None, type=socket.SOCK_STREAM))
@@ -277,27 +281,25 @@ class BlockingBackend(Backend):
 
 
 class _Response:
-    def __init__(self, backend: BlockingBackend, connection: Connection) -> None:
+    def __init__(self, backend: BlockingBackend, exchange: "Exchange") -> None:
         self._backend = backend
-        self.connection = connection
+        self.exchange = exchange
 
     @property
     def status(self) -> int:
-        return self.connection.status
+        return self.exchange.status
 
     @property
-    def headers(self) -> dict[str, str]:
-        return self.connection.headers
+    def headers(self) -> Mapping[str, str]:
+        return self.exchange.headers
 
     async def read(self) -> bytes:
-        connection = self.connection
-        buffered = connection.read_buffered()
-        return await self._backend._use(connection, connection.read) if buffered is None else buffered
+        return b"" if self.exchange.is_complete else await self._backend._use(self.exchange, self.exchange.read)
 
     def close(self) -> None:
         # The garbage collector may finalize an abandoned stream in any thread.
         with self._backend._lock:
-            self._backend._connections.release(self.connection)
+            self._backend._connections.end(self.exchange)
 
 
 class _Timeout:

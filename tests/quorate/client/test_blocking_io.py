@@ -2,11 +2,13 @@
 
 import asyncio
 import contextlib
+import logging
 import signal
 import socket
 import subprocess
 import sys
 import threading
+import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any
@@ -15,8 +17,11 @@ import pytest
 
 import quorate
 from quorate import Client
+from quorate.api.endpoint import RetrySafety
+from quorate.client.protocol.messages import ClientRequest
 from quorate.client.protocol.settings import resolve_settings
-from quorate.client.transport import blocking_backend
+from quorate.client.transport import blocking_backend, connections
+from quorate.client.transport.backend import IDLE_CONNECTION_S
 from tests.polling import eventually
 from tests.quorate.fake_cluster import FakeCluster
 
@@ -43,11 +48,12 @@ def test_blocking_client_uses_neither_event_loop_nor_aiohttp(cluster: FakeCluste
     program = """
 import asyncio, sys, quorate
 asyncio.BaseEventLoop.__init__ = None
-quorate.standby, quorate.Executor
+quorate.standby, quorate.Executor, quorate.Client, quorate.task
+assert "urllib3" not in sys.modules
 with quorate.Client(sys.argv[1:]) as client:
     assert client.submit("builtin.echo", 1).result() == [1]
     assert list(client.map("builtin.echo", [1, 2])) == [[1], [2]]
-assert "aiohttp" not in sys.modules
+assert not {"aiohttp", "httptools", "uvloop"} & set(sys.modules)
 """
     subprocess.run([sys.executable, "-c", program, *cluster.endpoints], check=True, timeout=60)
 
@@ -60,7 +66,15 @@ async def test_blocking_client_works_inside_running_event_loop(cluster: FakeClus
     await asyncio.sleep(0)
 
 
-@pytest.mark.parametrize("start", [b"HTTP/1.1 200 OK\r\nX: ", b"HTTP/1.1 200 OK\r\nContent-Length: 9999999\r\n\r\n"])
+@pytest.mark.parametrize(
+    "start",
+    [
+        b"HTTP/1.1 200 OK\r\nX: ",
+        b"HTTP/1.1 200 OK\r\nContent-Length: 9999999\r\n\r\n",
+        b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1",
+        b"HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n",
+    ],
+)
 @pytest.mark.timeout(30)
 def test_timeout_applies_to_response_that_trickles_in(start: bytes) -> None:
     def trickle(connection: socket.socket) -> None:
@@ -80,6 +94,9 @@ def test_timeout_applies_to_response_that_trickles_in(start: bytes) -> None:
     "response",
     [
         b"HTTP",
+        b"HTTP/1.1 200 OK\r\n",
+        b"HTTP/1.1 103 Early Hints\r\n\r\n",
+        b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n0",
         b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nhalf",
         b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n4\r\nhalf\r\n",
     ],
@@ -126,6 +143,122 @@ def test_connection_is_reused_until_peer_closes_it() -> None:
         eventually(lambda: served == [2], within_s=5)
     with client, pytest.raises(quorate.ConnectError, match="cannot connect"):
         client.outbox.delete(3)
+
+
+def test_timeout_applies_to_request_that_is_read_slowly() -> None:
+    finished = threading.Event()
+
+    def sip(connection: socket.socket) -> None:
+        while not finished.wait(0.01):
+            connection.recv(1024)
+
+    with raw_server(sip) as endpoint, Client(endpoint, timeout=0.2) as client:
+        try:
+            with pytest.raises(quorate.OutcomeUnknownError, match="timed out"):
+                client.submit("builtin.echo", "x" * 20_000_000)
+        finally:
+            finished.set()
+
+
+def exchange_once(pools: connections.ConnectionPools, url: str, **headers: str) -> connections.Exchange:
+    """Send a request and read the whole response, without ending the exchange."""
+    exchange, deadline = pools.begin(url), time.monotonic() + 30
+    exchange.send(ClientRequest("GET", "/", RetrySafety.READ_ONLY, headers=headers), deadline)
+    while exchange.read(deadline):
+        pass
+    return exchange
+
+
+@contextlib.contextmanager
+def recorded_pools(response: bytes) -> Iterator[tuple[connections.ConnectionPools, str, list[list[bytes]]]]:
+    """Yield pools, the URL of a server that always sends `response`, and the requests on each of its connections."""
+    requests: list[list[bytes]] = []
+
+    def serve(connection: socket.socket) -> None:
+        requests.append([])
+        while request := connection.recv(65536):
+            requests[-1].append(request)
+            if not response:
+                return
+            connection.sendall(response)
+
+    with raw_server(serve) as address:
+        pools = connections.ConnectionPools(resolve_settings(address))
+        try:
+            yield pools, f"http://{address}", requests
+        finally:
+            pools.close()
+            for exchange in list(pools._exchanges):
+                pools.end(exchange)
+
+
+NO_CONTENT = b"HTTP/1.1 204 No Content\r\n\r\n"
+
+
+def test_request_without_response_is_not_repeated() -> None:
+    with recorded_pools(b"") as (pools, url, requests), pytest.raises(ConnectionError, match="was closed"):
+        exchange_once(pools, url)
+    assert list(map(len, requests)) == [1]
+
+
+@pytest.mark.parametrize("status", [307, 503])
+def test_redirect_and_retry_after_are_left_to_the_caller(status: int) -> None:
+    response = b"HTTP/1.1 %d X\r\nLocation: /other\r\nRetry-After: 0\r\nContent-Length: 0\r\n\r\n" % status
+    with recorded_pools(response) as (pools, url, requests):
+        assert exchange_once(pools, url).status == status
+    assert list(map(len, requests)) == [1]
+
+
+def test_late_interruption_does_not_affect_next_request_on_the_connection() -> None:
+    with recorded_pools(NO_CONTENT) as (pools, url, requests):
+        first = exchange_once(pools, url)
+        first.interrupt()
+        pools.end(first)
+        assert exchange_once(pools, url).status == 204
+    assert list(map(len, requests)) == [2]
+
+
+def test_connection_is_not_reused_shortly_before_the_peer_would_close_it() -> None:
+    with recorded_pools(NO_CONTENT) as (pools, url, requests):
+        first = exchange_once(pools, url)
+        pools.end(first)
+        idle: Any = first._pool.pool
+        idle._idle[0].idle_since -= IDLE_CONNECTION_S
+        exchange_once(pools, url)
+    assert list(map(len, requests)) == [1, 1]
+
+
+def test_header_is_sent_as_utf8_and_cannot_contain_a_line_break() -> None:
+    with recorded_pools(NO_CONTENT) as (pools, url, requests):
+        with pytest.raises(ValueError, match="Name header contains a line break"):
+            exchange_once(pools, url, Name="a\r\n b")
+        exchange_once(pools, url, Name="€")
+    assert "Name: €\r\n".encode() in requests[0][0]
+
+
+def test_concurrent_requests_are_not_logged(client: Client, caplog: pytest.LogCaptureFixture) -> None:
+    """A log handler may submit tasks, and urllib3 warns if its pool is too small."""
+    with caplog.at_level(logging.DEBUG, "urllib3"), ThreadPoolExecutor(32) as threads:
+        assert list(threads.map(lambda n: client.run("builtin.echo", n), range(64))) == [[n] for n in range(64)]
+    assert not [record for record in caplog.records if record.name.startswith("urllib3")]
+
+
+def test_client_works_with_sentry_instrumentation(cluster: FakeCluster) -> None:
+    program = """
+import sys, quorate, sentry_sdk
+from sentry_sdk.integrations.stdlib import StdlibIntegration
+crumbs = []
+sentry_sdk.init(
+    default_integrations=False,
+    integrations=[StdlibIntegration()],
+    traces_sample_rate=1.0,
+    before_breadcrumb=lambda crumb, hint: crumbs.append(crumb),
+)
+with quorate.Client(sys.argv[1:]) as client:
+    assert list(client.map("builtin.echo", [1, 2])) == [[1], [2]]
+assert any("/v1/tasks" in str(crumb) for crumb in crumbs), crumbs
+"""
+    subprocess.run([sys.executable, "-c", program, *cluster.endpoints], check=True, timeout=60)
 
 
 def test_ctrl_c_interrupts_request_and_leaves_client_usable(cluster: FakeCluster, client: Client) -> None:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from quorate.http_wire import MAX_HEAD_BYTES, ResponseParser, encode_request
+from quorate.node.http.shards.wire import MAX_HEAD_BYTES, ResponseParser, encode_request
 
 OK = b"HTTP/1.1 200 OK\r\n"
 

@@ -1,4 +1,4 @@
-"""Encode HTTP/1.1 requests and parse responses (RFC 9112), for the blocking client and for requests between shards.
+"""Encode HTTP/1.1 requests and parse responses (RFC 9112) for requests between shards.
 
 httptools does the parsing.
 """
