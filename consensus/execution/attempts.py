@@ -121,12 +121,12 @@ def build_attempt(machine: StateMachine, task: Task, fence: int, now: float) -> 
 
 
 def _find_producers(machine: StateMachine, task: Task) -> dict[TaskId, tuple[str, str]]:
-    records = (tombstone.record for tombstone in map(machine.tombstones.get, task.after) if tombstone is not None)
-    return {
-        record.id: (record.handler, "" if record.runtime is None else record.runtime.version)
-        for record in records
-        if record is not None
-    }
+    producers = {}
+    for tombstone in filter(None, map(machine.tombstones.get, task.after)):
+        record = tombstone.record
+        if producer := tombstone.producer if record is None else record.producer:
+            producers[tombstone.id] = producer
+    return producers
 
 
 def _failure_handled_by(task: Task) -> TaskError | None:

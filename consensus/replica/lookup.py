@@ -108,7 +108,7 @@ def look_up_ended(replica: Replica, dependencies: Sequence[TaskId]) -> tuple[tup
         if ended is None:
             missing = missing or dependency
         else:
-            found[dependency] = FinishedDependency(dependency, ended.state, ended.result)
+            found[dependency] = FinishedDependency(dependency, ended.state, ended.result, ended.producer)
     return tuple(found.values()), missing
 
 

@@ -17,7 +17,8 @@ import msgspec
 from msgspec import UNSET
 
 from quorate.api.tasks import FailureHandlerRequest, PartitionRequest, TaskRequest
-from quorate.conversion.plain import round_numbers
+from quorate.conversion.plain import ConversionError, round_numbers
+from quorate.conversion.untyped import TAG_BYTES, check_tags
 from quorate.node.admission.decode import MAX_DEPTH, check_depth
 from quorate.node.admission.defaults import (
     NO_DEFAULTS,
@@ -441,6 +442,8 @@ def _encode_args(args: Any, field: str, after: frozenset[str], refs: Mapping[str
         )
     if _count_brackets(encoded) > MAX_DEPTH:
         check_depth(args, MAX_DEPTH, field)
+    if TAG_BYTES in encoded:
+        _check_tags(args, field)
     if RESULT_BYTES not in encoded:
         return encoded
     resolved = _encode(_resolve_result_refs(args, field, after, refs))
@@ -453,6 +456,14 @@ def _encode_args(args: Any, field: str, after: frozenset[str], refs: Mapping[str
             ),
         )
     return resolved
+
+
+def _check_tags(args: Any, field: str) -> None:
+    for step, value in args.items() if isinstance(args, dict) else enumerate(args):
+        try:
+            check_tags(value)
+        except ConversionError as error:
+            raise invalid_field(field + error.inside(step).path, error.problem) from None
 
 
 def _count_brackets(encoded: bytes) -> int:

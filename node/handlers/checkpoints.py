@@ -9,6 +9,7 @@ from typing import Any
 
 import msgspec
 
+from quorate.conversion.untyped import decode_untyped
 from quorate.scheduling.model.effects import SavedCheckpoint, checksum_of
 
 CheckpointValidator = Callable[[Any], bool]
@@ -29,7 +30,7 @@ def latest_valid_checkpoint(
         if checksum_of(checkpoint.state) != checkpoint.checksum:
             reject(checkpoint.number, "checksum")
             continue
-        state = msgspec.json.decode(checkpoint.state)
+        state = decode_untyped(msgspec.json.decode(checkpoint.state))
         if check is None or check(state):
             return ValidCheckpoint(checkpoint.number, state)
         reject(checkpoint.number, f"rejected by {getattr(check, '__qualname__', 'the validator')}")

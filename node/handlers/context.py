@@ -22,6 +22,7 @@ from quorate.consensus.protocol.ports import Clock
 from quorate.consensus.protocol.rejections import expand_message
 from quorate.consensus.protocol.telemetry import MAX_PROGRESS, MAX_PROGRESS_MESSAGE_CHARS, LineLevel, Progress
 from quorate.conversion.durations import Duration, to_seconds
+from quorate.conversion.untyped import decode_untyped
 from quorate.errors import QuorateError
 from quorate.node.handlers.barriers import build_barrier_arrival, build_latch_arrival
 from quorate.node.handlers.checkpoints import CheckpointValidator, latest_valid_checkpoint
@@ -325,9 +326,11 @@ class Context:
 
     @property
     def results(self) -> Mapping[TaskId, Any]:
-        """The JSON form of the results of the tasks listed in `after`, keyed by task ID."""
+        """The results of the tasks listed in `after`, keyed by task ID. An annotated result has its JSON form."""
         if self._results is None:
-            self._results = {task: msgspec.json.decode(result) for task, result in self._attempt.results.items()}
+            self._results = {
+                task: decode_untyped(msgspec.json.decode(result)) for task, result in self._attempt.results.items()
+            }
         return self._results
 
     @property
@@ -592,7 +595,7 @@ class Context:
         """Save the task's progress so that a later attempt can resume from it.
 
         Args:
-            state: Plain JSON state.
+            state: Any value that an unannotated parameter accepts, such as JSON data, a UUID or a datetime.
             final: Stage the checkpoint with the result. By default, it is saved immediately and survives a failure of
                 this attempt.
 
@@ -600,7 +603,7 @@ class Context:
             The checkpoint number, or 0 if `final` is true.
 
         Raises:
-            InvalidEffectError: The state is too large or not plain JSON.
+            InvalidEffectError: The state is too large or has an unsupported type.
             StaleFenceError: This attempt no longer owns the task.
             OperationTimeoutError: No quorum responded in time.
         """

@@ -20,9 +20,10 @@ import msgspec
 from quorate.api.endpoint import Permission
 from quorate.consensus.protocol.commands import Acquire
 from quorate.consensus.protocol.handler_rpc import DefaultsReply, GetDefaults, GetValue, RpcRequest, RpcResponse
-from quorate.conversion.plain import require_plain
+from quorate.conversion.plain import ConversionError, require_plain, to_plain
 from quorate.conversion.references import HasOutput
-from quorate.conversion.requests import normalize_request
+from quorate.conversion.requests import encode_untyped_arguments, normalize_request
+from quorate.conversion.untyped import encode_untyped
 from quorate.errors import QuorateError
 from quorate.node.security.authorization import AccessDeniedError, Permissions, identify_task
 from quorate.scheduling.model import ulid
@@ -173,7 +174,10 @@ class EffectBuffer:
         if isinstance(handler, str):
             if args and kwargs:
                 raise InvalidEffectError("args", "pass either positional or keyword arguments, not both")
-            request: dict[str, Any] = {"handler": handler, "args": list(args) if args else dict(kwargs)}
+            try:
+                request: dict[str, Any] = {"handler": handler, "args": encode_untyped_arguments(args or kwargs)}
+            except ConversionError as error:
+                raise InvalidEffectError("args", f"the task is not JSON-serializable: {error}") from error
         else:
             request = handler.request(*args, **kwargs)
         if not self._middleware:
@@ -209,7 +213,7 @@ class EffectBuffer:
         self._stage(checkpoint, "state", len(checkpoint.state))
 
     def build_checkpoint(self, state: Any) -> Checkpoint:
-        encoded = encode_json("state", state, self._settings.checkpoint_max_bytes)
+        encoded = encode_json("state", state, self._settings.checkpoint_max_bytes, encode_untyped)
         return Checkpoint(encoded, checksum_of(encoded))
 
     def event(self, name: str, data: Any) -> None:
@@ -319,9 +323,9 @@ class EffectBuffer:
         return ulid.derive(self._attempt.task, next(self._sequence), self._attempt.id_key)
 
 
-def encode_json(field: str, value: Any, max_bytes: int) -> bytes:
+def encode_json(field: str, value: Any, max_bytes: int, encode: Callable[[Any], Any] = to_plain) -> bytes:
     try:
-        encoded = msgspec.json.encode(require_plain(field, value))
+        encoded = msgspec.json.encode(require_plain(field, value, encode))
     except (TypeError, ValueError, OverflowError, RecursionError) as error:
         raise InvalidEffectError(field, f"the value is not JSON-serializable: {error}") from error
     if len(encoded) > max_bytes:

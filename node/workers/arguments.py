@@ -13,6 +13,8 @@ import msgspec
 
 from quorate.conversion.codec import list_parts
 from quorate.conversion.plain import ConversionError, decode_exact, encode_json
+from quorate.conversion.references import is_reference
+from quorate.conversion.untyped import encode_untyped, untag_container
 from quorate.scheduling.model.handler import Arguments, BadArguments, Handler
 from quorate.scheduling.model.task import Attempt, TaskError
 from quorate.scheduling.policy.graph import (
@@ -39,12 +41,13 @@ def prepare_arguments(
 ) -> Arguments | TaskError:
     """Return the positional arguments (a list) or keyword arguments (a dict) with which to call the handler."""
     try:
-        arguments = _decode_arguments(attempt, exact=handler.converter.codecs.needs_exact_numbers)
+        typed = {} if find_handler is None else _decode_results(attempt, find_handler)
+        arguments = _decode_arguments(attempt, typed, exact=handler.converter.codecs.needs_exact_numbers)
         handler.check_arguments(arguments)
         handler.converter.decode_arguments(arguments)
         # Built-in handlers are meant to work with the JSON form.
-        if attempt.producers and find_handler is not None and not handler.name.startswith("builtin."):
-            _check_result_types(attempt, handler, find_handler)
+        if typed and not handler.name.startswith("builtin."):
+            _check_result_types(attempt, handler, typed)
     except MissingResult as error:
         return _make_error("MissingResult", str(error))
     except (BadArguments, NestingTooDeepError, msgspec.DecodeError, RecursionError) as error:
@@ -57,36 +60,53 @@ def prepare_arguments(
     return arguments
 
 
-def _decode_arguments(attempt: Attempt, *, exact: bool) -> list[Any] | dict[str, Any]:
+def _decode_results(attempt: Attempt, find_handler: HandlerFinder) -> dict[str, Any]:
+    """Return those results of dependencies whose annotations this worker knows, as values of the annotated types."""
+    typed: dict[str, Any] = {}
+    for task, (name, version) in attempt.producers.items():
+        if task in attempt.results and (producer := find_handler(name, version)) is not None:
+            # Another version of the producer's code may have returned the result.
+            with contextlib.suppress(ConversionError):
+                typed[task] = producer.converter.decode_result(msgspec.json.decode(attempt.results[task]))
+    return typed
+
+
+def _decode_arguments(attempt: Attempt, typed: dict[str, Any], *, exact: bool) -> list[Any] | dict[str, Any]:
     decode = decode_exact if exact else msgspec.json.decode
-    value: object = decode(attempt.args) if attempt.args else {}
+    value: Any = decode(attempt.args) if attempt.args else {}
     if RESULT_MARKER in attempt.args:
         results = {str(task): decode(result) for task, result in attempt.results.items()}
-        value = fill_results(value, results)  # type: ignore[arg-type]
+
+        def fill(reference: ResultReference) -> Any:
+            if reference.name == ALL_RESULTS:
+                return [fill(ResultReference(task, "", {"$result": task})) for task in results]
+            data = fill_results(reference.value, results)
+            # The tagged form lets a parameter without an annotation receive the result's type.
+            with contextlib.suppress(ConversionError):
+                if (part := _look_up(typed, reference)) is not None:
+                    return encode_untyped(part)
+            return data
+
+        filled = map_references(value, fill)
+        value = untag_container(filled) if is_reference(value) else filled
     if not isinstance(value, dict | list):
         raise BadArguments(f"args: expected a JSON object or array, got {type(value).__name__}")
     return value
 
 
-def _check_result_types(attempt: Attempt, handler: Handler, find_handler: HandlerFinder) -> None:
-    """Raise `ConversionError` if a dependency's result, such as a `Decimal`, would silently arrive in its JSON form."""
-    results: dict[str, Any] = {}
-    for task, result in attempt.results.items():
-        producer = find_handler(*attempt.producers[task]) if task in attempt.producers else None
-        if producer is not None:
-            # Another version of the producer's code may have returned the result.
-            with contextlib.suppress(ConversionError):
-                results[task] = producer.converter.decode_result(msgspec.json.decode(result))
+def _look_up(typed: dict[str, Any], reference: ResultReference) -> Any:
+    """Return the typed value that a reference stands for, or None if it is not known."""
+    if reference.name == ALL_RESULTS:
+        return list(typed.values())
+    value = typed.get(reference.name)
+    for step in reference.path.split(".") if reference.path else ():
+        value = {str(key): part for key, part in (list_parts(value) or {}).items()}.get(step)
+    return value
 
-    def look_up(reference: ResultReference) -> Any:
-        if reference.name == ALL_RESULTS:
-            return list(results.values())
-        value = results.get(reference.name)
-        for step in reference.path.split(".") if reference.path else ():
-            value = {str(key): part for key, part in (list_parts(value) or {}).items()}.get(step)
-        return value
 
-    arguments = map_references(msgspec.json.decode(attempt.args), look_up)
+def _check_result_types(attempt: Attempt, handler: Handler, typed: dict[str, Any]) -> None:
+    """Raise `ConversionError` if a dependency's result, such as a dataclass, would silently arrive in its JSON form."""
+    arguments = map_references(msgspec.json.decode(attempt.args), lambda reference: _look_up(typed, reference))
     if isinstance(arguments, dict | list):
         handler.converter.require_annotations(arguments)
 

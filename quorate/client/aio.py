@@ -84,8 +84,8 @@ class AsyncSubmitter:
             **kwargs: Keyword arguments for the handler.
 
         Returns:
-            The handler's return value. It has the annotated type if a decorated function built the task, and is plain
-            JSON otherwise.
+            The handler's return value. It has the annotated type if a decorated function built the task.
+            Otherwise, an annotated result has its JSON form.
 
         Raises:
             TypeError: The arguments do not match the handler's signature or annotations, or would change in JSON.
@@ -250,8 +250,8 @@ class AsyncClient(
 
         Args:
             task: Task ID, which may come from another process.
-            handler: The task's decorated function, which gives the result its annotated type. Without it, the result is
-                plain JSON.
+            handler: The task's decorated function, which gives the result its annotated type. Without it, an annotated
+                result has its JSON form.
 
         Returns:
             A handle for the task. Its `key` is empty, because the idempotency key is not known.

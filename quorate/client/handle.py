@@ -62,8 +62,8 @@ class Handle(HasOutput[R]):
             timeout: Seconds to wait, or None to wait indefinitely. A timeout does not cancel the task.
 
         Returns:
-            The handler's return value. It has the annotated type if the handle knows the decorated function, and is
-            plain JSON otherwise.
+            The handler's return value. It has the annotated type if the handle knows the decorated function.
+            Otherwise, an annotated result has its JSON form.
 
         Raises:
             TaskFailedError: The task failed.

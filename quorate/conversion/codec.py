@@ -10,9 +10,7 @@ import msgspec
 
 from quorate.conversion.plain import (
     JSON_NAMES,
-    SCALARS,
     ConversionError,
-    round_numbers,
     to_plain,
     unwrap_numpy,
 )
@@ -65,21 +63,6 @@ class Codec(ABC):
 
     def _wrong_value(self, value: object) -> ConversionError:
         return ConversionError(f"expected {self.name}, got {'None' if value is None else type(value).__name__}")
-
-
-class AnyCodec(Codec):
-    """Accepts plain JSON. `has_exact_numbers` returns whether the data may come from `decode_exact`."""
-
-    unchanged = SCALARS
-
-    def __init__(self, has_exact_numbers: Callable[[], bool]) -> None:
-        self._has_exact_numbers = has_exact_numbers
-
-    def _encode(self, value: Any, references: bool) -> Any:
-        return to_plain(value, references)
-
-    def decode(self, data: Any) -> Any:
-        return round_numbers(data) if self._has_exact_numbers() else data
 
 
 class UnusableCodec(Codec):

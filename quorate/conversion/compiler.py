@@ -12,7 +12,7 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from quorate.conversion.annotations import Scope, UnresolvedNameError, UnsupportedTypeError
-from quorate.conversion.codec import AnyCodec, Codec, RecursiveCodec, UnusableCodec
+from quorate.conversion.codec import Codec, RecursiveCodec, UnusableCodec
 from quorate.conversion.containers import CollectionCodec, MappingCodec, RecordCodec, TupleCodec, UnionCodec
 from quorate.conversion.extensions import REGISTERED, ConstrainedCodec, PathCodec, PydanticCodec, uses_pydantic
 from quorate.conversion.formats import FORMATS
@@ -28,6 +28,7 @@ from quorate.conversion.scalars import (
     SubclassCodec,
     enum_to_json,
 )
+from quorate.conversion.untyped import AnyCodec
 
 Bindings = Mapping[Any, Codec]
 """The codecs of the type variables of the enclosing generic class or alias."""

@@ -5,22 +5,13 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from quorate.conversion.codec import AnyCodec, Codec, SchemaBuilder, call_user_code, find_change
-from quorate.conversion.plain import ConversionError, NoneType, UntypedValueError, describe_json, encode_json
+from quorate.conversion.codec import Codec, SchemaBuilder, call_user_code, find_change
+from quorate.conversion.plain import TAG, ConversionError, NoneType, convert_items, describe_json, encode_json, get_tag
 from quorate.conversion.schema import TypeNode, check_fields, describe_length, merge_errors, require_json
+from quorate.conversion.untyped import AnyCodec, encode_pairs, read_tagged, untag_collection
 
 ARRAY = frozenset[type]({list})
 OBJECT = frozenset[type]({dict})
-
-
-def _convert_items(convert: Callable[[Any], Any], items: Iterable[Any]) -> list[Any]:
-    converted: list[Any] = []
-    try:
-        for item in items:
-            converted.append(convert(item))  # noqa: PERF401 - the error needs the index
-    except ConversionError as error:
-        raise error.inside(len(converted)) from None
-    return converted
 
 
 def _has_reference(data: Any) -> bool:
@@ -48,14 +39,14 @@ class CollectionCodec(Codec):
         if self._item.unchanged.issuperset(map(type, items)):
             data = list(items)
         else:
-            data = _convert_items(lambda item: self._item.encode(item, references), items)
+            data = convert_items(lambda item: self._item.encode(item, references), items)
         # The order of a set differs between processes, but a repeated request must have the same body.
         return sorted(data, key=encode_json) if isinstance(value, set | frozenset) else data
 
     def decode(self, data: Any) -> Any:
-        require_json(data, list)
+        require_json(data := untag_collection(data), list)
         if not self._item.unchanged.issuperset(map(type, data)):
-            data = _convert_items(self._item.decode, data)
+            data = convert_items(self._item.decode, data)
         return call_user_code(self.name, self._build, data)
 
     def describe(self, builder: SchemaBuilder) -> TypeNode:
@@ -74,11 +65,11 @@ class TupleCodec(Codec):
     def _encode(self, value: Any, references: bool) -> list[Any]:
         if not isinstance(value, tuple | list):
             raise self._wrong_value(value)
-        return _convert_items(lambda pair: pair[0].encode(pair[1], references), self._pair(value))
+        return convert_items(lambda pair: pair[0].encode(pair[1], references), self._pair(value))
 
     def decode(self, data: Any) -> tuple[Any, ...]:
-        require_json(data, list)
-        return tuple(_convert_items(lambda pair: pair[0].decode(pair[1]), self._pair(data)))
+        require_json(data := untag_collection(data), list)
+        return tuple(convert_items(lambda pair: pair[0].decode(pair[1]), self._pair(data)))
 
     def _pair(self, items: Sequence[Any]) -> Iterable[tuple[Codec, Any]]:
         if len(items) != len(self._items):
@@ -103,6 +94,11 @@ class MappingCodec(Codec):
     def _encode(self, value: Any, references: bool) -> dict[str, Any]:
         if not isinstance(value, Mapping):
             raise self._wrong_value(value)
+        # An untyped key that is not a string needs its tag, and the tag key itself must not appear in an object.
+        if TAG in value or (isinstance(self._key, AnyCodec) and not all(type(key) is str for key in value)):
+            return encode_pairs(
+                value, lambda key: self._key.encode(key, False), lambda item: self._item.encode(item, references)
+            )
         data = {}
         has_string_keys = str in self._key.unchanged
         for key, item in value.items():
@@ -122,8 +118,6 @@ class MappingCodec(Codec):
             raise type(error)(f"invalid key: {error}") from None
         if type(data) is str:
             return data
-        if isinstance(self._key, AnyCodec):
-            raise UntypedValueError(f"a key of type {type(key).__name__} would become a string")
         name = encode_json(data).decode()
         if self._decode_key(name) != key:
             raise ConversionError(
@@ -133,6 +127,9 @@ class MappingCodec(Codec):
         return name
 
     def decode(self, data: Any) -> Any:
+        if get_tag(data) == "dict":
+            pairs = convert_items(self._decode_pair, read_tagged(data)[1])
+            return self._build(call_user_code(self.name, dict, pairs))
         require_json(data, dict)
         decoded = {}
         has_string_keys = str in self._key.unchanged
@@ -144,6 +141,9 @@ class MappingCodec(Codec):
         if len(decoded) != len(data):
             raise ConversionError("two keys stand for the same value")
         return decoded if self._build is dict else self._build(decoded)
+
+    def _decode_pair(self, pair: list[Any]) -> tuple[Any, Any]:
+        return self._key.decode(pair[0]), self._item.decode(pair[1])
 
     def _decode_key(self, name: str) -> Any:
         try:
@@ -208,6 +208,8 @@ class UnionCodec(Codec):
         raise merge_errors(errors) if errors else ConversionError(f"expected {self.name}, got {describe_json(data)}")
 
     def _find_candidates(self, data: Any) -> list[Codec]:
+        if get_tag(data):
+            return sorted(self._others, key=lambda member: member.name == "str")  # It would accept only the text.
         return [member for member in self._others if type(data) in member.json_types]
 
     def describe(self, builder: SchemaBuilder) -> TypeNode:
@@ -297,7 +299,7 @@ class RecordCodec(Codec):
             require_json(data, dict)
             check_fields(data, self._required, self._keys)
             return self._decode_fields(data)
-        require_json(data, list)
+        require_json(data := untag_collection(data), list)
         if not len(self._required) <= len(data) <= len(self._keys):
             raise ConversionError(describe_length(len(self._required), len(self._keys), len(data)))
         return self._decode_fields(dict(zip(self._keys, data, strict=False)))

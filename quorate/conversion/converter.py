@@ -110,7 +110,7 @@ class Converter:
             return compiler.compile(annotation, scope, {})
         except UnsupportedTypeError as error:
             self._check_deferrable(error, "the result", is_final, False)
-            # A plain JSON result needs no annotation to arrive unchanged.
+            # A result of a basic type needs no annotation to arrive unchanged.
             return compiler.untyped
 
     def _check_deferrable(self, error: UnsupportedTypeError, subject: str, is_final: bool, is_optional: bool) -> None:
@@ -125,14 +125,12 @@ class Converter:
     def encode_arguments(self, arguments: list[Any] | dict[str, Any]) -> "EncodedObject | EncodedArray":
         """Return the JSON form of positional or keyword arguments. They may contain handles."""
         if isinstance(arguments, list):
-            return self.attach(EncodedArray(self.encode_positional(n, value) for n, value in enumerate(arguments)))
+            return attach(EncodedArray(self.encode_positional(n, value) for n, value in enumerate(arguments)), self)
         if is_reference(arguments):
-            return self.attach(EncodedObject(require_plain("args", arguments)))
-        return self.attach(EncodedObject({name: self.encode_keyword(name, value) for name, value in arguments.items()}))
-
-    def attach(self, encoded: EncodedT) -> EncodedT:
-        encoded.converter = self
-        return encoded
+            return attach(EncodedObject(require_plain("args", arguments)), self)
+        return attach(
+            EncodedObject({name: self.encode_keyword(name, value) for name, value in arguments.items()}), self
+        )
 
     def encode_keyword(self, name: str, value: Any) -> Any:
         codecs = self.codecs
@@ -192,36 +190,42 @@ class Converter:
 class EncodedObject(dict[str, Any]):
     """Keyword arguments in JSON form.
 
-    They carry their converter, so a client can decode the result even if the request that contains them was copied.
+    They carry their converter, if the handler is known, so a client can decode the result even if the request that
+    contains them was copied.
     """
 
     __slots__ = ("converter",)
-    converter: Converter
+    converter: Converter | None
 
     def __reduce__(self) -> tuple[Any, ...]:
         return dict, (dict(self),)
 
     def __copy__(self) -> "EncodedObject":
-        return self.converter.attach(EncodedObject(self))
+        return attach(EncodedObject(self), self.converter)
 
     def __deepcopy__(self, memo: dict[int, Any]) -> "EncodedObject":
-        return self.converter.attach(EncodedObject(copy.deepcopy(dict(self), memo)))
+        return attach(EncodedObject(copy.deepcopy(dict(self), memo)), self.converter)
 
 
 class EncodedArray(list[Any]):
     """Positional arguments in JSON form. See `EncodedObject`."""
 
     __slots__ = ("converter",)
-    converter: Converter
+    converter: Converter | None
 
     def __reduce__(self) -> tuple[Any, ...]:
         return list, (list(self),)
 
     def __copy__(self) -> "EncodedArray":
-        return self.converter.attach(EncodedArray(self))
+        return attach(EncodedArray(self), self.converter)
 
     def __deepcopy__(self, memo: dict[int, Any]) -> "EncodedArray":
-        return self.converter.attach(EncodedArray(copy.deepcopy(list(self), memo)))
+        return attach(EncodedArray(copy.deepcopy(list(self), memo)), self.converter)
+
+
+def attach(encoded: EncodedT, converter: Converter | None) -> EncodedT:
+    encoded.converter = converter
+    return encoded
 
 
 def _encode(codec: Codec, name: str, value: Any, references: bool) -> Any:

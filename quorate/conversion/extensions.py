@@ -10,8 +10,17 @@ from typing import Annotated, Any, TypeVar
 import msgspec
 
 from quorate.conversion.codec import Codec, SchemaBuilder, call_user_code, find_change, list_parts
-from quorate.conversion.plain import SCALARS, ConversionError, encode_json, format_step, require_plain, round_numbers
+from quorate.conversion.plain import (
+    SCALARS,
+    ConversionError,
+    encode_json,
+    format_step,
+    get_tag,
+    require_plain,
+    round_numbers,
+)
 from quorate.conversion.schema import ANY, TypeNode
+from quorate.conversion.untyped import TAG_BYTES, decode_untyped, encode_untyped
 
 T = TypeVar("T")
 
@@ -32,13 +41,16 @@ class CustomCodec(Codec):
         if not isinstance(value, self._cls):
             raise self._wrong_value(value)
         advice = f"the `encode` function registered for {self.name} must return plain JSON"
-        data = require_plain("", call_user_code(self.name, self._to_json, value), advice)
+        data = require_plain("", call_user_code(self.name, self._to_json, value), encode_untyped, advice)
         if type(value) is not self._cls and type(self.decode(data)) is not type(value):
             raise ConversionError(f"an instance of the subclass {type(value).__name__} would not keep its type")
         return data
 
     def decode(self, data: Any) -> Any:
-        return call_user_code(self.name, self._from_json, round_numbers(data))
+        value = decode_untyped(round_numbers(data))
+        if get_tag(data) and type(value) is self._cls:
+            return value  # A caller that does not know the annotation has sent a type whose conversion was replaced.
+        return call_user_code(self.name, self._from_json, value)
 
 
 class PathCodec(CustomCodec):
@@ -171,6 +183,8 @@ class PydanticCodec(Codec):
             )
         except (ValueError, TypeError, AttributeError):
             raise ConversionError(f"Pydantic cannot serialize this {type(value).__name__} as {self.name}") from None
+        if TAG_BYTES in encode_json(data):
+            data = encode_untyped(data)
         change = find_change(value, self.decode(data))
         if change is not None:
             raise ConversionError(
@@ -188,8 +202,12 @@ class PydanticCodec(Codec):
         return value
 
     def _validate(self, data: Any) -> Any:
+        text = encode_json(data)
+        value = decode_untyped(round_numbers(data)) if TAG_BYTES in text else None
         try:
-            return self._adapter.validate_json(encode_json(data), **self._options)
+            if value is not None:
+                return self._adapter.validate_python(value, **self._options)
+            return self._adapter.validate_json(text, **self._options)
         except sys.modules["pydantic"].ValidationError as error:
             first = error.errors()[0]
             raise ConversionError(first["msg"], "".join(map(format_step, first["loc"]))) from None

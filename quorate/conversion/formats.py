@@ -7,7 +7,7 @@ from uuid import UUID
 
 import msgspec
 
-from quorate.conversion.plain import ConversionError, describe_json
+from quorate.conversion.plain import ConversionError, describe_json, get_tag
 
 
 class StringFormat(NamedTuple):
@@ -32,9 +32,16 @@ def split_zone(text: str) -> tuple[str, str]:
     return (timestamp, zone[:-1]) if bracket and zone.endswith("]") else (text, "")
 
 
+def is_tagged_text(data: Any) -> bool:
+    """Return whether data is a tagged value, such as a UUID, whose text a `str` parameter accepts."""
+    return (kind := get_tag(data)) in FORMATS and kind != "bytes" and type(data.get("value")) is str
+
+
 def parse_formatted(name: str, data: Any) -> Any:
-    """Parse the JSON form of one of the `FORMATS`, ignoring the zone name of a timestamp."""
+    """Parse the plain or tagged JSON form of one of the `FORMATS`, ignoring the zone name of a timestamp."""
     cls, description = FORMATS[name]
+    if get_tag(data) == name:
+        data = data.get("value")
     kind = type(data)
     if cls is Decimal and kind in (int, float, msgspec.Raw):
         data = bytes(data).decode() if kind is msgspec.Raw else repr(data)

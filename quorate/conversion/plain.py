@@ -1,10 +1,11 @@
-"""Plain JSON values, which are the only values that can be sent without an annotation.
+"""Plain JSON values, which need no conversion.
 
 Invariant: an error names the location and type of a value but never shows the value, because errors are logged.
 """
 
 import math
 import sys
+from collections.abc import Callable, Iterable
 from typing import Any, Final, Self
 
 import msgspec
@@ -26,6 +27,12 @@ JSON_NAMES: Final[dict[type, str]] = {
     dict: "an object",
 }
 NAME_MAX: Final = 100
+TAG: Final = "$quorate"
+"""The key that names the type of a value that has no annotation and is not plain JSON."""
+_STRINGS: Final = frozenset({str})
+
+Tagger = Callable[[Any, bool], Any]
+"""Returns the JSON form of a value that is not plain JSON. The flag says whether it may contain handles."""
 
 encode_json = msgspec.json.Encoder().encode
 
@@ -63,7 +70,14 @@ def format_step(step: str | int) -> str:
     return f"[{step}]" if isinstance(step, int) else f".{step[:NAME_MAX]}"
 
 
+def get_tag(data: object) -> str:
+    """Return the kind of a tagged object, such as "uuid", or an empty string for any other data."""
+    return kind if type(data) is dict and type(kind := data.get(TAG)) is str else ""
+
+
 def describe_json(data: object) -> str:
+    if kind := get_tag(data):
+        return f"a tagged {kind[:20]}"
     return JSON_NAMES.get(type(data), type(data).__name__)
 
 
@@ -81,62 +95,81 @@ def check_finite(value: float) -> float:
     return value
 
 
-def to_plain(value: Any, references: bool = False) -> Any:
-    """Return a value as plain JSON data, or raise `ConversionError`. With `references`, it may contain handles."""
+def to_plain(value: Any, references: bool = False, tag: Tagger | None = None) -> Any:
+    """Return a value as JSON data, or raise `ConversionError`.
+
+    With `references`, it may contain handles. Without `tag`, it must be plain JSON.
+    """
     kind = type(value)
     if kind in SCALARS or kind is msgspec.Raw:
         return value
     if kind is float:
         return check_finite(value)
     if kind is dict:
-        return _to_plain_object(value, references)
+        return _to_plain_object(value, references, tag)
     if kind is list:
-        return _to_plain_array(value, references)
+        return _to_plain_array(value, references, tag)
+    return _convert_other(value, references, tag)
+
+
+def _convert_other(value: Any, references: bool, tag: Tagger | None) -> Any:
     if isinstance(value, Placeholder | Reference):
         if not references:
             raise ConversionError("a handle can only be an argument of a task; use its `id` or its result instead")
         return value if isinstance(value, Reference) else Reference({"$result": value.id})
-    unwrapped = unwrap_numpy(value)
-    if type(unwrapped) is kind:
-        raise UntypedValueError(f"a value of type {kind.__name__} is not plain JSON and would not keep its type")
-    return to_plain(unwrapped)
+    if type(unwrapped := unwrap_numpy(value)) is not type(value):
+        return to_plain(unwrapped)
+    if tag is None:
+        raise UntypedValueError(f"a value of type {type(value).__name__} is not plain JSON and would not keep its type")
+    return tag(value, references)
 
 
-def _to_plain_object(value: dict[Any, Any], references: bool) -> dict[str, Any]:
+def _to_plain_object(value: dict[Any, Any], references: bool, tag: Tagger | None) -> Any:
+    if tag is not None and (TAG in value or not _STRINGS.issuperset(map(type, value))):
+        return tag(value, references)
     data = {}
     for key, item in value.items():
         name = key if type(key) is str else unwrap_numpy(key)
         if type(name) is not str:
             raise UntypedValueError(f"a key of type {type(key).__name__} is not plain JSON and would become a string")
         try:
-            data[name] = item if type(item) in SCALARS else to_plain(item, references)
+            data[name] = item if type(item) in SCALARS else to_plain(item, references, tag)
         except ConversionError as error:
             raise error.inside(name) from None
     return data
 
 
-def _to_plain_array(value: list[Any], references: bool) -> list[Any]:
+def _to_plain_array(value: list[Any], references: bool, tag: Tagger | None) -> list[Any]:
     if SCALARS.issuperset(map(type, value)):
         return value.copy()
     data: list[Any] = []
     try:
         for item in value:
-            data.append(to_plain(item, references))  # noqa: PERF401 - the error needs the index
+            data.append(to_plain(item, references, tag))  # noqa: PERF401 - the error needs the index
     except ConversionError as error:
         raise error.inside(len(data)) from None
     return data
 
 
+def convert_items(convert: Callable[[Any], Any], items: Iterable[Any]) -> list[Any]:
+    converted: list[Any] = []
+    try:
+        for item in items:
+            converted.append(convert(item))  # noqa: PERF401 - the error needs the index
+    except ConversionError as error:
+        raise error.inside(len(converted)) from None
+    return converted
+
+
 def require_plain(
     name: str,
     value: Any,
+    encode: Callable[[Any], Any] = to_plain,
     advice: str = "convert it first, for example with msgspec.to_builtins",
-    *,
-    references: bool = False,
 ) -> Any:
-    """Like `to_plain`, but an error calls the value `name` and ends with `advice`."""
+    """Return `encode(value)`. An error calls the value `name`, and ends with `advice` if its type is unsupported."""
     try:
-        return to_plain(value, references)
+        return encode(value)
     except UntypedValueError as error:
         raise ConversionError(f"{error.problem}; {advice}", name + error.path) from None
     except ConversionError as error:

@@ -1,18 +1,19 @@
 """Convert task requests that Python code has built to their JSON form.
 
-Invariant: arguments are either converted by a decorated function's annotations or checked to be plain JSON.
+Invariant: arguments are either converted by a decorated function's annotations or as values without an annotation.
 """
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping, Sequence
 from datetime import timedelta
 from typing import Any, Final
 
 import msgspec
 
-from quorate.conversion.converter import Converter, EncodedArray, EncodedObject
+from quorate.conversion.converter import Converter, EncodedArray, EncodedObject, attach
 from quorate.conversion.durations import convert_durations, to_seconds
-from quorate.conversion.plain import ConversionError, require_plain
+from quorate.conversion.plain import ConversionError, get_tag, require_plain
 from quorate.conversion.references import add_dependencies, escape_data, find_handles, may_have_references
+from quorate.conversion.untyped import complete_json, encode_untyped
 
 BY_NAME_ADVICE: Final = (
     "submit the decorated function instead of its name so that its annotations apply, or pass the JSON form"
@@ -35,7 +36,7 @@ def normalize_request(request: Mapping[str, Any], *, is_group_member: bool = Fal
     The arguments of a group's member are not escaped, because they can refer to other members without `after`.
 
     Raises:
-        ConversionError: An argument that no annotation has converted is not plain JSON, or `not_before` is a duration.
+        ConversionError: An argument that no annotation has converted is unsupported, or `not_before` is a duration.
     """
     request = _check_arguments(request, "args")
     if may_have_references(args := request.get("args")):
@@ -79,8 +80,24 @@ def _check_arguments(request: Mapping[str, Any], field: str) -> Mapping[str, Any
     args = request.get("args")
     if not args or isinstance(args, EncodedObject | EncodedArray):
         return request
+    return {**request, "args": _encode_arguments(field, args, complete_json)}
+
+
+def encode_untyped_arguments(args: Sequence[Any] | Mapping[str, Any]) -> Any:
+    """Return the JSON form of the positional or keyword arguments of a handler that is called by its name."""
+    data = _encode_arguments("args", args, encode_untyped)
+    return attach(EncodedArray(data), None) if isinstance(data, list) else attach(EncodedObject(data), None)
+
+
+def _encode_arguments(field: str, args: Any, encode: Callable[[Any, bool], Any]) -> Any:
     container = dict(args) if isinstance(args, Mapping) else list(args) if isinstance(args, tuple) else args
-    return {**request, "args": require_plain(field, container, BY_NAME_ADVICE, references=True)}
+    data = require_plain(field, container, lambda value: encode(value, True), BY_NAME_ADVICE)
+    if get_tag(data) != "dict":
+        return data
+    # The names of keyword arguments are never read as a tag.
+    if not all(type(name) is str for name, _ in data["value"]):
+        raise ConversionError("the names of keyword arguments must be strings", field)
+    return dict(data["value"])
 
 
 def build_compensation(compensation: Mapping[str, Any]) -> dict[str, Any]:

@@ -11,7 +11,7 @@ from typing import Any, Final
 import msgspec
 
 from quorate.conversion.codec import Codec, SchemaBuilder, call_user_code
-from quorate.conversion.formats import FORMATS, parse_formatted, split_zone
+from quorate.conversion.formats import FORMATS, is_tagged_text, parse_formatted, split_zone
 from quorate.conversion.plain import (
     SCALARS,
     ConversionError,
@@ -55,6 +55,8 @@ class PrimitiveCodec(Codec):
         return str.__str__(value) if isinstance(value, str) else int.__index__(value)  # type: ignore[arg-type]
 
     def decode(self, data: Any) -> Any:
+        if type(data) is dict and self._cls is str and is_tagged_text(data):
+            return data["value"]
         require_json(data, self._cls)
         return data
 
@@ -145,7 +147,7 @@ class DatetimeCodec(FormatCodec):
 
     def decode(self, data: Any) -> datetime:
         value: datetime = parse_formatted("datetime", data)
-        key = split_zone(data)[1]
+        key = split_zone(data["value"] if type(data) is dict else data)[1]
         if not key:
             return value
         from zoneinfo import ZoneInfo

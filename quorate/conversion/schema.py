@@ -13,8 +13,8 @@ from typing import Annotated, Any, Final
 
 import msgspec
 
-from quorate.conversion.formats import FORMATS, parse_formatted
-from quorate.conversion.plain import JSON_NAMES, ConversionError, NoneType, describe_json, encode_json
+from quorate.conversion.formats import FORMATS, is_tagged_text, parse_formatted
+from quorate.conversion.plain import JSON_NAMES, ConversionError, NoneType, describe_json, encode_json, get_tag
 from quorate.conversion.references import is_reference
 
 NODES_MAX: Final = 128
@@ -69,7 +69,7 @@ class Budget:
 
 
 def require_json(data: object, expected: type) -> None:
-    if type(data) is not expected:
+    if type(data) is not expected or (expected is dict and get_tag(data)):
         raise ConversionError(f"expected {JSON_NAMES[expected]}, got {describe_json(data)}")
 
 
@@ -90,7 +90,7 @@ def check_value(schema: Sequence[TypeNode], index: int, data: Any, budget: Budge
     budget.steps -= 1
     if (primitive is not None and type(data) in primitive) or budget.steps < 0 or depth == 0 or is_reference(data):
         return
-    if primitive is not None:
+    if primitive is not None and not (node.kind == "str" and is_tagged_text(data)):
         raise ConversionError(f"expected {_describe(node)}, got {describe_json(data)}")
     budget.steps -= len(node.names) // 8 + (len(data) // 1024 if type(data) is str else 0)
     if node.kind in FORMATS:
@@ -140,8 +140,11 @@ def _check_children(
 def _list_children(schema: Sequence[TypeNode], node: TypeNode, data: Any) -> Iterable[tuple[str | int, int, Any]]:
     """Check a container itself, and return the key, type and value of each item that still needs a check."""
     expected = _CONTAINERS.get(node.kind)
-    if expected is None:
+    kind = get_tag(data)
+    if expected is None or (kind == "dict" and expected is dict):
         return ()
+    if kind in ("tuple", "set", "frozenset") and expected is list:
+        data = data.get("value")
     require_json(data, expected)
     if node.kind == "tuple":
         if not node.required <= len(data) <= len(node.children):

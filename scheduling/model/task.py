@@ -243,6 +243,11 @@ class Task(msgspec.Struct, array_like=True, gc=False):
         return self.attempt - (self.delegated and not self.started_stamp)
 
     @property
+    def producer(self) -> tuple[str, str]:
+        """The name and version of the handler that returns the task's result."""
+        return self.handler, "" if self.runtime is None else self.runtime.version
+
+    @property
     def current_handler(self) -> str:
         """The handler of the current or next attempt. After the task has failed, this is its failure handler."""
         if self.runtime is None:

@@ -8,6 +8,7 @@ from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from typing import NamedTuple, TypeVar
 
 from quorate.conversion.references import unescape_key
+from quorate.conversion.untyped import untag_container
 
 Json = None | bool | int | float | str | list["Json"] | dict[str, "Json"]
 """A decoded JSON value."""
@@ -124,6 +125,7 @@ def _look_up_result(reference: "ResultReference", results: Mapping[str, Json]) -
 def _follow_path(value: Json, name: str, path: str) -> Json:
     """Follow a dotted path of object keys and list indexes, such as `a.b.0`."""
     for step in path.split(".") if path else ():
+        value = untag_container(value)
         if isinstance(value, dict) and step in value:
             value = value[step]
         elif isinstance(value, list) and step.isascii() and step.isdigit() and int(step) < len(value):

@@ -1,6 +1,7 @@
-"""Handlers that read context variables or wait for subtasks."""
+"""Handlers that read context variables, wait for subtasks or fail."""
 
 import asyncio
+import builtins
 import decimal
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -90,3 +91,24 @@ async def waits_async(url: str, how: str, held: bool) -> object:
 def reads(url: str, task: str) -> object:
     with quorate.Client(url) as client:
         return client.task(task).result()
+
+
+@quorate.task("c.fetch-all", retry=quorate.Retry(max=2, schedule=(0.01,), on=[ConnectionError]))
+async def fetch_all() -> int:
+    async def fetch() -> None:
+        if quorate.current().attempt == 1:
+            raise ConnectionResetError
+
+    async with asyncio.TaskGroup() as group:
+        group.create_task(fetch())
+    return quorate.current().attempt
+
+
+@quorate.task("c.statement", retry=RETRY)
+def statement() -> str:
+    return "x" * 300_000
+
+
+@quorate.task("c.raises")
+def raises(name: str) -> None:
+    raise getattr(builtins, name)("no")

@@ -1,4 +1,4 @@
-"""Context variables and waits for subtasks in real workers."""
+"""Context variables, waits for subtasks and exceptions in real workers."""
 
 import contextvars
 from collections.abc import Iterator
@@ -8,6 +8,8 @@ from typing import Any
 import pytest
 
 import quorate
+from quorate.cli.app import main
+from quorate.client import aio
 from tests.live import context_handlers as handlers
 from tests.live.processes import LiveCluster
 
@@ -74,3 +76,34 @@ def test_handler_can_wait_for_another_cluster(
 def test_handler_can_read_the_result_of_a_finished_task(client: quorate.Client) -> None:
     (finished := client.submit(handlers.ECHO, 1)).result(60)
     assert client.submit(handlers.reads, client.endpoints[0], finished.id).result(60) == [1]
+
+
+def test_retry_policy_sees_the_error_inside_a_task_group(client: quorate.Client) -> None:
+    assert client.submit(handlers.fetch_all).result(60) == 2
+
+
+def test_result_that_is_too_large_is_not_retried(client: quorate.Client) -> None:
+    handle = client.submit(handlers.statement)
+    with pytest.raises(quorate.TaskFailedError, match="ResultTooLarge"):
+        handle.result(60)
+    assert handle.info().attempt == 1
+
+
+@pytest.mark.parametrize("cls", [TimeoutError, ConnectionError, StopAsyncIteration])
+async def test_async_waits_raise_the_error_of_the_task(client: quorate.Client, cls: type[Exception]) -> None:
+    async with quorate.AsyncClient(client.endpoints) as connected:
+        handle = await connected.submit(handlers.raises, cls.__name__)
+        for wait in (
+            handle.result(60),
+            aio.gather([handle], 60),
+            connected.run(handlers.raises, cls.__name__),
+            anext(connected.map(handlers.raises, [cls.__name__])),
+        ):
+            with pytest.raises(quorate.TaskFailedError, match=f"{cls.__name__}: no") as raised:
+                await wait
+            assert isinstance(raised.value, cls) is (cls is not StopAsyncIteration)
+
+
+@pytest.mark.parametrize("name", ["EOFError", "BrokenPipeError", "TimeoutError", "ValueError"])
+def test_cli_does_not_mistake_the_error_of_a_task_for_its_own(client: quorate.Client, name: str) -> None:
+    assert main(["--endpoints", client.endpoints[0], "submit", "c.raises", f"name={name}", "--wait"]) == 7

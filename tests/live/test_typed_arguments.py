@@ -29,6 +29,7 @@ from tests.live.typed_handlers import (
     total,
     weekday,
 )
+from tests.quorate.conversion.models import UNTYPED
 
 pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("typed-arguments")]
 
@@ -143,18 +144,22 @@ def test_schedule_outbox_and_staged_task_receive_converted_arguments(client: quo
     assert client.task(client.run(stage, PRICE), total).result(20) == PRICE * 3
 
 
-def test_value_without_annotation_is_rejected_with_advice(client: quorate.Client) -> None:
+def test_value_without_annotation_keeps_its_type(client: quorate.Client) -> None:
+    assert repr(client.run(link, values=UNTYPED)) == repr({"values": UNTYPED})
+    assert client.run(total.name, price=PRICE) == str(PRICE * 2)
+    assert client.run(pair) == (1, 2)
+
+
+def test_value_that_needs_an_annotation_is_rejected_with_advice(client: quorate.Client) -> None:
     with pytest.raises(quorate.ConversionError, match=r"argument price: .*annotate it"):
-        client.submit(link, price=PRICE)
+        client.submit(link, price=1j)
     with pytest.raises(quorate.ConversionError, match=r"args\.price: .*submit the decorated function"):
-        client.submit(total.name, price=PRICE)
-    with pytest.raises(quorate.TaskFailedError, match=r"result: .*tuple.*annotate it"):
-        client.run(pair)
+        client.submit(total.name, price=1j)
     with pytest.raises(quorate.ConversionError, match="Decimal is not plain JSON"):
         client.kv.put("price", PRICE)
 
 
-@pytest.mark.parametrize("kind", ["put", "event", "checkpoint", "submit"])
+@pytest.mark.parametrize("kind", ["put", "event"])
 def test_context_rejects_a_value_that_would_change(client: quorate.Client, kind: str) -> None:
     with pytest.raises(quorate.TaskFailedError, match="price: a value of type Decimal is not plain JSON"):
         client.run(store, kind)
@@ -222,8 +227,7 @@ def test_cli_passes_a_number_as_text_to_a_path_or_a_string_choice(
     assert '"2030/2"' in capsys.readouterr().out
 
 
-def test_worker_rejects_a_typed_result_for_an_unannotated_parameter(client: quorate.Client) -> None:
+def test_typed_result_keeps_its_type_in_an_unannotated_parameter(client: quorate.Client) -> None:
     first = client.submit(total, PRICE)
     second = client.options(after=[first]).submit(link, price={"$result": first.id})
-    with pytest.raises(quorate.TaskFailedError, match=r"argument price: .*Decimal.*annotate the parameter"):
-        second.result(20)
+    assert second.result(20) == {"price": PRICE * 2}

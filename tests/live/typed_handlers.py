@@ -61,10 +61,7 @@ def stage(price: Decimal) -> str:
 def store(kind: str) -> None:
     context = quorate.current()
     value: Any = {"price": Decimal(1)}
-    if kind == "checkpoint":
-        context.checkpoint(value)
-    else:
-        {"put": context.put, "event": context.event, "submit": context.submit}[kind]("name", value)  # type: ignore[operator]
+    (context.put if kind == "put" else context.event)("name", value)
 
 
 @quorate.task

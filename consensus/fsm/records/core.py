@@ -122,6 +122,8 @@ class Tombstone(msgspec.Struct, array_like=True, gc=False):
     notified_seq: Count = 0
     payload_bytes: Count = 0
     """Size of all large fields of the task, which counts towards `Limits.tombstone_bytes`."""
+    producer: tuple[str, str] | None = None
+    """The name and version of the task's handler, if `packed` is empty."""
 
     @property
     def record(self) -> Task | None:

@@ -270,6 +270,7 @@ def restore_tombstone(store: Store, found: FinishedDependency) -> None:
         return
     size = len(found.result or b"")
     tombstone = Tombstone(found.id, 0, "", "", b"", found.state, found.result, 0, 0, 0, size, b"", payload_bytes=size)
+    tombstone.producer = found.producer
     store.tombstones.put(found.id, tombstone)
     store.attach_tombstone(tombstone)
 

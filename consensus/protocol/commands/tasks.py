@@ -33,6 +33,8 @@ class FinishedDependency(msgspec.Struct, frozen=True, array_like=True, forbid_un
     id: TaskId
     state: State
     result: bytes | None
+    producer: tuple[str, str] | None = None
+    """The name and version of the task's handler, whose annotation gives the result its type."""
 
 
 class Submit(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="submit"):

@@ -10,6 +10,7 @@ from quorate.api.endpoint import Endpoint
 from quorate.api.tasks import AcceptedLineInfo, MissingTaskInfo, RejectedLineInfo, TaskInfo
 from quorate.client.protocol.task_errors import make_task_error
 from quorate.conversion.converter import Converter
+from quorate.conversion.untyped import decode_untyped
 from quorate.errors import (
     NotFoundError,
     QuorateError,
@@ -37,7 +38,7 @@ def task_result(task: TaskInfo, converter: Converter | None = None) -> Any:
     """Return the result of a finished task as its annotated type, or raise its error."""
     if error := task_error(task):
         raise error
-    return task.result if converter is None else converter.decode_result(task.result)
+    return decode_untyped(task.result) if converter is None else converter.decode_result(task.result)
 
 
 def decode_wait_line(line: bytes) -> TaskInfo | NotFoundError:

@@ -14,7 +14,7 @@ import msgspec
 from quorate.conversion.converter import Converter
 from quorate.conversion.durations import Duration
 from quorate.conversion.plain import ConversionError, decode_exact
-from quorate.conversion.requests import normalize_request
+from quorate.conversion.requests import encode_untyped_arguments, normalize_request
 from quorate.scheduling.model.handler import HandlerDefinition
 from quorate.scheduling.model.islands import Partition
 from quorate.scheduling.model.task import Retry
@@ -130,7 +130,7 @@ def build_task_request(
         return {**handler.request(*args, **kwargs), **options}
     if args and kwargs:
         raise TypeError(f"{handler}: cannot mix positional and keyword arguments; use only keywords")
-    return {"handler": handler, "args": list(args) if args else dict(kwargs), **options}
+    return {"handler": handler, "args": encode_untyped_arguments(args or kwargs), **options}
 
 
 def get_converter(handler: object) -> Converter | None:

@@ -34,6 +34,7 @@ from quorate.contrib.django.api import (
     signals,
     task_backends,
 )
+from quorate.conversion.untyped import decode_untyped
 from quorate.errors import NotFoundError
 from quorate.scheduling.model.task import State
 from quorate.scheduling.model.ulid import is_task_id
@@ -142,6 +143,7 @@ class QuorateBackend(BaseTaskBackend):
         if info is None or task is None:
             raise TaskResultDoesNotExist(result_id)
         arguments: Any = map_references(info.args or {}, lambda reference: reference.value)
+        arguments = {name: decode_untyped(data) for name, data in dict(arguments).items()}
         result = payload.decode_arguments(task, info.id, info.queue, arguments, self.alias)
         peers, started_at = _attempts(client, info)
         payload.update_result(
@@ -153,7 +155,7 @@ class QuorateBackend(BaseTaskBackend):
             finished_at=payload.from_aware(info.ended_at),
             errors=_errors(info),
             worker_ids=peers,
-            _return_value=info.result,
+            _return_value=decode_untyped(info.result),
         )
         return result
 

@@ -49,7 +49,7 @@ def test_invalid_arguments_fail_before_any_request(cluster: FakeCluster, client:
         client.submit(charge, "o-1", 1, 2)  # type: ignore[call-overload]
     with pytest.raises(TypeError, match="positional and keyword"):
         client.submit("orders.charge", "o-1", cents=1)
-    with pytest.raises(TypeError, match=r"task 0 .orders\.charge.*JSON"):
+    with pytest.raises(TypeError, match=r"args\.order: .*JSON"):
         client.submit("orders.charge", order=object())
     with pytest.raises(TypeError, match=r"len.*expected a function decorated with @quorate\.task"):
         client.submit(len, [1])  # type: ignore[call-overload]

@@ -222,3 +222,27 @@ PRESERVED: list[tuple[Any, Any]] = [
     (Decimal | str, "1.5"),
     (str | complex, "a"),
 ]
+
+LOOKALIKE = {"$quorate": "uuid", "value": str(ID)}
+UNTYPED: list[Any] = [
+    ID,
+    datetime(2030, 1, 31, 9, 0, 0, 5),  # noqa: DTZ001
+    datetime(2030, 10, 27, 2, 30, tzinfo=BERLIN, fold=1),
+    datetime(2030, 1, 31, tzinfo=UTC),
+    date(2030, 1, 31),
+    time(9, 30),
+    timedelta(days=-1, microseconds=1),
+    Decimal("0.1000000000000000000000000000000000010"),
+    Decimal("NaN"),
+    Decimal("-Infinity"),
+    b"\xff\x00",
+    (1, ("a", [ID])),
+    {ID},
+    frozenset({(1, 2)}),
+    {1: "a", "1": "b", None: b"", (ID, 2): {}},
+    LOOKALIKE,
+    {"$quorate": LOOKALIKE, "$result": ID},
+    {"$quorate": "dict", "value": [[1, 2]]},
+    {"$date": "2030-01-31"},
+]
+"""Values that keep their types without an annotation."""

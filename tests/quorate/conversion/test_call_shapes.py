@@ -43,17 +43,23 @@ def pass_result(returned: Any, value: Any, received: Any, path: str = "") -> Any
 
 
 @pytest.mark.parametrize(
-    ("returned", "value", "received", "path"),
+    ("returned", "value", "received", "path", "expected"),
     [
-        (Decimal, Decimal("19.99"), Any, ""),
-        (list[Decimal], [Decimal("19.99")], list, ""),
-        (dict[int, str], {1: "a"}, dict, ""),
-        (Line, Line("a", Decimal(1)), Any, "price"),
+        (Decimal, Decimal("19.99"), Any, "", Decimal("19.99")),
+        (list[Decimal], [Decimal("19.99")], list, "", [Decimal("19.99")]),
+        (dict[int, str], {1: "a"}, dict, "", {1: "a"}),
+        (Line, Line("a", Decimal(1)), Any, "price", Decimal(1)),
+        (Any, {7: (0, Decimal(1))}, Any, "7.1", Decimal(1)),
+        (Any, (Decimal(1),), list[Decimal], "", [Decimal(1)]),
     ],
 )
-def test_typed_result_needs_an_annotated_parameter(returned: Any, value: Any, received: Any, path: str) -> None:
+def test_result_keeps_its_type(returned: Any, value: Any, received: Any, path: str, expected: Any) -> None:
+    assert pass_result(returned, value, received, path) == repr(expected)
+
+
+def test_record_result_needs_an_annotated_parameter() -> None:
     with pytest.raises(quorate.TaskFailedError, match=r"BadArguments: consume: argument item.*annotate the parameter"):
-        pass_result(returned, value, received, path)
+        pass_result(Line, Line("a", Decimal(1)), Any)
 
 
 def test_result_is_passed_if_it_is_plain_or_the_parameter_has_a_type() -> None:

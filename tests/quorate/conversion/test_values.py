@@ -19,6 +19,7 @@ import quorate
 from quorate.conversion.plain import decode_exact
 from quorate.conversion.requests import find_converter, normalize_request
 from quorate.conversion.schema import NODES_MAX, Budget, TypeNode
+from quorate.conversion.untyped import encode_untyped
 from quorate.node.workers.arguments import encode_result, prepare_arguments
 from quorate.scheduling.model.declaration import Declaration, Signature, declare, find_mismatch
 from quorate.scheduling.model.task import Attempt, TaskError
@@ -98,14 +99,11 @@ CYCLE.append(CYCLE)
 @pytest.mark.parametrize(
     ("annotation", "value", "message"),
     [
-        (Any, Decimal(1), "value: a value of type Decimal is not plain JSON.*annotate it"),
-        (Any, {"a": [(1, 2)]}, r"value.a\[0\]: a value of type tuple"),
-        (object, {1}, "type set"),
-        (Any, {1: "a"}, "key of type int"),
-        (dict, {1: "a"}, "key of type int"),
-        (dict[str, Any], {"at": date(2030, 1, 1)}, "value.at: .*date"),
+        (Any, m.LINE, "value: a value of type Line is not plain JSON.*annotate it"),
+        (Any, {"a": [(1, 2j)]}, r"value.a\[0\]\[1\]: a value of type complex"),
+        (dict, {1j: "a"}, "invalid key: .*complex"),
+        (Any, defaultdict(int), "type defaultdict"),
         (Any, m.Size.SMALL, "type Size"),
-        (Any, b"a", "type bytes"),
         (Any, numpy.zeros(1), "type ndarray"),
         (Any, CYCLE, "contains itself"),
         (Any, [math.inf], "NaN or infinity"),
@@ -133,7 +131,7 @@ CYCLE.append(CYCLE)
         (m.Cat | m.Dog, m.Dog("a"), "Dog would arrive as Cat"),
         (m.Line, m.GiftLine("a", Decimal(1)), "subclass GiftLine"),
         (m.Order, m.Order([m.Line("a", 1.5)]), r"value.lines\[0\].price"),  # type: ignore[arg-type]
-        (m.Order, m.Order([], extra=(1,)), "value.extra: .*tuple"),
+        (m.Order, m.Order([], extra=1j), "value.extra: .*complex"),
         (m.Cents, m.Cents(1), "value.amount: creating the Cents again"),
         (m.Invoice, {"total": Decimal(1), "paid": True}, "value.paid: unknown field"),
         (m.User, m.Admin.model_validate({"name": "a"}), "Admin would arrive as User"),
@@ -249,14 +247,15 @@ def test_copied_request_keeps_its_converter() -> None:
 
 
 @pytest.mark.parametrize("field", ["", "on_failure", "compensate"])
-def test_request_by_name_accepts_only_plain_json(field: str) -> None:
-    call = {"handler": "h", "args": {"price": Decimal(1)}}
+def test_request_by_name_rejects_a_type_that_needs_an_annotation(field: str) -> None:
+    call = {"handler": "h", "args": {"price": m.LINE}}
     with pytest.raises(quorate.ConversionError, match=r"args\.price: .*submit the decorated function"):
         normalize_request({"handler": "h", field: call} if field else call)
 
 
 TASKS = [make_identity(annotation) for annotation, _ in m.PRESERVED]
 SAMPLES = [task.request(value)["args"]["value"] for task, (_, value) in zip(TASKS, m.PRESERVED, strict=True)]
+SAMPLES += encode_untyped(m.UNTYPED)
 KEYS = sorted({key for sample in SAMPLES if isinstance(sample, dict) for key in sample})
 DATA = st.recursive(
     st.sampled_from(SAMPLES) | st.none() | st.integers() | st.floats(-1e300, 1e300) | st.text(max_size=3),
