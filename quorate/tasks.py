@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Protocol, TypeVar, Un
 import msgspec
 
 from quorate.client.protocol.tasks import TaskOptions
+from quorate.conversion.arguments import join_arguments
 from quorate.conversion.durations import Duration, to_seconds
 from quorate.conversion.plain import ConversionError
 from quorate.conversion.references import add_dependencies
@@ -386,24 +387,15 @@ def _bind(handler: Handler, args: tuple[Any, ...], kwargs: dict[str, Any]) -> di
     except TypeError as error:
         advice = WRAPPER_ADVICE if is_wrapper and str(error).startswith("missing") else ""
         raise BadArguments(f"{handler.name}{handler.signature}: {error}{advice}") from None
-    if is_wrapper and args and not kwargs:
-        return list(args)  # A wrapper may read `args[0]` or accept no keywords.
+    if is_wrapper and args:
+        return join_arguments(args, kwargs)  # A wrapper may read `args[0]` or accept no keywords.
     named: dict[str, Any] = {}
     for name, value in bound.arguments.items():
         kind = handler.signature.parameters[name].kind
         if kind is inspect.Parameter.VAR_KEYWORD:
             named.update(value)
         elif kind in {inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.VAR_POSITIONAL}:
-            return _positional_args(handler, bound)
+            return join_arguments(bound.args, bound.kwargs)
         else:
             named[name] = value
-    return named
-
-
-def _positional_args(handler: Handler, bound: inspect.BoundArguments) -> list[Any]:
-    if bound.kwargs:
-        names = ", ".join(bound.kwargs)
-        raise BadArguments(
-            f"{handler.name}{handler.signature}: a task cannot mix positional and keyword arguments ({names})"
-        )
-    return list(bound.args)
+    return join_arguments((), named)

@@ -20,6 +20,7 @@ import msgspec
 from quorate.api.endpoint import Permission
 from quorate.consensus.protocol.commands import Acquire
 from quorate.consensus.protocol.handler_rpc import DefaultsReply, GetDefaults, GetValue, RpcRequest, RpcResponse
+from quorate.conversion.arguments import join_arguments
 from quorate.conversion.plain import ConversionError, require_plain, to_plain
 from quorate.conversion.references import HasOutput
 from quorate.conversion.requests import encode_untyped_arguments, normalize_request
@@ -172,10 +173,9 @@ class EffectBuffer:
         self, handler: str | TaskRequestBuilder[...], args: Sequence[Any], kwargs: Mapping[str, Any], group: str
     ) -> TaskId:
         if isinstance(handler, str):
-            if args and kwargs:
-                raise InvalidEffectError("args", "pass either positional or keyword arguments, not both")
+            arguments = join_arguments(args, kwargs)
             try:
-                request: dict[str, Any] = {"handler": handler, "args": encode_untyped_arguments(args or kwargs)}
+                request: dict[str, Any] = {"handler": handler, "args": encode_untyped_arguments(arguments)}
             except ConversionError as error:
                 raise InvalidEffectError("args", f"the task is not JSON-serializable: {error}") from error
         else:

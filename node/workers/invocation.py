@@ -12,10 +12,11 @@ import logging
 import os
 import sys
 import traceback
-from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import FrozenInstanceError
 from typing import Any, NoReturn
 
+from quorate.conversion.arguments import split_arguments
 from quorate.errors import TaskFailedError
 from quorate.node.handlers.context import Context, reset_current, set_current
 from quorate.node.workers.arguments import encode_result, prepare_arguments
@@ -131,8 +132,8 @@ def _prepare(handler: Handler, attempt: Attempt, context: Context) -> TaskError 
 
 
 def _call(handler: Handler, context: Context) -> Any:
-    args = context.args
-    return handler.function(**args) if isinstance(args, Mapping) else handler.function(*args)
+    args, kwargs = split_arguments(context.args)
+    return handler.function(*args, **kwargs)
 
 
 async def _call_async(handler: Handler, context: Context) -> Any:

@@ -187,8 +187,9 @@ class TaskRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
 
     Attributes:
         handler: Name of the registered handler.
-        args: Keyword arguments (object) or positional arguments (array). `{"$result": "<ref or id>", "path": "a.b"}` is
-            replaced by the result of a task listed in `after`. In data, write the key `$result` as `$$result`.
+        args: Keyword arguments (object) or positional arguments (array). To pass both, put the array in the object's
+            `$args` member. `{"$result": "<ref or id>", "path": "a.b"}` is replaced by the result of a task listed
+            in `after`. In data, write the key `$result` as `$$result`.
             An object such as `{"$quorate": "uuid", "value": "..."}` gives a value a type that JSON does not have.
         key: Idempotency key. Repeating the request returns the first task. Reusing the key with a different body fails
             with 422.

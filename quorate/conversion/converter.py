@@ -10,6 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple, TypeVar
 
 from quorate.conversion.annotations import Scope, UnresolvedNameError, UnsupportedTypeError
+from quorate.conversion.arguments import POSITIONAL_KEY, split_arguments
 from quorate.conversion.codec import Codec
 from quorate.conversion.compiler import Compiler, make_unusable
 from quorate.conversion.plain import ConversionError, UntypedValueError, require_plain
@@ -133,6 +134,8 @@ class Converter:
         )
 
     def encode_keyword(self, name: str, value: Any) -> Any:
+        if name == POSITIONAL_KEY and isinstance(value, list):
+            return [self.encode_positional(n, item) for n, item in enumerate(value)]
         codecs = self.codecs
         return _encode(codecs.named.get(name, codecs.var_keyword), name, value, True)
 
@@ -146,7 +149,9 @@ class Converter:
         if isinstance(arguments, dict):
             for name, data in arguments.items():
                 codec = codecs.named.get(name, codecs.var_keyword)
-                if type(data) not in codec.unchanged:
+                if name == POSITIONAL_KEY and isinstance(data, list):
+                    self.decode_arguments(data)
+                elif type(data) not in codec.unchanged:
                     arguments[name] = _decode(codec, name, data)
             return
         for position, data in enumerate(arguments):
@@ -156,7 +161,9 @@ class Converter:
     def require_annotations(self, arguments: list[Any] | dict[str, Any]) -> None:
         """Raise an error if the arguments contain a result that needs an annotation where the handler has none."""
         codecs = self.codecs
-        for key, value in arguments.items() if isinstance(arguments, dict) else enumerate(arguments):
+        args, kwargs = split_arguments(arguments)
+        items: list[tuple[int | str, Any]] = [*enumerate(args), *kwargs.items()]
+        for key, value in items:
             name, codec = (
                 self._find_positional(key) if isinstance(key, int) else (key, codecs.named.get(key, codecs.var_keyword))
             )

@@ -12,6 +12,7 @@ from typing import Annotated, Any
 
 import msgspec
 
+from quorate.conversion.arguments import split_arguments
 from quorate.conversion.codec import SchemaBuilder
 from quorate.conversion.plain import ConversionError
 from quorate.conversion.schema import ANY, Budget, Index, Indexes, Schema, check_value
@@ -169,27 +170,24 @@ def find_mismatch(
 
     `budget` limits the work of checking types, and can be shared by the tasks of one request.
     """
-    if not isinstance(args, Mapping):
-        mismatch = _find_positional_mismatch(signature, args)
-    elif "$result" in args or "$results" in args:
+    if isinstance(args, Mapping) and ("$result" in args or "$results" in args):
         return None  # The arguments are another task's result, which is not known yet.
-    else:
-        mismatch = _find_keyword_mismatch(signature, args)
+    positions, keywords = split_arguments(args)
+    mismatch = _find_binding_mismatch(signature, len(positions), keywords)
     if mismatch is not None or not signature.schema:
         return mismatch
-    return _find_type_mismatch(signature, args, budget or Budget())
+    return _find_type_mismatch(signature, positions, keywords, budget or Budget())
 
 
 def _find_type_mismatch(
-    signature: Signature, args: Sequence[Any] | Mapping[str, Any], budget: Budget
+    signature: Signature, positions: Sequence[Any], keywords: Mapping[str, Any], budget: Budget
 ) -> ArgumentMismatch | None:
-    typed: Iterable[tuple[str, int, Any]]
-    if isinstance(args, Mapping):
-        types = dict(zip(signature.named, signature.named_types, strict=False))
-        typed = ((name, types.get(name, signature.var_keyword_type), value) for name, value in args.items())
-    else:
-        names = chain(signature.positional, (f"[{n}]" for n in count(len(signature.positional))))
-        typed = zip(names, chain(signature.positional_types, repeat(signature.var_positional_type)), args, strict=False)
+    names = chain(signature.positional, (f"[{n}]" for n in count(len(signature.positional))))
+    types = dict(zip(signature.named, signature.named_types, strict=False))
+    typed = chain(
+        zip(names, chain(signature.positional_types, repeat(signature.var_positional_type)), positions, strict=False),
+        ((name, types.get(name, signature.var_keyword_type), value) for name, value in keywords.items()),
+    )
     for name, index, value in typed:
         if budget.steps < 0:
             break
@@ -201,20 +199,16 @@ def _find_type_mismatch(
     return None
 
 
-def _find_positional_mismatch(signature: Signature, args: Sequence[Any]) -> ArgumentMismatch | None:
-    given = len(args)
+def _find_binding_mismatch(signature: Signature, given: int, keywords: Mapping[str, Any]) -> ArgumentMismatch | None:
     if given > len(signature.positional) and not signature.var_positional:
         return ArgumentMismatch("", f"got {given} positional arguments, expected at most {len(signature.positional)}")
     filled = signature.positional[:given]
-    missing = [name for name in signature.required if name not in filled]
-    return ArgumentMismatch(missing[0], _describe_missing(signature, missing)) if missing else None
-
-
-def _find_keyword_mismatch(signature: Signature, args: Mapping[str, Any]) -> ArgumentMismatch | None:
-    missing = [name for name in signature.required if name not in args or name not in signature.named]
-    if missing:
+    named = [name for name in signature.named if name in keywords]
+    if repeated := [name for name in filled if name in named]:
+        return ArgumentMismatch(repeated[0], f"got {repeated[0]!r} both by position and by keyword")
+    if missing := [name for name in signature.required if name not in named and name not in filled]:
         return ArgumentMismatch(missing[0], _describe_missing(signature, missing))
-    unknown = [name for name in args if name not in signature.named]
+    unknown = [name for name in keywords if name not in signature.named]
     if unknown and not signature.var_keyword:
         return ArgumentMismatch(unknown[0], f"no parameter {unknown[0]!r}; expected {_describe_parameters(signature)}")
     return None

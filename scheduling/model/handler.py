@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from types import FrameType, ModuleType
 from typing import Any, Literal, get_args
 
+from quorate.conversion.arguments import split_arguments
 from quorate.conversion.converter import Converter
 from quorate.conversion.plain import ConversionError
 from quorate.scheduling.model.breaker import BreakerRule
@@ -149,13 +150,10 @@ class Handler:
 
     def check_arguments(self, arguments: Arguments) -> None:
         """Raise `BadArguments` if the function cannot be called with these arguments."""
-        if isinstance(arguments, Mapping):
-            # The fast path avoids the cost of `bind`. Other cases use it to get Python's own error message.
-            if arguments.keys() <= self._allowed and self._required <= arguments.keys():
-                return
-            positions, keywords = (), arguments
-        else:
-            positions, keywords = tuple(arguments), {}
+        positions, keywords = split_arguments(arguments)
+        # The fast path avoids the cost of `bind`. Other cases use it to get Python's own error message.
+        if not positions and self._required <= keywords.keys() <= self._allowed:
+            return
         try:
             self.signature.bind(*positions, **keywords)
         except TypeError as error:

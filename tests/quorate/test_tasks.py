@@ -72,8 +72,7 @@ def test_per_call_options_override_task_decorator_options() -> None:
 def test_request_rejects_mismatched_arguments() -> None:
     with pytest.raises(BadArguments, match=r"orders\.charge\(order: str.*missing a required argument: 'order'"):
         charge.request()  # type: ignore[call-arg]  # deliberately invalid
-    with pytest.raises(BadArguments, match="fast"):
-        move.request("a", "b", fast=True)
+    assert move.request("a", "b", fast=True)["args"] == {"$args": ["a", "b"], "fast": True}
     assert move.request("a", "b")["args"] == ["a", "b"]
 
 

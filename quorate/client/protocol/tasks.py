@@ -11,6 +11,7 @@ from typing import Any, ParamSpec, Protocol, TypedDict, TypeVar
 
 import msgspec
 
+from quorate.conversion.arguments import join_arguments
 from quorate.conversion.converter import Converter
 from quorate.conversion.durations import Duration
 from quorate.conversion.plain import ConversionError, decode_exact
@@ -128,9 +129,7 @@ def build_task_request(
         if not hasattr(handler, "request"):
             raise TypeError(f"got {handler!r:.100}, expected a function decorated with @quorate.task or a handler name")
         return {**handler.request(*args, **kwargs), **options}
-    if args and kwargs:
-        raise TypeError(f"{handler}: cannot mix positional and keyword arguments; use only keywords")
-    return {"handler": handler, "args": encode_untyped_arguments(args or kwargs), **options}
+    return {"handler": handler, "args": encode_untyped_arguments(join_arguments(args, kwargs)), **options}
 
 
 def get_converter(handler: object) -> Converter | None:

@@ -162,8 +162,6 @@ def test_submit_rejects_invalid_arguments(context: Context) -> None:
         assert caught.value.field == "args"
     with pytest.raises(InvalidEffectError, match="handler"):
         context.submit("no spaces")
-    with pytest.raises(InvalidEffectError, match="positional or keyword"):
-        context.submit("t.add", 1, b=2)
     assert context.staged == ()
 
 

@@ -47,8 +47,8 @@ def test_options_override_handler_defaults(cluster: FakeCluster, client: Client)
 def test_invalid_arguments_fail_before_any_request(cluster: FakeCluster, client: Client) -> None:
     with pytest.raises(TypeError, match=r"orders\.charge"):
         client.submit(charge, "o-1", 1, 2)  # type: ignore[call-overload]
-    with pytest.raises(TypeError, match="positional and keyword"):
-        client.submit("orders.charge", "o-1", cents=1)
+    with pytest.raises(TypeError, match="reserved"):
+        client.submit("orders.charge", **{"$args": [1]})
     with pytest.raises(TypeError, match=r"args\.order: .*JSON"):
         client.submit("orders.charge", order=object())
     with pytest.raises(TypeError, match=r"len.*expected a function decorated with @quorate\.task"):

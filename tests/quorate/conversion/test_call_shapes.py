@@ -108,6 +108,33 @@ def test_wrapper_receives_positional_arguments_by_position() -> None:
         double.request()
 
 
+def test_positional_and_keyword_arguments_can_be_mixed() -> None:
+    @quorate.task("mixed")
+    def mixed(first: Decimal, /, *rest: Line, scale: Decimal = Decimal(1), **more: int) -> str:
+        return repr((first, rest, scale, more))
+
+    @quorate.task("relay")
+    def relay() -> str:
+        return quorate.current().submit("mixed", "1", scale="2").id
+
+    @quorate.task("make_decimal")
+    def make_decimal() -> Decimal:
+        return Decimal(2)
+
+    line = Line("a", Decimal(3))
+    with Cluster(peers=1) as cluster:
+        cluster.register(mixed, relay, make_decimal)
+        assert cluster.run(mixed, Decimal(1), line, scale=Decimal(2), first=4) == mixed(
+            Decimal(1), line, scale=Decimal(2), first=4
+        )
+        expected = mixed(Decimal(1), scale=Decimal(2))
+        assert cluster.run("mixed", "1", scale="2") == cluster.task(cluster.run(relay)).result() == expected
+        assert cluster.run(mixed, Decimal(1), scale=cluster.submit(make_decimal).output) == expected
+        assert cluster.run(mixed, cluster.submit(make_decimal).output, k=1) == mixed(Decimal(2), k=1)
+        with pytest.raises(quorate.RequestRejectedError, match="first"):
+            cluster.submit("mixed", [], scale="2")
+
+
 def test_wrapper_with_its_own_parameters_defines_the_signature() -> None:
     def charge(user: threading.Thread, price: Decimal) -> None: ...
 

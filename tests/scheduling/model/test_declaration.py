@@ -7,6 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from quorate.conversion.arguments import join_arguments
 from quorate.scheduling.model.declaration import accepts_arguments, declare, find_mismatch
 from quorate.scheduling.model.handler import Handler
 
@@ -16,31 +17,27 @@ def keywords(*, a: int, b: int = 0) -> None: ...
 def positions(a: int, /, b: int) -> None: ...
 def many(a: int, *rest: int) -> None: ...
 def anything(**named: int) -> None: ...
+def everything(a: int, /, b: int = 0, *rest: int, c: int, **named: int) -> None: ...
 def nothing() -> None: ...
 
 
-FUNCTIONS = st.sampled_from((plain, keywords, positions, many, anything, nothing))
-ARGUMENTS = st.one_of(
-    st.lists(st.integers(), max_size=4), st.dictionaries(st.sampled_from("abc"), st.integers(), max_size=3)
-)
+FUNCTIONS = st.sampled_from((plain, keywords, positions, many, anything, everything, nothing))
 
 
-def binds(function: Any, args: Any) -> bool:
+def binds(function: Any, args: list[int], kwargs: dict[str, int]) -> bool:
     try:
-        inspect.signature(function).bind(
-            *([] if isinstance(args, dict) else args), **(args if isinstance(args, dict) else {})
-        )
+        function(*args, **kwargs)
     except TypeError:
         return False
     return True
 
 
-@given(function=FUNCTIONS, args=ARGUMENTS)
-def test_validation_agrees_with_python_argument_binding(function: Any, args: Any) -> None:
+@given(FUNCTIONS, st.lists(st.integers(), max_size=4), st.dictionaries(st.sampled_from("abc"), st.integers()))
+def test_validation_agrees_with_python_argument_binding(function: Any, args: list[int], kwargs: dict[str, int]) -> None:
     signature = declare(Handler("h", function)).signature
     assert signature is not None
-    found = find_mismatch(signature, args)
-    assert (found is None) == binds(function, args), found
+    found = find_mismatch(signature, join_arguments(args, kwargs))
+    assert (found is None) == binds(function, args, kwargs), found
 
 
 def test_handler_declaration_omits_signature_with_too_many_parameters() -> None:
