@@ -15,6 +15,7 @@ MESSAGES: Final[Mapping[str, str]] = {
     "already_ended.checkpoint": "cannot restore a checkpoint of task {task}, which has already succeeded",
     "already_ended.group": "group {group} has already ended with outcome {outcome}",
     "already_ended.task": "task {task} has already ended with state {state}",
+    "already_started": "task {task} was not cancelled because it has already started; its state is {state}",
     "already_held": "this owner already holds or waits for {name!r}; remove it from the request",
     "already_settled": "conflict {conflict} is already resolved with outcome {outcome}",
     "already_voted": "{voter!r} has already voted {choice}",

@@ -12,7 +12,7 @@ import msgspec
 
 from quorate.api.groups import AddTasksRequest, GroupRequest
 from quorate.api.schedules import ScheduleRequest
-from quorate.api.tasks import CancelRequest, ReadyRequest, RetryRequest, TaskBatchRequest, TaskRequest, WaitRequest
+from quorate.api.tasks import ReadyRequest, RetryRequest, TaskBatchRequest, TaskCancelRequest, TaskRequest, WaitRequest
 from quorate.conversion.plain import NumberOutOfRangeError, parse_exact_number
 from quorate.node.admission.errors import ProblemError, invalid_field
 
@@ -177,7 +177,7 @@ def _join_path(path: str, name: str) -> str:
 def _collect_common_hints() -> dict[str, str]:
     """Map the names of nested request fields to descriptions of their valid values, for use in error messages."""
     hints: dict[str, str] = {}
-    for request_type in (TaskRequest, RetryRequest, WaitRequest, ReadyRequest, CancelRequest):
+    for request_type in (TaskRequest, RetryRequest, WaitRequest, ReadyRequest, TaskCancelRequest):
         hints |= _field_hints(request_type)
     return hints
 

@@ -104,6 +104,7 @@ _REJECTIONS: Final[dict[str, tuple[int, int]]] = {
     "not_found": (404, 0),
     "unknown_peer": (404, 0),
     "already_ended": (409, 0),
+    "already_started": (409, 0),
     "too_large": (413, 0),
     "key_reused": (422, 0),
     "group_purged": (409, 0),

@@ -290,13 +290,24 @@ class ReadyRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class CancelRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Options for cancelling a task or group.
+    """Options for cancelling a group.
 
     Attributes:
         reason: Free-text reason, recorded for operators.
     """
 
     reason: Reason = ""
+
+
+class TaskCancelRequest(CancelRequest, frozen=True):
+    """Options for cancelling a task.
+
+    Attributes:
+        reason: Free-text reason, recorded for operators.
+        if_unstarted: Whether to respond with 409, and leave the task alone, if one of its attempts has started.
+    """
+
+    if_unstarted: bool = False
 
 
 class CheckpointRestoreRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -801,7 +812,7 @@ CANCEL: Final = Endpoint(
     TaskInfo,
     permission="operate",
     retry=RetrySafety.IDEMPOTENT,
-    requests=(CancelRequest,),
+    requests=(TaskCancelRequest,),
     headers=("Idempotency-Key", *TIMEOUT_HEADERS),
     namespaced=True,
 )

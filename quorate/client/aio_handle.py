@@ -8,7 +8,7 @@ from typing import Any, TypeVar, cast
 from quorate.api import explain as explain_api
 from quorate.api import tasks as tasks_api
 from quorate.api.explain import PlacementInfo
-from quorate.api.tasks import CancelRequest, TaskInfo
+from quorate.api.tasks import TaskCancelRequest, TaskInfo
 from quorate.client.core import MIN_DIRECT_WAIT_S, ClientCore, PreparedTasks
 from quorate.client.protocol.filters import Consistency
 from quorate.client.protocol.responses import task_error, task_result
@@ -114,7 +114,7 @@ class AsyncHandle(HasOutput[R]):
         """
         try:
             await self._core.transport.call(
-                tasks_api.CANCEL, self.id, body=CancelRequest(reason), key=self._core.backend.new_key()
+                tasks_api.CANCEL, self.id, body=TaskCancelRequest(reason), key=self._core.backend.new_key()
             )
         except ConflictError:
             return False

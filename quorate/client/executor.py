@@ -1,20 +1,25 @@
 """A `concurrent.futures.Executor` that runs tasks on a cluster."""
 
+import contextlib
+import functools
+import logging
 import os
 import threading
-from collections.abc import Callable, Coroutine, Iterable, Iterator
+from collections import deque
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
 from concurrent.futures import Executor as BaseExecutor
-from concurrent.futures import Future
+from concurrent.futures import Future, InvalidStateError
 from concurrent.futures import wait as wait_for
-from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, overload
 
-from quorate.api.tasks import TaskInfo
+from quorate.api.tasks import CANCEL, TaskCancelRequest, TaskInfo
 from quorate.client.handle import Handle, watch_all
 from quorate.client.protocol.responses import task_error, task_result
 from quorate.client.protocol.tasks import RequestFactory, TaskOptions, TypedHandler, build_task_request
 from quorate.conversion.durations import Duration, to_seconds
 from quorate.conversion.plain import ConversionError
-from quorate.errors import TaskCancelledError
+from quorate.errors import ConflictError, QuorateError
+from quorate.scheduling.model.task import State
 
 if TYPE_CHECKING:
     from quorate.client.sync import Client
@@ -23,13 +28,19 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 
+_log = logging.getLogger("quorate")
+
+
 class TaskFuture(Future[R]):
     """A standard future for a task's result.
+
+    The future is running from the start of the task's first attempt until the task ends, including between retries.
+    If another client cancels the task, a pending future is cancelled and a running one gets a `TaskCancelledError`.
 
     It completes only in the process that submitted the task. A forked child can wait on `handle` instead.
 
     Attributes:
-        handle: Handle of the task.
+        handle: Handle of the task. Its `cancel` method also stops a running task.
     """
 
     def __init__(self, handle: Handle[R]) -> None:
@@ -37,31 +48,75 @@ class TaskFuture(Future[R]):
         handle._runner.prepare_future(self)
         self.handle = handle
         self._pid = os.getpid()
+        self._lock = threading.RLock()
+        self._is_pending = True
+        self._thread = 0
+        """The thread that delivers the task's outcome and runs the callbacks."""
+
+    def running(self) -> bool:
+        """Return whether the task has started and not yet ended. For a pending future, this asks the cluster."""
+        if self._is_pending:
+            with contextlib.suppress(QuorateError):  # The last known state is the best answer.
+                self._update(self.handle.info())
+        return super().running()
 
     def cancel(self) -> bool:
-        """Cancel the task in the cluster.
+        """Cancel the task in the cluster, unless it has started.
 
         Returns:
-            True if the task is now cancelled, or False if it had already succeeded or failed.
+            True if the task will never run. False if it is running or has finished, or if the cluster did not confirm
+            the cancellation.
         """
-        if self.done():
-            return self.cancelled()
-        return self.handle.cancel() and super().cancel()
+        if self._is_pending:
+            request = TaskCancelRequest(if_unstarted=True)
+            try:
+                self._update(
+                    self.handle._runner.run(
+                        lambda core: core.transport.call(
+                            CANCEL, self.handle.id, body=request, key=core.backend.new_key()
+                        )
+                    )
+                )
+            except ConflictError:
+                self._leave_pending()
+            except QuorateError as error:  # Callers such as `map` and asyncio do not expect this method to raise.
+                _log.warning("could not cancel task %s: %s", self.handle.id, error)
+        return self.cancelled()
 
     def _complete(self, awaited: "Future[TaskInfo]") -> None:
-        """Copy the task's outcome to this future. A task cancelled by any client cancels the future."""
-        error = awaited.exception() or task_error(awaited.result())
-        if isinstance(error, TaskCancelledError):
-            super().cancel()
-        if not self.set_running_or_notify_cancel():
+        self._thread = threading.get_ident()
+        if (error := awaited.exception()) is None:
+            self._update(awaited.result())
             return
-        if error is not None:
+        self._leave_pending()
+        with contextlib.suppress(InvalidStateError):
             self.set_exception(error)
+
+    def _update(self, info: TaskInfo) -> None:
+        """Advance the future to the state of the task. Several threads may do this at the same time."""
+        # A claim that was withdrawn leaves an attempt number but no start time.
+        has_started = info.started_at is not None or info.attempt > 1
+        if info.state is State.CANCELLED and not has_started:
+            super().cancel()
+        if has_started or info.has_ended:
+            self._leave_pending()
+        if not info.has_ended or self.done():
             return
-        try:
-            self.set_result(task_result(awaited.result(), self.handle._converter))
-        except ConversionError as mismatch:
-            self.set_exception(mismatch)
+        with contextlib.suppress(InvalidStateError):
+            if (error := task_error(info)) is not None:
+                self.set_exception(error)
+                return
+            try:
+                self.set_result(task_result(info, self.handle._converter))
+            except ConversionError as mismatch:
+                self.set_exception(mismatch)
+
+    def _leave_pending(self) -> None:
+        """Mark the future as running, or tell `wait` and `as_completed` that it is cancelled."""
+        with self._lock:
+            if self._is_pending:
+                self.set_running_or_notify_cancel()
+                self._is_pending = False
 
 
 class Executor(BaseExecutor):
@@ -78,9 +133,12 @@ class Executor(BaseExecutor):
     def __init__(self, client: "Client", options: TaskOptions | None = None) -> None:
         self._client = client
         self._options: TaskOptions = options or {}
-        self._lock = threading.Lock()
+        self._changed = threading.Condition()
         self._open = True
-        self._pending: set[TaskFuture[Any]] = set()
+        self._submitters: list[int] = []
+        """The process ID of each call that is submitting tasks."""
+        self._unfinished: dict[TaskFuture[Any], Future[None]] = {}
+        """The unfinished futures, each with another that completes after its callbacks have returned."""
 
     @overload  # type: ignore[override]  # accepts only handlers, whereas the base class accepts any callable
     def submit(
@@ -91,12 +149,12 @@ class Executor(BaseExecutor):
     @overload
     def submit(self, fn: RequestFactory[P], /, *args: P.args, **kwargs: P.kwargs) -> TaskFuture[Any]: ...
     @overload
-    def submit(self, fn: str, /, *args: Any, **kwargs: Any) -> TaskFuture[Any]: ...
+    def submit(self, fn: str | functools.partial[Any], /, *args: Any, **kwargs: Any) -> TaskFuture[Any]: ...
     def submit(self, fn: Any, /, *args: Any, **kwargs: Any) -> TaskFuture[Any]:
         """Submit a task.
 
         Args:
-            fn: A function decorated with `@quorate.task`, or a handler name.
+            fn: A function decorated with `@quorate.task`, a `functools.partial` of one, or a handler name.
             *args: Positional arguments for the handler.
             **kwargs: Keyword arguments for the handler.
 
@@ -107,9 +165,8 @@ class Executor(BaseExecutor):
             TypeError: `fn` is not a handler, or the arguments do not match its signature.
             RuntimeError: The executor has been shut down.
         """
-        self._check(fn)
-        handle = self._client.submit(build_task_request(fn, args, kwargs, self._options))
-        return self._make_futures([handle])[0]
+        with self._submitting():
+            return self._make_futures([self._client.submit(self._build_request(fn, args, kwargs))])[0]
 
     def map(
         self,
@@ -121,66 +178,93 @@ class Executor(BaseExecutor):
         """Submit one task for each tuple of arguments. All tasks are submitted before this method returns.
 
         Args:
-            fn: A function decorated with `@quorate.task`, or a handler name.
+            fn: A function decorated with `@quorate.task`, a `functools.partial` of one, or a handler name.
             *iterables: One iterable for each positional argument.
-            timeout: Seconds to wait for all results, or None to wait indefinitely.
+            timeout: Seconds from this call until the last result, or None to wait indefinitely.
             chunksize: Ignored. The client batches submissions itself.
 
         Returns:
-            An iterator over the results, in input order.
+            An iterator over the results, in input order. If it ends early, it cancels the tasks that have not started.
 
         Raises:
             TypeError: `fn` is not a handler, or the arguments do not match its signature.
             RuntimeError: The executor has been shut down.
         """
-        timeout = to_seconds(timeout)
-        self._check(fn)
-        tasks = [build_task_request(fn, args, {}, self._options) for args in zip(*iterables, strict=False)]
-        futures = self._make_futures(self._client._submit(tasks, is_atomic=False))
-        now = self._client._runner.core.backend.now
-        return _results(futures, None if timeout is None else now() + timeout, now)
+        timeout, now = to_seconds(timeout), self._client._runner.core.backend.now
+        deadline = None if timeout is None else now() + timeout
+        tasks = [self._build_request(fn, args, {}) for args in zip(*iterables, strict=False)]
+        with self._submitting():
+            futures = self._make_futures(self._client._submit(tasks, is_atomic=False))
+        return _results(deque(futures), deadline, now)
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
         """Stop accepting tasks.
 
         Args:
-            wait: Block until all submitted tasks have finished.
-            cancel_futures: Cancel the tasks that have not finished.
+            wait: Block until all submitted tasks have finished and the callbacks of their futures have returned.
+            cancel_futures: Cancel the tasks that have not started.
         """
-        with self._lock:
+        with self._changed:
             self._open = False
-            pending = _own(self._pending)
+            self._changed.wait_for(lambda: os.getpid() not in self._submitters)
+            unfinished = {future: self._unfinished[future] for future in _own(self._unfinished)}
         if cancel_futures:
-            for future in pending:
+            for future in unfinished:
                 future.cancel()
         if wait:
-            wait_for(pending)
+            # A callback that shuts the executor down cannot wait for its own return.
+            wait_for([done for future, done in unfinished.items() if future._thread != threading.get_ident()])
 
-    def _check(self, fn: object) -> None:
+    def _build_request(self, fn: Any, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> dict[str, Any]:
+        if isinstance(fn, functools.partial):  # `loop.run_in_executor` has no other way to pass keywords.
+            return self._build_request(fn.func, (*fn.args, *args), {**fn.keywords, **kwargs})
         if not isinstance(fn, str) and not hasattr(fn, "request"):
             raise TypeError(f"got {fn!r}, expected a function decorated with @quorate.task or a handler name")
-        if not self._open:
-            raise RuntimeError("the executor has been shut down; create a new one")
+        return build_task_request(fn, args, kwargs, self._options)
+
+    @contextlib.contextmanager
+    def _submitting(self) -> Iterator[None]:
+        """Keep a concurrent `shutdown` from missing the tasks that the block submits."""
+        with self._changed:
+            if not self._open:
+                raise RuntimeError("the executor has been shut down; create a new one")
+            self._submitters.append(os.getpid())
+        try:
+            yield
+        finally:
+            with self._changed:
+                self._submitters.remove(os.getpid())
+                self._changed.notify_all()
 
     def _make_futures(self, handles: list[Handle[Any]]) -> list[TaskFuture[Any]]:
         futures = [TaskFuture(handle) for handle in handles]
-        with self._lock:
-            self._pending.update(futures)
         watch_all(handles)
         for future in futures:
-            future.add_done_callback(self._discard)
-            future.handle.future().add_done_callback(future._complete)
+            finished: Future[None] = Future()
+            future.handle._runner.prepare_future(finished)
+            with self._changed:
+                self._unfinished[future] = finished
+            future.handle.future().add_done_callback(functools.partial(self._finish, future))
         return futures
 
-    def _discard(self, future: Future[Any]) -> None:
-        with self._lock:
-            self._pending.discard(cast("TaskFuture[Any]", future))
+    def _finish(self, future: TaskFuture[Any], awaited: "Future[TaskInfo]") -> None:
+        try:
+            future._complete(awaited)
+        finally:
+            with self._changed:
+                finished = self._unfinished.pop(future)
+            finished.set_result(None)
 
 
-def _results(futures: list[TaskFuture[Any]], deadline: float | None, now: Callable[[], float]) -> Iterator[Any]:
+def _results(futures: deque[TaskFuture[Any]], deadline: float | None, now: Callable[[], float]) -> Iterator[Any]:
+    def take() -> Any:
+        result = futures[0].result(None if deadline is None else max(0.0, deadline - now()))
+        futures.popleft()  # A long iteration must not keep the results that it has yielded.
+        return result
+
     try:
-        for future in futures:
-            yield future.result(None if deadline is None else max(0.0, deadline - now()))
+        while futures:
+            yield take()
     finally:
         for future in _own(futures):
             future.cancel()

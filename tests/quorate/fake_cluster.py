@@ -239,6 +239,8 @@ class FakeCluster:
                 )
             case "POST", "cancel" if task["state"] in ENDED - {"cancelled"}:
                 return _problem(409, "already_ended", f"it has {task['state']}")
+            case "POST", "cancel" if task["state"] == "running" and (await request.json()).get("if_unstarted"):
+                return _problem(409, "already_started", "it is running")
             case "POST", "cancel":
                 task.update(state="cancelled", reason=(await request.json()).get("reason"))
             case "POST", "ready" if request.headers.get("Idempotency-Key") in self.ready_keys:

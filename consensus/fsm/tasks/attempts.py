@@ -86,6 +86,8 @@ def cancel(store: Store, command: Cancel) -> Applied:
     """Cancel an unfinished task. Cancelling an already cancelled task succeeds."""
     task = store.tasks.records.get(command.task)
     if task is not None:
+        if command.if_unstarted and task.started_attempts:
+            return reject("already_started", task=task.id, state=task.state)
         transitions.cancel(store, task, command.reason)
         return DONE
     tombstone = store.tombstones.records.get(command.task)

@@ -174,6 +174,8 @@ class MakeReady(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fie
 class Cancel(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="cancel"):
     task: TaskId
     reason: str = ""
+    if_unstarted: bool = False
+    """Whether to reject the command if an attempt of the task has started."""
 
 
 class RetryTask(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="retry"):

@@ -3,7 +3,7 @@
 from aiohttp import web
 
 from quorate.api import tasks as api
-from quorate.api.tasks import CancelRequest, ReadyRequest
+from quorate.api.tasks import ReadyRequest, TaskCancelRequest
 from quorate.api.types import EmptyRequest
 from quorate.consensus.protocol.commands import Cancel, MakeReady
 from quorate.node.admission.decode import decode
@@ -41,11 +41,11 @@ async def make_ready(service: HttpService, request: HttpRequest) -> web.StreamRe
 @route(api.CANCEL)
 async def cancel(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     check_task_id(request)
-    body = decode(await request.optional_json_body(), CancelRequest)
+    body = decode(await request.optional_json_body(), TaskCancelRequest)
     await authorize_task(service, request)
     try:
         index = await service.gateway.propose(
-            make_idempotent(request, Cancel(request.task_id, body.reason)), request.timeout_s()
+            make_idempotent(request, Cancel(request.task_id, body.reason, body.if_unstarted)), request.timeout_s()
         )
     except ProblemError as rejection:
         problem = _refine_not_found(service, request, rejection)

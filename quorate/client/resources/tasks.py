@@ -8,7 +8,7 @@ from quorate.api import logs as logs_api
 from quorate.api import tasks as tasks_api
 from quorate.api.explain import ExplanationInfo, PlacementInfo
 from quorate.api.logs import AttemptLogInfo, ProgressInfo, TaskLogsInfo
-from quorate.api.tasks import CancelRequest, CheckpointInfo, CheckpointRestoreRequest, TaskInfo, TimelineEventInfo
+from quorate.api.tasks import CheckpointInfo, CheckpointRestoreRequest, TaskCancelRequest, TaskInfo, TimelineEventInfo
 from quorate.client.core import AsyncResource
 from quorate.client.protocol.filters import Consistency, StreamFilters, TaskFilters, build_query
 from quorate.client.protocol.logs import read_logs
@@ -147,7 +147,7 @@ class AsyncTaskMethods(AsyncResource):
             ConflictError: The task has already succeeded or failed.
         """
         return await self._transport.call(
-            tasks_api.CANCEL, task, body=CancelRequest(reason), key=self._backend.new_key()
+            tasks_api.CANCEL, task, body=TaskCancelRequest(reason), key=self._backend.new_key()
         )
 
     async def retry(self, task: str) -> TaskInfo:

@@ -19,7 +19,7 @@ from quorate.consensus.fsm.tasks import (
     submit,
     transitions,
 )
-from quorate.consensus.protocol.commands import Applied, Claim, CommitResults, Done, Finish, Refused, SetResult
+from quorate.consensus.protocol.commands import Applied, Cancel, Claim, CommitResults, Done, Finish, Refused, SetResult
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.raft.core.state import RaftState
 from quorate.consensus.raft.read_index import IndexReply, ReadIndexTracker
@@ -33,6 +33,15 @@ from tests.mutation.mutants.replication import always
 from tests.mutation.patch import Patcher, override_instance_attribute
 
 # --- atomic results and fencing ---
+
+
+def cancel_despite_started_attempt(patch: Patcher) -> None:
+    """Ignore the condition that a task must not have started."""
+
+    def cancel(store: Store, command: Cancel) -> Applied:
+        return attempts.cancel(store, replace(command, if_unstarted=False))
+
+    patch.setitem(dispatch.APPLY, Cancel, cancel)
 
 
 def skip_fence_check(patch: Patcher) -> None:

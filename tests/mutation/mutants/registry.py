@@ -144,6 +144,7 @@ _ALL = (
     Mutant(apply.report_rejected_as_success, "", ("key_reused_with_different_body",), (("plain", 0),)),
     Mutant(apply.drop_reply_on_timeout, "", ("partitioned_leader_with_pending_proposal",), (("plain", 0),)),
     Mutant(apply.treat_one_rejection_as_final, "", ("resent_proposal_rejected_once",)),
+    Mutant(attempts.cancel_despite_started_attempt, "", ("conditional_cancellation_races_with_claim",)),
     Mutant(attempts.skip_fence_check, "", ("result_with_stale_fencing_token",)),
     Mutant(attempts.claim_without_attempt_check, "", ("two_peers_claim_at_once",), (("plain", 20),)),
     Mutant(attempts.reuse_attempt_fencing_token, "", (), (("plain", 0),)),

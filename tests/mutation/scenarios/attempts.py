@@ -198,6 +198,29 @@ def waiters_on_every_peer() -> None:
     cluster.finish()
 
 
+def conditional_cancellation_races_with_claim() -> None:
+    """Cancel tasks, on condition that they have not started, at several moments around their start."""
+    cluster = ScenarioCluster(79)
+    leader = cluster.peer(cluster.leader())
+    for peer in cluster.ids:
+        cluster.workers(peer).run_s, cluster.workers(peer).failure_rate = (2.0, 2.1), 0.0
+    replies: dict[TaskId, ReplyRecorder] = {}
+    for delay_s in (0.0, 0.001, 0.003, 0.01, 0.03, 0.5):
+        task = cluster.new_task(leader.id, held=True)
+        cluster.run_until(cluster.submit(leader.id, [task]).answered, 5.0, "the task is submitted")
+        leader.propose(MakeReady(task.id, None), leader.now() + 5.0, ReplyRecorder())
+        cluster.run(delay_s)
+        reply = replies[task.id] = ReplyRecorder()
+        leader.propose(Cancel(task.id, "", if_unstarted=True), leader.now() + 5.0, reply)
+        cluster.run_until(reply.answered, 5.0, "the cancellation is answered")
+    cluster.run(5.0)
+    started = {start.attempt.task for start in cluster.world.started_attempts}
+    for task_id, reply in replies.items():
+        require(reply.done != (task_id in started), "conditional_cancellation", f"task {task_id} got {reply.outcome}")
+    require(0 < len(started) < len(replies), SETUP, "the same side won every race")
+    cluster.finish()
+
+
 def awaited_task_is_purged_in_snapshot() -> None:
     """End and purge a task while a peer that waits for it is cut off. The wait must end when the peer catches up."""
     cluster = ScenarioCluster(78, snapshot_entries=20, keep_entries=3)

@@ -1,13 +1,20 @@
 """Tests for `quorate.Executor`."""
 
+import asyncio
+import functools
+import gc
 import threading
-from concurrent.futures import CancelledError, as_completed, wait
+import weakref
+from collections.abc import Iterator
+from concurrent.futures import CancelledError, ThreadPoolExecutor, as_completed, wait
+from typing import Any
 
 import pytest
 
 import quorate
 from quorate import Executor, TaskFailedError
 from quorate.client.sync import Client
+from tests.polling import eventually
 from tests.quorate.fake_cluster import FakeCluster
 
 
@@ -34,13 +41,13 @@ def test_task_failure_becomes_future_exception(client: Client) -> None:
 
 
 def test_cancelling_a_future_cancels_the_task(cluster: FakeCluster, client: Client) -> None:
-    pool = Executor(client)
+    pool = Executor(client, {"held": True})
     future = pool.submit("builtin.sleep")
     assert future.cancel()
     assert cluster.tasks[future.handle.id]["state"] == "cancelled"
     with pytest.raises(CancelledError):
         future.result(timeout=5)
-    assert not pool.submit("builtin.noop").handle.cancel()
+    assert not client.submit("builtin.noop").cancel()
 
 
 def test_shutdown_waits_and_rejects_new_tasks(cluster: FakeCluster, client: Client) -> None:
@@ -53,8 +60,8 @@ def test_shutdown_waits_and_rejects_new_tasks(cluster: FakeCluster, client: Clie
         pool.submit("builtin.noop")
 
 
-def test_shutdown_can_cancel_unfinished_tasks(cluster: FakeCluster, client: Client) -> None:
-    pool = Executor(client)
+def test_shutdown_can_cancel_pending_tasks(cluster: FakeCluster, client: Client) -> None:
+    pool = Executor(client, {"held": True})
     futures = [pool.submit("builtin.sleep") for _ in range(3)]
     pool.shutdown(wait=True, cancel_futures=True)
     assert {task["state"] for task in cluster.tasks.values()} == {"cancelled"}
@@ -74,7 +81,81 @@ def test_undecorated_function_is_rejected(client: Client) -> None:
 
 
 def test_decorated_function_is_submitted_with_named_arguments(cluster: FakeCluster, client: Client) -> None:
-    pool = Executor(client)
+    pool = Executor(client, {"held": True})
     future = pool.submit(add, 1, second=2)
     assert cluster.tasks[future.handle.id]["args"] == {"first": 1, "second": 2}
     pool.shutdown(cancel_futures=True)
+
+
+def test_shutdown_waits_for_callbacks(cluster: FakeCluster, client: Client) -> None:
+    entered, may_return = threading.Event(), threading.Event()
+
+    def callback(_: object) -> None:
+        entered.set()
+        may_return.wait(30)
+
+    pool = Executor(client)
+    future = pool.submit("builtin.sleep")
+    future.add_done_callback(callback)
+    cluster.finish(future.handle.id)
+    assert entered.wait(30)
+    with ThreadPoolExecutor(1) as threads:
+        shutdown = threads.submit(pool.shutdown)
+        returned_early = wait([shutdown], 0.1).done
+        may_return.set()
+    assert not returned_early
+
+
+def test_callback_may_shut_the_executor_down(cluster: FakeCluster, client: Client) -> None:
+    pool, returned = Executor(client), threading.Event()
+    future = pool.submit("builtin.sleep")
+    future.add_done_callback(lambda _: pool.shutdown())
+    future.add_done_callback(lambda _: returned.set())
+    cluster.finish(future.handle.id)
+    assert returned.wait(30)
+
+
+def test_shutdown_includes_a_task_that_is_being_submitted(cluster: FakeCluster) -> None:
+    entered = threading.Event()
+
+    @quorate.submit_middleware
+    def pause(_request: dict[str, Any]) -> Iterator[None]:
+        entered.set()
+        eventually(lambda: not pool._open, within_s=30)
+        yield
+
+    with Client(cluster.endpoints, middleware=[pause]) as client, ThreadPoolExecutor(1) as threads:
+        pool = Executor(client, {"held": True})
+        submission = threads.submit(pool.submit, "builtin.noop")
+        assert entered.wait(30)
+        pool.shutdown(cancel_futures=True)
+        assert submission.result(30).cancelled()
+
+
+def test_cancel_returns_false_if_the_cluster_rejects_it(client: Client, cluster: FakeCluster) -> None:
+    future = Executor(client, {"held": True}).submit("builtin.noop")
+    eventually(lambda: cluster.awaited, within_s=30)
+    cluster.peers[0].script.append((403, {}, {"type": "urn:quorate:problem:forbidden", "detail": "no permission"}))
+    assert not future.cancel()
+    assert future.cancel()
+
+
+def test_map_does_not_keep_the_futures_whose_results_it_has_yielded(cluster: FakeCluster, client: Client) -> None:
+    pool = Executor(client)
+    results = pool.map("builtin.sleep", [1, 2])
+    first = weakref.ref(next(iter(pool._unfinished)))
+    for task in list(cluster.tasks):
+        cluster.finish(task)
+    next(results)
+    eventually(lambda: gc.collect() >= 0 and first() is None, within_s=10)
+
+
+async def test_executor_works_with_asyncio(cluster: FakeCluster, client: Client) -> None:
+    call: Any = functools.partial(add, second=2)
+    waiting = asyncio.get_running_loop().run_in_executor(Executor(client, {"held": True}), call, 1)
+    (task,) = cluster.tasks.values()
+    assert task["args"] == {"first": 1, "second": 2}
+    waiting.cancel()
+    await asyncio.sleep(0)
+    assert task["state"] == "cancelled"
+    assert await asyncio.wrap_future(Executor(client).submit("builtin.echo", 1)) == [1]
