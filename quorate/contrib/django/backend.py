@@ -34,6 +34,8 @@ from quorate.contrib.django.api import (
     signals,
     task_backends,
 )
+from quorate.conversion.arguments import join_arguments
+from quorate.conversion.requests import encode_untyped_arguments
 from quorate.conversion.untyped import decode_untyped
 from quorate.errors import NotFoundError
 from quorate.scheduling.model.task import State
@@ -117,7 +119,7 @@ class QuorateBackend(BaseTaskBackend):
         options, task, now = self._parse_options(), result.task, timezone.now()
         request = {
             "handler": task.module_path,
-            "args": payload.encode_arguments(result, now),
+            "args": encode_untyped_arguments(join_arguments((), payload.encode_arguments(result, now))),
             "namespace": options.namespace,
             "queue": task.queue_name,
             "priority": int(task.priority),
@@ -146,13 +148,14 @@ class QuorateBackend(BaseTaskBackend):
         arguments = {name: decode_untyped(data) for name, data in dict(arguments).items()}
         result = payload.decode_arguments(task, info.id, info.queue, arguments, self.alias)
         peers, started_at = _attempts(client, info)
+        # `enqueue` reported the time of the caller's clock. Only a task that Django did not submit lacks it.
+        payload.update_result(result, enqueued_at=result.enqueued_at or payload.from_aware(info.submitted_at))
         payload.update_result(
             result,
             status=_STATUSES.get(info.state, TaskResultStatus.READY),
-            enqueued_at=payload.from_aware(info.submitted_at),
-            started_at=payload.from_aware(started_at),
-            last_attempted_at=payload.from_aware(info.started_at),
-            finished_at=payload.from_aware(info.ended_at),
+            started_at=payload.after_enqueue(result, started_at),
+            last_attempted_at=payload.after_enqueue(result, info.started_at),
+            finished_at=payload.after_enqueue(result, info.ended_at),
             errors=_errors(info),
             worker_ids=peers,
             _return_value=decode_untyped(info.result),

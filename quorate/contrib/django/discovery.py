@@ -117,8 +117,9 @@ def _handler_signature(task: Task) -> inspect.Signature:
 
 
 def _begin_attempt(task: Task, arguments: dict[str, Any]) -> TaskResult:
-    context, now = current(), timezone.now()
+    context = current()
     result = payload.decode_arguments(task, context.task, context.queue, arguments)
+    now = payload.after_enqueue(result, timezone.now())
     # Django derives the attempt number from the length of `worker_ids`. Earlier workers are not known here.
     workers = [*[""] * (context.attempt - 1), f"{socket.gethostname()}:{os.getpid()}"]
     payload.update_result(
@@ -133,12 +134,14 @@ def _call(result: TaskResult) -> Any:
 
 
 def _record_success(result: TaskResult, value: Any) -> TaskResult:
-    payload.update_result(result, status=TaskResultStatus.SUCCESSFUL, finished_at=timezone.now(), _return_value=value)
+    now = payload.after_enqueue(result, timezone.now())
+    payload.update_result(result, status=TaskResultStatus.SUCCESSFUL, finished_at=now, _return_value=value)
     return result
 
 
 def _record_failure(result: TaskResult, error: Exception) -> TaskResult:
     path = f"{type(error).__module__}.{type(error).__qualname__}"
+    now = payload.after_enqueue(result, timezone.now())
     errors = [TaskError(exception_class_path=path, traceback="".join(traceback.format_exception(error)))]
-    payload.update_result(result, status=TaskResultStatus.FAILED, finished_at=timezone.now(), errors=errors)
+    payload.update_result(result, status=TaskResultStatus.FAILED, finished_at=now, errors=errors)
     return result

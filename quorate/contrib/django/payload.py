@@ -90,6 +90,12 @@ def update_result(result: TaskResult, **fields: Any) -> None:
         object.__setattr__(result, name, value)
 
 
+def after_enqueue(result: TaskResult, at: datetime | None) -> datetime | None:
+    """Return a time of the task's execution, but none before `enqueued_at`, which was read from another clock."""
+    at = from_aware(to_aware(at))
+    return at if at is None or result.enqueued_at is None else max(at, result.enqueued_at)
+
+
 def to_aware(at: datetime | None) -> datetime | None:
     """Interpret a naive time, which a project with `USE_TZ = False` uses, in the project's time zone."""
     if at is None or timezone.is_aware(at):

@@ -95,6 +95,35 @@ def test_result_reports_arguments_and_times(tasks):
     assert loaded.enqueued_at <= loaded.started_at == loaded.last_attempted_at <= loaded.finished_at
 
 
+@pytest.mark.parametrize("use_tz", [True, False])
+@pytest.mark.parametrize("is_deferred", [False, True])
+def test_loaded_result_equals_the_enqueued_one(tasks, use_tz, is_deferred):
+    with override_settings(USE_TZ=use_tz):
+        later = tasks.echo.using(run_after=timezone.now() + timedelta(days=1), priority=3)
+        with transaction.atomic() if is_deferred else contextlib.nullcontext():
+            result = later.enqueue((1, 2**70, 0.1), {"$result": "x"}, tag={"$quorate": "uuid", "value": "no"})
+        enqueued_at = result.enqueued_at
+        assert later.get_result(result.id) == async_to_sync(later.aget_result)(result.id) == result
+        async_to_sync(result.arefresh)()
+        assert result.enqueued_at == enqueued_at
+
+
+def test_times_stay_in_order_if_the_clock_of_the_caller_is_ahead(tasks, monkeypatch):
+    ahead = timezone.now() + timedelta(hours=1)
+    monkeypatch.setattr(timezone, "now", lambda: ahead)
+    result = finished(tasks.echo.enqueue())
+    assert ahead == result.enqueued_at <= result.started_at <= result.last_attempted_at <= result.finished_at
+    assert tasks.echo.get_result(result.id) == result
+
+
+def test_start_time_does_not_change_when_a_task_is_retried(tasks):
+    result = finished(tasks.fail.enqueue("builtin"))
+    before = result.enqueued_at, result.started_at
+    get_client().retry(result.id)
+    eventually(lambda: result.refresh() or result.attempts == 2, 60, "the second attempt has started")
+    assert (result.enqueued_at, result.started_at) == before
+
+
 def test_async_api(tasks):
     result = async_to_sync(tasks.create_async.aenqueue)("async")
     assert value_of(result) == "async"
