@@ -164,6 +164,7 @@ def http_settings(
     return HttpSettings(
         region=peer.region,
         peer_regions={other.id: other.region for other in config.group_of(peer.me)},
+        peer_urls={other.id: f"{config.http_scheme}://{other.http}" for other in config.group_of(peer.me)},
         placement=peer.placement,
         request_timeout_s=config.timeouts.request_s,
         attempt_timeout_s=config.timeouts.attempt_s,

@@ -65,6 +65,11 @@ class FollowerProgress:
         return self._engine.match_index[self._peer]
 
     @property
+    def is_known(self) -> bool:
+        """Whether the follower has acknowledged an entry or a part of a snapshot, so that `match` describes its log."""
+        return self.match > 0 or (self.transfer is not None and self.transfer.acknowledged > 0)
+
+    @property
     def next(self) -> int:
         """The next index to send."""
         return self._engine.next_index[self._peer]

@@ -112,10 +112,15 @@ class RaftView(RaftState):
         self._led_until -= seconds
 
     def replication_lag(self) -> dict[PeerId, int]:
-        """Return the number of entries by which each member trails this leader. Empty on other peers."""
+        """Return the number of entries by which each member trails this leader. Empty on other peers.
+
+        A member that has acknowledged nothing in this term is omitted, because its log is unknown.
+        """
         last, progress = self.last_index, self._components.replication.progress
         return {
-            peer: last - progress[peer].match if peer in progress else 0 for peer in self.config.members if self.leading
+            peer: last - progress[peer].match if peer in progress else 0
+            for peer in self.config.members
+            if self.leading and (peer not in progress or progress[peer].is_known)
         }
 
     @property

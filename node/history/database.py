@@ -14,9 +14,10 @@ from pathlib import Path
 from xxhash import xxh3_64_intdigest
 
 from quorate.node.system.private_files import open_private, restrict_file
+from quorate.scheduling.model.lifecycle import DEPENDENCY_FAILED
 
 FILE_NAME = "history.sqlite"
-FORMAT = 6
+FORMAT = 7
 BUSY_TIMEOUT_MS = 5_000
 WAL_BYTES = 20 * 1024 * 1024
 """The size to which SQLite's write-ahead log shrinks after a long read or a large transaction has made it grow."""
@@ -26,7 +27,10 @@ _MIN_SQLITE = (3, 35, 0)  # Required for multiple ON CONFLICT clauses.
 
 _ENVIRONMENT_ERRORS = ("disk I/O", "locked", "readonly", "unable to open", "interrupted", "out of memory")
 
-_SCHEMA = """
+IS_FAILURE = f"state = 'failed' AND reason NOT GLOB '{DEPENDENCY_FAILED}*'"
+"""The condition that a task has failed and was not merely skipped."""
+
+_SCHEMA = f"""
 CREATE TABLE ended (
     end_seq INTEGER PRIMARY KEY,
     id TEXT NOT NULL,
@@ -51,7 +55,7 @@ CREATE TABLE ended (
 );
 CREATE UNIQUE INDEX ended_by_id ON ended (id);
 CREATE INDEX ended_by_key ON ended (namespace, key, seq) WHERE key <> '';
-CREATE INDEX ended_by_seq ON ended (seq, state, namespace, queue, handler);
+CREATE INDEX ended_by_seq ON ended (seq, state, namespace, queue, handler, submitted_ms);
 CREATE INDEX ended_by_state ON ended (state, seq, namespace, queue, handler) WHERE state <> 'succeeded';
 CREATE INDEX ended_by_handler ON ended (handler, seq, state, namespace, queue);
 CREATE INDEX ended_by_queue ON ended (queue, seq, state, namespace) WHERE queue <> 'default';
@@ -61,15 +65,15 @@ CREATE INDEX ended_by_schedule ON ended (schedule, seq) WHERE schedule <> '';
 CREATE INDEX ended_by_parent ON ended (parent, seq, state) WHERE parent <> '';
 CREATE INDEX ended_by_root ON ended (root, seq, state) WHERE root <> '';
 CREATE INDEX ended_by_error ON ended (error, seq) WHERE error <> '';
-CREATE INDEX failed_by_time ON ended (ended_ms, ended_age, namespace, handler, error, state) WHERE state = 'failed';
-CREATE INDEX failed_by_namespace ON ended (namespace, ended_ms, ended_age, handler, error, state)
-    WHERE state = 'failed';
+CREATE INDEX failed_by_time ON ended (ended_ms, ended_age, namespace, handler, error, state, reason) WHERE {IS_FAILURE};
+CREATE INDEX failed_by_namespace ON ended (namespace, ended_ms, ended_age, handler, error, state, reason)
+    WHERE {IS_FAILURE};
 CREATE TABLE label (name TEXT, value TEXT, seq INTEGER, PRIMARY KEY (name, value, seq)) WITHOUT ROWID;
 CREATE INDEX label_by_seq ON label (seq);
 CREATE TRIGGER unlabel AFTER DELETE ON ended WHEN old.labelled BEGIN DELETE FROM label WHERE seq = old.seq; END;
 CREATE TABLE span (first INTEGER PRIMARY KEY, last INTEGER NOT NULL);
 CREATE TABLE progress (name TEXT PRIMARY KEY, value INTEGER NOT NULL);
-"""
+"""  # noqa: S608 - only constants
 """The SQL schema. Increase `FORMAT` when it changes.
 
 In the `ended` table, the `record` column holds the encoded task, and the other columns are derived from it.

@@ -6,6 +6,7 @@ Invariant: the query reads a bounded number of index entries, whatever the size 
 from collections.abc import Iterable
 from typing import NamedTuple
 
+from quorate.node.history.database import IS_FAILURE
 from quorate.scheduling.model.task import Task
 
 
@@ -40,7 +41,7 @@ def build_failure_query(query: FailureQuery) -> tuple[str, tuple[str | int, ...]
     sql = f"""
     SELECT count(*), max(end_seq) FROM (
         SELECT end_seq, namespace, handler, error FROM ended INDEXED BY {index}
-        WHERE {scope} state = 'failed' AND +end_seq > ? AND ended_age > ? AND ended_ms > ?
+        WHERE {scope} {IS_FAILURE} AND +end_seq > ? AND ended_age > ? AND ended_ms > ?
         ORDER BY ended_ms DESC LIMIT ?
     ) GROUP BY namespace, handler, error ORDER BY 2 DESC
     """  # noqa: S608

@@ -97,7 +97,8 @@ def _states(task_ids: Sequence[TaskId], machine: StateMachine) -> Iterator[str]:
         elif (member := find_member(task_id)) is not None:
             step = find_member(member.compensates) if member.compensates else None
             is_resolved = step is not None and step.compensation_state == "resolved"
-            yield "resolved" if is_resolved else member.outcome or "ready"
+            is_skipped = member.outcome == "failed" and not member.attempt
+            yield "resolved" if is_resolved else "skipped" if is_skipped else member.outcome or "ready"
 
 
 def condense(members: Sequence[GroupMember], is_pipeline: bool) -> Shape:

@@ -186,6 +186,7 @@ _QUERY: Final[dict[str, dict[str, Any]]] = {
         "description": "Seconds to wait for the peer that ran an attempt before reporting it as unreachable.",
     },
     "verbose": {"type": "boolean", "default": False, "description": "List the result of every readiness check."},
+    "counts": {"type": "boolean", "default": False, "description": "Also count the matching tasks by state."},
     "local": {"type": "boolean", "default": False, "description": "Do not contact other shards."},
     "exclude": {"type": "string", "description": "Name of a readiness check to ignore."},
 }

@@ -101,6 +101,8 @@ class HttpSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Region of this peer."""
     peer_regions: Mapping[str, str] = {}
     """The region of each peer in the cluster file. An offline peer does not advertise its own."""
+    peer_urls: Mapping[str, str] = {}
+    """The HTTP address of each peer in the cluster file."""
     placement: PlacementPolicy = PlacementPolicy()
     """Policy for ranking peers for a task."""
     join_issuer: JoinBundleIssuer | None = None

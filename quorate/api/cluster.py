@@ -75,13 +75,13 @@ class MemberInfo(msgspec.Struct):
         connected: Whether the responding peer can reach it.
         session: Whether it holds the lease that a peer needs to run tasks.
         incarnation: Number that increases each time the peer restarts.
-        http: Address for clients.
+        http: Address for clients. For an offline peer, this is its last known address.
         region: Region name.
         slots: Number of worker slots.
         running: Number of running attempts.
         version: Software version.
         raft: Address for peer traffic.
-        lag: Replication lag, in log entries.
+        lag: Replication lag, in log entries. Null if the peer has not responded to the current leader.
         state: `serving`, `paused`, `draining`, `drained` or `offline`.
         levels: Lowest and highest feature level (cluster-wide compatibility version) that its software supports.
     """

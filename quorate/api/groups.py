@@ -361,7 +361,8 @@ class OutlineNodeInfo(msgspec.Struct):
         last_ref: Name of its last task.
         stage: Role of the tasks, such as `map` or `reduce`. Null if they have different roles.
         handler: Handler name. Null if the tasks have different handlers.
-        counts: Number of tasks in each state. A failed compensation that an operator resolved counts as `resolved`.
+        counts: Number of tasks in each state. A failed compensation that an operator resolved counts as `resolved`,
+            and a task that failed without running as `skipped`.
         compensates: For compensations, the index of the node with the steps that they undo.
     """
 

@@ -50,11 +50,11 @@ class IntervalInfo(msgspec.Struct):
         duration: Seconds of the interval for which the peer has data. It has none while it lacks a quorum.
         submitted: Tasks that were accepted.
         succeeded: Tasks that succeeded.
-        failed: Tasks that failed permanently.
+        failed: Tasks that failed permanently, except those that were skipped because a dependency did not succeed.
         retried: Attempts that failed and were scheduled for an automatic retry.
         wait_time: Time from ready to running, of the attempts that started. Null if there were none.
         run_time: Run time of the attempts that ended. Null if there were none.
-        depth: The highest counts among samples taken every second. Null if the peer was not running or not ready.
+        depth: The highest counts after any log entry. Null if the peer has no data for the interval.
     """
 
     start: datetime
@@ -109,6 +109,8 @@ class FailureGroupInfo(msgspec.Struct):
 
 class FailureSummaryInfo(msgspec.Struct):
     """The tasks that failed in the last 24 hours and have not been retried or purged.
+
+    Tasks that were skipped because a dependency did not succeed are left out.
 
     Attributes:
         total: Number of tasks, including those of groups that are not listed.

@@ -452,7 +452,7 @@ class TaskInfo(msgspec.Struct):
     Attributes:
         id: Task ID.
         state: Lifecycle state.
-        reason: Why the task is in this state, such as `quota` or a cancellation reason.
+        reason: Why the task is in this state, such as `quota`, `retrying` or a cancellation reason.
         handler: Name of the registered handler.
         args: Arguments of the handler.
         namespace: Namespace name.
@@ -567,16 +567,31 @@ class TaskBatchInfo(msgspec.Struct):
     tasks: list[TaskInfo]
 
 
+class TaskCountsInfo(msgspec.Struct):
+    """The number of tasks that match the filters of a listing, apart from `state` and `reason`.
+
+    Attributes:
+        tasks: The number of tasks in each state, without zeros. `retrying` counts the scheduled tasks that wait for a
+            retry, and `skipped` counts the failed tasks that never ran because a dependency did not succeed.
+        truncated: The counts that are lower bounds, because the peer examines only a limited number of tasks.
+    """
+
+    tasks: dict[str, int] = {}
+    truncated: list[str] = []
+
+
 class TaskListInfo(MergedListInfo):
     """A page of tasks, newest first.
 
     Attributes:
         tasks: The tasks on this page.
         cursor: Cursor of the next page. Null on the last page.
+        counts: The counts that the parameter `counts` requests. They are omitted unless all shards have contributed.
     """
 
     tasks: list[TaskInfo]
     cursor: str | None = None
+    counts: TaskCountsInfo | None = None
 
 
 class AcceptedLineInfo(msgspec.Struct):
@@ -740,7 +755,7 @@ LIST: Final = Endpoint(
     TaskListInfo,
     permission="read",
     retry=RetrySafety.READ_ONLY,
-    query=(*TASK_FILTERS, "limit", "cursor", "consistency"),
+    query=(*TASK_FILTERS, "counts", "limit", "cursor", "consistency"),
     namespaced=True,
 )
 WAIT: Final = Endpoint(

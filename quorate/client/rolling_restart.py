@@ -111,7 +111,7 @@ def _check_health(cluster: RestartableCluster) -> str:
     """Return the reason why a restart is unsafe, or an empty string if all peers are ready and caught up."""
     views = []
     for member in cluster.view().peers:
-        if not member.http:
+        if not (member.session and member.http):
             return f"{member.id} is offline"
         view = cluster.view_of(member.http)
         if view.peer != member.id:

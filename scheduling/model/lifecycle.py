@@ -124,3 +124,14 @@ EVENT_DESCRIPTIONS: dict[str, str] = {
 def is_valid_transition(before: State | None, event: str, after: State) -> bool:
     """Return whether `event` can move a task from `before` to `after`."""
     return after in TRANSITIONS[before].get(event, ())
+
+
+RETRYING = "retrying"
+"""The `reason` of a scheduled task that waits for a retry, as opposed to a start time or the end of a snooze."""
+DEPENDENCY_FAILED = "dependency_failed: "
+"""The start of the `reason` of a skipped task. The ID of the dependency follows."""
+
+
+def is_skipped(state: State, reason: str | None) -> bool:
+    """Return whether a task failed without running, only because a dependency failed or was cancelled."""
+    return state is State.FAILED and reason is not None and reason.startswith(DEPENDENCY_FAILED)

@@ -32,3 +32,8 @@ def misbehave(text: str) -> None:
     print(text)  # noqa: T201 - handlers may print
     logging.getLogger("shop").error(text)
     raise type(text[:60], (Exception,), {})(text)
+
+
+@quorate.task("shop.split")
+def split(text: str) -> None:
+    quorate.current().submit("builtin.echo", text=text)

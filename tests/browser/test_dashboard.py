@@ -53,7 +53,7 @@ def test_operator_finds_failed_task_reads_its_traceback_and_retries_it(
     tasks = [cluster.submit("b", "shop.charge", args={"order": 700 + n, "approval": str(approval)}) for n in range(4)]
     cluster.wait_for_tasks("a", tasks)
     open_menu(page, "Tasks")
-    page.get_by_role("link", name="Failed", exact=True).click()
+    page.get_by_role("link", name=re.compile(r"^Failed \d")).click()
     page.wait_for_url("**/tasks?state=failed")
     page.keyboard.press("/")
     page.keyboard.type("order 702\n")
@@ -149,7 +149,8 @@ def test_operator_watches_leader_die_and_transfers_leadership_back(
 ) -> None:
     old = cluster.leader()
     assert old is not None
-    log_in(next(peer for peer in cluster.ids if peer != old))
+    viewer = next(peer for peer in cluster.ids if peer != old)
+    log_in(viewer)
     open_menu(page, "Cluster")
     expect(page.locator(f"#peer-{old} .badge").first).to_have_text("leader")
     cluster.kill(old)
@@ -158,6 +159,10 @@ def test_operator_watches_leader_die_and_transfers_leadership_back(
         expect(page.locator(".peer .badge", has_text="leader")).to_have_count(1)
         expect(page.locator("#cluster-timeline")).to_contain_text(f"{cluster.leader()} was elected leader")
         expect(page.locator("td .badge", has_text="broken")).to_have_count(4)
+        eventually(lambda: not any(p["session"] for p in cluster.view(viewer)["peers"] if p["id"] == old), 30)
+        page.reload()
+        expect(page.locator(f"#peer-{old}")).to_contain_text(re.compile(r"Replication lag\s*unknown"))
+        expect(page.locator(f"#peer-{old}").get_by_role("link")).to_have_text(cluster.url(old))
         assert_accessible(page)
     finally:
         cluster.start(old)
@@ -167,6 +172,26 @@ def test_operator_watches_leader_die_and_transfers_leadership_back(
     page.locator(f"#peer-{old}").get_by_role("button", name="Resume").click()
     confirm(page, "Make leader", f"#peer-{old}")
     expect(page.get_by_role("status")).to_contain_text(f"Peer {old} is the leader")
+
+
+@pytest.mark.parametrize("url", ["queues", "tasks?search=text"])
+def test_page_of_dead_peer_hides_its_status_and_links_to_other_peers(
+    page: Page, cluster: SecuredCluster, log_in: LogIn, console_errors: list[str], url: str
+) -> None:
+    log_in("c")
+    page.goto(f"{cluster.url('c')}/ui/{url}")
+    expect(page.get_by_text("3 of 3 online")).to_be_visible()
+    cluster.kill("c")
+    try:
+        expect(page.get_by_role("alert")).to_contain_text("has not been updated")
+        expect(page.get_by_text("3 of 3 online")).to_be_hidden()
+        assert_accessible(page)
+        page.get_by_role("alert").get_by_role("link", name="peer a").click()
+        page.wait_for_url(f"{cluster.url('a')}/ui/login?next={quote(url, safe='')}")
+    finally:
+        cluster.start("c")
+        cluster.wait_until_ready()
+    console_errors[:] = [error for error in console_errors if "net::ERR_" not in error]
 
 
 def test_broken_link_between_other_peers_is_shown(page: Page, cluster: SecuredCluster, log_in: LogIn) -> None:
@@ -233,9 +258,10 @@ def create_hostile_objects(cluster: SecuredCluster) -> list[str]:
     waiting = cluster.submit("a", "builtin.noop", queue="hostile")
     session = send("POST", "/v1/sessions", {"ttl": 300, "label": plain})["id"]
     send("POST", "/v1/locks/hostile/acquire", {"session": session, "owner": plain})
-    cluster.wait_for_tasks("a", [failed, echoed])
+    parent = cluster.submit("a", "shop.split", args={"text": HOSTILE})
+    cluster.wait_for_tasks("a", [failed, echoed, parent])
     text = quote(HOSTILE)
-    details = [f"task?id={task}" for task in (failed, echoed, cancelled, waiting)]
+    details = [f"task?id={task}" for task in (failed, echoed, cancelled, waiting, parent)]
     return [*details, f"group?id={group}", f"tasks?search={text}&{text}={text}", f"tasks?handler={text}&reason={text}"]
 
 

@@ -82,6 +82,10 @@ def count_requests(cluster: SecureCluster, peer: str) -> float:
     return sum(float(line.split()[-1]) for line in counted)
 
 
+def test_counts_cover_all_shards(cluster: SecureCluster) -> None:
+    assert get(cluster, "b", "/v1/tasks?queue=fixture&counts=true&limit=1")["counts"]["tasks"] == {"held": 3}
+
+
 def test_status_describes_every_shard(cluster: SecureCluster) -> None:
     status = get(cluster, "b", "/v1/cluster")
     assert (status["shard"], [peer["id"] for peer in status["peers"]]) == ("north", ["b"])

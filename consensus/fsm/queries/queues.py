@@ -1,5 +1,6 @@
 """Queries for the queues of each namespace."""
 
+from collections import Counter
 from heapq import nsmallest
 from itertools import chain, islice
 
@@ -43,6 +44,16 @@ class QueueQueries:
         counts = self._store.namespace_counts.get(namespace)
         by_queue = {} if counts is None else counts.by_queue
         return {state: by_queue[state + queue] for state in LIVE_STATES if state + queue in by_queue}
+
+    def totals(self, namespace: str | None, queue: str | None) -> Counter[str]:
+        """Count unfinished tasks by state. None stands for all namespaces or all queues."""
+        totals = Counter[str]()
+        for name, counts in self._store.namespace_counts.items():
+            for key, count in counts.by_queue.items() if namespace in (None, name) else ():
+                state, in_queue = split_count_key(key)
+                if queue in (None, in_queue):
+                    totals[state] += count
+        return totals
 
     def oldest_ready(self) -> dict[QueueAddress, Task]:
         """Return the task of each queue that has been ready for the longest time.

@@ -15,7 +15,7 @@ BLOCKS = 128
 PAGE_BYTES = 4_096
 ROW_BYTES = 216
 """The size of the fixed fields in a history row."""
-INDEX_BYTES = 130
+INDEX_BYTES = 138
 """The size of the fixed fields in the index entries of a history row."""
 LINEAGE_BYTES = 128
 """The size of a parent and a root in a history row. Their index entries take about as much again."""

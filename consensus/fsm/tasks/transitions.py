@@ -24,6 +24,7 @@ from quorate.consensus.fsm.tasks.recovery_plans import close_plan
 from quorate.consensus.fsm.tasks.tombstones import TOMBSTONE_MS, drop_if_unused
 from quorate.consensus.fsm.tasks.work_queues import finish_item, requeue_item
 from quorate.consensus.protocol.events import TaskEvent
+from quorate.scheduling.model.lifecycle import RETRYING
 from quorate.scheduling.model.task import MAX_TIMELINE_EVENTS, State, Task, TaskError, TimelineEvent, total_args_bytes
 from quorate.scheduling.policy.priority import is_promotion_turn
 
@@ -126,6 +127,7 @@ def make_ready(store: Store, task: Task) -> None:
     store.tasks.touch(task.id)
     store.leave(task)
     _mark_ready(store, task)
+    task.reason = ""
     store.enter(task)
     record_event(store, task, "ready")
 
@@ -181,6 +183,8 @@ def stop(store: Store, task: Task) -> None:
             end_probe(store, task)
         if store.lock_index.by_lease or store.value_index.by_lease:
             store.orphan(attempt_lease(task))
+    elif task.state is SCHEDULED:
+        task.reason = ""
     task.due_ms, task.due_by_age = 0, False
 
 
@@ -224,6 +228,7 @@ def snooze(store: Store, task: Task, delay_ms: int, detail: str) -> None:
 def _schedule_attempt(store: Store, task: Task, delay_ms: int, kind: str, detail: str) -> None:
     stop(store, task)
     task.state, task.due_ms, task.due_by_age = SCHEDULED, store.age + delay_ms, True
+    task.reason = "" if kind == "snoozed" else RETRYING
     store.enter(task)
     record_event(store, task, kind, detail)
     task.peer, task.incarnation = "", 0

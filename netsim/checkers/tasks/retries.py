@@ -3,6 +3,7 @@
 Invariants:
 - A failed attempt is retried until the task's retries are exhausted, and never more often.
 - A task is not quarantined as a poison task until `poison_limit` of its attempts have been lost to peer failures.
+- A task has the reason `retrying` only while it is scheduled.
 """
 
 from collections import Counter
@@ -13,6 +14,7 @@ from quorate.netsim.checkers.core.event_log import MergedEventLog
 from quorate.netsim.checkers.tasks.attempts import LOST
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.host import SimHost
+from quorate.scheduling.model.lifecycle import RETRYING
 from quorate.scheduling.model.task import State, TaskId
 from quorate.scheduling.policy.retry import is_retryable
 
@@ -35,6 +37,8 @@ class RetriesEnforced:
 
     def step(self, host: SimHost) -> None:
         for index, event in self._event_log.tasks:
+            if event.record.reason == RETRYING and event.record.state is not State.SCHEDULED:
+                raise Violation(self.name, f"task {event.task} is {event.record.state}, but claims to wait for a retry")
             if event.kind in LOST:
                 self._check_lost(index, event, host)
             elif event.kind == "retried":

@@ -121,7 +121,7 @@ async def get_cluster(service: HttpService, request: HttpRequest) -> web.StreamR
             member.connected,
             bool(member.session),
             member.incarnation,
-            member.http or None,
+            member.http or service.monitor.peer_urls.get(member.id) or service.settings.peer_urls.get(member.id),
             member.region or service.settings.peer_regions.get(member.id) or None,
             member.slots,
             member.running,

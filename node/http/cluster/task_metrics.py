@@ -119,6 +119,7 @@ class TaskMetrics(Collector):
                     finished[event.state] += 1
                 if event.peer == peer_id:
                     self._observe(event)
+        self._statistics.observe_depth()
 
     def _observe(self, event: TaskEvent) -> None:
         if event.kind == "running":

@@ -88,9 +88,8 @@ class Dashboard:
             headers = {**HEADERS, "Cache-Control": "max-age=86400"}
             content_type = STATIC_TYPES[name.rpartition(".")[2]] + "; charset=utf-8"
             return self._service.responses.build(self._static[name], content_type, headers=headers)
-        if "/" in name:  # Relative URLs would not resolve from here.
-            return self._redirect(raw, Redirect("../" * name.count("/") + HOME))
         frame: dict[str, object] = {"page": name if ("GET", name) in HANDLERS else "", "request": None, "shards": ()}
+        frame["root"] = "../" * name.count("/")  # Lets the error page of a nested path use relative URLs.
         try:
             result = await self._route(raw, name, frame)
         except ProblemError as problem:
@@ -100,6 +99,8 @@ class Dashboard:
     async def _route(self, raw: BaseRequest, name: str, frame: dict[str, object]) -> View | Redirect:
         """Run the page's handler. Add the variables that all pages share to `frame` as they become known."""
         method = "GET" if raw.method == "HEAD" else raw.method
+        if "/" in name:
+            raise _no_such_page(name)
         query = {key: value for key, value in _parse_fields(raw.rel_url.raw_query_string).items() if value}
         if name == "login":
             return await self._log_in(raw, query)
@@ -111,6 +112,8 @@ class Dashboard:
             principal = self._authenticator.authenticate(authorization, cast(HttpConnection, raw.protocol))
         except ProblemError:
             self._sessions.close(session_id)
+            if method == "GET" and (method, name) not in HANDLERS:
+                raise _no_such_page(name) from None
             return Redirect("login?" + urlencode({"next": safe_page_url(here)}))
         frame.update(here=here, logged_in=token is not None)
         form = await self._read_form(raw, MAX_FORM_BYTES) if method == "POST" else MultiDict[str]()
@@ -126,7 +129,7 @@ class Dashboard:
         frame.update(request=request, namespaces=await _list_namespaces(request))
         handler = HANDLERS.get((method, name))
         if handler is None:
-            raise ProblemError(404, "not_found", f"the dashboard has no page {name[:100]!r}")
+            raise _no_such_page(name)
         try:
             return await (self._shard_pages.run(method, name, request, frame) if shard_map else handler(request))
         except ProblemError as problem:
@@ -215,6 +218,10 @@ async def _list_namespaces(request: PageRequest) -> list[str]:
         listing = await request.local_api.get(namespaces.LIST, limit=MAX_LISTED_NAMESPACES)
         names = frozenset(["default", request.namespace or "default", *(item.name for item in listing.namespaces)])
     return sorted(names)
+
+
+def _no_such_page(name: str) -> ProblemError:
+    return ProblemError(404, "not_found", f"the dashboard has no page {name[:100]!r}")
 
 
 def _parse_fields(text: str) -> MultiDict[str]:

@@ -19,7 +19,17 @@ COMPENSATION_GAP: Final = 36
 MARGIN: Final = 4
 MAX_COLUMNS: Final = 5
 """The number of nodes that fit side by side. A deeper graph is drawn from top to bottom if it is narrow enough."""
-STATE_PRECEDENCE: Final = ("failed", "running", "held", "ready", "scheduled", "blocked", "cancelled", "resolved")
+STATE_PRECEDENCE: Final = (
+    "failed",
+    "running",
+    "held",
+    "ready",
+    "scheduled",
+    "blocked",
+    "cancelled",
+    "skipped",
+    "resolved",
+)
 """A node with several tasks takes the colour of the first of these states that occurs in it."""
 
 Point = tuple[float, float]

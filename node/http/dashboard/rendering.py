@@ -9,6 +9,10 @@ from jinja2 import Environment, PackageLoader, StrictUndefined, pass_context
 from jinja2.runtime import Context
 from markupsafe import Markup
 
+from quorate.node.http.dashboard.page import safe_page_url
+from quorate.scheduling.model.lifecycle import RETRYING, is_skipped
+from quorate.scheduling.model.task import State
+
 MAX_JSON_CHARS: Final = 20_000
 """The length at which arguments and results are cut off on a page."""
 _UNITS: Final = ((86_400, "d"), (3600, "h"), (60, "min"), (1, "s"))
@@ -70,7 +74,16 @@ _environment = Environment(
     lstrip_blocks=True,
 )
 _environment.filters.update(
-    ago=format_relative_time, duration=format_duration, json=format_json, number=format_count, utc=format_timestamp
+    ago=format_relative_time,
+    duration=format_duration,
+    json=format_json,
+    number=format_count,
+    utc=format_timestamp,
+    page_url=safe_page_url,
+)
+_environment.tests.update(
+    retrying=lambda task: task.state is State.SCHEDULED and task.reason == RETRYING,
+    skipped=lambda task: is_skipped(task.state, task.reason),
 )
 
 

@@ -15,6 +15,7 @@ import asyncio
 import copy
 import heapq
 from base64 import urlsafe_b64decode, urlsafe_b64encode
+from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -26,6 +27,7 @@ from aiohttp import web
 
 from quorate.api.endpoint import Endpoint
 from quorate.api.shards import ShardState
+from quorate.api.tasks import TaskCountsInfo
 from quorate.consensus.fsm.records.groups import GroupRecord
 from quorate.node.admission.errors import ProblemError
 from quorate.node.http.consistency import STALE, check_consistency
@@ -121,6 +123,7 @@ class _PageMerger:
         self._is_oversized = False
         self._outdated: dict[str, ShardState] = {}
         self._ages_s: list[float] = []
+        self._counts: list[TaskCountsInfo] = []
 
     async def respond(self) -> web.Response:
         cursor, service = self._cursor, self._service
@@ -140,13 +143,18 @@ class _PageMerger:
             last = self._rows[-1].fields
             cursor.after = encode_address_cursor(last.namespace, last.name) if last.namespace else last.name
         unavailable = sorted((self._names[tag], state) for tag, state in (cursor.missing | self._outdated).items())
-        page = {
+        page: dict[str, object] = {
             self._listing.field: [msgspec.Raw(row.body) for row in self._rows],
             "cursor": urlsafe_b64encode(msgspec.msgpack.encode(cursor)).rstrip(b"=").decode()
             if cursor.positions
             else None,
             "unreachable_shards": dict(unavailable),
         }
+        if len(self._counts) == len(self._names):  # A later page does not ask the shards that have no more items.
+            totals = sum((Counter(counts.tasks) for counts in self._counts), Counter[str]())
+            page["counts"] = TaskCountsInfo(
+                totals, sorted({name for counts in self._counts for name in counts.truncated})
+            )
         is_stale = self._request.query.get("consistency") == STALE
         headers = {_AGE_HEADER: f"{max(self._ages_s, default=0):.3f}"} if is_stale else None
         return service.responses.json(encode(page), index=service.peer.raft.applied_index, headers=headers)
@@ -209,6 +217,8 @@ class _PageMerger:
     def _merge(self, tag: str, body: bytes) -> None:
         """Merge a shard's page into the rows, and drop those that no longer fit on the page."""
         page = msgspec.json.decode(body, type=dict[str, msgspec.Raw])
+        if "counts" in page:
+            self._counts.append(msgspec.json.decode(page["counts"], type=TaskCountsInfo))
         items = msgspec.json.decode(page[self._listing.field], type=list[msgspec.Raw])
         if not items:
             del self._cursor.positions[tag]

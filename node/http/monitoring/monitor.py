@@ -1,4 +1,4 @@
-"""Samples the values that have no events: the queue depth, the clock, worker restarts and rejections."""
+"""Samples the values that have no events: the clock, the addresses of peers, worker restarts and rejections."""
 
 from collections import deque
 from collections.abc import Callable
@@ -6,8 +6,6 @@ from typing import Final, NamedTuple
 
 import structlog
 
-from quorate.api.overview import DepthInfo
-from quorate.consensus.fsm import StateMachine
 from quorate.consensus.peer import Peer
 from quorate.node.http.monitoring.statistics import TaskStatistics
 from quorate.node.http.overload import AdmissionControl
@@ -32,8 +30,10 @@ class Monitor:
     """Holds a peer's statistics and its recent incidents."""
 
     def __init__(self, peer: Peer, admission: AdmissionControl, host_status: Callable[[], HostStatus]) -> None:
-        self.statistics = TaskStatistics(peer.wall_ms)
+        self.statistics = TaskStatistics(peer.wall_ms, lambda: peer.machine)
         self.host_status = host_status
+        self.peer_urls: dict[str, str] = {}
+        """The HTTP address that each member last advertised. The state machine drops it with the member's session."""
         self._peer = peer
         self._admission = admission
         self._next_sample_at = 0.0
@@ -50,10 +50,9 @@ class Monitor:
         if problem and not self._was_clock_wrong:
             log.warning("clock_implausible", problem=problem)
         self._was_clock_wrong = bool(problem)
-        if peer.status().ready:  # Otherwise the replica may show the depth at some time in the past.
-            machine = peer.machine
-            namespaces = {name: measure_depth(machine, name) for name in machine.live_namespaces}
-            self.statistics.record_depth(measure_depth(machine, None), namespaces)
+        self.peer_urls = {
+            member.id: member.http or self.peer_urls.get(member.id, "") for member in peer.status().members
+        }
 
     def recent_incidents(self) -> Incidents:
         """Count the incidents of the last `RECENT_S` seconds."""
@@ -73,10 +72,3 @@ def describe_clock_problem(peer: Peer) -> str:
     if host_ms < EARLIEST_PLAUSIBLE_MS:
         return f"{reading}, so it has not been set."
     return f"{reading}, but the cluster's own time is {format_rfc3339(cluster_ms)}."
-
-
-def measure_depth(machine: StateMachine, namespace: str | None) -> DepthInfo:
-    """Count the unfinished tasks of a namespace, or of the cluster if `namespace` is None."""
-    names = machine.live_namespaces if namespace is None else [namespace]
-    ready, running = sum(map(machine.ready_in, names)), sum(map(machine.running_in, names))
-    return DepthInfo(ready, running, sum(map(machine.live_in, names)) - ready - running)

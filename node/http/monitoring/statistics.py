@@ -2,6 +2,7 @@
 
 Invariants:
 - An event is counted at its own timestamp, so a peer that replays the log fills past intervals instead of the current.
+- The depth is measured after every log entry instead of on a timer, so all peers report the same peaks.
 - Memory is bounded by `MAX_NAMESPACES` series, each with `INTERVALS` + 1 intervals per window, about 15 MB in total.
 - Time for which the peer has not seen the events does not count toward the duration of an interval.
 """
@@ -10,11 +11,14 @@ from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime
+from functools import reduce
 from itertools import accumulate
 from typing import Final
 
 from quorate.api.overview import DepthInfo, IntervalInfo, PercentilesInfo, StatisticsInfo, Window
+from quorate.consensus.fsm import StateMachine
 from quorate.consensus.protocol.events import TaskEvent
+from quorate.scheduling.model.lifecycle import is_skipped
 
 INTERVALS: Final = 60
 STEPS_MS: Final[Mapping[Window, int]] = {"5m": 5_000, "1h": 60_000, "24h": 1_440_000}
@@ -33,13 +37,18 @@ _COUNTERS: Final = _RUN_BINS + len(_BOUNDS_MS)
 _OUTCOME_COUNTERS: Final = {"succeeded": _SUCCEEDED, "failed": _FAILED, "retrying": _RETRIED}
 _MAX_COUNT: Final = 2**32 - 1
 
+_Depth = tuple[int, int, int]
+"""The fields of `DepthInfo`."""
+_EMPTY: Final = (0, 0, 0)
+
 
 class _Interval:
-    __slots__ = ("counters", "depth")
+    __slots__ = ("counters", "depths")
 
     def __init__(self) -> None:
         self.counters = array("I", [0]) * _COUNTERS
-        self.depth: DepthInfo | None = None
+        self.depths: tuple[_Depth, _Depth] | None = None
+        """The depth at the start of the interval, and its peak. None if the depth did not change."""
 
 
 class _Series:
@@ -63,10 +72,11 @@ class _Series:
 
 
 class TaskStatistics:
-    """Aggregates task events and samples of the queue depth."""
+    """Aggregates task events and the queue depth."""
 
-    def __init__(self, wall_ms: Callable[[], int]) -> None:
+    def __init__(self, wall_ms: Callable[[], int], machine: Callable[[], StateMachine]) -> None:
         self._wall_ms = wall_ms
+        self._machine = machine
         self.reset()
 
     def reset(self) -> None:
@@ -77,6 +87,12 @@ class TaskStatistics:
         """The latest activity of any namespace whose series was dropped."""
         self._pending: dict[str, list[int]] = {}
         """The counters, by namespace, of the events from `_pending_ms` that have not been added to the series."""
+        self._pending_depths: dict[str | None, tuple[_Depth, _Depth]] = {}
+        """The same for `_Interval.depths`. The key None stands for the cluster."""
+        self._depths: dict[str | None, _Depth] = {}
+        """The depth after the last log entry, of the cluster and of each namespace that has unfinished tasks."""
+        self._changed: set[str] = set()
+        """The namespaces that have events in the current log entry."""
         self._pending_ms = 0
         self._next_stamp = 0
 
@@ -90,29 +106,43 @@ class TaskStatistics:
             if len(self._pending) >= MAX_NAMESPACES:
                 self._flush()
             counters = self._pending[event.namespace] = [0] * _COUNTERS
+        self._changed.add(event.namespace)
         kind = event.kind
         if kind == "submitted":
             counters[_SUBMITTED] += 1
         elif kind == "running":
             # The search starts at 1, so that a negative duration falls into the first bin.
             counters[_WAIT_BINS - 1 + bisect_right(_BOUNDS_MS, (stamp - event.record.ready_stamp) >> 16, 1)] += 1
-        elif kind in _OUTCOME_COUNTERS:
+        elif kind in _OUTCOME_COUNTERS and not (kind == "failed" and is_skipped(event.state, event.detail)):
             counters[_OUTCOME_COUNTERS[kind]] += 1
             if event.peer and (started := event.record.started_stamp):
                 counters[_RUN_BINS - 1 + bisect_right(_BOUNDS_MS, (stamp - started) >> 16, 1)] += 1
 
-    def record_depth(self, cluster: DepthInfo, namespaces: Mapping[str, DepthInfo]) -> None:
-        """Record a sample of the unfinished tasks. A namespace that is not listed has none."""
-        samples = [(self._cluster, cluster)]
-        for name, depth in namespaces.items():
-            # Tasks that merely wait must not displace the series of an active namespace.
-            if name in self._namespaces or len(self._namespaces) < MAX_NAMESPACES:
-                samples.append((self._series_of(name), depth))
-        for series, depth in samples:
-            for interval in series.intervals_at(self._wall_ms()):
-                interval.depth = depth if interval.depth is None else _peak_depth([interval.depth, depth])
+    def observe_depth(self) -> None:
+        """Measure the unfinished tasks. Call this once per log entry, after observing its events."""
+        if not self._changed:
+            return
+        machine = self._machine()
+        if not self._depths:  # The depth before the first entry is unknown.
+            self._depths = {name: _measure_depth(machine, name) for name in (None, *machine.live_namespaces)}
+        depths, (ready, running, deferred) = self._depths, self._depths[None]
+        for name in self._changed:
+            old, new = depths.pop(name, _EMPTY), _measure_depth(machine, name)
+            if new != _EMPTY:
+                depths[name] = new
+            self._raise_peak(name, old, new)
+            ready += new[0] - old[0]
+            running += new[1] - old[1]
+            deferred += new[2] - old[2]
+        self._raise_peak(None, depths[None], (ready, running, deferred))
+        depths[None] = ready, running, deferred
+        self._changed.clear()
 
-    def report(self, namespace: str | None, window: Window, depth: DepthInfo, stale_s: float = 0) -> StatisticsInfo:
+    def _raise_peak(self, namespace: str | None, old: _Depth, new: _Depth) -> None:
+        opening, peak = self._pending_depths.get(namespace) or (old, old)
+        self._pending_depths[namespace] = opening, _higher(peak, new)
+
+    def report(self, namespace: str | None, window: Window, stale_s: float = 0) -> StatisticsInfo:
         """Return the activity of a namespace, or of the cluster if `namespace` is None.
 
         The activity of the last `stale_s` seconds is unknown, because the peer has had no contact with a leader.
@@ -125,17 +155,19 @@ class TaskStatistics:
         since_ms = min(now_ms, max(series.since_ms, self._cluster.since_ms, current_ms - INTERVALS * step_ms))
         known_ms = round(max(now_ms - stale_s * 1000, min(now_ms, self._next_stamp >> 16), since_ms))
         empty, counters, infos = _Interval(), [], []
-        for start_ms in range(since_ms - since_ms % step_ms, current_ms + 1, step_ms):
+        depth = current = _measure_depth(self._machine(), namespace)
+        peaks = []
+        for start_ms in reversed(range(since_ms - since_ms % step_ms, current_ms + 1, step_ms)):
             interval = series.by_step[step_ms].get(start_ms, empty)
-            is_sampled = self._cluster.by_step[step_ms].get(start_ms, empty).depth is not None
-            peak = interval.depth or (DepthInfo(0, 0, 0) if is_sampled else None)
+            # An interval without changes has the depth with which the next one starts.
+            depth, peak = interval.depths or (depth, depth)
+            peaks.append(peak)
             duration_ms = max(0, min(known_ms, start_ms + step_ms) - max(since_ms, start_ms))
             counters.append(interval.counters)
             infos.append(_describe(start_ms, duration_ms, interval.counters, peak))
-        peaks = [info.depth for info in infos if info.depth is not None]
         sums = list(map(sum, zip(*counters, strict=True)))
-        total = _describe(since_ms, known_ms - since_ms, sums, _peak_depth(peaks) if peaks else None)
-        return StatisticsInfo(step_ms / 1000, depth, total, infos)
+        total = _describe(since_ms, known_ms - since_ms, sums, reduce(_higher, peaks))
+        return StatisticsInfo(step_ms / 1000, DepthInfo(*current), total, infos[::-1])
 
     def _begin_interval(self, at_ms: int) -> None:
         if at_ms < self._pending_ms:
@@ -154,6 +186,11 @@ class TaskStatistics:
                     for position, count in changes:
                         totals[position] = min(totals[position] + count, _MAX_COUNT)
         self._pending.clear()
+        for name, (opening, peak) in self._pending_depths.items():
+            for interval in (self._cluster if name is None else self._series_of(name)).intervals_at(self._pending_ms):
+                earlier = interval.depths or (opening, peak)
+                interval.depths = earlier[0], _higher(earlier[1], peak)
+        self._pending_depths.clear()
 
     def _series_of(self, namespace: str) -> _Series:
         """Return the series of a namespace, and make it the most recently used."""
@@ -165,15 +202,21 @@ class TaskStatistics:
         return series
 
 
-def _peak_depth(samples: Sequence[DepthInfo]) -> DepthInfo:
-    return DepthInfo(
-        max(sample.ready for sample in samples),
-        max(sample.running for sample in samples),
-        max(sample.deferred for sample in samples),
-    )
+def _measure_depth(machine: StateMachine, namespace: str | None) -> _Depth:
+    """Count the unfinished tasks of a namespace, or of the cluster if `namespace` is None."""
+    ready = running = live = 0
+    for name in machine.live_namespaces if namespace is None else (namespace,):
+        ready += machine.ready_in(name)
+        running += machine.running_in(name)
+        live += machine.live_in(name)
+    return ready, running, live - ready - running
 
 
-def _describe(start_ms: int, duration_ms: int, counters: Sequence[int], depth: DepthInfo | None) -> IntervalInfo:
+def _higher(one: _Depth, other: _Depth) -> _Depth:
+    return max(one[0], other[0]), max(one[1], other[1]), max(one[2], other[2])
+
+
+def _describe(start_ms: int, duration_ms: int, counters: Sequence[int], depth: _Depth) -> IntervalInfo:
     return IntervalInfo(
         start=datetime.fromtimestamp(start_ms / 1000, UTC),
         duration=duration_ms / 1000,
@@ -183,7 +226,7 @@ def _describe(start_ms: int, duration_ms: int, counters: Sequence[int], depth: D
         retried=counters[_RETRIED],
         wait_time=_estimate_percentiles(counters[_WAIT_BINS:_RUN_BINS]),
         run_time=_estimate_percentiles(counters[_RUN_BINS:]),
-        depth=depth,
+        depth=DepthInfo(*depth) if duration_ms else None,
     )
 
 

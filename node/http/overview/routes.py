@@ -9,7 +9,6 @@ from quorate.api.overview import FailureGroupInfo, FailureSummaryInfo, HealthInf
 from quorate.consensus.fsm import SeqRange, TaskFilter
 from quorate.node.admission.errors import invalid_field
 from quorate.node.history.failures import FailureGroup, FailureQuery, FailureSummary, group_failures
-from quorate.node.http.monitoring.monitor import measure_depth
 from quorate.node.http.monitoring.statistics import STEPS_MS
 from quorate.node.http.overview.problems import find_problems
 from quorate.node.http.ports import HistoryList
@@ -17,6 +16,7 @@ from quorate.node.http.request import HttpRequest, parse_namespace_filter
 from quorate.node.http.route import route
 from quorate.node.http.serialization import encode, format_hlc
 from quorate.node.http.service import HttpService
+from quorate.scheduling.model.lifecycle import is_skipped
 from quorate.scheduling.model.task import State
 
 FAILURE_WINDOW_MS: Final = 24 * 3_600_000
@@ -31,10 +31,9 @@ async def get_statistics(service: HttpService, request: HttpRequest) -> web.Stre
     if window not in STEPS_MS:
         raise invalid_field("window", f"got {window[:20]!r}, expected one of {', '.join(STEPS_MS)}")
     await request.permit.wait_for_read()
-    depth = measure_depth(service.peer.machine, namespace)
     status = service.peer.status()
     stale_s = 0 if status.checks["quorum"].ok else status.stale_s
-    info = service.monitor.statistics.report(namespace, cast(Window, window), depth, stale_s)
+    info = service.monitor.statistics.report(namespace, cast(Window, window), stale_s)
     return service.responses.json(encode(info))
 
 
@@ -59,7 +58,8 @@ async def get_health(service: HttpService, request: HttpRequest) -> web.StreamRe
 async def list_and_group_failures(history: HistoryList, query: FailureQuery) -> FailureSummary:
     """Summarize the failures of a history that cannot group them, such as that of a simulated peer."""
     task_filter = TaskFilter(namespace=query.namespace, state=State.FAILED, ended_after_ms=query.after_ms)
-    return group_failures(await history(task_filter, SeqRange(), query.max_tasks, query.floor), query.max_groups)
+    tasks = await history(task_filter, SeqRange(), query.max_tasks, query.floor)
+    return group_failures([task for task in tasks if not is_skipped(task.state, task.reason)], query.max_groups)
 
 
 def _render_group(group: FailureGroup) -> FailureGroupInfo:

@@ -59,6 +59,7 @@ def _render_group(group: GroupRecord, machine: StateMachine, now_ms: int) -> Gro
     counts = {str(state): count for state, count in sorted(states.items())}
     finished = {"succeeded": group.succeeded, "failed": group.failed, "cancelled": group.cancelled}
     counts.update({name: count for name, count in finished.items() if count})
+    saga = _render_saga(group, groups) if group.mode == "saga" else None
     return GroupInfo(
         id=group.id,
         name=group.name,
@@ -68,7 +69,7 @@ def _render_group(group: GroupRecord, machine: StateMachine, now_ms: int) -> Gro
         phase=group.phase,
         outcome=group.outcome or None,
         cause=expand_message(group.cause) or None,
-        progress=_progress(group),
+        progress=_progress(group, saga),
         members=group.members,
         counts=counts,
         peers=_count_by_peer(group, groups),
@@ -84,7 +85,7 @@ def _render_group(group: GroupRecord, machine: StateMachine, now_ms: int) -> Gro
         principal=group.principal,
         submitted_at=format_hlc(group.submitted_stamp),
         ended_at=format_hlc(group.ended_stamp) if group.ended_stamp else None,
-        saga=_render_saga(group, groups) if group.mode == "saga" else None,
+        saga=saga,
         work_queue=WorkQueueInfo(group.items, group.items_done) if group.mode == "worker_pool" else None,
     )
 
@@ -94,12 +95,16 @@ def health_of(group: GroupRecord, groups: GroupQueries) -> GroupVerdict:
     return verdict_of(group.phase, group.outcome, incidents)
 
 
-def _progress(group: GroupRecord) -> float:
-    """Return the percentage of the group's tasks that have finished. A running `worker_pool` counts work items."""
+def _progress(group: GroupRecord, saga: SagaInfo | None) -> float:
+    """Return the percentage of the group's tasks and compensations that have finished.
+
+    A running `worker_pool` counts work items instead.
+    """
     if group.mode == "worker_pool" and group.phase != "ended" and group.items:
         return round(100 * group.items_done / group.items, 1)
     ended = group.succeeded + group.failed + group.cancelled
-    return round(100 * ended / group.members, 1)
+    undone, pending = (0, 0) if saga is None else (saga.compensated + saga.resolved, saga.pending)
+    return round(100 * (ended + undone) / (group.members + undone + pending), 1)
 
 
 def _count_by_peer(group: GroupRecord, groups: GroupQueries) -> dict[str, GroupPeerInfo]:

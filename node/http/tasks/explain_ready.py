@@ -187,7 +187,12 @@ _EXPLAINERS: Final[
 
 def _describe_blocked_peers(eligibility: TaskExplanation) -> str:
     blocked = [peer for peer in eligibility.peers if peer.blocking_reason]
-    parts = [f"{peer.peer} ({', '.join(peer.missing) or peer.blocking_reason})" for peer in blocked[:MAX_NAMED_PEERS]]
+    parts = [
+        f"{peer.peer} (unmet requirement: {', '.join(peer.missing)})"
+        if peer.missing
+        else f"{peer.peer} ({peer.blocking_reason})"
+        for peer in blocked[:MAX_NAMED_PEERS]
+    ]
     return ", ".join(parts) + (f" and {len(blocked) - MAX_NAMED_PEERS} more" if len(blocked) > MAX_NAMED_PEERS else "")
 
 

@@ -9,10 +9,13 @@ Invariants:
 
 import binascii
 from base64 import urlsafe_b64decode, urlsafe_b64encode
+from collections import Counter
 from collections.abc import Iterator, Sequence, Set
 from contextlib import contextmanager
+from typing import Final
 
 from aiohttp import web
+from msgspec.structs import replace
 
 from quorate.api import tasks as api
 from quorate.consensus.fsm import LAST_SEQ, SeqRange, TaskFilter, payload_bytes
@@ -22,13 +25,18 @@ from quorate.node.history.reader import LIST_BYTES
 from quorate.node.http.consistency import prepare_read
 from quorate.node.http.fanout.listing import list_positions, merge_shards
 from quorate.node.http.pagination import invalid_cursor, parse_limit
-from quorate.node.http.request import HttpRequest
+from quorate.node.http.request import HttpRequest, parse_flag
 from quorate.node.http.route import route
 from quorate.node.http.serialization import encode
 from quorate.node.http.service import HttpService
 from quorate.node.http.task_info import current_reason, render_task
 from quorate.node.http.tasks.filters import parse_filter
-from quorate.scheduling.model.task import TERMINAL_STATES, Task, TaskId
+from quorate.scheduling.model.lifecycle import RETRYING, is_skipped
+from quorate.scheduling.model.task import TERMINAL_STATES, State, Task, TaskId
+
+MAX_COUNTED: Final = 5_000
+"""The number of unfinished tasks, and of finished tasks in each state, that are examined for the counts."""
+COUNTED_PER_STEP: Final = 500
 
 
 def encode_cursor(seq: int) -> str:
@@ -55,7 +63,9 @@ async def list_tasks(service: HttpService, request: HttpRequest) -> web.StreamRe
     request.authorize(task_filter.namespace)
     limit = parse_limit(query.get("limit"))
     before_seq = decode_cursor(query.get("cursor"))
+    with_counts = parse_flag(query, "counts")
     index, headers = await prepare_read(service, request, query.get("consistency"))
+    counts = await count_tasks(service, task_filter) if with_counts else None
     found = await find_tasks(service, task_filter, before_seq, limit + 1)
     if task_filter.state is None or task_filter.state in TERMINAL_STATES:
         service.require_history()
@@ -63,6 +73,8 @@ async def list_tasks(service: HttpService, request: HttpRequest) -> web.StreamRe
     cursor = encode(encode_cursor(found[len(page) - 1].seq)) if len(found) > len(page) else b"null"
     positions = list_positions(service, request, found[: len(page)])
     extra = b',"positions":' + encode(positions) if positions else b""
+    if counts is not None:
+        extra += b',"counts":' + encode(counts)
     body = b'{"tasks":[' + b",".join(page) + b'],"cursor":' + cursor + extra + b"}"
     return service.responses.json(body, index=index, headers=headers)
 
@@ -151,3 +163,41 @@ async def find_live_tasks(service: HttpService, task_filter: TaskFilter, before_
         if below is not None and len(found) < limit:
             await service.admission.background.yield_to_others()
     return found
+
+
+async def count_tasks(service: HttpService, task_filter: TaskFilter) -> api.TaskCountsInfo:
+    """Count the matching tasks by state. A task that changes its state meanwhile can be counted twice or missed."""
+    task_filter = replace(task_filter, state=None, reason=None)
+    counts, truncated = await _count_live_tasks(service, task_filter)
+    for state in sorted(TERMINAL_STATES):
+        rows = await service.history(
+            replace(task_filter, state=state), SeqRange(), MAX_COUNTED, service.peer.replica.history_floor()
+        )
+        await service.admission.background.enter()
+        counts[state] = len(rows)
+        if state is State.FAILED:
+            counts["skipped"] = sum(is_skipped(state, row.reason) for row in rows)
+        if (
+            len(rows) == MAX_COUNTED
+            or sum(map(payload_bytes, rows)) > LIST_BYTES
+            or not service.peer.replica.history_complete
+        ):
+            truncated += [state, "skipped"] if state is State.FAILED else [state]
+    return api.TaskCountsInfo(+counts, truncated)
+
+
+async def _count_live_tasks(service: HttpService, task_filter: TaskFilter) -> tuple[Counter[str], list[str]]:
+    # The state machine has exact totals for each queue. They leave only the retries to be found by a scan.
+    has_totals = replace(task_filter, namespace=None, queue=None, lineage_scope=None) == TaskFilter()
+    counts = service.peer.machine.queues.totals(task_filter.namespace, task_filter.queue) if has_totals else Counter()
+    below = None if has_totals and not counts[State.SCHEDULED] else LAST_SEQ
+    for _ in range(MAX_COUNTED // COUNTED_PER_STEP):
+        if below is None:
+            break
+        selection = service.peer.machine.select_newest(task_filter, below, COUNTED_PER_STEP, COUNTED_PER_STEP)
+        counts.update(RETRYING for task in selection.tasks if task.reason == RETRYING)
+        counts.update(task.state for task in selection.tasks if not has_totals)
+        below = selection.stopped_at
+        await service.admission.background.yield_to_others()
+    inexact = [RETRYING] if has_totals else [RETRYING, *(state for state in State if state not in TERMINAL_STATES)]
+    return counts, [] if below is None else inexact

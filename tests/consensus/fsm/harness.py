@@ -246,6 +246,7 @@ def check_invariants(machine: StateMachine) -> None:
         assert list(getattr(restored.schedule_index, index)) == list(getattr(store.schedule_index, index)), index
     assert restored.schedule_index.live == store.schedule_index.live
     records: list[Task | Tombstone] = [*machine.tasks.values(), *machine.tombstones.values()]
+    assert all(task.state == "scheduled" for task in machine.tasks.values() if task.reason == "retrying")
     keyed = [record for record in records if record.key]
     for keys in (store.keys, restored.keys):
         assert len(keys) == len(keyed)

@@ -31,4 +31,6 @@ def test_why_example_reports_the_reason_each_task_is_waiting(client: quorate.Cli
     held, blocked, ready = why.run(client)
     assert held.startswith("held (None): The task was submitted")
     assert "The task is waiting for 1 of its 1 dependencies (1 held)" in blocked
-    assert ready.startswith("ready (no_suitable_peer): No live peer is suitable: a (region = atlantis).")
+    assert ready.startswith(
+        "ready (no_suitable_peer): No live peer is suitable: a (unmet requirement: region = atlantis)."
+    )

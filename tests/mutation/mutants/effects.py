@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from quorate.consensus.fsm import dispatch
+from quorate.consensus.fsm import dispatch, housekeeping
 from quorate.consensus.fsm.records.core import Tombstone
 from quorate.consensus.fsm.resources import kv
 from quorate.consensus.fsm.store.store import Store
@@ -52,6 +52,17 @@ def forget_parent_of_staged_tasks(patch: Patcher) -> None:
 def record_parent_as_root(patch: Patcher) -> None:
     """Record a task's parent as its root, even if the parent has a parent itself."""
     patch.setattr(effects, "lineage_below", lambda task: Lineage(task.id, task.namespace, task.id, task.namespace))
+
+
+def keep_reason_after_retry_delay(patch: Patcher) -> None:
+    """Keep reporting that a task waits for a retry after the delay has ended."""
+
+    def mutated(store: Store, task: Task) -> None:
+        reason = task.reason
+        transitions.make_ready(store, task)
+        task.reason = reason
+
+    patch.setattr(housekeeping, "make_ready", mutated)
 
 
 def save_checkpoint_without_fence_check(patch: Patcher) -> None:

@@ -322,6 +322,7 @@ _ALL = (
     Mutant(effects.emit_uncommitted_events, "", (), (("scheduling", 1),)),
     Mutant(effects.forget_parent_of_staged_tasks, "", (), (("scheduling", 1),)),
     Mutant(effects.record_parent_as_root, "", (), (("scheduling", 1),)),
+    Mutant(effects.keep_reason_after_retry_delay, "", (), (("scheduling", 1),)),
     Mutant(effects.save_checkpoint_without_fence_check, "", ("stale_attempt_saves_checkpoint",)),
     Mutant(effects.resume_from_oldest_checkpoint, "", (), (("scheduling", 0),)),
     Mutant(effects.reset_kv_version_after_delete, "", ("kv_key_deleted_and_recreated",)),

@@ -312,6 +312,7 @@ INJECTED_BUGS = [
     InjectedBug("one_result", attempts.skip_fence_check, FROZEN),
     InjectedBug("recovery_tracked", membership.skip_recovery_tracking, FROZEN),
     InjectedBug("retries_enforced", handlers.disable_task_retries, QUIET),
+    InjectedBug("retries_enforced", effects.keep_reason_after_retry_delay, QUIET),
     InjectedBug("valid_start", handlers.start_attempt_twice, QUIET),
     InjectedBug("valid_start", handlers.omit_dependency_results, QUIET),
     InjectedBug("suspects_isolated", handlers.forget_suspects, TASK_OPTIONS),

@@ -9,6 +9,7 @@ import pytest
 
 from quorate.node.history import FILE_NAME
 from quorate.node.history.failures import FailureQuery, build_failure_query, group_failures
+from quorate.scheduling.model.lifecycle import DEPENDENCY_FAILED
 from quorate.scheduling.model.task import State, Task, TaskError
 from tests.node.history.harness import HistoryHarness, wait_until_durable
 from tests.node.history.rows import row
@@ -43,6 +44,12 @@ async def test_database_groups_like_the_in_memory_form(harness: HistoryHarness, 
         if task.state is State.FAILED and query.namespace in (None, task.namespace)
     ]
     assert history.summarize_failures(query) == group_failures(selected[-query.max_tasks :], query.max_groups)
+
+
+async def test_skipped_tasks_are_not_failures(harness: HistoryHarness) -> None:
+    harness.open().append(1, [ended(1), msgspec.structs.replace(ended(2), reason=DEPENDENCY_FAILED + ended(1).id)])
+    history = await harness.reopen()
+    assert history.summarize_failures(FailureQuery(None, (0, 0), 10, 10)) == group_failures([ended(1)], 10)
 
 
 @pytest.mark.parametrize("namespace", [None, "shop"])

@@ -50,6 +50,7 @@ async def test_files_stay_near_the_byte_limit(harness: HistoryHarness, count: in
     await wait_until_durable(history)
     await wait_until(lambda: size_on_disk(harness) < 1.15 * LIMIT_BYTES + EMPTY_INDEX_BYTES)
     await wait_until(lambda: history.rows_between(0, count, 1)[0].end_seq == floor[0] + 1)
+    assert size_on_disk(harness) > 0.6 * LIMIT_BYTES
     assert end_seqs(history.rows_between(0, count, 10 * MIB)) == list(range(floor[0] + 1, count + 1))
 
 

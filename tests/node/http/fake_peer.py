@@ -470,9 +470,9 @@ class FakePeer:
         self._apply(Finish(parent, self.start(parent), (StageTasks(tasks, self.machine.index), SetResult(b"null"))))
         return [task.id for task in tasks]
 
-    def fail(self, task: TaskId) -> None:
+    def fail(self, task: TaskId, *, retry_ms: int | None = None) -> None:
         error = TaskError("GatewayDown", "no response", "503", "line 1")
-        self._apply(Finish(task, self.start(task), (SetError(error, None),)))
+        self._apply(Finish(task, self.start(task), (SetError(error, retry_ms),)))
 
     def fail_running(self, task: TaskId, kind: str) -> None:
         self._apply(Finish(task, self.machine.tasks[task].fence, (SetError(TaskError(kind, "it broke"), None),)))

@@ -70,7 +70,7 @@ def test_failed_restart_aborts_and_leaves_peer_drained(site: FakeRestartCluster,
 
 def test_restart_does_not_begin_while_a_peer_is_offline() -> None:
     site = FakeRestartCluster()
-    site.members["c"]["http"] = None
+    site.members["c"]["session"] = False
     with pytest.raises(RollingRestartError, match="c is offline") as raised:
         list(rolling_restart(site, ["a"], site.restart, SHORT))
     assert (raised.value.drained, site.done) == ("", [])

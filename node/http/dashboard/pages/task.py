@@ -11,6 +11,7 @@ from quorate.api.logs import AttemptLogInfo
 from quorate.api.tasks import TimelineEventInfo
 from quorate.node.admission.errors import ProblemError
 from quorate.node.http.dashboard.page import PageRequest, Redirect, View, action, page
+from quorate.node.http.dashboard.pages.tasks import TaskPage, fetch_page
 
 ACTIONS: Final = {
     "retry": (tasks.RETRY, "The task will run again."),
@@ -56,6 +57,7 @@ async def show_task(request: PageRequest) -> View:
     log, progress = await asyncio.gather(
         _fetch_log(request, task_id, attempts), request.api.get(logs.PROGRESS, task_id, peer_timeout=PEER_TIMEOUT)
     )
+    scope = task.namespace if request.caller.is_namespace_scoped else None  # Children can be in any namespace.
     return View(
         "task.html",
         {
@@ -65,10 +67,22 @@ async def show_task(request: PageRequest) -> View:
             "attempts": attempts,
             "log": log,
             "progress": progress,
+            "scope": scope,
+            "children": await _fetch_children(request, task_id, scope),
             "why": None if task.has_ended else await request.api.get(explain.WHY, task_id),
             "may_act": request.may(tasks.RETRY),
         },
     )
+
+
+async def _fetch_children(request: PageRequest, task_id: str, namespace: str | None) -> TaskPage | None:
+    """Fetch a page of the task's children, or return None while the peer's history is incomplete."""
+    try:
+        return await fetch_page(request, {"parent": task_id, "namespace": namespace})
+    except ProblemError as problem:
+        if problem.status != 503:
+            raise
+        return None
 
 
 async def _fetch_log(request: PageRequest, task_id: str, attempts: Sequence[Attempt]) -> AttemptLogInfo | None:

@@ -10,7 +10,7 @@ import msgspec
 from quorate.api import bulk, cluster, tasks
 from quorate.api.bulk import BulkPreviewInfo, BulkSummaryInfo, BulkTrailerInfo
 from quorate.api.shards import MergedListInfo
-from quorate.api.tasks import ErrorInfo
+from quorate.api.tasks import ErrorInfo, TaskCountsInfo
 from quorate.node.admission.errors import ProblemError, invalid_field
 from quorate.node.http.dashboard.api_client import QueryValue
 from quorate.node.http.dashboard.page import PageRequest, Redirect, View, action, page
@@ -19,6 +19,7 @@ from quorate.node.http.tasks.filters import parse_labels, parse_time
 from quorate.scheduling.model.task import State
 
 PAGE_SIZE: Final = 25
+MAX_ARGUMENT_BYTES: Final = 120
 MAX_BULK_TASKS: Final = 10_000
 """The most tasks that one confirmation covers, so that the browser does not wait for long."""
 FILTERS: Final = tuple(name for name in tasks.TASK_FILTERS if name != "namespace")
@@ -32,6 +33,7 @@ class _TaskRow(msgspec.Struct):
     state: State
     reason: str | None
     handler: str
+    args: msgspec.Raw
     namespace: str
     queue: str
     attempt: int
@@ -41,10 +43,35 @@ class _TaskRow(msgspec.Struct):
     started_at: datetime | None
     ended_at: datetime | None
 
+    @property
+    def arguments(self) -> str:
+        """The start of the arguments as JSON, or "" if there are none. They are not parsed, since they can be large."""
+        data = memoryview(self.args)
+        text = bytes(data[:MAX_ARGUMENT_BYTES]).decode(errors="ignore")
+        return "" if text in ("{}", "[]", "null") else text + ("…" if len(data) > MAX_ARGUMENT_BYTES else "")
 
-class _TaskPage(MergedListInfo):
+
+class TaskPage(MergedListInfo):
+    """The fields of `TaskListInfo` that a list shows."""
+
     tasks: list[_TaskRow]
     cursor: str | None
+    counts: TaskCountsInfo | None = None
+
+
+class Period(NamedTuple):
+    """A choice of the time filter."""
+
+    label: str
+    length: timedelta
+
+
+PERIODS: Final = {
+    "15m": Period("15 minutes", timedelta(minutes=15)),
+    "1h": Period("hour", timedelta(hours=1)),
+    "24h": Period("24 hours", timedelta(days=1)),
+    "7d": Period("7 days", timedelta(days=7)),
+}
 
 
 class BulkAction(NamedTuple):
@@ -74,20 +101,25 @@ async def list_tasks(request: PageRequest) -> View | Redirect:
     search = request.query.get("search", "").strip()
     if _TASK_ID.fullmatch(search.upper()):
         return Redirect(request.url("task", id=search.upper()))
-    filters = request.filters(FILTERS)
-    context = {"filters": filters, "states": list(State), "actions": ACTIONS, "may_act": request.may(bulk.APPLY)}
+    filters, selection = request.filters((*FILTERS, "since")), request.filters(FILTERS)
+    context = {"filters": filters, "selection": selection, "periods": PERIODS}
+    context |= {"actions": ACTIONS, "may_act": request.may(bulk.APPLY)}
     try:
-        position: dict[str, QueryValue] = {
-            "limit": PAGE_SIZE,
-            "cursor": request.query.get("cursor"),
-            "consistency": "stale",
-        }
-        body = await request.api.call(tasks.LIST, query={"namespace": request.namespace, **position, **filters})
+        if "since" in filters:  # An action on the matching tasks must get the same bound as the list.
+            selection["submitted_after"] = (request.now - PERIODS[request.choose("since", PERIODS)].length).isoformat()
+        listing = await fetch_page(request, {"namespace": request.namespace, **selection})
     except ProblemError as problem:
         if problem.kind != "bad_field":
             raise
         return View("tasks.html", {**context, "listing": None, "problem": problem.to_info()})
-    return View("tasks.html", {**context, "listing": tasks.LIST.decode_as(body, _TaskPage), "problem": None})
+    return View("tasks.html", {**context, "listing": listing, "problem": None})
+
+
+async def fetch_page(request: PageRequest, filters: Mapping[str, QueryValue]) -> TaskPage:
+    """Fetch the page that the request's cursor selects. A search has no counts, which would repeat its scan."""
+    query: dict[str, QueryValue] = {"limit": PAGE_SIZE, "cursor": request.query.get("cursor"), "consistency": "stale"}
+    query["counts"] = None if "search" in filters else "true"
+    return tasks.LIST.decode_as(await request.api.call(tasks.LIST, query={**query, **filters}), TaskPage)
 
 
 @action("confirm-tasks")

@@ -4,6 +4,7 @@
 const REFRESH_MS = 2000;
 const REQUEST_TIMEOUT_MS = 10000;
 const AIMING_MS = 4000;
+const LIVENESS_URL = new URL("../livez", document.currentScript.src);
 const byId = (id) => document.getElementById(id);
 const rowCheckboxes = () => [...document.querySelectorAll("tbody input[type=checkbox]")];
 let updatedAt = new Date();
@@ -74,16 +75,19 @@ async function refresh() {
 }
 
 async function keepRefreshing() {
-  if (byId("page")?.hasAttribute("data-live") && !isBusy()) {
+  if (byId("page") && !isBusy()) {
     const banner = byId("disconnected");
     try {
-      await refresh();
+      // A page that is too expensive to refresh still shows the cluster's status, so it must notice a dead peer.
+      if (byId("page").hasAttribute("data-live")) await refresh();
+      else await fetch(LIVENESS_URL, { cache: "no-store", signal: AbortSignal.timeout(REQUEST_TIMEOUT_MS) });
       banner.hidden = true;
     } catch (error) {
       const cause = error.name === "Error" ? error.message : "it is not reachable";
-      banner.textContent = `This page has not been updated since ${updatedAt.toLocaleTimeString()}, because the peer cannot serve it: ${cause}. Retrying.`;
+      byId("disconnected-text").textContent = `This page has not been updated since ${updatedAt.toLocaleTimeString()}, because the peer cannot serve it: ${cause}. Retrying.`;
       banner.hidden = false;
     }
+    document.body.classList.toggle("is-disconnected", !banner.hidden);
   }
   setTimeout(keepRefreshing, REFRESH_MS);
 }

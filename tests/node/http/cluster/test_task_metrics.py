@@ -28,7 +28,7 @@ async def test_attempt_is_recorded_in_handler_histograms(site: Site) -> None:
 async def test_attempts_of_other_peers_are_not_counted() -> None:
     """A peer counts only the task attempts that it ran, so that a sum over all peers counts each attempt once."""
     peer, registry = FakePeer(), CollectorRegistry()
-    metrics = TaskMetrics("b", TaskStatistics(peer.wall_ms))
+    metrics = TaskMetrics("b", TaskStatistics(peer.wall_ms, lambda: peer.machine))
     registry.register(metrics)
     peer.subscribe(None, metrics.on_events)
     peer.succeed(peer.put())
@@ -40,7 +40,7 @@ async def test_attempts_of_other_peers_are_not_counted() -> None:
 async def test_events_replayed_after_a_restart_are_not_counted() -> None:
     peer, registry = FakePeer(), CollectorRegistry()
     started_ms = peer.wall_ms() + 5_000
-    metrics = TaskMetrics(ME, TaskStatistics(peer.wall_ms), lambda: started_ms)
+    metrics = TaskMetrics(ME, TaskStatistics(peer.wall_ms, lambda: peer.machine), lambda: started_ms)
     registry.register(metrics)
     peer.subscribe(None, metrics.on_events)
     peer.fail(peer.put())
@@ -78,7 +78,7 @@ async def test_smallest_queues_are_combined(site: Site) -> None:
 
 async def test_metric_label_cardinality_is_bounded() -> None:
     peer, registry = FakePeer(), CollectorRegistry()
-    metrics = TaskMetrics(ME, TaskStatistics(peer.wall_ms))
+    metrics = TaskMetrics(ME, TaskStatistics(peer.wall_ms, lambda: peer.machine))
     registry.register(metrics)
     peer.subscribe(None, metrics.on_events)
     for n in range(MAX_SERIES + 50):

@@ -85,6 +85,19 @@ async def test_stuck_saga_is_retried_and_resolved_without_moving_its_nodes(site:
     assert graph._compute_layout.cache_info().misses == layouts
 
 
+async def test_stuck_saga_is_unfinished_and_its_last_step_is_skipped(site: Site) -> None:
+    saga = (await submit_group(site, {"mode": "saga", "steps": [UNDOABLE, TASK, TASK]}))["id"]
+    first, second, _ = await task_ids(site, saga)
+    site.peer.succeed(first)
+    site.peer.fail(second)
+    site.peer.fail((await task_ids(site, saga))[-1])
+    page = await Visitor(site).get(f"group?id={saga}")
+    assert [state for state, _, _ in nodes_of(page)] == ["succeeded", "failed", "skipped", "failed compensation"]
+    assert 'aria-label="1 succeeded, 1 failed, 1 skipped"' in page.html
+    assert page.html.count('class="badge skipped"') == 1
+    assert "75% finished, 1 failed" in (await Visitor(site).get("groups")).text
+
+
 async def test_group_is_cancelled_and_retried(site: Site) -> None:
     group = (await submit_group(site, {"mode": "sequential", "steps": [TASK, TASK]}))["id"]
     visitor = Visitor(site)

@@ -2,12 +2,13 @@
 
 import re
 from html import unescape
+from urllib.parse import urljoin
 
 import pytest
 
 from quorate.node.http.dashboard.pages.tasks import PAGE_SIZE
 from quorate.node.http.dashboard.rendering import MAX_JSON_CHARS, format_duration, format_json
-from quorate.scheduling.model.task import State
+from quorate.scheduling.model.task import Retry, State
 from tests.node.http.conftest import Site
 from tests.node.http.dashboard.visitor import Page, Visitor
 
@@ -104,3 +105,76 @@ def test_format_duration(seconds: float, text: str) -> None:
 
 def test_format_json_shortens_large_values() -> None:
     assert len(format_json(["x" * 1000] * 1000)) < MAX_JSON_CHARS + 100
+
+
+async def test_task_page_links_to_relatives_and_pages_through_children(site: Site) -> None:
+    root = site.peer.put()
+    children = site.peer.stage(root, PAGE_SIZE + 2)
+    (grandchild,) = site.peer.stage(children[0], 1)
+    visitor = Visitor(site)
+    first = await visitor.get(f"task?id={root}")
+    (older,) = re.findall(r'rel="next" href="([^"]+)"', first.html)
+    assert listed(first) + listed(await visitor.get(unescape(older))) == children[::-1]
+    assert f"Ready {PAGE_SIZE + 1} Succeeded 1" in first.text
+    leaf = await visitor.get(f"task?id={grandchild}")
+    assert f"Parent {children[0]} Root {root}" in leaf.text
+    assert "Children" not in leaf.text
+    assert listed(await visitor.get(f"tasks?root={root}"))[0] == grandchild
+
+
+async def test_list_shows_shortened_and_escaped_arguments(site: Site) -> None:
+    await site.post("/v1/tasks", {"handler": "shop.ship", "args": {"note": "<b>" + "é" * 50_000}})
+    page = await Visitor(site).get("tasks")
+    assert '{"note":"<b>éé' in page.text
+    assert ("<b>" in page.html, "é…" in page.text, page.html.count("é") < 100) == (False, True, True)
+
+
+async def test_retrying_tasks_are_distinguished_from_delayed_ones(site: Site) -> None:
+    delayed, retrying = site.peer.put(delay_ms=600_000), site.peer.put(retry=Retry(3))
+    site.peer.fail(retrying, retry_ms=1_000)
+    visitor = Visitor(site)
+    page = await visitor.get("tasks?state=scheduled")
+    assert listed(page) == [retrying, delayed]
+    assert re.findall(r'<td><span class="badge \w+">(\w+)', page.html) == ["retrying", "scheduled"]
+    assert "Scheduled 2 Retrying 1" in page.text
+    assert listed(await visitor.get("tasks?state=scheduled&reason=retrying")) == [retrying]
+    site.peer.advance_time(2)
+    _, info = await site.get(f"/v1/tasks/{retrying}")
+    assert (info["state"], info["reason"]) == ("ready", None)
+
+
+async def test_task_that_never_ran_is_not_shown_or_counted_as_a_failure(site: Site) -> None:
+    first = site.peer.put()
+    second = site.peer.put(after=(first,))
+    site.peer.fail(first)
+    visitor = Visitor(site)
+    page = await visitor.get("tasks")
+    assert re.findall(r'<td><span class="badge (\w+)">', page.html) == ["skipped", "failed"]
+    assert "Failed 1 and 1 skipped" in page.text
+    detail = await visitor.get(f"task?id={second}")
+    assert ("did not run" in detail.text, "error-text" in detail.html) == (True, False)
+    assert (await site.get("/v1/statistics"))[1]["total"]["failed"] == 1
+    assert (await site.get("/v1/statistics/failures"))[1]["total"] == 1
+
+
+async def test_time_filter_limits_list_counts_and_action_on_matching_tasks(site: Site) -> None:
+    old = site.peer.put(held=True)
+    site.peer.advance_time(1_000)
+    recent = site.peer.put(held=True)
+    visitor = Visitor(site)
+    page = await visitor.get("tasks?since=15m")
+    assert (listed(page), "Held 1" in page.text) == ([recent], True)
+    assert listed(await visitor.get("tasks?since=1h")) == [recent, old]
+    (action,) = re.findall(r'action="(confirm-tasks[^"]*)"', page.html)
+    await visitor.press(await visitor.post(unescape(action), [("action", "cancel:matching")]), "Cancel 1 task")
+    assert list(site.peer.machine.tasks) == [old]
+    assert "Invalid filter “since”" in (await visitor.get("tasks?since=never")).text
+
+
+@pytest.mark.parametrize("url", ["nothing", "tasks/", "tasks/01/x"])
+async def test_unknown_url_gets_error_page_with_working_links(site: Site, url: str) -> None:
+    visitor = Visitor(site)
+    page = await visitor.get(url)
+    assert (page.status, page.url) == (404, f"/ui/{url}")
+    for link in re.findall(r'(?:href|src)="([^"#]+)"', page.html):
+        assert (await visitor.get(urljoin(page.url, unescape(link)))).status == 200, link

@@ -5,14 +5,14 @@ import math
 import msgspec
 import pytest
 
-from quorate.api.overview import DepthInfo, StatisticsInfo, Window
+from quorate.api.overview import StatisticsInfo, Window
+from quorate.consensus.fsm import StateMachine
 from quorate.consensus.protocol.events import TaskEvent
 from quorate.node.http.monitoring.statistics import INTERVALS, MAX_NAMESPACES, TaskStatistics
 from tests.node.history.rows import row
 from tests.node.http.conftest import Site
 
 NOW_MS = 1_800_000_000_000
-NO_TASKS = DepthInfo(0, 0, 0)
 
 
 class Recorder:
@@ -20,7 +20,7 @@ class Recorder:
 
     def __init__(self) -> None:
         self.now_ms = NOW_MS
-        self.statistics = TaskStatistics(lambda: self.now_ms)
+        self.statistics = TaskStatistics(lambda: self.now_ms, StateMachine)
 
     def add(self, kind: str, at_ms: int, namespace: str = "default", took_ms: int = 1) -> None:
         began = (at_ms - took_ms) << 16
@@ -30,7 +30,7 @@ class Recorder:
         )
 
     def report(self, namespace: str | None = None, window: Window = "5m") -> StatisticsInfo:
-        return self.statistics.report(namespace, window, NO_TASKS)
+        return self.statistics.report(namespace, window)
 
 
 def test_replayed_events_are_counted_at_their_own_time() -> None:
@@ -56,7 +56,7 @@ def test_time_without_a_quorum_has_no_data(stale_s: float, durations: list[int])
     recorder = Recorder()
     recorder.add("succeeded", NOW_MS)
     recorder.now_ms += 20_000
-    report = recorder.statistics.report(None, "5m", NO_TASKS, stale_s)
+    report = recorder.statistics.report(None, "5m", stale_s)
     assert [item.duration for item in report.intervals] == durations
     assert report.total.duration == sum(durations)
 
@@ -94,13 +94,18 @@ def test_least_recently_active_namespace_is_dropped_but_stays_in_the_total() -> 
     assert (dropped.failed, dropped.duration) == (0, 30)
 
 
-def test_depth_is_the_peak_of_the_samples_and_unknown_without_any() -> None:
-    recorder = Recorder()
-    for depth in (DepthInfo(9, 1, 0), DepthInfo(2, 4, 0)):
-        recorder.statistics.record_depth(depth, {"shop": depth})
-    recorder.now_ms += 5_000
-    assert [item.depth for item in recorder.report("shop").intervals] == [DepthInfo(9, 4, 0), None]
-    assert [item.depth for item in recorder.report("bank").intervals] == [NO_TASKS, None]
+async def test_depth_has_short_peaks_and_persists_through_quiet_intervals(site: Site) -> None:
+    peer = site.peer
+    waiting = peer.put(namespace="bank")
+    peer.advance_time(10)
+    for task in [peer.put(namespace="shop") for _ in range(45)]:  # No timer fires during the burst.
+        peer.succeed(task)
+    peer.advance_time(10)
+    peer.succeed(waiting)
+    peer.advance_time(10)
+    for query, peaks in (("", [1, 1, 46, 1, 1, 0, 0]), ("?namespace=shop", [0, 0, 45, 0, 0, 0, 0])):
+        _, body = await site.get(f"/v1/statistics{query}")
+        assert [item["depth"]["ready"] for item in body["intervals"]] == peaks
 
 
 async def test_endpoint_reports_the_cluster_or_one_namespace(site: Site) -> None:

@@ -154,7 +154,7 @@ async def test_explains_unmet_requirements_per_peer(site: Site) -> None:
         "a": ["region = eu", "cpu 4: the peer has 2", "gpu 1: the peer has 0"],
         "b": ["region = eu"],
     }
-    assert "a (region = eu, cpu 4: the peer has 2, gpu 1: the peer has 0), b (region = eu)" in data["explanation"]
+    assert "cpu 4: the peer has 2, gpu 1: the peer has 0), b (unmet requirement: region = eu)" in data["explanation"]
 
 
 async def test_explains_insufficient_free_resources(site: Site) -> None:

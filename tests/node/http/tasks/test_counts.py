@@ -1,0 +1,36 @@
+"""The counts by state of a task listing."""
+
+from typing import Any
+
+import pytest
+
+from quorate.node.http.tasks import search
+from tests.node.http.conftest import Site
+
+
+async def count(site: Site, query: str = "") -> Any:
+    return (await site.get(f"/v1/tasks?counts=true&limit=1&{query}"))[1]["counts"]
+
+
+async def test_counts_follow_all_filters_except_state(site: Site) -> None:
+    peer = site.peer
+    peer.succeed(peer.put(queue="mail"))
+    peer.fail(peer.put(handler="shop.ship"))
+    peer.put(queue="mail", held=True)
+    peer.put(handler="shop.ship", namespace="bank")
+    everything = {"succeeded": 1, "failed": 1, "held": 1, "ready": 1}
+    assert await count(site, "state=held") == {"tasks": everything, "truncated": []}
+    assert (await count(site, "queue=mail"))["tasks"] == {"succeeded": 1, "held": 1}
+    assert (await count(site, "namespace=bank"))["tasks"] == {"ready": 1}
+    assert (await count(site, "handler=shop.ship"))["tasks"] == {"failed": 1, "ready": 1}
+    assert "counts" not in (await site.get("/v1/tasks"))[1]
+
+
+async def test_counts_are_marked_as_lower_bounds_beyond_the_limit(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(search, "MAX_COUNTED", 4)
+    monkeypatch.setattr(search, "COUNTED_PER_STEP", 2)
+    for task in [site.peer.put() for _ in range(12)][:5]:
+        site.peer.succeed(task)
+    assert await count(site) == {"tasks": {"ready": 7, "succeeded": 4}, "truncated": ["succeeded"]}
+    filtered = await count(site, "handler=shop.charge")
+    assert (filtered["tasks"]["ready"], "ready" in filtered["truncated"]) == (4, True)
