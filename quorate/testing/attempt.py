@@ -8,10 +8,11 @@ from collections.abc import Callable
 from datetime import datetime
 from typing import Any, Protocol
 
+from quorate.callers import TASK_FINDERS
 from quorate.consensus.protocol.handler_rpc import RpcRequest, RpcResponse
 from quorate.consensus.protocol.ports import Clock
 from quorate.conversion.durations import Duration, to_seconds
-from quorate.node.handlers.context import Context
+from quorate.node.handlers.context import Context, current_or_none
 from quorate.node.handlers.effects import DEFAULT_STAGING, StagedHandle, TaskRequestBuilder
 from quorate.node.handlers.signals import CancellationSignal, SignalNotifier
 from quorate.scheduling.model.task import Attempt, AttemptOutcome
@@ -179,6 +180,13 @@ class VirtualContext(Context):
     def event(self, name: str, data: Any = None) -> None:
         self._scheduler.pause(0.0)
         super().event(name, data)
+
+
+def _find_calling_task() -> str:
+    return context.task if isinstance(context := current_or_none(), VirtualContext) else ""
+
+
+TASK_FINDERS.append(_find_calling_task)
 
 
 class VirtualAttempt:

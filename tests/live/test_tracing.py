@@ -333,7 +333,9 @@ import shop_tasks
 @quorate.task("shop_tasks.mail")
 def mail(**arguments):
     with quorate.Client([sys.argv[2]]) as client:
-        client.submit("builtin.noop").result(30)
+        handle = client.submit("builtin.noop")
+        while not handle.done():
+            quorate.current().sleep(0.01)
 
 with quorate.Peer(sys.argv[1], "a", handlers=[mail, *otel.discover()]):
     with trace.get_tracer("shop").start_as_current_span("request") as span:

@@ -63,7 +63,10 @@ def test_map_yields_results_in_input_order_until_a_task_fails(cluster: Cluster) 
 def test_handler_can_use_client(cluster: Cluster) -> None:
     @quorate.task("t.order")
     def order() -> int:
-        return place_order(cluster, 4) + sum(cluster.map(shop.double, [1, 2]))
+        handle = cluster.submit(shop.double, 7)
+        while not handle.done():
+            quorate.current().sleep(0.1)
+        return handle.result()
 
     cluster.register(order)
     assert cluster.run(order) == 14

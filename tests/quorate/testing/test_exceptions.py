@@ -122,3 +122,20 @@ def test_result_that_cannot_be_stored_is_not_retried(cluster: Cluster, result: A
     assert error.type in ("ResultTooLarge", "ResultNotSerializable")
     assert len(cluster.effects("mailed")) == 1
     cluster.check()
+
+
+@pytest.mark.parametrize("wait", WAITS)
+def test_wait_for_a_subtask_fails_as_on_a_real_cluster(cluster: Cluster, wait: str) -> None:
+    @quorate.task("t.parent", retry=quorate.Retry(max=2, schedule=(1,)))
+    def parent() -> None:
+        WAITS[wait](cluster, "ZeroDivisionError")
+
+    @quorate.task("t.raises")
+    def slow(name: str) -> None:
+        quorate.current().sleep(30)
+        raise ValueError(name)
+
+    cluster.register(parent, slow)
+    with pytest.raises(quorate.TaskFailedError, match="WaitInHandlerError"):
+        (handle := cluster.submit(parent)).result()
+    assert handle.info().attempt == 1

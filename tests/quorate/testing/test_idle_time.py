@@ -125,10 +125,12 @@ def delay_with_event_stream(cluster: Cluster, seconds: float) -> None:
 
 
 @scenario()
-def delay_with_result_in_handler(cluster: Cluster, seconds: float) -> None:
+def delay_with_client_wait_in_handler(cluster: Cluster, seconds: float) -> None:
     @quorate.task("idle.parent", timeout=3 * MONTH)
     def parent() -> float:
-        return cluster.options(delay=seconds).submit(clock).result()
+        handle = cluster.options(delay=seconds).submit(clock)
+        next(event for event in cluster.events() if event.data.get("kind") == "succeeded")
+        return handle.result()
 
     cluster.register(parent)
     due = cluster.wall_time.timestamp() + seconds
