@@ -14,6 +14,7 @@ from types import TracebackType
 
 import structlog
 
+from quorate.callers import EMBEDDED_PEERS, EmbeddedPeer
 from quorate.node.config import ClusterConfig, load, validate
 from quorate.node.disk.lock import DirectoryInUseError, DirectoryLock
 from quorate.node.handlers.registry import Definition
@@ -36,6 +37,8 @@ class Peer:
     With `async with`, the peer runs on the current event loop. With `with`, it runs in a background thread. Entering
     either block raises the same exceptions as `start`.
 
+    While it runs, `f.submit` uses this peer, unless the application has configured another default client.
+
     The peer logs to the `quorate` logger. If the cluster file lists `modules`, the file's directory is added to
     `sys.path`.
 
@@ -55,8 +58,8 @@ class Peer:
 
     Example:
         ```python
-        with quorate.Peer("cluster.yaml", "a", handlers=[charge]) as peer:
-            client = quorate.Client([peer.url])
+        with quorate.Peer("cluster.yaml", "a", handlers=[charge]):
+            receipt = charge.submit("o-1", 999).result()
         ```
     """
 
@@ -80,6 +83,7 @@ class Peer:
         self._host_lock: DirectoryLock | None = None
         self._takeover: asyncio.Task[None] | None = None
         self._node: Node | None = None
+        self._default: EmbeddedPeer | None = None
         self._thread: threading.Thread | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
         self._stopping: asyncio.Event | None = None
@@ -116,6 +120,10 @@ class Peer:
             await self._start_node()
         elif not await self._try_to_host():
             self._takeover = asyncio.create_task(self._take_over())
+        urls = (self.url, *(f"{self.config.http_scheme}://{peer.http}" for peer in self.config.peers))
+        ca = None if self.config.tls is None else str(self.config.tls.ca)
+        self._default = EmbeddedPeer(asyncio.get_running_loop(), urls, ca)
+        EMBEDDED_PEERS.append(self._default)
 
     async def _start_node(self) -> None:
         node = Node(self.config, self.id, self._handlers, in_process=not self._processes, bootstrap=self._bootstrap)
@@ -155,6 +163,7 @@ class Peer:
 
     async def stop(self) -> None:
         """Shut down gracefully. Running handlers get `timeouts.shutdown_s`. Does nothing if the peer is not running."""
+        EMBEDDED_PEERS[:] = [peer for peer in EMBEDDED_PEERS if peer is not self._default]
         takeover, self._takeover = self._takeover, None
         if takeover is not None and takeover.cancel():
             await asyncio.wait([takeover])

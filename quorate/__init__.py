@@ -56,6 +56,7 @@ if TYPE_CHECKING:
     from quorate.client.blocking import GroupHandle
     from quorate.client.coordination.grants import AsyncGrant, AsyncLeadership, Grant, Leadership
     from quorate.client.coordination.holders import owner_of
+    from quorate.client.default import configure
     from quorate.client.executor import Executor
     from quorate.client.handle import Handle, as_completed, gather
     from quorate.client.protocol.groups import GroupFailedError, step
@@ -126,6 +127,7 @@ __all__ = [
     "VoteInfo",
     "as_completed",
     "attempt_middleware",
+    "configure",
     "current",
     "gather",
     "on_outbox_delivery",
@@ -175,6 +177,7 @@ _LAZY_EXPORTS = {
     "TaskInfo": "quorate.api.tasks",
     "VoteInfo": "quorate.api.votes",
     "as_completed": "quorate.client.handle",
+    "configure": "quorate.client.default",
     "current": "quorate.context",
     "gather": "quorate.client.handle",
     "owner_of": "quorate.client.coordination.holders",

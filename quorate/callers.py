@@ -1,7 +1,19 @@
-"""Tell the clients of a process whether a handler is calling them, without making them import the workers."""
+"""Tell the clients of a process about its handlers and embedded peers, without making them import the server."""
 
+from asyncio import AbstractEventLoop
 from collections.abc import Callable
+from typing import NamedTuple
 
+
+class EmbeddedPeer(NamedTuple):
+    """A running `quorate.Peer`. `endpoints` starts with its own URL."""
+
+    loop: AbstractEventLoop
+    endpoints: tuple[str, ...]
+    ca: str | None
+
+
+EMBEDDED_PEERS: list[EmbeddedPeer] = []
 TASK_FINDERS: list[Callable[[], str]] = []
 """One function for each worker in this process, which does the work of `find_calling_task`."""
 

@@ -10,9 +10,9 @@ import inspect
 import os
 import re
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Coroutine, Mapping
 from types import FrameType, ModuleType
-from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Protocol, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Protocol, TypeVar, Unpack, cast, overload
 
 import msgspec
 
@@ -39,7 +39,9 @@ from quorate.scheduling.model.task import Retry
 from quorate.scheduling.policy.retry import MAX_SCHEDULE_DELAY_S, resolve_retry
 
 if TYPE_CHECKING:
-    from quorate.node.handlers.effects import StagedHandle
+    from quorate.client.aio_handle import AsyncHandle
+    from quorate.client.handle import Handle
+    from quorate.node.handlers.context import Context
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -50,62 +52,67 @@ QUEUE_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 WRAPPER_ADVICE = "; if a decorator supplies it, give the parameter a default or set the wrapper's `__signature__`"
 
 
-class ConfiguredTask(Generic[P]):
+class ConfiguredTask(Generic[P, R_co]):
     """A handler combined with task options, as returned by `charge.options(priority=5)`."""
 
     def __init__(self, handler: Handler, options: TaskOptions) -> None:
-        self._handler = handler
+        self.handler = handler
         self._options = options
 
-    def request(self, /, *args: P.args, **kwargs: P.kwargs) -> dict[str, Any]:
-        """Build a task request with these options, without submitting it.
+    def options(self, **options: Unpack[TaskOptions]) -> "ConfiguredTask[P, R_co]":
+        """Override task options.
 
         Args:
-            *args: Positional arguments for the handler.
+            **options: See `TaskOptions`. They replace the handler's defaults and those of an earlier call.
+
+        Returns:
+            An object that submits the same handler with these options.
+        """
+        return ConfiguredTask(self.handler, self._options | options)
+
+    @overload
+    def submit(
+        self: "ConfiguredTask[P, Coroutine[Any, Any, R]]", /, *args: P.args, **kwargs: P.kwargs
+    ) -> "Handle[R]": ...
+    @overload
+    def submit(self, /, *args: P.args, **kwargs: P.kwargs) -> "Handle[R_co]": ...
+    def submit(self, /, *args: Any, **kwargs: Any) -> "Handle[Any]":
+        """Submit a task.
+
+        Outside a handler, this uses the default client (see `quorate.configure`) and returns once the cluster has
+        stored the task. Inside a handler, the task is created atomically with that handler's result.
+
+        Args:
+            *args: Positional arguments for the handler. A handle stands for the result of its task.
             **kwargs: Keyword arguments for the handler.
 
         Returns:
-            The request body for `POST /v1/tasks`.
+            A handle for the task. Inside a handler, it is a `StagedHandle`, which can only be passed to other tasks.
 
         Raises:
             TypeError: The arguments do not match the handler's signature or annotations.
+            NoContextError: The caller is a thread or process that a handler started, and cannot stage the task.
+            QuorateError: The cluster is unreachable or rejected the task, as with `Client.submit`.
         """
-        return add_dependencies(
-            _declared_fields(self._handler) | dict(self._options) | {"args": _args_field(self._handler, args, kwargs)}
-        )
+        if (context := _find_context()) is not None:
+            return cast("Handle[Any]", context.submit(self, *args, **kwargs))
+        from quorate.client import default
 
-    def template(self) -> dict[str, Any]:
-        """Return a task request without arguments. A pipeline or map-reduce group adds an input item to it."""
-        return (
-            _declared_fields(self._handler)
-            | dict(self._options)
-            | {"args": self._handler.converter.encode_arguments([])}
-        )
+        return default.submit(self.request(*args, **kwargs))
 
+    @overload
+    async def asubmit(
+        self: "ConfiguredTask[P, Coroutine[Any, Any, R]]", /, *args: P.args, **kwargs: P.kwargs
+    ) -> "AsyncHandle[R]": ...
+    @overload
+    async def asubmit(self, /, *args: P.args, **kwargs: P.kwargs) -> "AsyncHandle[R_co]": ...
+    async def asubmit(self, /, *args: Any, **kwargs: Any) -> "AsyncHandle[Any]":
+        """Like `submit`, but awaitable. The handle works on any event loop."""
+        if (context := _find_context()) is not None:
+            return cast("AsyncHandle[Any]", context.submit(self, *args, **kwargs))
+        from quorate.client import default
 
-class TaskFunction(HandlerDefinition, Generic[P, R_co]):
-    """A function decorated with `@quorate.task`. It remains callable with its original signature."""
-
-    __name__: str
-    __qualname__: str
-
-    def __init__(self, function: Callable[P, R_co], handler: Handler) -> None:
-        functools.update_wrapper(self, function)
-        self._function = function
-        self.handler = handler
-
-    @property
-    def name(self) -> str:
-        """The handler name that tasks refer to."""
-        return self.handler.name
-
-    def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R_co:
-        """Call the function directly, without a cluster."""
-        return self._function(*args, **kwargs)
-
-    def __reduce__(self) -> str:
-        """Pickle and copy by name, like a function, so that `multiprocessing` can call it in another process."""
-        return self.__qualname__
+        return await default.submit_async(self.request(*args, **kwargs))
 
     def request(self, /, *args: P.args, **kwargs: P.kwargs) -> dict[str, Any]:
         """Build a task request for a batch, group or schedule, without submitting it.
@@ -120,44 +127,78 @@ class TaskFunction(HandlerDefinition, Generic[P, R_co]):
         Raises:
             TypeError: The arguments do not match the handler's signature or annotations.
         """
-        return add_dependencies(_declared_fields(self.handler) | {"args": _args_field(self.handler, args, kwargs)})
+        return self._build_request(_args_field(self.handler, args, kwargs))
 
     def template(self) -> dict[str, Any]:
         """Return a task request without arguments. A pipeline or map-reduce group adds an input item to it."""
-        return self.options().template()
+        return self._build_request(self.handler.converter.encode_arguments([]))
 
-    def options(self, **options: Unpack[TaskOptions]) -> ConfiguredTask[P]:
-        """Override the handler's default task options.
+    def _build_request(self, args: object) -> dict[str, Any]:
+        return add_dependencies({**_declared_fields(self.handler), **self._options, "args": args})
+
+
+class TaskFunction(ConfiguredTask[P, R_co], HandlerDefinition):
+    """A function decorated with `@quorate.task`. It remains callable with its original signature."""
+
+    __name__: str
+    __qualname__: str
+
+    def __init__(self, function: Callable[P, R_co], handler: Handler) -> None:
+        functools.update_wrapper(self, function)
+        super().__init__(handler, {})
+        self._function = function
+
+    @property
+    def name(self) -> str:
+        """The handler name that tasks refer to."""
+        return self.handler.name
+
+    def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R_co:
+        """Call the function directly, without a cluster."""
+        return self._function(*args, **kwargs)
+
+    def __reduce__(self) -> str:
+        """Pickle and copy by name, like a function, so that `multiprocessing` can call it in another process."""
+        return self.__qualname__
+
+    @overload
+    def handle(self: "TaskFunction[P, Coroutine[Any, Any, R]]", task: str) -> "Handle[R]": ...
+    @overload
+    def handle(self, task: str) -> "Handle[R_co]": ...
+    def handle(self, task: str) -> "Handle[Any]":
+        """Get a handle for an existing task of this handler from the default client, without contacting the cluster.
 
         Args:
-            **options: See `TaskOptions`.
+            task: Task ID. As with `Client.task`, nothing checks that the task belongs to this handler.
 
         Returns:
-            An object that can be submitted in place of this function.
+            A handle for reading, awaiting or cancelling the task.
         """
-        return ConfiguredTask(self.handler, options)
+        from quorate.client import default
 
-    def submit(self, /, *args: P.args, **kwargs: P.kwargs) -> "StagedHandle":
-        """Submit a task from inside a handler. It is created only when the calling handler's result is committed.
+        return default.find_blocking_client()[0].task(task, self)
 
-        Outside a handler, use `client.submit(function, ...)`.
+    @overload
+    def ahandle(self: "TaskFunction[P, Coroutine[Any, Any, R]]", task: str) -> "AsyncHandle[R]": ...
+    @overload
+    def ahandle(self, task: str) -> "AsyncHandle[R_co]": ...
+    def ahandle(self, task: str) -> "AsyncHandle[Any]":
+        """Like `handle`, but for async code, as in `await f.ahandle(task).cancel()`."""
+        from quorate.client import default
 
-        Args:
-            *args: Positional arguments for the handler.
-            **kwargs: Keyword arguments for the handler.
-
-        Returns:
-            A handle that other tasks submitted by this handler can depend on.
-
-        Raises:
-            NoContextError: The caller is not running inside a handler.
-        """
-        from quorate.context import current
-
-        return current().submit(self, *args, **kwargs)
+        return default.ThreadedHandle(default.find_client()[0].task(task, self))
 
     def __repr__(self) -> str:
         return f"<task {self.name} of {self.handler.source_location}>"
+
+
+def _find_context() -> "Context | None":
+    # No handler runs in a process that has not loaded the worker's code, and loading it would slow a script down.
+    if "quorate.node.handlers.context" not in sys.modules:
+        return None
+    from quorate.node.handlers.threads import find_submitting_context
+
+    return find_submitting_context()
 
 
 class TaskDecorator(Protocol):

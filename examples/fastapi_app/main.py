@@ -3,9 +3,9 @@
 import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import Annotated, Any
+from typing import Any
 
-from fastapi import Depends, FastAPI, HTTPException, Request
+from fastapi import FastAPI, HTTPException
 
 import quorate
 
@@ -16,36 +16,39 @@ def count_words(text: str) -> int:
 
 
 @asynccontextmanager
-async def lifespan(_app: FastAPI) -> AsyncIterator[dict[str, Any]]:
+async def lifespan(_app: FastAPI) -> AsyncIterator[None]:
     peer_id = os.environ.get("QUORATE_PEER_ID", "a")
-    async with (
-        quorate.Peer("cluster.yaml", peer_id, handlers=[count_words], shared=True) as peer,
-        quorate.AsyncClient([peer.url]) as client,
-    ):
-        yield {"quorate": client}
+    async with quorate.Peer("cluster.yaml", peer_id, handlers=[count_words], shared=True):
+        yield
 
 
-async def get_client(request: Request) -> quorate.AsyncClient:
-    client: quorate.AsyncClient = request.state.quorate
-    return client
-
-
-Client = Annotated[quorate.AsyncClient, Depends(get_client)]
 app = FastAPI(lifespan=lifespan)
 
 
 @app.post("/counts", status_code=202)
-async def start_count(text: str, client: Client) -> dict[str, str]:
-    handle = await client.submit(count_words, text=text)
+async def start_count(text: str, delay: float = 0) -> dict[str, str]:
+    handle = await count_words.options(delay=delay).asubmit(text)
     return {"id": handle.id}
 
 
 @app.get("/counts/{task_id}")
-async def get_count(task_id: str, client: Client) -> dict[str, Any]:
+async def get_count(task_id: str) -> dict[str, Any]:
+    task = await find_count(task_id)
+    return {"state": task.state, "words": task.result}
+
+
+@app.delete("/counts/{task_id}")
+async def cancel_count(task_id: str) -> dict[str, bool]:
+    task = await find_count(task_id)
+    return {"cancelled": await count_words.ahandle(task.id).cancel()}
+
+
+async def find_count(task_id: str) -> quorate.TaskInfo:
+    """Read a task. The ID comes from a visitor, so it may name any task, or none."""
     try:
-        task = await client.task(task_id).info()
+        task = await count_words.ahandle(task_id).info()
     except quorate.NotFoundError:
         raise HTTPException(404) from None
     if task.handler != count_words.name:
         raise HTTPException(404)
-    return {"state": task.state, "words": task.result}
+    return task

@@ -7,6 +7,7 @@ not at all.
 """
 
 import asyncio
+import os
 import re
 from collections.abc import Callable, Iterator, Mapping
 from contextvars import ContextVar
@@ -59,7 +60,7 @@ NO_HOOKS = Hooks()
 
 
 class NoContextError(QuorateError, RuntimeError):
-    """`quorate.current()` was called outside a handler."""
+    """An operation needs the context of a running attempt, but the caller has none."""
 
 
 class VersionedValue(NamedTuple):
@@ -133,6 +134,7 @@ class Context:
         "_results",
         "_saved_at",
         "_settings",
+        "_staging_pid",
         "args",
         "cancelled",
         "channel",
@@ -158,6 +160,7 @@ class Context:
         self._log: structlog.stdlib.BoundLogger | None = None
         self._results: dict[TaskId, Any] | None = None
         self._buffer: EffectBuffer | None = None
+        self._staging_pid: int | None = os.getpid()
         self._restore_done = False
         self._restored: Any = None
         self._saved_at: float | None = None
@@ -675,7 +678,20 @@ class Context:
 
     # --- Staged effects ---
 
+    def stop_staging(self) -> None:
+        """Reject further effects, because the worker is about to report the result. For internal use."""
+        self._staging_pid = None
+
     def _effect_buffer(self) -> EffectBuffer:
+        if self._staging_pid is None:
+            raise NoContextError(
+                f"the handler of task {self.task} has already returned, so nothing more can commit with its result; "
+                "wait for the threads and asyncio tasks that the handler starts"
+            )
+        if self._staging_pid != os.getpid():
+            raise NoContextError(
+                f"a process that task {self.task} forked cannot stage tasks or other effects; do that in the handler"
+            )
         if self._buffer is None:
             self._buffer = EffectBuffer(self._attempt, self._settings, self.channel.call, self.hooks.submit_middleware)
         return self._buffer

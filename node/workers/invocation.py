@@ -176,6 +176,7 @@ async def _await_until_stopped(awaitable: Awaitable[Any], context: Context) -> A
 
 
 def _succeed(value: Any, handler: Handler, context: Context, result_max_bytes: int) -> AttemptOutcome:
+    context.stop_staging()
     result = encode_result(value, handler, result_max_bytes)
     if isinstance(result, TaskError):
         # The handler has done all of its work, which a retry would repeat only to fail in the same way.

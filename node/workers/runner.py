@@ -33,6 +33,7 @@ from quorate.consensus.protocol.telemetry import LineLevel, Progress
 from quorate.node.handlers.context import Context, current_or_none, set_current
 from quorate.node.handlers.registry import HandlerModuleError, HandlerRegistry
 from quorate.node.handlers.signals import LeaseSignal
+from quorate.node.handlers.threads import track_handler_threads
 from quorate.node.task_logs.files import OFFLINE, LogId, LogWriter
 from quorate.node.workers.event_loop import HandlerLoop
 from quorate.node.workers.invocation import invoke_async_handler, invoke_handler, log_failure
@@ -147,6 +148,7 @@ class AttemptRunner:
 
         `is_signalled` returns whether the process has received SIGTERM or SIGINT.
         """
+        track_handler_threads()
         self._is_signalled = is_signalled
         self._registry = registry
         self._settings = settings

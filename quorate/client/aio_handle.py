@@ -24,7 +24,7 @@ R = TypeVar("R")
 
 
 class AsyncHandle(HasOutput[R]):
-    """A reference to a task submitted through an `AsyncClient`.
+    """A reference to a task, as returned by `await f.asubmit(...)` and by an `AsyncClient`.
 
     As an argument of another task, a handle stands for this task's result, and the other task waits for it.
 
@@ -125,7 +125,7 @@ class AsyncHandle(HasOutput[R]):
 
         The first call starts one shared long poll for all tasks that were submitted in the same batch.
         """
-        if _needs_watch(self):
+        if self._needs_watch():
             watch_all([self, *(other for ref in self._batch if (other := ref()) is not None)])
             self._batch = ()
         assert self._future is not None
@@ -135,7 +135,7 @@ class AsyncHandle(HasOutput[R]):
         limit = asyncio.timeout(timeout)
         try:
             async with limit:
-                if not self._batch and (timeout is None or timeout >= MIN_DIRECT_WAIT_S) and _needs_watch(self):
+                if not self._batch and (timeout is None or timeout >= MIN_DIRECT_WAIT_S) and self._needs_watch():
                     await self._wait_directly()
                 # The future is shared, so one caller's cancellation must not affect the others.
                 return await asyncio.shield(self.future())
@@ -146,9 +146,20 @@ class AsyncHandle(HasOutput[R]):
 
     async def _wait_directly(self) -> None:
         info = await self._core.wait_directly(self.id, self._slot, None)
-        if info is not None and _needs_watch(self):
+        if info is not None and self._needs_watch():
             self._future, self._pid = asyncio.get_running_loop().create_future(), self._core.pid
             self._future.set_result(info)
+
+    def _needs_watch(self) -> bool:
+        """Return whether to start polling for the result: no poll has started in this process, or the last failed."""
+        future = self._future
+        if future is None or self._pid != self._core.pid:
+            return True
+        return future.done() and (future.cancelled() or future.exception() is not None)
+
+    def _watch(self) -> None:
+        self._future, self._pid = asyncio.get_running_loop().create_future(), self._core.pid
+        self._core.watch([(self.id, self._future)])
 
     def __repr__(self) -> str:
         return f"<handle of task {self.id}>"
@@ -174,19 +185,9 @@ def make_batch_handles(core: ClientCore, tasks: Iterable[str], prepared: Prepare
 
 def watch_all(handles: Iterable[AsyncHandle[Any]]) -> None:
     """Start polling for the completion of each task that is not being polled yet, with one request per client."""
-    loop = asyncio.get_running_loop()
     for handle in handles:
-        if _needs_watch(handle):
-            handle._future, handle._pid = loop.create_future(), handle._core.pid
-            handle._core.watch([(handle.id, handle._future)])
-
-
-def _needs_watch(handle: AsyncHandle[Any]) -> bool:
-    """Return whether to start polling for a task's result: no poll has started in this process, or the last failed."""
-    future = handle._future
-    if future is None or handle._pid != handle._core.pid:
-        return True
-    return future.done() and (future.cancelled() or future.exception() is not None)
+        if handle._needs_watch():
+            handle._watch()
 
 
 async def as_completed(

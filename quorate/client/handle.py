@@ -32,7 +32,7 @@ R = TypeVar("R")
 
 
 class Handle(HasOutput[R]):
-    """A thread-safe reference to a task submitted through a `Client`.
+    """A thread-safe reference to a task, as returned by `f.submit(...)` and by a `Client`.
 
     As an argument of another task, a handle stands for this task's result, and the other task waits for it.
 

@@ -32,6 +32,9 @@ class BlockingRunner:
         backend: The core's backend.
     """
 
+    is_simulated = False
+    """Whether operations take virtual time, so that async callers run them without a thread."""
+
     def __init__(self, core: ClientCore, backend: BlockingBackend) -> None:
         self.core = core
         self._backend = backend

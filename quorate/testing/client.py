@@ -54,6 +54,8 @@ class SimulatedClient(Client):
 class _Runner(BlockingRunner):
     """Runs each client operation on the clients' event loop, and waits for it in virtual time."""
 
+    is_simulated = True
+
     def __init__(self, host: ClientHost, driver: Driver, core: ClientCore) -> None:
         # The base class would close the client from another thread when it is garbage-collected, and at exit.
         self.core = core

@@ -13,12 +13,13 @@ import random
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from types import ModuleType, TracebackType
-from typing import Any, ParamSpec, TypeVar, overload
+from typing import Any, ParamSpec, Self, TypeVar, overload
 
 import msgspec
 
 from quorate.api import tasks as tasks_api
 from quorate.api.tasks import TaskInfo
+from quorate.client.default import simulated_clusters
 from quorate.client.protocol.tasks import RequestFactory, TypedHandler
 from quorate.client.sync import Client
 from quorate.consensus.peer import Peer
@@ -76,7 +77,8 @@ class Cluster(SimulatedClient):
     that takes a client accepts it. Timeouts are in virtual seconds. Only `add_member`, `remove_member` and
     `operations.create_join_token` are not available, and raise `UnsupportedOperationError`.
 
-    In pytest, use the `cluster` fixture. Elsewhere, use `with Cluster(seed=7, peers=5) as cluster:`.
+    In pytest, use the `cluster` fixture. Elsewhere, use `with Cluster(seed=7, peers=5) as cluster:`. In both, the
+    cluster is the default client, which `f.submit` uses.
 
     Args:
         seed: Seed for all randomness in the simulation.
@@ -608,6 +610,7 @@ class Cluster(SimulatedClient):
             for workers in pools:
                 workers.kill_all()
         finally:
+            simulated_clusters[:] = [cluster for cluster in simulated_clusters if cluster is not self]
             self._host.loop.close()
             self._servers.close()
             self._hooks.stop()
@@ -623,6 +626,10 @@ class Cluster(SimulatedClient):
 
     def __repr__(self) -> str:
         return f"<simulated cluster of {len(self.peers)} peers, seed {self.seed}>"
+
+    def __enter__(self) -> Self:
+        simulated_clusters.append(self)
+        return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None

@@ -94,7 +94,7 @@ def cluster(request: pytest.FixtureRequest, quorate_seed: int) -> "Iterator[Clus
         simulated = Cluster(quorate_seed, peers=options.get("peers", 3), start=options.get("start"))
         request.node.stash[CLUSTER] = simulated
         try:
-            yield simulated
+            yield simulated.__enter__()
         finally:
             simulated.close()
     finally:

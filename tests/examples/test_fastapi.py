@@ -89,3 +89,11 @@ def test_another_worker_takes_over_the_peer(server: Server, number: int) -> None
     server.wait_for_workers(3)
     assert server.cluster.processes.terminate_all(60)
     assert "Traceback" not in server.log()
+
+
+@pytest.mark.slow
+def test_routes_submit_read_and_cancel_without_a_client(server: Server) -> None:
+    task = server.request("POST", "/counts?text=one&delay=3600")["id"]
+    assert server.request("GET", f"/counts/{task}")["state"] == "scheduled"
+    assert server.request("DELETE", f"/counts/{task}") == {"cancelled": True}
+    assert server.request("GET", f"/counts/{task}")["state"] == "cancelled"

@@ -9,7 +9,6 @@ from typing import Any
 import pytest
 
 import quorate
-from quorate.context import NoContextError
 from quorate.conversion.requests import normalize_request
 from quorate.scheduling.model.handler import BadArguments
 from quorate.scheduling.model.task import Retry
@@ -76,9 +75,10 @@ def test_request_rejects_mismatched_arguments() -> None:
     assert move.request("a", "b")["args"] == ["a", "b"]
 
 
-def test_calling_submit_on_task_function_outside_a_handler_raises() -> None:
-    with pytest.raises(NoContextError):
-        charge.submit("o-1")
+def test_options_can_be_chained() -> None:
+    first = charge.options(priority=1, queue="a")
+    assert first.options(priority=2).request("o-1").items() >= {"priority": 2, "queue": "a"}.items()
+    assert first.request("o-1")["priority"] == 1
 
 
 def test_retry_policy_keeps_its_own_copy_of_a_list_argument() -> None:

@@ -36,6 +36,14 @@ reveal_type(client.submit(fetch, "o-1"))
 reveal_type(client.task("id", fetch).result(timedelta(1)))
 reveal_type(quorate.gather([handle]))
 reveal_type(quorate.Executor(client).submit(charge, "o-1", 1).result())
+reveal_type(charge.submit("o-1", 1))
+reveal_type(fetch.options(priority=1).options(queue="q").submit("o-1"))
+reveal_type(fetch.handle("id"))
+reveal_type(fetch.submit("o-1").output)
+charge.submit("o-1", client.submit("by.name").output)
+charge.submit("o-1", fetch.submit("o-1").output)  # wrong
+charge.options(priority=1).submit("o-1")  # wrong
+quorate.configure(tokn="t")  # wrong
 client.submit(charge, "o-1", cents="999")  # wrong
 client.submit(charge, "o-1")  # wrong
 client.run(fetch, order=1)  # wrong
@@ -50,6 +58,10 @@ async def main() -> None:
     twin = quorate.AsyncClient()
     reveal_type(await (await twin.submit(charge, "o-1", 1)).result())
     reveal_type(await twin.run(fetch, "o-1"))
+    reveal_type(await (await fetch.asubmit("o-1")).result())
+    reveal_type((await charge.options(priority=1).asubmit("o-1", 1)).output)
+    reveal_type(await fetch.ahandle("id").result())
+    await charge.asubmit(1, 2)  # wrong
     await twin.submit(charge, 1, 2)  # wrong
 """
 
@@ -63,6 +75,13 @@ REVEALED = [
     "bytes",
     "list[dict[str, int]]",
     "dict[str, int]",
+    "Handle[dict[str, int]]",
+    "Handle[bytes]",
+    "Handle[bytes]",
+    "bytes",
+    "dict[str, int]",
+    "bytes",
+    "bytes",
     "dict[str, int]",
     "bytes",
 ]

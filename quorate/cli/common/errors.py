@@ -5,6 +5,7 @@ from typing import NamedTuple
 
 import click
 
+from quorate.client.protocol.settings import CONFIGURATION_ADVICE
 from quorate.errors import (
     ConflictError,
     ConnectError,
@@ -76,7 +77,7 @@ def _describe_cluster_error(error: QuorateError) -> ErrorReport:
                 "--endpoints or QUORATE_ENDPOINTS. For a TLS cluster, --cluster FILE provides addresses and "
                 "certificates."
             )
-            return ErrorReport(message, hint, ExitCode.CANNOT_CONNECT)
+            return ErrorReport(message.removesuffix(CONFIGURATION_ADVICE), hint, ExitCode.CANNOT_CONNECT)
         case OutcomeUnknownError():
             return ErrorReport(
                 message, "The request may have been applied. It is safe to retry with the same --key.", ExitCode.UNKNOWN

@@ -16,6 +16,7 @@ from typing import NamedTuple
 from quorate.api.endpoint import RetrySafety
 from quorate.client.protocol.endpoints import EndpointPool
 from quorate.client.protocol.messages import ClientRequest, ClientResponse
+from quorate.client.protocol.settings import CONFIGURATION_ADVICE, DEFAULT_ENDPOINTS
 from quorate.errors import ConnectError, InvalidResponseError, OutcomeUnknownError, QuorateError
 
 PEER_TIMEOUT_S = 5.0
@@ -120,8 +121,9 @@ class Failover:
     def on_unreachable(self, endpoint: str, reason: str, now: float) -> None:
         """Record a failure to connect. The request was definitely not sent."""
         if self._last_error is None or isinstance(self._last_error, ConnectError):
+            advice = CONFIGURATION_ADVICE if tuple(self.pool.endpoints) == DEFAULT_ENDPOINTS else ""
             self._last_error = ConnectError(
-                f"cannot connect to {', '.join(self.pool.endpoints)} ({endpoint}: {reason})"
+                f"cannot connect to {', '.join(self.pool.endpoints)} ({endpoint}: {reason}){advice}"
             )
         self._back_off(endpoint, now, 0.0)
 

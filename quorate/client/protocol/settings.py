@@ -13,6 +13,10 @@ from urllib.parse import quote, urlsplit
 
 DEFAULT_ENDPOINTS = ("http://127.0.0.1:8101", "http://127.0.0.1:8102", "http://127.0.0.1:8103")
 """The peers of `cluster.example.yaml`."""
+CONFIGURATION_ADVICE = (
+    "; these are the default addresses, so start a local peer with `quorate dev MODULE`, or give the addresses of "
+    "your peers in QUORATE_ENDPOINTS, quorate.configure(...) or Django's TASKS setting"
+)
 
 
 @dataclass(frozen=True, slots=True)

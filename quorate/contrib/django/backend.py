@@ -197,14 +197,20 @@ def get_client(alias: str | None = None) -> "Client":
     Raises:
         ImproperlyConfigured: The alias does not name a Quorate backend, or its options are invalid.
     """
-    return _shared_client(_options_of(alias))
+    return _shared_client(_options_of(alias) or BackendOptions())
+
+
+def find_default_client() -> "tuple[Client, dict[str, str]] | None":
+    """Return the client and the namespace of the first Quorate backend, if any, for `quorate.client.default`."""
+    options = _options_of(None)
+    return None if options is None else (_shared_client(options), {"namespace": options.namespace})
 
 
 def submit_on_commit(handler: RequestFactory[P], /, *args: P.args, **kwargs: P.kwargs) -> None:
     """Submit a `@quorate.task` function when the current transaction commits, or now if there is no transaction.
 
-    Nothing is submitted if the transaction or the enclosing savepoint is rolled back. The task goes to the cluster and
-    namespace of the first Quorate backend in the `TASKS` setting, as with `get_client`.
+    Nothing is submitted if the transaction or the enclosing savepoint is rolled back. The task goes to the default
+    client, as with `handler.submit`.
 
     Args:
         handler: A function decorated with `@quorate.task`, or the result of its `options` method.
@@ -214,19 +220,20 @@ def submit_on_commit(handler: RequestFactory[P], /, *args: P.args, **kwargs: P.k
     Raises:
         TypeError: The arguments do not match the handler's signature. This is raised before the commit.
     """
-    options = _options_of(None)
-    request = {"namespace": options.namespace, **build_task_request(handler, args, kwargs, {})}
+    from quorate.client import default
+
+    request = build_task_request(handler, args, kwargs, {})
     request["args"] = copy.deepcopy(request["args"])  # The caller may modify its objects before the commit.
-    _call_on_commit(partial(_shared_client(options).submit, request))
+    _call_on_commit(partial(default.submit, request))
 
 
-def _options_of(alias: str | None) -> BackendOptions:
+def _options_of(alias: str | None) -> BackendOptions | None:
     for name in task_backends if alias is None else [alias]:
         if isinstance(backend := task_backends[name], QuorateBackend):
             return backend._parse_options()
     if alias is not None:
         raise ImproperlyConfigured(f"TASKS[{alias!r}] is not a Quorate backend")
-    return BackendOptions()
+    return None
 
 
 def _shared_client(options: BackendOptions) -> "Client":

@@ -15,6 +15,8 @@ from quorate import (
     State,
 )
 from quorate.client.sync import Client
+from quorate.client.transport.backend import UnreachableError
+from quorate.client.transport.blocking_backend import BlockingBackend
 from tests.quorate.fake_cluster import NO_QUORUM, UNKNOWN, FakeCluster, slow_down
 
 UNREACHABLE = "127.0.0.1:9"
@@ -217,3 +219,17 @@ def test_closed_client_raises_runtime_error(cluster: FakeCluster) -> None:
     client.close()
     with pytest.raises(RuntimeError, match="closed"):
         client.cluster()
+
+
+def test_connection_error_explains_how_to_replace_the_default_addresses(
+    monkeypatch: pytest.MonkeyPatch, skipped_pauses: None
+) -> None:
+    async def refuse(*_: object) -> None:
+        raise UnreachableError("Connection refused")
+
+    monkeypatch.delenv("QUORATE_ENDPOINTS", raising=False)
+    monkeypatch.setattr(BlockingBackend, "open", refuse)
+    for endpoints in (None, "127.0.0.1:1"):
+        with Client(endpoints) as client, pytest.raises(ConnectError) as raised:
+            client.submit("builtin.noop")
+        assert ("quorate.configure" in str(raised.value)) is (endpoints is None)

@@ -1,0 +1,214 @@
+"""The default client, which `f.submit`, `f.asubmit`, `f.handle` and `f.ahandle` use outside a handler.
+
+It is one blocking `Client`. Async callers reach it through threads, so it belongs to no event loop and has nothing to
+close when a loop ends.
+
+Invariant: this module holds no lock, so a process can fork at any moment.
+"""
+
+import _thread
+import asyncio
+import contextlib
+import contextvars
+import functools
+import importlib
+import os
+import sys
+import weakref
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from concurrent.futures import Future
+from typing import Any, TypedDict, TypeVar, Unpack, cast
+
+from quorate.api.explain import PlacementInfo
+from quorate.api.tasks import TaskInfo
+from quorate.callers import EMBEDDED_PEERS
+from quorate.client.aio_handle import AsyncHandle
+from quorate.client.handle import Handle
+from quorate.client.protocol.filters import Consistency
+from quorate.client.runner import BlockingRunner
+from quorate.client.sync import Client
+from quorate.conversion.durations import Duration
+from quorate.scheduling.model.hooks import Hook
+
+T = TypeVar("T")
+
+MAX_THREADS = 64
+"""Limit on the concurrent requests of one event loop. Waiting for a result needs no thread."""
+
+
+class ClientOptions(TypedDict, total=False):
+    """The keyword arguments of `Client`."""
+
+    token: str | None
+    ca: str | None
+    cert: str | None
+    key: str | None
+    insecure_discovery: bool | None
+    shard: str | None
+    timeout: Duration
+    connect_timeout: Duration
+    middleware: Iterable[Hook]
+
+
+simulated_clusters: list[Client] = []
+_configured: Client | None = None
+_thread_slots = weakref.WeakValueDictionary[asyncio.AbstractEventLoop, asyncio.Semaphore]()
+
+
+def configure(endpoints: str | Sequence[str] | None = None, **options: Unpack[ClientOptions]) -> Client:
+    """Set the default client, which `f.submit` uses outside a handler. This does not contact the cluster.
+
+    Without this call, the default client follows the first of these that exists: a Quorate backend in Django's `TASKS`
+    setting, `QUORATE_ENDPOINTS`, a running embedded `Peer`, and ports 8101-8103 on 127.0.0.1. The `cluster` fixture
+    takes precedence over all of them and over this call.
+
+    Args:
+        endpoints: Peer addresses, as for `Client`.
+        **options: The other arguments of `Client`, with the same defaults.
+
+    Returns:
+        The client, which all threads, event loops and forked children share. It need not be closed.
+
+    Raises:
+        ValueError: An endpoint, the token or a TLS file is invalid.
+    """
+    global _configured  # noqa: PLW0603 - one default for the process
+    client = _configured = Client(endpoints, **options)
+    return client
+
+
+def find_client() -> tuple[Client, Mapping[str, str]]:
+    """Return the default client, and the fields that it adds to a task request that lacks them."""
+    for client in (*reversed(simulated_clusters), _configured):
+        if client is not None:
+            return client, {}
+    if (from_django := _find_django_client()) is not None:
+        return from_django
+    if not (endpoints := os.environ.get("QUORATE_ENDPOINTS")):
+        for peer in EMBEDDED_PEERS[-1:]:
+            return _create_client(peer.endpoints, peer.ca), {}
+    return _create_client(endpoints or None, None), {}
+
+
+@functools.lru_cache(maxsize=1)
+def _create_client(endpoints: str | tuple[str, ...] | None, ca: str | None) -> Client:
+    return Client(endpoints, ca=ca)
+
+
+def _find_django_client() -> tuple[Client, Mapping[str, str]] | None:
+    settings = getattr(sys.modules.get("django.conf"), "settings", None)
+    if settings is None or not (settings.configured or os.environ.get("DJANGO_SETTINGS_MODULE")):
+        return None
+    # Django 6 sets `TASKS` by default, and an older project may use the name for something else.
+    if "BACKEND" not in str(getattr(settings, "TASKS", "")):
+        return None
+    backend = importlib.import_module("quorate.contrib.django.backend")  # This package does not depend on it otherwise.
+    return cast("tuple[Client, Mapping[str, str]] | None", backend.find_default_client())
+
+
+def find_blocking_client() -> tuple[Client, Mapping[str, str]]:
+    """Like `find_client`, but raise `RuntimeError` if a blocking call would keep the peer from answering it."""
+    client, fields = find_client()
+    for peer in tuple(EMBEDDED_PEERS):
+        if peer.loop is asyncio._get_running_loop() and peer.endpoints[0] in client.endpoints:
+            raise RuntimeError(
+                "a blocking call would stop the embedded peer, which runs on this event loop; use "
+                "`await f.asubmit(...)` or `f.ahandle(id)` instead"
+            )
+    return client, fields
+
+
+def submit(request: Mapping[str, Any]) -> Handle[Any]:
+    client, fields = find_blocking_client()
+    return client.submit({**fields, **request})
+
+
+async def submit_async(request: Mapping[str, Any]) -> AsyncHandle[Any]:
+    client, fields = find_client()
+    return ThreadedHandle(await _call_in_thread(client._runner, lambda: client.submit({**fields, **request})))
+
+
+async def _call_in_thread(runner: BlockingRunner, function: Callable[[], T]) -> T:
+    """Call a method of a blocking client without blocking the event loop.
+
+    `asyncio.to_thread` is unsuitable: during an outage, the calls would occupy the application's small executor, and
+    a call that was cancelled would still delay the end of the loop and of the process.
+    """
+    if runner.is_simulated:
+        return function()
+    slots = _thread_slots.setdefault(asyncio.get_running_loop(), asyncio.Semaphore(MAX_THREADS))
+    await slots.acquire()
+    source: Future[T] = Future()
+    outcome = _follow(source)
+    outcome.add_done_callback(lambda _: slots.release())
+
+    def call() -> None:
+        try:
+            source.set_result(function())
+        except BaseException as error:  # noqa: BLE001 - raised in the caller
+            source.set_exception(error)
+
+    try:
+        _thread.start_new_thread(contextvars.copy_context().run, (call,))
+    except RuntimeError:  # Python 3.12 starts no threads in exit handlers.
+        call()
+    return await asyncio.shield(outcome)
+
+
+def _follow(source: Future[T]) -> "asyncio.Future[T]":
+    """Like `asyncio.wrap_future`, but the loop may end first, and the new future keeps `source` alive."""
+    loop = asyncio.get_running_loop()
+    future: asyncio.Future[T] = loop.create_future()
+
+    def copy() -> None:
+        if future.done():
+            return
+        if (error := source.exception()) is None:
+            future.set_result(source.result())
+        else:
+            future.set_exception(error)
+            future.exception()  # The caller may have stopped waiting, which asyncio would log.
+
+    def notify(_: Future[T]) -> None:
+        with contextlib.suppress(RuntimeError):
+            loop.call_soon_threadsafe(copy)
+
+    future.add_done_callback(lambda _: source)
+    source.add_done_callback(notify)
+    return future
+
+
+class ThreadedHandle(AsyncHandle[T]):
+    """The async form of a blocking handle. It works on any event loop."""
+
+    __slots__ = ("_handle",)
+
+    def __init__(self, handle: Handle[T]) -> None:
+        super().__init__(handle._runner.core, handle.id, handle.key, handle._converter)
+        self._handle = handle
+
+    async def info(self, consistency: Consistency = "linearizable") -> TaskInfo:
+        return await _call_in_thread(self._handle._runner, lambda: self._handle.info(consistency))
+
+    async def placement(self) -> PlacementInfo:
+        return await _call_in_thread(self._handle._runner, self._handle.placement)
+
+    async def cancel(self, reason: str = "") -> bool:
+        return await _call_in_thread(self._handle._runner, lambda: self._handle.cancel(reason))
+
+    async def _wait(self, timeout: float | None) -> TaskInfo:  # noqa: ASYNC109
+        return self._handle._wait(timeout) if self._handle._runner.is_simulated else await super()._wait(timeout)
+
+    async def _wait_directly(self) -> None:
+        """Do nothing, because a poll of its own would need a thread."""
+
+    def _needs_watch(self) -> bool:
+        return (
+            self._future is None or self._future.get_loop() is not asyncio.get_running_loop() or super()._needs_watch()
+        )
+
+    def _watch(self) -> None:
+        source = self._handle.future()
+        self._future, self._pid = _follow(source), self._core.pid
+        if self._handle._runner.is_simulated:  # Virtual time advances only while a caller blocks.
+            asyncio.get_running_loop().call_soon(source.exception)

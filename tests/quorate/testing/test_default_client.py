@@ -1,0 +1,50 @@
+"""Tests for `f.submit` with the `cluster` fixture."""
+
+import pytest
+
+import quorate
+from quorate.client import default
+from quorate.client.aio import as_completed
+from quorate.testing import Cluster
+
+
+@quorate.task("d.double")
+async def double(n: int) -> int:
+    return 2 * n
+
+
+@quorate.task("d.misuse")
+def misuse() -> int:
+    handle = double.submit(1)
+    for use in (handle.result, handle.cancel, handle.info, lambda: handle.state, lambda: quorate.gather([handle])):
+        with pytest.raises(RuntimeError, match="only after this handler returns"):
+            use()
+    return len(quorate.current().staged)
+
+
+def test_fixture_overrides_the_configured_client(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(default, "_configured", None)
+    cluster.register(double)
+    with quorate.configure("127.0.0.1:1") as configured:
+        assert double.submit(double.options(delay=86_400).submit(1).output).result() == 4
+        assert double.handle(double.options(held=True).submit(1).id).cancel()
+        cluster.check()
+        with Cluster() as inner:
+            assert default.find_client()[0] is inner
+        assert default.find_client()[0] is cluster
+        monkeypatch.setattr(default, "simulated_clusters", [])
+        assert default.find_client()[0] is configured
+
+
+async def test_async_handles_wait_in_virtual_time(cluster: Cluster) -> None:
+    cluster.register(double)
+    late, early = await double.options(delay=86_400).asubmit(1), await double.options(delay=3_600).asubmit(2)
+    with pytest.raises(TimeoutError):
+        await early.result(600)
+    assert [await handle.result() async for handle in as_completed([late, early])] == [4, 2]
+    assert not await double.ahandle(late.id).cancel()
+
+
+def test_staged_handle_explains_what_it_cannot_do(cluster: Cluster) -> None:
+    cluster.register(double, misuse)
+    assert misuse.submit().result() == 1
