@@ -7,7 +7,6 @@ Invariant: a check that could not be run is reported as skipped, with the reason
 """
 
 import os
-import resource
 import shutil
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -103,6 +102,8 @@ def _check_pysyncobj() -> Diagnostic:
 
 
 def _check_open_files(config: ClusterConfig) -> Diagnostic:
+    import resource
+
     limit, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
     needed = max(file_budget(config, peer.id).required(config.limits.connections) for peer in config.peers)
     detail = f"the limit is {limit:,}; {config.limits.connections:,} connections and the peer's files need {needed:,}"

@@ -21,6 +21,7 @@ from quorate.node.handlers.registry import Definition
 from quorate.node.server import Node
 from quorate.node.system.logs import configure_embedded_logging, embedded_log_queue
 from quorate.node.system.private_files import create_private_directory
+from quorate.platforms import require_posix
 from quorate.streams import open_closed_streams
 
 HOST_LOCK_DIRECTORY = "host"
@@ -55,6 +56,7 @@ class Peer:
 
     Raises:
         ConfigError: The configuration is invalid.
+        QuorateError: The system is Windows, where peers cannot run.
 
     Example:
         ```python
@@ -73,6 +75,7 @@ class Peer:
         bootstrap: bool = False,
         shared: bool = False,
     ) -> None:
+        require_posix()
         open_closed_streams()
         self.config = validate(config, peer_id) if isinstance(config, ClusterConfig) else load(Path(config), peer_id)
         self.id = peer_id

@@ -7,14 +7,12 @@ Invariants:
 """
 
 import asyncio
-import resource
 import signal
 from asyncio import FIRST_COMPLETED
 from collections.abc import Callable
 from pathlib import Path
 
 import structlog
-import uvloop
 
 from quorate.consensus.fsm.snapshot import CorruptStateError
 from quorate.consensus.raft.core.identity import ForeignDataDirError
@@ -38,6 +36,8 @@ EXIT_FATAL = 70
 """Exit code (EX_SOFTWARE) after a fatal error. The first error in the log is the cause."""
 MIN_OPEN_FILES = 4_096
 """The soft open-file limit is raised to at least this value, as far as the hard limit allows."""
+MACOS_OPEN_MAX = 10_240
+"""macOS reports no hard limit on open files, but may reject a soft limit above this value."""
 
 DATA_DIRECTORY_ERRORS = (
     CorruptWalError,
@@ -81,6 +81,8 @@ def run(
 
     See `Node.start` for `require_worker` and `on_loaded`, which tunes the garbage collector by default.
     """
+    import uvloop
+
     _raise_open_file_limit(config, peer_id)
     try:
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
@@ -138,13 +140,19 @@ async def _wait_for_stop_signal() -> None:
 
 def _raise_open_file_limit(config: ClusterConfig, peer_id: str) -> None:
     """Raise the soft open-file limit to cover `limits.connections` and the peer's own files."""
+    import resource
+
     needed = file_budget(config, peer_id).required(config.limits.connections)
     wanted = max(needed, MIN_OPEN_FILES)
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft == resource.RLIM_INFINITY or soft >= wanted:
         return
     limit = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, limit), hard))
+    try:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, limit), hard))
+    except (OSError, ValueError):
+        limit = max(soft, min(limit, MACOS_OPEN_MAX))
+        resource.setrlimit(resource.RLIMIT_NOFILE, (limit, hard))
     if limit < needed:
         log.warning(
             "open_file_limit_low", limit=limit, needed=needed, hint="raise `ulimit -Hn` or lower `limits.connections`"

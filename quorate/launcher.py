@@ -15,7 +15,9 @@ import threading
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Protocol, Self
+from typing import Any, Protocol, Self
+
+from quorate.platforms import query_psutil
 
 QUORATE_COMMAND = (sys.executable, "-m", "quorate.cli")
 """Runs the `quorate` command with the current interpreter."""
@@ -31,7 +33,7 @@ for line in sys.stdin:
 for group in groups:
     try:
         os.killpg(group, signal.SIGKILL)
-    except ProcessLookupError:
+    except OSError:
         pass
 """
 
@@ -253,9 +255,9 @@ class _OrphanReaper:
 def list_descendants(pid: int) -> dict[int, int]:
     """Return the ID of each descendant of a process, mapped to the ID of its parent. Parents come first."""
     children: dict[int, list[int]] = {}
-    for stat in Path("/proc").glob("[0-9]*/stat"):
-        with contextlib.suppress(OSError, IndexError):  # The process may have exited.
-            children.setdefault(int(stat.read_bytes().rpartition(b")")[2].split()[1]), []).append(int(stat.parent.name))
+    processes: list[Any] = query_psutil(lambda psutil: [each.info for each in psutil.process_iter(["pid", "ppid"])], [])
+    for process in processes:
+        children.setdefault(process["ppid"], []).append(process["pid"])
     found, pending = {}, [pid]
     while pending:
         parent = pending.pop()

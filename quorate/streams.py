@@ -21,6 +21,8 @@ import time
 from collections.abc import Callable
 from typing import Any
 
+from quorate.platforms import register_at_fork
+
 BUFFER_BYTES = 8 * 1024 * 1024
 WAIT_ABOVE_BYTES = BUFFER_BYTES // 2
 """Above this size, a writer that may wait is slowed to the reader's pace. The rest is for writers that may not."""
@@ -204,7 +206,7 @@ def _find_relay(descriptor: int) -> OutputRelay | None:
         if stat.S_ISFIFO(state.st_mode) or stat.S_ISSOCK(state.st_mode) or os.isatty(descriptor):
             if not _relays:
                 atexit.register(_drain_relays)
-                os.register_at_fork(after_in_child=_relays.clear)  # A child does not inherit their threads.
+                register_at_fork(after_in_child=_relays.clear)  # A child does not inherit their threads.
             if (key := (state.st_dev, state.st_ino)) not in _relays:
                 _relays[key] = OutputRelay(descriptor)
             return _relays[key]

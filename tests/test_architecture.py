@@ -26,6 +26,7 @@ DYNAMIC_CODE: dict[str, str] = {
     "tests/consensus/raft/stock.py": "the same source, unguarded, to show what it does",
     "tests/netsim/stock/files.py": "its journal's own source, over simulated files",
     "tests/netsim/stock/peer.py": "the same source, unguarded, in the simulated world",
+    "tests/platforms/missing_names.py": "evaluates the platform conditions of typeshed",
     "tests/quorate/test_errors.py": "checks that exceptions survive pickling, which process pools require",
     "tests/quorate/client/protocol/test_task_errors.py": "checks that task errors survive pickling",
 }

@@ -83,7 +83,7 @@ class AioFsync:
     @classmethod
     def open(cls) -> "AioFsync | None":
         calls = _SYSCALLS.get(platform.machine())
-        if calls is None:
+        if calls is None or not hasattr(os, "eventfd"):  # Only Linux has eventfd and these call numbers.
             return None
         try:
             return cls(calls)

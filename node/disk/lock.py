@@ -4,12 +4,12 @@ Invariant: only the lock holder writes to the directory. The kernel releases the
 reason, and forked children do not retain it.
 """
 
-import fcntl
 import os
 from pathlib import Path
 
 from quorate.errors import QuorateError
 from quorate.node.system.private_files import open_private
+from quorate.platforms import register_at_fork
 
 LOCK_NAME = "lock"
 
@@ -23,7 +23,7 @@ def _close_in_child() -> None:
     _held.clear()
 
 
-os.register_at_fork(after_in_child=_close_in_child)
+register_at_fork(after_in_child=_close_in_child)
 
 
 class DirectoryInUseError(QuorateError):
@@ -35,6 +35,8 @@ class DirectoryLock:
 
     def __init__(self, directory: Path) -> None:
         """Acquire the lock. Raises DirectoryInUseError if it is held, or OSError if the directory is not writable."""
+        import fcntl
+
         self._directory = directory
         self._descriptor = open_private(directory / LOCK_NAME, os.O_RDWR)
         try:

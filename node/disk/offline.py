@@ -12,6 +12,7 @@ from typing import assert_never
 from quorate.consensus.protocol.ports import Create, DiskOp, Remove, Rename, Sync, Write
 from quorate.node.disk.lock import LOCK_NAME, DirectoryLock
 from quorate.node.system.private_files import open_private, prepare_data_directory
+from quorate.platforms import flush_directory, flush_file, require_posix
 
 
 class OfflineDirectory:
@@ -45,11 +46,7 @@ class OfflineDirectory:
         """Execute the operations in order and sync the directory. Raises OSError on failure."""
         for op in ops:
             self._execute_op(op)
-        directory = os.open(self._directory, os.O_RDONLY)
-        try:
-            os.fsync(directory)
-        finally:
-            os.close(directory)
+        flush_directory(self._directory)
 
     def _execute_op(self, op: DiskOp) -> None:
         match op:
@@ -62,7 +59,7 @@ class OfflineDirectory:
                     file.write(op.data)
             case Sync():
                 with (self._directory / op.name).open("r+b") as file:
-                    os.fsync(file.fileno())
+                    flush_file(file.fileno())
             case Rename():
                 (self._directory / op.old).replace(self._directory / op.new)
             case Remove():
@@ -79,6 +76,7 @@ def open_offline(directory: Path) -> Iterator[OfflineDirectory]:
         DirectoryInUseError: A running peer holds the directory.
         OSError: The directory cannot be created or locked.
     """
+    require_posix("Using a data directory")
     prepare_data_directory(directory)
     lock = DirectoryLock(directory)
     try:

@@ -11,6 +11,8 @@ from pathlib import Path
 
 import msgspec
 
+from quorate.platforms import flush_file
+
 WRITE_BYTES = 4096
 MAX_FLUSHES = 200
 MAX_DURATION_S = 2.0
@@ -30,14 +32,15 @@ def measure_flush_latency(directory: Path) -> FlushLatency:
     started = time.perf_counter()
     with tempfile.TemporaryFile(dir=directory, buffering=0) as stream:
         # Preallocate like the WAL does, so that a flush does not have to update the file size.
-        os.posix_fallocate(stream.fileno(), 0, WRITE_BYTES * MAX_FLUSHES)
-        os.fsync(stream.fileno())
+        stream.write(bytes(WRITE_BYTES * MAX_FLUSHES))
+        stream.seek(0)
+        flush_file(stream.fileno())
         while len(samples_ms) < MAX_FLUSHES:
             start = time.perf_counter()
             if start - started > MAX_DURATION_S and len(samples_ms) >= MIN_FLUSHES:
                 break
             stream.write(block)
-            os.fdatasync(stream.fileno())
+            flush_file(stream.fileno(), data_only=True)
             samples_ms.append((time.perf_counter() - start) * 1000)
     samples_ms.sort()
     return FlushLatency(

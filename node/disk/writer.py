@@ -19,6 +19,7 @@ import structlog
 from quorate.consensus.protocol.ports import Create, DiskOp, Remove, Rename, Sync, Write
 from quorate.node.system.open_files import EXHAUSTED_ERRNOS, open_file_limit
 from quorate.node.system.private_files import open_private
+from quorate.platforms import flush_file
 
 MAX_OPEN_FILES = 16
 """Files that stay open between batches. They count towards `open_files.STORAGE_FILES`."""
@@ -55,11 +56,19 @@ class OsFileSystem:
     def unlink(self, path: str, /) -> None:
         os.unlink(path)
 
+    def pwrite(self, fd: int, data: bytes, offset: int, /) -> int:
+        return os.pwrite(fd, data, offset)
+
+    def pwritev(self, fd: int, buffers: Sequence[bytes], offset: int, flags: int, /) -> int:
+        return os.pwritev(fd, buffers, offset, flags)
+
+    def fdatasync(self, fd: int, /) -> None:
+        flush_file(fd, data_only=True)
+
+    def fsync(self, fd: int, /) -> None:
+        flush_file(fd)
+
     close = staticmethod(os.close)
-    pwrite = staticmethod(os.pwrite)
-    pwritev = staticmethod(os.pwritev)
-    fdatasync = staticmethod(os.fdatasync)
-    fsync = staticmethod(os.fsync)
 
 
 class DiskBatch(msgspec.Struct, frozen=True):
@@ -83,7 +92,7 @@ class DirectoryWriter:
         self._directory_dirty = False
         self._directory_descriptor = files.open(str(directory), os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC, 0)
         self._stopping = threading.Event()
-        self._dsync_flag = getattr(os, "RWF_DSYNC", 0)
+        self._dsync_flag = getattr(os, "RWF_DSYNC", 0) if hasattr(os, "pwritev") else 0
 
     def execute(self, batches: Sequence[DiskBatch]) -> None:
         """Execute and sync the batches. Raises an OSError that names the file and the operation."""

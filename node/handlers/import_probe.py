@@ -28,7 +28,7 @@ class ImportResults(NamedTuple):
 def probe_imports(modules: Sequence[str], directory: Path) -> ImportResults:
     """Load the modules in order, as a worker process does. `directory` is searched first."""
     search_path = json.dumps([str(directory.absolute()), *sys.path])
-    with tempfile.NamedTemporaryFile("r") as report:
+    with tempfile.NamedTemporaryFile("r", encoding="ascii") as report:
         command = [sys.executable, "-B", "-P", "-c", _PROGRAM, search_path, report.name, *modules]
         quiet = subprocess.DEVNULL
         try:
@@ -42,7 +42,7 @@ def main() -> None:
     """Run in the child process, and write one line to the report file for each module."""
     _, _, path, *modules = sys.argv
     registry = HandlerRegistry(())
-    with Path(path).open("w", buffering=1) as report:
+    with Path(path).open("w", buffering=1, encoding="ascii") as report:
         for module in modules:
             try:
                 registry.load(module)

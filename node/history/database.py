@@ -130,6 +130,7 @@ def open_for_writing(path: Path) -> sqlite3.Connection:
         # Some builds of SQLite overwrite deleted pages by default, which doubles the writes of a full history.
         connection.execute("PRAGMA secure_delete = FAST")
         connection.execute("PRAGMA synchronous = FULL")
+        connection.execute("PRAGMA fullfsync = ON")  # On macOS, a plain fsync leaves the data in the drive's cache.
         connection.execute("PRAGMA wal_autocheckpoint = 4000")  # In pages. Fewer, larger checkpoints are cheaper.
         if _query_int(connection, "PRAGMA schema_version") == 0:
             connection.executescript(

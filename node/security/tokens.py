@@ -18,6 +18,7 @@ import structlog
 from quorate.node.config.errors import ConfigError
 from quorate.node.config.tokens_file import NAME_PATTERN, load
 from quorate.node.system.private_files import create_private_directory, open_private
+from quorate.platforms import flush_file
 
 RELOAD_INTERVAL_S = 1.0
 PREFIX = "quorate_"
@@ -55,7 +56,7 @@ def create(file: Path, name: str) -> str:
             stream.write("# name: SHA-256 hash of the token. Delete a line to reject its token on this peer.\n")
             stream.writelines(f"{known}: {digest}\n" for known, digest in {**names, name: hash_token(token)}.items())
             stream.flush()
-            os.fsync(descriptor)
+            flush_file(descriptor)
         temporary.replace(file)
     finally:
         temporary.unlink(missing_ok=True)

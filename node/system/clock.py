@@ -7,18 +7,17 @@ import os
 import random
 import time
 
-# Linux only. This clock advances during suspend, so a resumed host knows that its sessions have expired.
-_BOOT_CLOCK = time.CLOCK_BOOTTIME
+from quorate.platforms import boottime_s
 
 ENTROPY_BLOCK_BYTES = 4096
 
 
 class BootClock:
-    """A `ports.Clock` based on CLOCK_BOOTTIME."""
+    """A `ports.Clock` that advances during suspend, so that a resumed host knows that its sessions have expired."""
 
     def monotonic(self) -> float:
         """Return the seconds since boot, including time spent suspended."""
-        return time.clock_gettime(_BOOT_CLOCK)
+        return boottime_s()
 
     def wall_ms(self) -> int:
         """Return Unix time in milliseconds. It may jump in either direction."""

@@ -12,8 +12,7 @@ import os
 import threading
 import time
 from collections.abc import Callable
-
-from quorate.node.system.host import process_memory_bytes
+from pathlib import Path
 
 TRIM_INTERVAL_S = 1.0
 MIN_GROWTH_BYTES = 8 * 1024 * 1024
@@ -26,13 +25,21 @@ def start_heap_trimmer() -> None:
     """Start a thread that regularly releases the free pages of the C heap."""
     malloc_trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
     if malloc_trim is not None:
-        arguments = (malloc_trim, process_memory_bytes(os.getpid()) + MIN_GROWTH_BYTES)
+        arguments = (malloc_trim, _resident_bytes() + MIN_GROWTH_BYTES)
         threading.Thread(target=_trim_forever, args=arguments, name="quorate-heap", daemon=True).start()
+
+
+def _resident_bytes() -> int:
+    """Read /proc directly, because importing psutil would delay the start of every worker."""
+    try:
+        return int(Path("/proc/self/statm").read_bytes().split()[1]) * os.sysconf("SC_PAGE_SIZE")
+    except OSError:
+        return 0
 
 
 def _trim_forever(malloc_trim: Callable[[ctypes.c_size_t], int], threshold_bytes: int) -> None:
     while True:
         started = time.thread_time()
-        if process_memory_bytes(os.getpid()) > threshold_bytes:
+        if _resident_bytes() > threshold_bytes:
             malloc_trim(ctypes.c_size_t(0))
         time.sleep(max(TRIM_INTERVAL_S, PAUSE_FACTOR * (time.thread_time() - started)))

@@ -12,6 +12,8 @@ from typing import Final
 
 import msgspec
 
+from quorate.platforms import query_psutil
+
 ROOT: Final = Path("/")
 MIB: Final = 1024 * 1024
 THREADS_PER_CPU: Final = 8
@@ -20,7 +22,7 @@ MIN_THREADS: Final = 16
 MEMORY_PER_THREAD: Final = 32 * MIB
 """Estimated memory use of a running handler. It caps the thread count on small hosts."""
 MAX_THREADS: Final = 1_024
-_LIBC: Final = ctypes.CDLL(None)
+_get_cpu_clock: Final = getattr(ctypes.pythonapi, "clock_getcpuclockid", None)
 
 
 class HostResources(msgspec.Struct, frozen=True):
@@ -38,9 +40,9 @@ class HostUsage(msgspec.Struct, frozen=True):
 
 
 def detect_resources(root: Path = ROOT) -> HostResources:
-    """Detect the available CPUs and memory from `proc` and `sys` under `root`."""
+    """Detect the available CPUs and memory using the cgroups in `proc` and `sys` under `root`."""
     quotas = filter(None, map(_cpu_quota, _list_cgroups(root, "cpu")))
-    memory_bytes, memory_cgroup = _meminfo(root).get("MemTotal", 0) or _physical_memory(), None
+    memory_bytes, memory_cgroup = _physical_memory(), None
     for cgroup in _list_cgroups(root, "memory"):
         for name in ("memory.max", "memory.high", "memory.limit_in_bytes"):
             if (limit := _read_int(cgroup / name)) and limit < memory_bytes:
@@ -48,7 +50,7 @@ def detect_resources(root: Path = ROOT) -> HostResources:
     return HostResources(min([float(_cpu_count()), *quotas]), memory_bytes, memory_cgroup)
 
 
-def measure_usage(host: HostResources, root: Path = ROOT) -> HostUsage:
+def measure_usage(host: HostResources) -> HostUsage:
     """Return the one-minute load average per CPU and the fraction of memory in use."""
     try:
         busy = os.getloadavg()[0] / host.cpus
@@ -57,37 +59,35 @@ def measure_usage(host: HostResources, root: Path = ROOT) -> HostUsage:
     used = None if host.memory_cgroup is None else _cgroup_memory_used(host.memory_cgroup)
     if used is not None:
         return HostUsage(min(1.0, busy), min(1.0, used / host.memory_bytes))
-    meminfo = _meminfo(root)
-    total = meminfo.get("MemTotal", 0)
-    return HostUsage(min(1.0, busy), 1 - meminfo.get("MemAvailable", 0) / total if total else 0.0)
+    return HostUsage(min(1.0, busy), query_psutil(lambda psutil: psutil.virtual_memory().percent / 100, 0.0))
 
 
-def host_idle_s(root: Path = ROOT) -> float:
+def host_idle_s() -> float:
     """Return the total time for which the host's cores have been idle since it booted, or 0 if that is unknown."""
-    idle_and_iowait = _read_text(root / "proc/stat").partition("\n")[0].split()[4:6]
-    return sum(map(int, idle_and_iowait)) / os.sysconf("SC_CLK_TCK")
+    times = query_psutil(lambda psutil: psutil.cpu_times(), None)
+    return getattr(times, "idle", 0.0) + getattr(times, "iowait", 0.0)
 
 
 def process_cpu_s(pid: int) -> float:
-    """Return the CPU time that a process has used, or 0 if it has exited. This is more precise than /proc."""
+    """Return the CPU time that a process has used, or 0 if it has exited."""
+    if _get_cpu_clock is None:
+        return query_psutil(lambda psutil: sum(psutil.Process(pid).cpu_times()[:2]), 0.0)
+    # On Linux, psutil counts in steps of 10 ms, which is too coarse for the samples that workers take.
     clock = ctypes.c_int()
-    if _LIBC.clock_getcpuclockid(pid, ctypes.byref(clock)):
-        return 0.0
     try:
-        return time.clock_gettime(clock.value)
+        return 0.0 if _get_cpu_clock(pid, ctypes.byref(clock)) else time.clock_gettime(clock.value)
     except OSError:
         return 0.0
 
 
 def process_memory_bytes(pid: int) -> int:
-    """Return the resident memory of a process, or 0 if it has exited or /proc cannot be read."""
-    fields = _read_text(ROOT / f"proc/{pid}/statm").split()
-    return int(fields[1]) * os.sysconf("SC_PAGE_SIZE") if fields else 0
+    """Return the resident memory of a process, or 0 if it has exited or cannot be inspected."""
+    return query_psutil(lambda psutil: psutil.Process(pid).memory_info().rss, 0)
 
 
 def is_process_stopped(pid: int) -> bool:
     """Return whether a process was stopped by a signal such as SIGSTOP. A stop in a debugger does not count."""
-    return _read_text(ROOT / f"proc/{pid}/stat").rpartition(")")[2].split()[:1] == ["T"]
+    return query_psutil(lambda psutil: psutil.Process(pid).status() == psutil.STATUS_STOPPED, False)
 
 
 def default_max_threads(host: HostResources) -> int:
@@ -145,19 +145,9 @@ def _cpu_quota(cgroup: Path) -> float | None:
     return max(0.1, quota / period) if quota and period else None
 
 
-def _meminfo(root: Path) -> dict[str, int]:
-    """Parse /proc/meminfo into byte counts."""
-    values = {}
-    for line in _read_text(root / "proc/meminfo").splitlines():
-        name, _, rest = line.partition(":")
-        fields = rest.split()
-        if fields and fields[0].isdigit():
-            values[name] = int(fields[0]) * 1024
-    return values
-
-
 def _physical_memory() -> int:
-    return os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
+    total: int = query_psutil(lambda psutil: psutil.virtual_memory().total, 0)
+    return total or os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
 
 
 def _read_int(path: Path) -> int | None:

@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Literal, TextIO, cast
 
 import msgspec
 
+from quorate.platforms import register_at_fork
 from quorate.streams import BUFFER_BYTES, EXIT_STALL_S, relay_standard_streams
 
 if TYPE_CHECKING:
@@ -138,7 +139,7 @@ def configure_worker_logging(settings: LogSettings) -> logging.Formatter:
     global _worker_settings  # noqa: PLW0603 - logging is configured once for the whole process
     if _worker_settings is None:
         # A child that is forked while another thread imports structlog would wait for that import forever.
-        os.register_at_fork(before=lambda: _get_formatter(settings.format))
+        register_at_fork(before=lambda: _get_formatter(settings.format))
     _worker_settings = settings
     if "structlog" in sys.modules:
         get_structured_logger("quorate.handler")
@@ -239,7 +240,7 @@ def configure_embedded_logging() -> None:
     if structlog.is_configured():
         return
     atexit.register(embedded_log_queue.drain)
-    os.register_at_fork(after_in_child=embedded_log_queue.reset)
+    register_at_fork(after_in_child=embedded_log_queue.reset)
     standard = structlog.stdlib.LoggerFactory([__name__])
 
     def create_logger(*args: str) -> logging.Logger:

@@ -6,12 +6,15 @@ still closing, and however many files an application that embeds the peer has op
 """
 
 import errno
-import resource
 from typing import Final
 
 import msgspec
 
 from quorate.consensus.protocol.bounds import MAX_MEMBERS
+from quorate.platforms import IS_POSIX
+
+if IS_POSIX:
+    import resource
 
 STARTUP_FILES: Final = 64
 """Descriptors that the process opens before it accepts connections, such as the event loop and the history database."""
@@ -28,6 +31,8 @@ EXHAUSTED_ERRNOS: Final = frozenset({errno.EMFILE, errno.ENFILE})
 
 def open_file_limit() -> int:
     """Return the current soft limit, which an operator can change while the process runs."""
+    if not IS_POSIX:
+        return UNLIMITED
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     return UNLIMITED if soft == resource.RLIM_INFINITY else soft
 

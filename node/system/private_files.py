@@ -1,8 +1,8 @@
 """Creates the files and directories that hold secrets, backups and peer data.
 
 Invariants:
-- A private file has mode 0600 before its first byte is written, and a private directory has mode 0700, whatever the
-  umask.
+- On POSIX systems, a private file has mode 0600 before its first byte is written, and a private directory has mode
+  0700, whatever the umask.
 - Nothing is written through a symbolic link in the place of a file.
 """
 
@@ -14,10 +14,13 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import IO, Final
 
+from quorate.platforms import IS_POSIX, flush_directory, flush_file
+
 PRIVATE_MODE: Final = 0o600
 PUBLIC_MODE: Final = 0o644
 """Mode of the files that belong with secrets but contain none, such as certificates."""
 DIRECTORY_MODE: Final = 0o700
+_OPEN_FLAGS: Final = os.O_CREAT | getattr(os, "O_NOFOLLOW", 0) | getattr(os, "O_BINARY", 0)
 
 
 def open_private(path: str | Path, flags: int) -> int:
@@ -28,7 +31,7 @@ def open_private(path: str | Path, flags: int) -> int:
     Raises:
         OSError: The file cannot be opened, or is a symbolic link.
     """
-    descriptor = os.open(path, flags | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, PRIVATE_MODE)
+    descriptor = os.open(path, flags | _OPEN_FLAGS, PRIVATE_MODE)
     try:
         _set_mode(descriptor, PRIVATE_MODE)
     except OSError:
@@ -70,16 +73,15 @@ def replace_file(path: Path, mode: int = PRIVATE_MODE) -> Iterator[IO[bytes]]:
             _set_mode(stream.fileno(), mode)
             yield stream
             stream.flush()
-            os.fsync(stream.fileno())
+            flush_file(stream.fileno())
+            stream.close()  # Windows can neither rename nor delete an open file.
             os.replace(stream.name, path)
         finally:
+            with suppress(OSError):
+                stream.close()
             Path(stream.name).unlink(missing_ok=True)
     with suppress(PermissionError):  # A directory that is writable but not readable cannot be flushed.
-        directory = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY)
-        try:
-            os.fsync(directory)
-        finally:
-            os.close(directory)
+        flush_directory(path.parent)
 
 
 def write_file(path: Path, content: bytes, mode: int = PRIVATE_MODE) -> None:
@@ -90,7 +92,8 @@ def write_file(path: Path, content: bytes, mode: int = PRIVATE_MODE) -> None:
 
 
 def _set_mode(target: int | Path, mode: int) -> None:
-    if stat.S_IMODE(os.stat(target).st_mode) != mode:
+    # Windows has no modes. A file inherits the access rights of its directory there.
+    if IS_POSIX and stat.S_IMODE(os.stat(target).st_mode) != mode:
         # A container's volume may belong to another user, and some file systems have no modes.
         with suppress(PermissionError):
             os.chmod(target, mode)

@@ -10,7 +10,6 @@ import contextlib
 import functools
 import io
 import logging
-import os
 import sys
 from collections.abc import Callable, Iterable, Mapping
 from contextvars import ContextVar
@@ -19,6 +18,7 @@ from typing import Any, TextIO
 from quorate.consensus.protocol.telemetry import LineLevel
 from quorate.node.handlers.context import Context, current_or_none
 from quorate.node.system.logs import structlog_listeners
+from quorate.platforms import register_at_fork
 from quorate.scheduling.model.tracing import span_id_of, trace_id_of
 
 LINE_MAX_CHARS = 64 * 1024
@@ -229,7 +229,7 @@ def capture_printed_lines(formatter: logging.Formatter) -> None:
             _task_streams.append(TaskStream(stream, name, formatter))
             _line_buffers[name] = _task_streams[-1].lines
             setattr(sys, name, _task_streams[-1])
-    os.register_at_fork(after_in_child=_reset_buffers)
+    register_at_fork(after_in_child=_reset_buffers)
 
 
 def _reset_buffers() -> None:

@@ -6,8 +6,11 @@ The reaper adopts the worker's orphaned descendants, including those that starte
 worker exits, the peer exits or the peer sends `KILL_SIGNAL`, it kills all of them. It runs no user code, so it reacts
 even if a handler holds the GIL. It is a script that imports little, to keep it at about 3 MiB.
 
-Invariant: the reaper exits only after all its descendants. Its exit code is the worker's, or 128 plus the number of the
-signal that killed the worker.
+macOS can neither adopt orphans nor signal the death of a parent. There, the reaper polls for the peer's exit and kills
+the worker's process group, so a descendant that started a session of its own survives.
+
+Invariant: the reaper exits only after it has killed these processes. Its exit code is the worker's, or 128 plus the
+number of the signal that killed the worker.
 """
 
 import ctypes
@@ -15,37 +18,52 @@ import os
 import signal
 import sys
 
-KILL_SIGNAL = signal.SIGRTMIN
+KILL_SIGNAL = 26
+"""SIGVTALRM, which Linux and macOS both have, and which no service manager sends."""
 SIGNAL_EXIT_BASE = 128
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
 """The worker starts with these signals blocked, and unblocks them when it can handle them."""
 PR_SET_PDEATHSIG = 1
 PR_SET_CHILD_SUBREAPER = 36
+POLL_INTERVAL_S = 0.1
 
 
-def prctl(option: int, value: int) -> None:
-    ctypes.CDLL(None).prctl(option, ctypes.c_ulong(value), 0, 0, 0)
+def prctl(option: int, value: int) -> bool:
+    """Set a property of this process, and return whether the system supports it."""
+    libc = ctypes.CDLL(None)
+    return hasattr(libc, "prctl") and libc.prctl(option, ctypes.c_ulong(value), 0, 0, 0) == 0
 
 
 def main(peer: int, command: list[str]) -> int:
     # Blocked signals stay pending, so a signal sent to every process of the service does not end this one.
     signal.pthread_sigmask(signal.SIG_SETMASK, signal.valid_signals())
-    signal.signal(signal.SIGCHLD, signal.SIG_DFL)
-    prctl(PR_SET_CHILD_SUBREAPER, 1)
-    prctl(PR_SET_PDEATHSIG, KILL_SIGNAL)
+    signal.signal(signal.SIGCHLD, lambda *_: None)  # Without a handler, macOS discards the signal.
+    adopts = os.path.exists("/proc/self/stat") and prctl(PR_SET_CHILD_SUBREAPER, 1)
+    if not prctl(PR_SET_PDEATHSIG, KILL_SIGNAL):
+        signal.setitimer(signal.ITIMER_REAL, POLL_INTERVAL_S, POLL_INTERVAL_S)
     if os.getppid() != peer:
         return 0  # The peer exited before prctl() took effect.
-    worker = os.posix_spawn(command[0], command, os.environ, setsigmask=STOP_SIGNALS, setsigdef=signal.valid_signals())
-    code = _wait_for(worker)
-    _kill_descendants()
+    worker = os.posix_spawn(
+        command[0],
+        command,
+        os.environ,
+        setpgroup=os.getpgrp() if adopts else 0,
+        setsigmask=STOP_SIGNALS,
+        setsigdef=signal.valid_signals(),
+    )
+    code = _wait_for(worker, peer)
+    if adopts:
+        _kill_descendants()
+    else:
+        _kill(-worker)
     return SIGNAL_EXIT_BASE - code if code < 0 else code
 
 
-def _wait_for(worker: int) -> int:
+def _wait_for(worker: int, peer: int) -> int:
     """Collect exited children until the worker is among them, and return its exit code."""
     while True:
-        if signal.sigwait({signal.SIGCHLD, KILL_SIGNAL}) == KILL_SIGNAL:
-            os.kill(worker, signal.SIGKILL)
+        if signal.sigwait({signal.SIGCHLD, signal.SIGALRM, KILL_SIGNAL}) == KILL_SIGNAL or os.getppid() != peer:
+            _kill(worker)
         while (exited := os.waitpid(-1, os.WNOHANG))[0]:
             if exited[0] == worker:
                 return os.waitstatus_to_exitcode(exited[1])
@@ -61,8 +79,8 @@ def _kill_descendants() -> None:
 def _kill(pid: int) -> bool:
     try:
         os.kill(pid, signal.SIGKILL)
-    except PermissionError:
-        return False  # The process has changed its user, as `sudo` does.
+    except OSError:
+        return False  # The process group is empty, or the process has changed its user, as `sudo` does.
     return True
 
 

@@ -27,7 +27,7 @@ def create_memory_file() -> int:
     if hasattr(os, "memfd_create"):
         fd = os.memfd_create("quorate-worker")
     else:
-        # Interpreters that were built against an old glibc, such as those of conda, lack memfd_create.
+        # macOS, and interpreters that were built against an old glibc, such as those of conda, lack memfd_create.
         import tempfile
 
         directory = _MEMORY_DIRECTORY if os.access(_MEMORY_DIRECTORY, os.W_OK) else None

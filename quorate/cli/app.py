@@ -1,5 +1,6 @@
 """The root command and the entry point."""
 
+import io
 import os
 import sys
 from collections.abc import Sequence
@@ -55,6 +56,9 @@ def quorate(**_options: Any) -> None:
 def main(args: Sequence[str] | None = None) -> int:
     """Run the command line and return its exit code."""
     open_closed_streams()
+    if isinstance(sys.stdout, io.TextIOWrapper) and sys.stdout.errors in ("strict", "surrogateescape"):
+        # On Windows, a pipe uses a legacy code page that lacks most characters.
+        sys.stdout.reconfigure(errors="backslashreplace")
     argv = list(sys.argv[1:] if args is None else args)
     try:
         code = quorate.main(argv, prog_name="quorate", standalone_mode=False)

@@ -31,6 +31,7 @@ from quorate.client.transport.deadlocks import DeadlockGuard
 from quorate.client.transport.http import LONG_POLL_S, REOPEN_PAUSE_S, HttpTransport
 from quorate.client.transport.waiter import MAX_STREAMS, TaskWaiter, WaitOutcome
 from quorate.errors import OutcomeUnknownError, QuorateError, RequestRejectedError
+from quorate.platforms import register_at_fork
 from quorate.scheduling.model.hooks import Hook, apply_submit_middleware
 from quorate.scheduling.model.shards import tag_of
 
@@ -292,7 +293,7 @@ def _reset_after_fork() -> None:
         core.detect_fork()
 
 
-os.register_at_fork(after_in_child=_reset_after_fork)
+register_at_fork(after_in_child=_reset_after_fork)
 
 
 class AsyncResource:

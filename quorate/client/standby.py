@@ -24,9 +24,10 @@ from quorate.client.coordination.grants import AsyncLeadership, Leadership
 from quorate.client.coordination.locks import Election
 from quorate.client.sessions.specs import task_owner, thread_owner
 from quorate.client.sync import Client
-from quorate.client.transport.backend import boottime_s, process_label
+from quorate.client.transport.backend import process_label
 from quorate.conversion.durations import Duration, to_seconds
 from quorate.errors import ConnectError, LeaseLostError, NoQuorumError, OutcomeUnknownError
+from quorate.platforms import boottime_s
 from quorate.supervise.settings import INTERVAL_S, StandbySettings, parse_settings
 
 if TYPE_CHECKING:

@@ -4,7 +4,6 @@ The highest token is stored in `NAME.fence`, next to the guarded file. A writer 
 check until the write is complete.
 """
 
-import fcntl
 import os
 import time
 from collections.abc import Iterator
@@ -12,6 +11,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from quorate.guards.fence import FenceRejectedError, require_fence
+from quorate.platforms import flush_directory, flush_file, require_posix
 
 WAIT_S = 10.0
 POLL_INTERVAL_S = 0.01
@@ -32,7 +32,9 @@ def fenced(path: str | os.PathLike[str], fence: int | None, wait: float = WAIT_S
         FenceRejectedError: The token is missing or stale.
         TimeoutError: Another writer held the guard for `wait` seconds.
         ValueError: The `.fence` file is corrupt.
+        QuorateError: The system is Windows, which lacks flock(2).
     """
+    require_posix("Guarding a file")
     number = require_fence(os.fspath(path), fence)
     fence_path = Path(f"{os.fspath(path)}.fence")
     descriptor = os.open(fence_path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o666)
@@ -43,7 +45,7 @@ def fenced(path: str | os.PathLike[str], fence: int | None, wait: float = WAIT_S
             raise FenceRejectedError(os.fspath(path), number, highest)
         if number > highest:
             os.pwrite(descriptor, b"%0*d\n" % (DIGITS, number), 0)
-            os.fsync(descriptor)
+            flush_file(descriptor)
         yield
     finally:
         os.close(descriptor)
@@ -62,6 +64,7 @@ def replace(path: str | os.PathLike[str], data: bytes, fence: int | None, wait: 
         FenceRejectedError: The token is missing or stale.
         TimeoutError: Another writer held the guard for `wait` seconds.
         ValueError: The `.fence` file is corrupt.
+        QuorateError: The system is Windows, which lacks flock(2).
     """
     target = Path(path)
     new = target.with_name(f"{target.name}.new")
@@ -71,12 +74,14 @@ def replace(path: str | os.PathLike[str], data: bytes, fence: int | None, wait: 
                 os.fchmod(file.fileno(), target.stat().st_mode & 0o7777)
             file.write(data)
             file.flush()
-            os.fsync(file.fileno())
+            flush_file(file.fileno())
         new.replace(target)
-        _fsync_directory(target.parent)
+        flush_directory(target.parent)
 
 
 def _lock(descriptor: int, path: Path, wait_s: float) -> None:
+    import fcntl
+
     deadline = time.monotonic() + wait_s
     while True:
         try:
@@ -99,11 +104,3 @@ def _read_highest(descriptor: int, path: Path) -> int:
         raise ValueError(
             f"{path}: got {content!r}, expected a fencing token; no other program may write this file"
         ) from None
-
-
-def _fsync_directory(directory: Path) -> None:
-    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)

@@ -8,8 +8,8 @@ import signal
 from collections.abc import Callable
 from types import FrameType
 
-TERMINATION_SIGNALS = frozenset({signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM})
-FORWARDED = TERMINATION_SIGNALS | {signal.SIGUSR1, signal.SIGUSR2, signal.SIGWINCH}
+TERMINATION_SIGNALS = frozenset(each for each in signal.Signals if each.name[3:] in ("HUP", "INT", "QUIT", "TERM"))
+FORWARDED = TERMINATION_SIGNALS | {each for each in signal.Signals if each.name[3:] in ("USR1", "USR2", "WINCH")}
 
 
 class Interrupted(BaseException):

@@ -18,11 +18,12 @@ import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
 
+from quorate.platforms import boottime_s
 from quorate.supervise import watchdog
 from quorate.supervise.lease import HeldLease, StopPolicy
 from quorate.supervise.outcomes import CommandExited, CommandNotStarted, CommandOutcome, CommandStopped
 from quorate.supervise.signals import SignalForwarder
-from quorate.supervise.watchdog import PipeChannel, Terminal, boottime_ns, descendants
+from quorate.supervise.watchdog import PipeChannel, Terminal, descendants
 
 NS = 1_000_000_000
 POLL_INTERVAL_S = 0.1
@@ -113,7 +114,7 @@ class _Supervision:
             poll.poll(POLL_INTERVAL_S * 1000)
             # Read the clock before the messages. Otherwise, if this process were frozen between the two reads, it would
             # compare a new time with old messages and wrongly conclude that the watchdog had missed its deadline.
-            now = boottime_ns()
+            now = int(boottime_s() * NS)
             messages = self._channel.receive()
             if messages is None and not self._watchdog_started:
                 raise ChildProcessError(errno.ECHILD, "the watchdog process did not start")

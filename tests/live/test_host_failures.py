@@ -46,7 +46,7 @@ def breakable(function):
         if os.path.exists(os.environ["BROKEN_FLAG"]):
             raise OSError(errno.EIO, os.strerror(errno.EIO))
         return function(*args)
-    return staticmethod(call)
+    return call
 
 AioFsync.open = classmethod(lambda cls: None)
 for name in ("fdatasync", "fsync", "pwritev"):
@@ -64,7 +64,7 @@ def hanging(function):
         while os.path.exists(os.environ["HUNG_FLAG"]):
             time.sleep(0.02)
         return function(*args)
-    return staticmethod(call)
+    return call
 
 AioFsync.open = classmethod(lambda cls: None)
 for name in ("fdatasync", "fsync", "pwritev"):

@@ -30,7 +30,7 @@ def find_peer_pid(data: Path, locks: Path = LOCKS) -> int:
     """
     try:
         stat = (data / LOCK_NAME).stat()
-        lines = locks.read_text().splitlines()
+        lines = locks.read_text("ascii").splitlines()
     except OSError as error:
         raise PeerNotLocalError(f"{error.filename}: {error.strerror}") from error
     file_id = f"{os.major(stat.st_dev):02x}:{os.minor(stat.st_dev):02x}:{stat.st_ino}"

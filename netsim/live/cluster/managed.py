@@ -6,7 +6,6 @@ proxy. Clients connect to the peers directly.
 
 import asyncio
 import os
-import resource
 from collections.abc import Mapping
 from pathlib import Path
 
@@ -83,6 +82,8 @@ class ManagedCluster:
         """Set the peer's soft limit on file size, or remove it if `size_bytes` is None."""
         if self.processes.exit_code(peer) is not None:
             return
+        import resource
+
         pid = self.processes[peer].pid
         _, hard = resource.prlimit(pid, resource.RLIMIT_FSIZE)
         resource.prlimit(pid, resource.RLIMIT_FSIZE, (hard if size_bytes is None else size_bytes, hard))

@@ -9,6 +9,7 @@ from quorate.cli.common.errors import CommandError, ExitCode
 from quorate.cli.common.help import examples
 from quorate.cli.common.options import EXISTING_FILE, OUTPUT, resolve_output
 from quorate.cli.common.output import JSON, Output
+from quorate.platforms import require_posix
 
 COLORS = {"ok": "green", "warning": "yellow", "failed": "red", "skipped": "cyan"}
 
@@ -33,6 +34,7 @@ def doctor(file: Path, peer_id: str | None, output: str | None) -> None:
     """
     from quorate.node.doctor import diagnose
 
+    require_posix("Checking a host for a peer")
     findings = diagnose(file, peer_id)
     counts: Counter[str] = Counter(finding.level for finding in findings)
     summary = ", ".join(f"{counts[level]} {level}" for level in COLORS)

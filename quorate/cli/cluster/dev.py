@@ -26,6 +26,7 @@ from quorate.cli.common.errors import CommandError, ExitCode
 from quorate.cli.common.help import examples
 from quorate.client.protocol.settings import DEFAULT_ENDPOINTS
 from quorate.launcher import ProcessLauncher
+from quorate.platforms import require_posix
 from quorate.streams import relay_standard_streams
 
 HOST = "127.0.0.1"
@@ -195,6 +196,7 @@ def dev(modules: tuple[str, ...], port: int) -> int:
     cluster file. It restarts when a Python file changes. Tasks and results survive these restarts, and are deleted when
     the command exits.
     """
+    require_posix()
     names, roots = zip(*map(resolve_module, modules), strict=True)
     import_path = list(dict.fromkeys([*roots, Path.cwd()]))
     watched = watched_directories(names, import_path)

@@ -9,6 +9,7 @@ import click
 from quorate.cli.common.errors import CommandError, ExitCode
 from quorate.cli.common.help import examples
 from quorate.cli.common.options import EXISTING_FILE
+from quorate.platforms import require_posix
 
 DIRECTORY = click.Path(file_okay=False, path_type=Path)
 
@@ -84,6 +85,7 @@ def peer(
     from quorate.node.process import StartupError, run
     from quorate.node.system.logs import LogSettings, configure_logging
 
+    require_posix()
     os.environ.pop(JOIN_TOKEN_VARIABLE, None)  # Worker processes must not inherit it.
     logging = LogSettings(log_format, log_level)
     configure_logging(logging)

@@ -25,6 +25,7 @@ from quorate.launcher import ProcessLauncher, peer_command
 from quorate.node import reachability
 from quorate.node.config import ClusterConfig, PeerConfig, load
 from quorate.node.security import certs
+from quorate.platforms import require_posix
 from quorate.streams import EXIT_STALL_S, relay_standard_streams
 
 COLOURS = ("cyan", "magenta", "yellow", "green", "blue", "red")
@@ -221,6 +222,7 @@ def up(file: Path) -> int:
     FILE defaults to cluster.yaml. Each peer runs in its own process until Ctrl-C. A peer that exits is not restarted.
     If the file has shards, the command waits until each has a leader and owns its namespaces, and then lists them.
     """
+    require_posix()
     config = load(file)
     relay_standard_streams(may_wait=True)
     return PeerSupervisor(file, config).run()

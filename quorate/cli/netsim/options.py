@@ -25,7 +25,7 @@ OUT = OutFile()
 JOBS = click.option(
     "--jobs",
     type=click.IntRange(1, 256),
-    default=lambda: os.cpu_count() or 1,
+    default=lambda: min(os.cpu_count() or 1, 61),  # Windows allows no larger process pool.
     show_default="number of CPUs",
     help="Number of simulation processes.",
 )

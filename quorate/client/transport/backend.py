@@ -22,6 +22,7 @@ from typing import Any, Protocol, TypeVar
 
 from quorate.client.protocol.messages import ClientRequest
 from quorate.client.protocol.tasks import new_key
+from quorate.platforms import boottime_s
 
 T = TypeVar("T")
 
@@ -37,14 +38,6 @@ IDLE_CONNECTION_S = 30.0
 
 This is shorter than the server's idle timeout, so that no request is sent on a connection that the server is closing.
 """
-
-
-_BOOT_CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
-
-
-def boottime_s() -> float:
-    """Return the seconds since boot, including time spent suspended if the platform reports it."""
-    return time.clock_gettime(_BOOT_CLOCK)
 
 
 def process_label(program: str) -> str:

@@ -17,8 +17,8 @@ from quorate.client.sessions.acquisition import Acquisition, acquire
 from quorate.client.sessions.session import KeepaliveSession
 from quorate.client.sessions.specs import LockSpec
 from quorate.client.sync import Client
-from quorate.client.transport.backend import boottime_s
 from quorate.errors import ConnectError, NoQuorumError, NotFoundError, OutcomeUnknownError, QuorateError
+from quorate.platforms import boottime_s
 
 MANUAL_RENEWAL = math.inf
 RENEW_BELOW_TTL_FRACTION = 9 / 10

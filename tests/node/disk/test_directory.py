@@ -51,21 +51,21 @@ class RecordingFileSystem(OsFileSystem):
         self._record("open")
         return super().open(path, flags, mode)
 
-    def pwrite(self, fd: int, data: bytes, offset: int, /) -> int:  # type: ignore[override]  # Overrides a static method.
+    def pwrite(self, fd: int, data: bytes, offset: int, /) -> int:
         self._record("pwrite")
         return os.pwrite(fd, data[: self.max_write_bytes], offset)
 
-    def pwritev(self, fd: int, buffers: Sequence[bytes], offset: int, flags: int, /) -> int:  # type: ignore[override]
+    def pwritev(self, fd: int, buffers: Sequence[bytes], offset: int, flags: int, /) -> int:
         self._record("pwritev")
         if self.max_write_bytes < 1 << 30:
             return os.pwrite(fd, b"".join(buffers)[: self.max_write_bytes], offset)
         return os.pwritev(fd, buffers, offset, flags)
 
-    def fdatasync(self, fd: int, /) -> None:  # type: ignore[override]
+    def fdatasync(self, fd: int, /) -> None:
         self._record("fdatasync")
         os.fdatasync(fd)
 
-    def fsync(self, fd: int, /) -> None:  # type: ignore[override]
+    def fsync(self, fd: int, /) -> None:
         self._record("fsync")
         os.fsync(fd)
 

@@ -1,19 +1,24 @@
 """Detection of host resources and container limits."""
 
-import os
 from pathlib import Path
+from types import SimpleNamespace
 
+import psutil
 import pytest
 
 from quorate.node.system.host import HostResources, default_max_threads, detect_resources, host_idle_s, measure_usage
 
 GIB = 1024**3
-MEMINFO = "MemTotal:       8388608 kB\nMemAvailable:   6291456 kB\n"
+
+
+@pytest.fixture(autouse=True)
+def host_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(psutil, "virtual_memory", lambda: SimpleNamespace(total=8 * GIB, percent=25.0))
 
 
 def fake_root(root: Path, **files: str) -> Path:
     """Create a fake file system root. In file names, `__` stands for `/` and `-` for `.`."""
-    for name, text in {"proc__meminfo": MEMINFO, **files}.items():
+    for name, text in files.items():
         path = root / name.replace("__", "/").replace("-", ".")
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(text)
@@ -27,10 +32,11 @@ def test_host_memory_is_used_without_cgroup(tmp_path: Path) -> None:
     assert detect_resources(fake_root(tmp_path)).memory_bytes == 8 * GIB
 
 
-def test_idle_time_includes_waiting_for_io_and_is_zero_if_unknown(tmp_path: Path) -> None:
-    assert host_idle_s(tmp_path) == 0
-    root = fake_root(tmp_path, proc__stat="cpu  1 2 3 400 50 6 7 0 0 0\ncpu0 1 2 3 200 25 6 7 0 0 0\n")
-    assert host_idle_s(root) == 450 / os.sysconf("SC_CLK_TCK")
+def test_idle_time_includes_waiting_for_io_and_is_zero_if_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(psutil, "cpu_times", lambda: SimpleNamespace(idle=4.0, iowait=0.5))
+    assert host_idle_s() == 4.5
+    monkeypatch.setattr(psutil, "cpu_times", Path("/proc/missing").read_text)
+    assert host_idle_s() == 0
 
 
 def test_cgroup_v2_limits_apply(tmp_path: Path) -> None:
@@ -69,7 +75,7 @@ def test_lowest_limit_of_own_cgroup_and_ancestors_applies(tmp_path: Path) -> Non
     }
     resources = detect_resources(fake_root(tmp_path, **files))
     assert (resources.cpus, resources.memory_bytes) == (0.5, GIB)
-    assert measure_usage(resources, tmp_path).memory == pytest.approx(0.75)
+    assert measure_usage(resources).memory == pytest.approx(0.75)
 
 
 @pytest.mark.parametrize(("mounted", "directory"), [("/", "box__app__"), ("/box", "app__"), ("/box/app", "")])
@@ -82,24 +88,25 @@ def test_own_v1_cgroup_is_found_below_the_mounted_part(tmp_path: Path, mounted: 
     }
     resources = detect_resources(fake_root(tmp_path, **files))
     assert resources.memory_bytes == GIB
-    assert measure_usage(resources, tmp_path).memory == pytest.approx(0.5)
+    assert measure_usage(resources).memory == pytest.approx(0.5)
 
 
-def test_missing_proc_files_fall_back_to_os_values(tmp_path: Path) -> None:
+def test_missing_proc_files_fall_back_to_os_values(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(psutil, "virtual_memory", Path("/proc/missing").read_text)
     resources = detect_resources(tmp_path)
     assert resources.cpus >= 1
     assert resources.memory_bytes > 0
-    assert 0 <= measure_usage(resources, tmp_path).memory <= 1
+    assert 0 <= measure_usage(resources).memory <= 1
 
 
-def test_memory_usage_is_based_on_mem_available(tmp_path: Path) -> None:
+def test_memory_usage_is_that_of_the_host_without_cgroup(tmp_path: Path) -> None:
     root = fake_root(tmp_path)
-    assert measure_usage(detect_resources(root), root).memory == pytest.approx(0.25)
+    assert measure_usage(detect_resources(root)).memory == pytest.approx(0.25)
 
 
 def test_memory_usage_prefers_cgroup_values(tmp_path: Path) -> None:
     root = fake_root(tmp_path, **{CGROUP + "memory-max": str(2 * GIB), CGROUP + "memory-current": str(GIB)})
-    assert measure_usage(detect_resources(root), root).memory == pytest.approx(0.5)
+    assert measure_usage(detect_resources(root)).memory == pytest.approx(0.5)
 
 
 @pytest.mark.parametrize(

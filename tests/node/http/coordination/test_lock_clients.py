@@ -13,6 +13,7 @@ from quorate.client.coordination.holders import owner_of
 from quorate.client.sync import Client
 from quorate.client.transport import backend
 from quorate.errors import ConflictError, LeaseLostError, RequestRejectedError
+from quorate.platforms import boottime_s
 from tests.node.http.conftest import OpenSite, Site
 from tests.polling import eventually_async
 
@@ -44,7 +45,7 @@ async def wait_for_waiters(client: AsyncClient, name: str, count: int = 1) -> No
 async def test_lock_is_held_inside_with_block_and_fencing_token_increases(site: Site, client: AsyncClient) -> None:
     async with client.lock("door") as first:
         assert (holder_count(site), first.lost) == (1, False)
-        assert first.trusted_until > backend.boottime_s()
+        assert first.trusted_until > boottime_s()
     assert holder_count(site) == 0
     async with client.lock("door") as second:
         assert second.fence > first.fence
@@ -142,7 +143,7 @@ async def test_client_treats_lock_as_lost_when_local_clock_passes_lease_deadline
 ) -> None:
     grant = await client.lock("door", ttl=10).acquire()
     until = grant.trusted_until
-    assert until <= backend.boottime_s() + 9.5
+    assert until <= boottime_s() + 9.5
     seen = []
     for later_s in (-0.1, 0.1):
         monkeypatch.setattr(backend, "boottime_s", lambda later_s=later_s: until + later_s)
@@ -329,10 +330,10 @@ async def test_blocking_client_joins_and_observes_membership(site: Site) -> None
 
 async def test_limiter_allows_burst_then_enforces_rate(client: AsyncClient, other: AsyncClient) -> None:
     gateway = client.limiter("gateway", 20, burst=2)
-    started = backend.boottime_s()
+    started = boottime_s()
     for _ in range(4):
         await gateway.acquire()
-    assert backend.boottime_s() - started >= 0.08, "expected a burst of two, then 20 permits per second"
+    assert boottime_s() - started >= 0.08, "expected a burst of two, then 20 permits per second"
     with pytest.raises(ConflictError, match="cannot grant the permits for another"):
         await other.limiter("gateway", 20, burst=2).acquire(2, wait=0)
 

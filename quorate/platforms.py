@@ -1,0 +1,88 @@
+"""The operating system features that differ between Linux, macOS and Windows.
+
+Invariants:
+- Every module of Quorate can be imported on all three systems.
+- Code tests for the feature that it needs, never for the name of the system.
+"""
+
+import errno
+import os
+import time
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+from quorate.errors import QuorateError
+
+try:
+    import fcntl
+except ImportError:
+    fcntl = None  # type: ignore[assignment]
+
+T = TypeVar("T")
+
+IS_POSIX = fcntl is not None
+"""Whether the system has the file locks, process groups and signals that a peer needs."""
+
+# On macOS, CLOCK_MONOTONIC advances during suspend. So does `time.monotonic` on Windows, which has neither clock.
+_BOOT_CLOCK: int | None = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None))
+
+
+class UnsupportedPlatformError(QuorateError):
+    """The operating system lacks a feature that the operation needs."""
+
+
+def require_posix(action: str = "Running a peer") -> None:
+    """Raise `UnsupportedPlatformError` unless `IS_POSIX` is true."""
+    if not IS_POSIX:
+        raise UnsupportedPlatformError(
+            f"{action} requires Linux or macOS. On Windows, use WSL or a Linux container for this. The client and the "
+            "`cluster` test fixture work on every system."
+        )
+
+
+def boottime_s() -> float:
+    """Return monotonic seconds that include the time for which the host was suspended."""
+    return time.monotonic() if _BOOT_CLOCK is None else time.clock_gettime(_BOOT_CLOCK)
+
+
+def register_at_fork(**callbacks: Callable[[], object]) -> None:
+    """Call `os.register_at_fork` if processes can fork."""
+    if hasattr(os, "register_at_fork"):
+        os.register_at_fork(**callbacks)
+
+
+def flush_file(descriptor: int, *, data_only: bool = False) -> None:
+    """Make a file or directory durable. With `data_only`, metadata that a later read does not need may be omitted."""
+    if hasattr(fcntl, "F_FULLFSYNC"):
+        # On macOS, fsync leaves the data in the drive's cache. Network file systems do not support the full flush.
+        try:
+            fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
+        except OSError as error:
+            if error.errno not in (errno.ENOTSUP, errno.EINVAL, errno.ENOTTY):
+                raise
+        else:
+            return
+    if data_only and hasattr(os, "fdatasync"):
+        os.fdatasync(descriptor)
+    else:
+        os.fsync(descriptor)
+
+
+def flush_directory(path: str | os.PathLike[str]) -> None:
+    """Make a directory's entries durable. Windows cannot open directories, so nothing happens there."""
+    if hasattr(os, "O_DIRECTORY"):
+        descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
+        try:
+            flush_file(descriptor)
+        finally:
+            os.close(descriptor)
+
+
+def query_psutil(query: Callable[[Any], T], default: T) -> T:
+    """Call `query` with the psutil module, or return `default` if the information is unavailable."""
+    try:
+        import psutil
+
+        return query(psutil)
+    except Exception:  # noqa: BLE001 - the process may have exited, /proc may be hidden, or no descriptor may be free
+        return default

@@ -1,0 +1,1 @@
+"""macOS and Windows, simulated on Linux."""
