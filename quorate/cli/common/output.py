@@ -43,7 +43,7 @@ class Output:
         for name, text in fields.items():
             click.echo(f"{name:<{width}}  {text}")
         if traceback:
-            click.echo("\n".join(["", *map(format_value, traceback.splitlines())]))
+            click.echo("\n" + format_text(traceback.rstrip()))
 
     def rows(self, columns: Sequence[str], values: Iterable[Mapping[str, Any]]) -> None:
         """Print a table of the given columns, or a JSON array of the complete objects."""
@@ -67,7 +67,19 @@ def format_field(name: str, value: object) -> str:
     if name == "error" and isinstance(value, dict) and "type" in value:
         code = f" (code {value['code']})" if value.get("code") else ""
         return format_value(f"{value['type']}: {value.get('message', '')}{code}")
+    if name == "result" and value is not None:
+        return format_value(format_result(value))
     return format_value(value)
+
+
+def format_result(result: object) -> str:
+    """Format a task's result: a string as text, and any other value as JSON."""
+    return format_text(result if isinstance(result, str) else msgspec.json.encode(result).decode())
+
+
+def format_text(text: str) -> str:
+    """Remove the control characters from text, except for line breaks and tabs."""
+    return "".join(char if char.isprintable() or char in "\n\t" else " " for char in text)
 
 
 def format_value(value: object) -> str:

@@ -38,7 +38,7 @@ def _parse_throttle(_ctx: click.Context, _param: click.Parameter, given: str | N
 )
 @click.argument("handler", required=False)
 @click.argument("args", nargs=-1, metavar="[NAME=VALUE...]")
-@click.option("--wait", is_flag=True, help="Wait for the result. Exit with code 7 unless the task succeeds.")
+@click.option("--wait", is_flag=True, help="Print the result instead of the ID. Exit with code 7 on failure.")
 @WAIT_TIMEOUT
 @KEY
 @UNIQUE_KEY

@@ -7,6 +7,7 @@ from typing import Any
 
 import click
 
+from quorate.api.tasks import TaskInfo
 from quorate.cli.common.connection import CliConnection, with_connection
 from quorate.cli.common.filters import FILTERS
 from quorate.cli.common.help import examples
@@ -21,6 +22,15 @@ COLUMNS = ("id", "state", "handler", "attempt", "peer", "submitted_at", "ended_a
 FULL_TABLE_WIDTH = 150
 
 
+def _print_task(connection: CliConnection, info: TaskInfo) -> None:
+    """Print a task. Unless the output is JSON, omit the fields that have their default value."""
+    fields = to_dict(info)
+    if not connection.output.is_json:
+        defaults = to_dict(TaskInfo(id="", state=info.state)) | {"state": None}
+        fields = {name: value for name, value in fields.items() if value != defaults.get(name)}
+    connection.output.record(fields)
+
+
 @click.group(commands=[wait, placement, checkpoint, bulk])
 def task() -> None:
     """Inspect and control tasks."""
@@ -31,9 +41,12 @@ def task() -> None:
 @CONSISTENCY
 @with_connection
 def show(connection: CliConnection, task_id: str, consistency: Any) -> None:
-    """Show a task."""
+    """Show a task.
+
+    Fields that have their default value appear only in JSON output.
+    """
     with connection.client() as client:
-        connection.output.record(to_dict(client.task(task_id).info(consistency)))
+        _print_task(connection, client.task(task_id).info(consistency))
 
 
 @task.command(
@@ -72,7 +85,7 @@ def cancel(connection: CliConnection, task_id: str, reason: str) -> None:
     If the task is running, its handler receives a cancellation signal.
     """
     with connection.client() as client:
-        connection.output.record(to_dict(client.cancel(task_id, reason)))
+        _print_task(connection, client.cancel(task_id, reason))
 
 
 @task.command(epilog=examples("task ready 01JD2X5Q8ZK4M7N9P3R6T1V0WB"))
@@ -82,7 +95,7 @@ def cancel(connection: CliConnection, task_id: str, reason: str) -> None:
 def ready(connection: CliConnection, task_id: str, not_before: str | None) -> None:
     """Allow a task that was submitted on hold to run."""
     with connection.client() as client:
-        connection.output.record(to_dict(client.ready(task_id, not_before)))
+        _print_task(connection, client.ready(task_id, not_before))
 
 
 @task.command(epilog=examples("task retry 01JD2X5Q8ZK4M7N9P3R6T1V0WB"))
@@ -91,7 +104,7 @@ def ready(connection: CliConnection, task_id: str, not_before: str | None) -> No
 def retry(connection: CliConnection, task_id: str) -> None:
     """Retry a failed task, and reset its retry count."""
     with connection.client() as client:
-        connection.output.record(to_dict(client.retry(task_id)))
+        _print_task(connection, client.retry(task_id))
 
 
 @task.command(epilog=examples("task progress 01JD2X5Q8ZK4M7N9P3R6T1V0WB"))

@@ -11,7 +11,7 @@ from quorate.api.tasks import TaskInfo
 from quorate.cli.common.connection import CliConnection, with_connection
 from quorate.cli.common.errors import CommandError, ExitCode
 from quorate.cli.common.help import examples
-from quorate.cli.common.output import to_dict
+from quorate.cli.common.output import format_result, format_text, to_dict
 from quorate.client.handle import as_completed
 from quorate.client.protocol.responses import task_error
 from quorate.errors import TaskFailedError
@@ -32,7 +32,7 @@ WAIT_TIMEOUT = click.option(
 @WAIT_TIMEOUT
 @with_connection
 def wait(connection: CliConnection, tasks: tuple[str, ...], wait_timeout: float | None) -> None:
-    """Wait for tasks to finish.
+    """Wait for tasks to finish and print their results.
 
     Use - to read IDs from standard input. Exits with code 7 if any task does not succeed.
     """
@@ -62,12 +62,15 @@ def wait_for_tasks(handles: Sequence["Handle[Any]"], timeout_s: float | None) ->
 
 
 def print_results(connection: CliConnection, ended: Sequence[TaskInfo]) -> None:
-    """Print finished tasks, then raise an error if any of them did not succeed."""
-    shown = [to_dict(task) for task in ended]
-    if len(shown) == 1:
-        connection.output.record(shown[0])
-    else:
-        connection.output.rows(COLUMNS, shown)
+    """Print the result of one task, or a table of several. Then raise an error if any of them did not succeed."""
+    if len(ended) != 1:
+        connection.output.rows(COLUMNS, map(to_dict, ended))
+    elif connection.output.is_json:
+        connection.output.document(to_dict(ended[0]))
+    elif ended[0].state is State.SUCCEEDED:
+        click.echo(format_result(ended[0].result))
+    elif ended[0].state is State.FAILED and (info := ended[0].error) and info.traceback:
+        click.echo(format_text(info.traceback.rstrip()), err=True)
     failures = [failure for task in ended if (failure := task_error(task))]
     if len(failures) == 1:
         # Click and the CLI would mistake the task's `OSError` or `EOFError` for their own.

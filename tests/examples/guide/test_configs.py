@@ -34,7 +34,7 @@ def test_task_config_can_be_managed_and_used_from_the_cli(
     options = ("--max-parallel", "4", "--attempt-timeout", "600", "--retries", "3", "--failure-tolerance", "20")
     assert main(["config", "set", "nightly", *options]) == 0
     capsys.readouterr()
-    assert main(["submit", "guide.total", "day=monday", "--config", "nightly", "--wait"]) == 0
+    assert main(["submit", "guide.total", "day=monday", "--config", "nightly", "--wait", "-o", "json"]) == 0
     assert "nightly@" in capsys.readouterr().out
     assert main(["config", "delete", "nightly"]) == 0
     assert main(["submit", "guide.total", "day=monday", "--config", "nightly"]) == 1

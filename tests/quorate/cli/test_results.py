@@ -1,0 +1,74 @@
+"""What the commands print about a finished task."""
+
+import json
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+import quorate
+from quorate.cli import main
+from tests.live.processes import LiveCluster
+
+
+@quorate.task("app.identity")
+def identity(value: Any) -> Any:
+    return value
+
+
+@quorate.task("app.divide", retry=quorate.Retry(max=0))
+def divide(by: int) -> float:
+    return 1 / by
+
+
+@pytest.fixture(scope="module")
+def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    cluster = LiveCluster(tmp_path_factory.mktemp("peer"), "a")
+    with quorate.Peer(cluster.file, "a", [identity, divide]) as peer, quorate.Client(peer.url) as client:
+        client.run(identity, 1)
+        yield peer.url
+
+
+@pytest.fixture(autouse=True)
+def endpoints(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("QUORATE_ENDPOINTS", url)
+
+
+@pytest.mark.parametrize(
+    ("result", "printed"),
+    [
+        ("59.97", "59.97"),
+        ("two\nlines\x1b[2J", "two\nlines [2J"),
+        ({"n": [1]}, '{"n":[1]}'),
+        (0, "0"),
+        (False, "false"),
+        ([], "[]"),
+        (None, "null"),
+    ],
+)
+def test_submit_with_wait_prints_only_the_result(
+    result: object, printed: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert main(["submit", "app.identity", json.dumps({"value": result}), "--wait"]) == 0
+    assert capsys.readouterr().out == f"{printed}\n"
+
+
+def test_failure_prints_the_traceback_to_standard_error(capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["submit", "app.divide", "by=0", "--wait"]) == 7
+    printed = capsys.readouterr()
+    assert printed.out == ""
+    assert "    return 1 / by\n" in printed.err
+    assert "quorate task show" in printed.err
+    assert main(["submit", "app.divide", "by=0", "--wait", "-o", "json"]) == 7
+    assert json.loads(capsys.readouterr().out)["error"]["type"] == "ZeroDivisionError"
+
+
+def test_task_wait_prints_the_result_and_task_show_omits_defaults(capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["submit", "app.identity", "value=false", "--priority", "3"]) == 0
+    task = capsys.readouterr().out.strip()
+    assert main(["task", "wait", task]) == 0
+    assert capsys.readouterr().out == "false\n"
+    assert main(["task", "show", task]) == 0
+    fields = dict(line.split(maxsplit=1) for line in capsys.readouterr().out.splitlines())
+    assert fields.items() >= {"id": task, "state": "succeeded", "priority": "3", "result": "false"}.items()
+    assert not fields.keys() & {"phase", "at_deadline", "total_timeout", "on_dependency_failure", "partition"}
