@@ -24,6 +24,7 @@ import msgspec
 from quorate.node.handlers.registry import HandlerModuleError, HandlerRegistry
 from quorate.node.system.heap import start_heap_trimmer
 from quorate.node.system.logs import configure_worker_logging
+from quorate.node.workers.import_log import IMPORT_LOG_VARIABLE, ImportLog
 from quorate.node.workers.ipc import (
     FrameReader,
     FromWorker,
@@ -160,6 +161,8 @@ def main(socket_fd: int, memory_fd: int) -> None:
     init = connection.read_init()
     sys.path[:] = init.import_path
     del sys.argv[1:]
+    if import_log := os.environ.pop(IMPORT_LOG_VARIABLE, None):
+        ImportLog(Path(import_log)).start_recording()
     registry, stop_signals = HandlerRegistry(), StopSignals()
     stop_signals.install()
     install_record_factory()

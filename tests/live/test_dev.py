@@ -1,6 +1,7 @@
 """`quorate dev` as a real process."""
 
 import os
+import re
 import signal
 import socket
 import subprocess
@@ -102,6 +103,36 @@ def test_reload_survives_a_syntax_error_and_keeps_tasks(project: Project) -> Non
     project.client.ready(queued.id)
     assert queued.result(60) == 3
     assert project.client.task(finished.id).info().result == 1
+
+
+def test_only_imported_files_cause_a_reload(project: Project) -> None:
+    def save_atomically(name: str, text: str) -> None:
+        project.write("saving.tmp", text)
+        (project.directory / "saving.tmp").replace(project.directory / name)
+
+    def reload_causes() -> list[str]:
+        return re.findall("Reloading, because (.*) changed", project.output())
+
+    handlers = "import quorate\n@quorate.task('app.value')\ndef value():\n    import lazy\n    return lazy.VALUE\n"
+    project.write("app.py", handlers)
+    project.write("lazy.py", "VALUE = 1")
+    project.write("new.py", "VALUE = 3")
+    project.start("app")
+    project.wait_for("Ready at")
+    assert project.client.run("app.value") == 1
+
+    # Changes are seen in order, so a reload for `order.py` would be reported no later than the one for `lazy.py`.
+    project.write("order.py", "import app")
+    save_atomically("lazy.py", "from new import VALUE")
+    project.wait_for("Ready at", 2)
+    assert reload_causes() == ["lazy.py"]
+    assert project.client.run("app.value") == 3
+
+    save_atomically("order.py", "")
+    project.write("new.py", "VALUE = 4")
+    project.wait_for("Ready at", 3)
+    assert reload_causes() == ["lazy.py", "new.py"]
+    assert project.client.run("app.value") == 4
 
 
 def test_running_task_starts_again_with_the_new_code(project: Project) -> None:

@@ -26,6 +26,7 @@ from quorate.cli.common.errors import CommandError, ExitCode
 from quorate.cli.common.help import examples
 from quorate.client.protocol.settings import DEFAULT_ENDPOINTS
 from quorate.launcher import ProcessLauncher
+from quorate.node.workers.import_log import IMPORT_LOG_VARIABLE, ImportLog
 from quorate.platforms import require_posix
 from quorate.streams import relay_standard_streams
 
@@ -38,13 +39,14 @@ POLL_INTERVAL_MS = 200
 
 
 class DevServer:
-    """Runs the peer as a child process and replaces it after each change to a Python file."""
+    """Runs the peer as a child process and replaces it when a file that the handlers import changes."""
 
     def __init__(self, modules: Sequence[str], import_path: Sequence[Path], port: int, data: Path) -> None:
         # With -P, a file such as `queue.py` in the project cannot replace a module that the peer itself imports.
-        self._command = [sys.executable, "-P", "-m", "quorate.cli.cluster.dev_peer", str(data), str(port), *modules]
-        self._command += [f"--path={directory}" for directory in import_path]
+        self._command = [sys.executable, "-P", "-m", "quorate.cli.cluster.dev_peer", str(data / PEER), str(port)]
+        self._command += [*modules, *(f"--path={directory}" for directory in import_path)]
         self._port = port
+        self._imports = ImportLog(data / "imports")
         self._processes = ProcessLauncher()
         self._forwarder: threading.Thread | None = None
 
@@ -66,14 +68,16 @@ class DevServer:
         next(changes)  # Activate the watcher first, so that it sees the changes made while the peer starts.
         self._start_peer()
         for changed in changes:
-            if changed:
-                _report(f"Reloading, because {', '.join(map(os.path.relpath, changed))} changed.")
-                self._stop_peer()
-                remove_bytecode(changed)
-                self._start_peer()
-            elif self._forwarder is not None and (code := self._processes.exit_code(PEER)) is not None:
+            if self._forwarder is not None and (code := self._processes.exit_code(PEER)) is not None:
                 self._stop_peer()
                 _report(f"The peer exited with code {code}. It will start again when you save a Python file.")
+            is_running = self._forwarder is not None
+            if causes := self._imports.select_imported(changed) if changed and is_running else changed:
+                _report(f"Reloading, because {', '.join(map(os.path.relpath, causes))} changed.")
+                self._stop_peer()
+            remove_bytecode(changed)
+            if causes:
+                self._start_peer()
 
     def _start_peer(self) -> None:
         # Clients give up quickly if connections are refused. The peer keeps this socket open while it imports the
@@ -85,7 +89,8 @@ class DevServer:
             return
         with placeholder:
             command = [*self._command, f"--placeholder={placeholder.fileno()}"]
-            environment = {**os.environ, "PYTHONUNBUFFERED": "1"}
+            environment = {**os.environ, "PYTHONUNBUFFERED": "1", IMPORT_LOG_VARIABLE: str(self._imports.path)}
+            self._imports.path.unlink(missing_ok=True)
             process = self._processes.start(PEER, command, env=environment, pass_fds=[placeholder.fileno()])
         self._forwarder = threading.Thread(target=_forward_output, args=(process,), daemon=True)
         self._forwarder.start()
@@ -193,8 +198,8 @@ def dev(modules: tuple[str, ...], port: int) -> int:
     """Run a development cluster that reloads on changes.
 
     MODULE is the name or the file of a Python module that defines handlers. The cluster has one peer and needs no
-    cluster file. It restarts when a Python file changes. Tasks and results survive these restarts, and are deleted when
-    the command exits.
+    cluster file. It restarts when a file that the handlers import changes. Tasks and results survive these restarts,
+    and are deleted when the command exits.
     """
     require_posix()
     names, roots = zip(*map(resolve_module, modules), strict=True)
