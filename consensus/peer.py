@@ -424,6 +424,7 @@ class Peer:
         """
         self.leadership.leader.skip_time(skipped_s)
         self.islands.island.runner.skip_time(skipped_s[self.id])
+        self.islands.outbox.skip_time(skipped_s[self.id])
         if self.isolated_s > self.settings.island_after_s:
             self.raft.backdate_leader_contact(skipped_s[self.id])
         self.replica.ticker.request_tick()

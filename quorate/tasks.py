@@ -11,12 +11,13 @@ import os
 import re
 import sys
 from collections.abc import Callable, Coroutine, Mapping
+from datetime import timedelta
 from types import FrameType, ModuleType
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Protocol, TypeVar, Unpack, cast, overload
 
 import msgspec
 
-from quorate.client.protocol.tasks import TaskOptions
+from quorate.client.protocol.tasks import SharedOptions, TaskOptions
 from quorate.conversion.arguments import join_arguments
 from quorate.conversion.durations import Duration, to_seconds
 from quorate.conversion.plain import ConversionError
@@ -33,7 +34,8 @@ from quorate.scheduling.model.handler import (
     record_in_module,
     signature_of,
 )
-from quorate.scheduling.model.islands import Partition, PartitionRule
+from quorate.scheduling.model.islands import PartitionRule
+from quorate.scheduling.model.options import TaskOptions as StoredOptions
 from quorate.scheduling.model.rollout import FIRST_VERSION
 from quorate.scheduling.model.task import Retry
 from quorate.scheduling.policy.retry import MAX_SCHEDULE_DELAY_S, resolve_retry
@@ -209,80 +211,79 @@ class TaskDecorator(Protocol):
         ...
 
 
+class HandlerOptions(SharedOptions, total=False):
+    """The options of `@quorate.task`: those of `SharedOptions`, and the following.
+
+    Attributes:
+        expires: Cancel a task if it has not started this long after its submission. A call can override it.
+        isolation: "thread" (the default), or "process" for code that holds the GIL or must be killed on timeout.
+        breaker: Circuit breaker shared by all attempts. Defaults to the one in the cluster file, if any.
+        check: Predicate that decides whether an attempt may resume from a checkpoint's state.
+        checkpoint_interval: Time after which `Context.checkpoint_due` becomes true.
+        idempotent: Whether running the same task twice is harmless.
+        version: Version of the handler. A rollout decides which version each task uses.
+        cron: Run the handler on a schedule: a rule such as "0 9 * * *" (in UTC), a `Cron` with further options, or a
+            list of them. The schedule exists for as long as the code of a peer declares it.
+    """
+
+    expires: Duration
+    isolation: Isolation
+    breaker: Breaker
+    check: Callable[[Any], bool]
+    checkpoint_interval: Duration
+    idempotent: bool
+    version: str
+    cron: CronOption
+
+
+_OPTION_TYPES: dict[str, tuple[Any, str]] = {
+    "retry": (Retry | Mapping, "a policy such as quorate.Retry(max=3)"),
+    "breaker": (Breaker, "a rule such as quorate.Breaker(failures=5)"),
+    "priority": (int, "an integer from -100 to 100"),
+    "idempotent": (bool, "True or False"),
+    "version": (str, 'a string such as "2"'),
+    "queue": (str, "a name"),
+    "on_failure": (Mapping, "a call such as cleanup.request()"),
+    **dict.fromkeys(("timeout", "expires", "checkpoint_interval"), (int | float | timedelta, "seconds or a timedelta")),
+}
+_REQUEST_OPTIONS = (SharedOptions.__optional_keys__ | {"expires"}) - {"queue", "priority", "timeout", "retry"}
+"""The options that are validated as part of a task request."""
+
+
 @overload
 def task(name: Callable[P, R], /) -> TaskFunction[P, R]: ...
 @overload
+def task(name: str | None = None, **options: Unpack[HandlerOptions]) -> TaskDecorator: ...
 def task(
-    name: str | None = None,
-    *,
-    retry: Retry | None = None,
-    timeout: Duration | None = None,
-    isolation: Isolation = "thread",
-    queue: str | None = None,
-    priority: int | None = None,
-    breaker: Breaker | None = None,
-    check: Callable[[Any], bool] | None = None,
-    checkpoint_interval: Duration | None = None,
-    idempotent: bool = False,
-    partition: Partition | Mapping[str, Any] | None = None,
-    version: str = FIRST_VERSION,
-    cron: CronOption | None = None,
-) -> TaskDecorator: ...
-def task(  # noqa: PLR0913 - optional keyword arguments
-    name: str | Callable[..., Any] | None = None,
-    *,
-    retry: Retry | None = None,
-    timeout: Duration | None = None,
-    isolation: Isolation = "thread",
-    queue: str | None = None,
-    priority: int | None = None,
-    breaker: Breaker | None = None,
-    check: Callable[[Any], bool] | None = None,
-    checkpoint_interval: Duration | None = None,
-    idempotent: bool = False,
-    partition: Partition | Mapping[str, Any] | None = None,
-    version: str = FIRST_VERSION,
-    cron: CronOption | None = None,
+    name: str | Callable[..., Any] | None = None, **options: Unpack[HandlerOptions]
 ) -> TaskFunction[..., Any] | TaskDecorator:
     """Declare a function as a task handler, with `@quorate.task` or `@quorate.task(...)`.
 
-    The function's annotations determine how its arguments and its result are converted to and from JSON. Every duration
-    is a number of seconds or a `timedelta`.
+    The function's annotations determine how its arguments and its result are converted to and from JSON. The options
+    apply to every task of the handler, however it is submitted.
 
     The `async def` handlers of a worker share one event loop.
 
     Args:
         name: Handler name, by convention `area.verb`. Defaults to `module.function`, so moving or renaming the function
             renames the handler. A peer refuses to load two handlers with the same name and version.
-        retry: Default retry policy.
-        timeout: Default seconds per attempt, or 0 for no limit. If omitted, the cluster's default applies.
-        isolation: "thread", or "process" for code that holds the GIL or must be killed on timeout.
-        queue: Default queue.
-        priority: Default priority, from -100 to 100.
-        breaker: Circuit breaker shared by all attempts. Defaults to the one in the cluster file, if any.
-        check: Predicate that decides whether an attempt may resume from a checkpoint's state.
-        checkpoint_interval: Seconds after which `Context.checkpoint_due` becomes true.
-        idempotent: Whether running the same task twice is harmless.
-        partition: How the handler's tasks behave in a network partition.
-        version: Version of the handler. A rollout decides which version each task uses.
-        cron: Run the handler on a schedule: a rule such as "0 9 * * *" (in UTC), a `Cron` with further options, or a
-            list of them. The schedule exists for as long as the code of a peer declares it.
+        **options: See `HandlerOptions`.
 
     Returns:
         A `TaskFunction` if used without parentheses, and otherwise a decorator that returns one.
 
     Raises:
-        TypeError: An option has the wrong type, an annotation is not supported, or the function is a method or class.
+        TypeError: An option is unknown or has the wrong type, an annotation is not supported, or the function is a
+            method or class.
         ValueError: The name or an option is invalid.
     """
-    _require_type("retry", retry, Retry | None, "a policy such as quorate.Retry(max=3)")
-    _require_type("breaker", breaker, Breaker | None, "a rule such as quorate.Breaker(failures=5)")
-    _require_type("priority", priority, int | None, "an integer from -100 to 100")
-    _require_type("idempotent", idempotent, bool, "True or False")
-    _require_type("version", version, str, 'a string such as "2"')
-    _require_type("queue", queue, str | None, "a name")
-    for field, duration in {"timeout": timeout, "checkpoint_interval": checkpoint_interval}.items():
-        _require_type(field, to_seconds(duration), int | float | None, "seconds or a timedelta")
+    given: dict[str, Any] = {field: value for field, value in options.items() if value is not None}
+    for field, value in given.items():
+        if field not in HandlerOptions.__optional_keys__:
+            advice = "; it describes one call, so pass it to `.options()`" * (field in TaskOptions.__optional_keys__)
+            raise TypeError(f"@quorate.task has no option {field!r}{advice}")
+        if field in _OPTION_TYPES:
+            _require_type(field, value, *_OPTION_TYPES[field])
 
     def declare(function: Callable[P, R], /) -> TaskFunction[P, R]:
         caller = _find_caller()
@@ -290,24 +291,27 @@ def task(  # noqa: PLR0913 - optional keyword arguments
         handler_name = name if isinstance(name, str) else _default_name(function)
         if handler_name.startswith(RESERVED_PREFIX):
             raise ValueError(f"handler name {handler_name!r}: the prefix {RESERVED_PREFIX!r} is reserved")
+        partition, task_options, labels = _parse_request_options(handler_name, given)
         declared = Handler(
             handler_name,
             function,
-            None if retry is None else resolve_retry(retry),
-            to_seconds(timeout),
-            isolation,
-            queue,
-            priority,
-            breaker,
-            checkpoint_check=check,
-            checkpoint_interval_s=to_seconds(checkpoint_interval),
-            idempotent=idempotent,
-            partition=msgspec.convert(msgspec.to_builtins(partition or {}), PartitionRule),
-            version=version,
+            _parse_retry(given["retry"]) if "retry" in given else None,
+            to_seconds(given.get("timeout")),
+            given.get("isolation", "thread"),
+            given.get("queue"),
+            given.get("priority"),
+            given.get("breaker"),
+            checkpoint_check=given.get("check"),
+            checkpoint_interval_s=to_seconds(given.get("checkpoint_interval")),
+            idempotent=given.get("idempotent", False),
+            partition=partition,
+            options=task_options,
+            labels=labels,
+            version=given.get("version", FIRST_VERSION),
             local_types=_find_local_types(caller),
         )
         _check_options(declared)
-        if cron is not None:
+        if (cron := given.get("cron")) is not None:
             schedules = declare_schedules(declared.name, cron, TaskFunction(function, declared).request)
             declared = dataclasses.replace(declared, schedules=schedules)
         definition = TaskFunction(function, declared)
@@ -323,6 +327,28 @@ def task(  # noqa: PLR0913 - optional keyword arguments
 def _require_type(field: str, value: object, kind: Any, expected: str) -> None:
     if not isinstance(value, kind) or (isinstance(value, bool) and kind is not bool):
         raise TypeError(f"{field}: got {value!r}, expected {expected}")
+
+
+def _parse_retry(retry: Retry | Mapping[str, Any]) -> Retry:
+    if isinstance(retry, Mapping) and (unknown := retry.keys() - set(Retry.__struct_fields__)):
+        raise TypeError(f"retry.{min(unknown)}: unknown field, expected one of {', '.join(Retry.__struct_fields__)}")
+    return resolve_retry(Retry(**retry) if isinstance(retry, Mapping) else retry)
+
+
+def _parse_request_options(
+    handler: str, given: Mapping[str, Any]
+) -> tuple[PartitionRule, StoredOptions | None, dict[str, str]]:
+    """Validate the options in `_REQUEST_OPTIONS` as a peer would, and return them in the form that it publishes."""
+    fields = {field: value for field, value in given.items() if field in _REQUEST_OPTIONS}
+    if not fields:
+        return PartitionRule(), None, {}
+    # Imported here, so that a module whose handlers have none of these options does not load the HTTP schema.
+    from quorate.api.task_options import InvalidOptionError, parse_declared_options
+
+    try:
+        return parse_declared_options(handler, fields)
+    except InvalidOptionError as error:
+        raise ValueError(f"{error.field} of handler {handler!r}: {error}") from None
 
 
 def _find_caller() -> FrameType:
@@ -381,7 +407,7 @@ def _check_options(handler: Handler) -> None:
             _require_type("retry.schedule", delay_s, int | float, "seconds or a timedelta")
             if not 0 <= delay_s <= MAX_SCHEDULE_DELAY_S:
                 raise ValueError(f"retry.schedule of handler {handler.name!r} has {delay_s!r}: expected 0 to 366 days")
-        options = {"retry": handler.retry, "breaker": handler.breaker, "partition": handler.partition}
+        options = {"retry": handler.retry, "breaker": handler.breaker}
         msgspec.convert(msgspec.to_builtins({"name": handler.name, **options}), Declaration)
     except msgspec.ValidationError as error:
         raise ValueError(f"invalid option of handler {handler.name!r}: {error}") from None

@@ -75,6 +75,8 @@ def can_run_offline(task: NewTask) -> bool:
         return False
     if task.held or task.after or task.not_before_ms or task.delay_ms:
         return False
+    if options.expires_in_ms or options.expires_at_ms:
+        return False
     return not (
         options.requires or options.where or options.throttle is not None or options.group or options.unique_key
     )

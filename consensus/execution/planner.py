@@ -303,7 +303,8 @@ class Planner:
                 self.due = min(self.due, open_at)
                 continue
             # Without a free worker for its handler, the task would start sooner on another peer.
-            has_worker = taken[kind] < slots_for(handler)
+            # A claim ends a task's expiry, so such a task is not prefetched.
+            has_worker = taken[kind] < slots_for(handler) and (not task.can_expire or slots.has_idle_worker(me))
             if has_worker and task.runtime and task.runtime.isolated and taken[kind] >= slots_for(ISOLATED_TASK):
                 seen[task.id] = observed
                 continue  # There are far fewer isolated workers than slots, which the tasks behind this one can use.
@@ -488,6 +489,8 @@ class Planner:
         options = task.options
         if options is not None and (options.requires or options.where or options.prefer or options.strategy):
             return False
+        if options is not None and (options.expires_in_ms or options.expires_at_ms):
+            return False  # A claim ends the expiry, but one that is made in advance may be withdrawn.
         in_rollout = any(
             rollout.kind == "strategy" or name == task.handler for name, rollout in machine.rollouts.items()
         )

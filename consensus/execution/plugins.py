@@ -258,7 +258,7 @@ class PriorityOffsets:
             task.queue,
             task.priority,
             now_ms,
-            task.deadline_ms,
+            now_ms + task.deadline_in_ms if task.deadline_in_ms else task.deadline_ms,
             run_ms=machine.expected_ms(task.handler),
         )
         return _evaluate_safely(policy, inputs)

@@ -31,7 +31,7 @@ from quorate.consensus.fsm.resources.kv import expire_one as expire_one_value
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.timers import due_seq
 from quorate.consensus.fsm.tasks.checkpoint_retention import expire_one_checkpoint
-from quorate.consensus.fsm.tasks.deadlines import enforce_one_deadline, enforce_one_total_timeout
+from quorate.consensus.fsm.tasks.deadlines import enforce_one_deadline, enforce_one_total_timeout, expire_one_task
 from quorate.consensus.fsm.tasks.dependencies import notify_one
 from quorate.consensus.fsm.tasks.failures import time_out
 from quorate.consensus.fsm.tasks.groups import advance_one, next_purge
@@ -93,7 +93,9 @@ class Housekeeper:
         Each value is the earliest timer on that clock, or None if there is none. 0 means that work is due now.
         """
         timers = self._store.timers
-        by_wall = [queue.head[0] >> SEQ_BITS for queue in (timers.starts, timers.deadlines) if queue.head]
+        by_wall = [
+            queue.head[0] >> SEQ_BITS for queue in (timers.starts, timers.deadlines, timers.expiries) if queue.head
+        ]
         return self._earliest_due(compress(self._jobs, self._queues)), min(by_wall, default=None)
 
     def has_timeouts(self) -> bool:
@@ -178,6 +180,8 @@ class HousekeepingJob(NamedTuple):
 
 JOBS: tuple[HousekeepingJob, ...] = (
     HousekeepingJob("timers.attempts.head", _due_from_packed, _time_out_one),
+    HousekeepingJob("timers.relative_expiries.head", _due_by_age(_due_from_packed), expire_one_task),
+    HousekeepingJob("timers.expiries.head", _due_by_wall_clock, expire_one_task),
     HousekeepingJob("timers.totals.head", _due_from_packed, enforce_one_total_timeout),
     HousekeepingJob("timers.deadlines.head", _due_by_wall_clock, enforce_one_deadline),
     HousekeepingJob("notify_queue", _due_now, notify_one),

@@ -6,8 +6,8 @@ Invariants:
 
 - An outbox entry stays on the peer that accepted it. The runner returns a result or reports that it did not finish.
 - A task is reassigned if its runner goes silent, restarts or stops listing the task in its heartbeats.
-- Tasks with dependencies, start times, resource requests, placement constraints or throttles do not run until the
-  quorum returns.
+- Tasks with dependencies, start times, expiry, resource requests, placement constraints or throttles do not run until
+  the quorum returns.
 """
 
 from collections.abc import Callable, Iterable, Mapping

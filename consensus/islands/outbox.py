@@ -28,6 +28,7 @@ from quorate.consensus.replica.replica import Replica
 from quorate.scheduling.model.hlc import to_datetime
 from quorate.scheduling.model.hooks import OutboxDelivery
 from quorate.scheduling.model.task import NewTask, TaskId
+from quorate.scheduling.model.types import MAX_MS
 
 PREFIX = "outbox-"
 LAST = "outbox.last"
@@ -134,6 +135,8 @@ class Outbox:
         """All entries by number, oldest first."""
         self._sizes: dict[int, int] = {}
         self._waiting: list[int] = []
+        self._accepted_at: dict[int, float] = {}
+        """The monotonic time at which each entry in `_waiting` was accepted, estimated after a restart."""
         self.remote: dict[int, OutboxEntry] = {}
         """The entries that are waiting for other shards, oldest first."""
         self.sending_remote: set[int] = set()
@@ -177,6 +180,8 @@ class Outbox:
             self.on_remote_entry(entry)
             return
         self._waiting.append(entry.number)
+        age_ms = max(0, self._replica.ports.clock.wall_ms() - entry.accepted_ms)
+        self._accepted_at[entry.number] = self._replica.now() - age_ms / 1000
         self._replica.ticker.request_tick()
         self._tasks.update({task.id: task for task in entry.tasks})
 
@@ -185,6 +190,7 @@ class Outbox:
         if self.remote.pop(entry.number, None) is not None:
             return
         self._waiting.remove(entry.number)
+        del self._accepted_at[entry.number]
         for task in entry.tasks:
             del self._tasks[task.id]
             self._reconciled.discard(task.id)
@@ -306,8 +312,10 @@ class Outbox:
             else:
                 self.settle(entry, outcome)
 
+        waited_ms = min(MAX_MS, round((now - self._accepted_at[number]) * 1000))
+        tasks = tuple([msgspec.structs.replace(task, waited_ms=max(0, waited_ms)) for task in entry.tasks])
         self.record_sending(
-            number, lambda: self._submitter.submit(entry.tasks, self._replica.now() + SEND_TIMEOUT_S, on_outcome)
+            number, lambda: self._submitter.submit(tasks, self._replica.now() + SEND_TIMEOUT_S, on_outcome)
         )
 
     def _can_send(self, entry: OutboxEntry, now: float) -> bool:
@@ -319,6 +327,10 @@ class Outbox:
         now = self._replica.now()
         self._full_until = {name: until for name, until in self._full_until.items() if until > now}
         self._full_until.update({task.namespace: now + PAUSE_S for task in entry.tasks})
+
+    def skip_time(self, skipped_s: float) -> None:
+        """Count idle time that a simulator has hidden from the monotonic clock."""
+        self._accepted_at = {number: at - skipped_s for number, at in self._accepted_at.items()}
 
     def wake_at(self) -> float:
         return self._pause_until if self._waiting and not self._sending else float("inf")

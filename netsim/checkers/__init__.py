@@ -45,6 +45,7 @@ from quorate.netsim.checkers.scheduling.arguments import ArgumentsAccepted
 from quorate.netsim.checkers.scheduling.breakers import BreakersEnforced
 from quorate.netsim.checkers.scheduling.deadlines import DeadlinesEnforced
 from quorate.netsim.checkers.scheduling.declared_schedules import DeclaredSchedules
+from quorate.netsim.checkers.scheduling.expiry import ExpiryEnforced
 from quorate.netsim.checkers.scheduling.fairness import NoStarvation
 from quorate.netsim.checkers.scheduling.ownership import NamespaceOwnership
 from quorate.netsim.checkers.scheduling.pauses import OfflinePausesEnforced, PausesEnforced
@@ -210,6 +211,7 @@ def application_checkers(world: World) -> list[Checker]:
     that an application need not satisfy:
 
     - `TasksFinish`, `NoStarvation` and `OfflineResultsAccounted`: every task can run and finishes.
+    - `ExpiryEnforced`: no task with `expires` waits in an outbox.
     - `NoDuplicates`: an idempotency key is reused only after a recorded purge.
     - `OccurrenceOnce` and `DeclaredSchedules`: schedules have a fixed interval and differ in their arguments.
     - `BreakersEnforced`: all handlers have the same breaker rule.
@@ -272,6 +274,7 @@ def scheduling_checkers(world: World, record: ClientRecord, ledger: Ledger) -> l
         NoStarvation(world, ledger),
         PriorityOrder(world, ledger),
         DeadlinesEnforced(ledger),
+        ExpiryEnforced(ledger),
         DelaysEnforced(record, ledger),
         UniqueWhilePending(record, ledger),
         OccurrenceOnce(world, ledger),

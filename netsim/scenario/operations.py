@@ -40,6 +40,8 @@ class TaskOptionsSpec(StrictSpec, frozen=True):
         regions: Regions in which the task may run. Empty means any region.
         deadline_s: Deadline, relative to the time of the operation.
         total_timeout_s: Total timeout, relative to the acceptance of the task.
+        expires_s: Time within which the task must start, relative to its acceptance.
+        expires_at_s: The same limit as a fixed time, relative to the time of the operation.
         failure_handler: Whether the task has a failure handler.
         failure_handler_failures: Number of attempts of the failure handler that fail.
     """
@@ -53,6 +55,8 @@ class TaskOptionsSpec(StrictSpec, frozen=True):
     deadline_s: Seconds = 0.0
     at_deadline: DeadlineAction = "nothing"
     total_timeout_s: Seconds = 0.0
+    expires_s: Seconds = 0.0
+    expires_at_s: Seconds = 0.0
     failure_handler: bool = False
     failure_handler_failures: NonNegative = 0
 

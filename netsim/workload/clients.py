@@ -185,7 +185,8 @@ class SimClients:
         tasks = build_tasks(flow, operation.key, peer.new_id, operation.at)
         self._record_invocation(request, str(tasks[0].id))
         request.observed.ids = tuple(task.id for task in tasks)
-        if tasks[0].options is not None and tasks[0].options.at_deadline == "cancel":
+        options = tasks[0].options
+        if options is not None and (options.at_deadline == "cancel" or options.expires_in_ms or options.expires_at_ms):
             self.record.self_cancelling_keys.add(operation.key)
 
         def reply(outcome: Outcome, index: int) -> None:

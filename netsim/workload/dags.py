@@ -72,6 +72,8 @@ def _apply_options(task: NewTask, leaf: TaskFlow, at: float) -> NewTask:
         return task
     options = TaskOptions(
         total_timeout_ms=round(spec.total_timeout_s * 1000),
+        expires_in_ms=round(spec.expires_s * 1000),
+        expires_at_ms=WALL_START_MS + round((at + spec.expires_at_s) * 1000) if spec.expires_at_s else 0,
         at_deadline=spec.at_deadline,
         requires=spec.requires,
         where=(Constraint("region", "in", spec.regions),) if spec.regions else (),

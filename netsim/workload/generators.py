@@ -36,6 +36,7 @@ THROTTLES = {"two-at-once": (2, 0), "three-a-second": (0, 3), "both": (3, 6)}
 """The concurrency limit and the starts per second of each throttle."""
 QUEUES = ("default", "urgent")
 DEADLINE_S = (0.05, 3.0)
+EXPIRES_S = (0.005, 0.6)
 TOTAL_S = (0.2, 3.0)
 PAUSED = ("cluster ", "namespace tenant-1", "queue default/urgent", "handler sim.work", "peer a")
 MODES: tuple[Mode, ...] = ("sequential", "parallel", "pipelined", "map_reduce", "worker_pool")
@@ -95,6 +96,11 @@ def _random_options(rng: SeededEntropy, conditions: Conditions) -> TaskOptionsSp
         options = replace(options, total_timeout_s=round(rng.between(*TOTAL_S), 3))
     if rng.with_probability(0.3):
         options = replace(options, failure_handler=True, failure_handler_failures=rng.below(4))
+    expiry_rng = SeededEntropy(f"{options} expiry")
+    if expiry_rng.with_probability(0.3):
+        seconds = round(expiry_rng.between(*EXPIRES_S), 3)
+        is_relative = expiry_rng.with_probability(0.6)
+        options = replace(options, expires_s=seconds) if is_relative else replace(options, expires_at_s=seconds)
     return options
 
 

@@ -88,6 +88,7 @@ class EffectiveOptions(msgspec.Struct, frozen=True):
     idempotent: bool
     partition_rules: tuple[PartitionRule, ...]
     """The rules for the task's behavior during a network partition. The handler's rule overrides the queue's."""
+    declaration: Declaration | None
 
 
 def apply_defaults(request: TaskRequest, defaults: TaskDefaults, attempt_timeout_ms: int) -> EffectiveOptions:
@@ -117,6 +118,7 @@ def apply_defaults(request: TaskRequest, defaults: TaskDefaults, attempt_timeout
         retry=_resolve_retry(request, declaration, defaults),
         idempotent=declaration is not None and declaration.idempotent,
         partition_rules=tuple([rule for rule in rules if rule is not None and rule != EMPTY_PARTITION_RULE]),
+        declaration=declaration,
     )
 
 

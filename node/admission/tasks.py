@@ -16,8 +16,9 @@ from typing import Any, Final
 import msgspec
 from msgspec import UNSET
 
+from quorate.api.task_options import InvalidOptionError, parse_options
 from quorate.api.tasks import FailureHandlerRequest, PartitionRequest, TaskRequest
-from quorate.conversion.plain import ConversionError, round_numbers
+from quorate.conversion.plain import ConversionError
 from quorate.conversion.untyped import TAG_BYTES, check_tags
 from quorate.node.admission.decode import MAX_DEPTH, check_depth
 from quorate.node.admission.defaults import (
@@ -32,6 +33,7 @@ from quorate.node.admission.errors import ProblemError, forbidden, invalid_field
 from quorate.node.security.authorization import AccessDeniedError, Caller
 from quorate.scheduling.model import hlc
 from quorate.scheduling.model.configs import TaskConfigRecord, attach_config
+from quorate.scheduling.model.declaration import Declaration, apply_declaration
 from quorate.scheduling.model.islands import (
     InvalidPartitionRuleError,
     PartitionRule,
@@ -39,22 +41,15 @@ from quorate.scheduling.model.islands import (
 )
 from quorate.scheduling.model.options import (
     Compensation,
-    Constraint,
     HandlerCall,
     PartitionOptions,
     TaskOptions,
-    Throttle,
 )
 from quorate.scheduling.model.task import NewTask, TaskId
 from quorate.scheduling.model.types import MAX_MS
 from quorate.scheduling.model.ulid import is_task_id
-from quorate.scheduling.placement.constraints import InvalidConstraintError, parse_constraints
-from quorate.scheduling.placement.resources import InvalidAmountError, parse_amount
 from quorate.scheduling.placement.strategies import GEOGRAPHIC
 from quorate.scheduling.policy.graph import find_cycle, result_names
-
-OptionFields = dict[str, Any]
-"""Keyword arguments for `TaskOptions`."""
 
 RESULT: Final = "$result"
 RESULT_BYTES: Final = RESULT.encode()
@@ -64,66 +59,6 @@ YIELD_EVERY: Final = 200
 _encode: Final = msgspec.json.Encoder().encode
 _canonical: Final = msgspec.json.Encoder(order="sorted").encode
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
-
-
-def _collect_options(request: TaskRequest, region: str) -> OptionFields:
-    """Collect a task's placement, throttle and time options. `region` is that of the peer handling the request."""
-    fields: OptionFields = {}
-    for add_options in _OPTION_BUILDERS:
-        add_options(request, region, fields)
-    return fields
-
-
-def _add_placement(request: TaskRequest, region: str, fields: OptionFields) -> None:
-    if request.requires and (amounts := parse_resources(request.requires)):
-        fields["requires"] = amounts
-    if request.where:
-        fields["where"] = parse_constraint_field("where", request.where)
-    if request.prefer:
-        fields["prefer"] = parse_constraint_field("prefer", request.prefer)
-    if request.strategy:
-        fields["strategy"] = request.strategy
-        if request.strategy == GEOGRAPHIC:
-            fields["origin"] = region
-
-
-def _add_throttle(request: TaskRequest, _region: str, fields: OptionFields) -> None:
-    throttle = request.throttle
-    if throttle is None:
-        return
-    if throttle.running is None and throttle.starts is None:
-        raise invalid_field(
-            "throttle",
-            (
-                "the throttle has no limit; set `running` to limit concurrency, or `starts` and `per` to limit "
-                "the start rate"
-            ),
-        )
-    if (throttle.starts is None) != (throttle.per is None):
-        raise invalid_field(
-            "throttle.per",
-            ("a throttle's `starts` and `per` must be set together to allow `starts` task starts every `per` seconds"),
-        )
-    per_ms = round((throttle.per or 0) * 1000)
-    fields["throttle"] = Throttle(throttle.key, throttle.running or 0, throttle.starts or 0, per_ms)
-
-
-def _add_time_limits(request: TaskRequest, _region: str, fields: OptionFields) -> None:
-    if request.at_deadline != "nothing":
-        if request.deadline is None:
-            raise invalid_field(
-                "at_deadline", f"`at_deadline` is {request.at_deadline!r}, but the task has no deadline; set `deadline`"
-            )
-        fields["at_deadline"] = request.at_deadline
-    if request.total_timeout:
-        fields["total_timeout_ms"] = max(1, round(request.total_timeout * 1000))
-
-
-_OPTION_BUILDERS: Final[tuple[Callable[[TaskRequest, str, OptionFields], None], ...]] = (
-    _add_placement,
-    _add_throttle,
-    _add_time_limits,
-)
 
 
 class SubmissionContext(msgspec.Struct, frozen=True):
@@ -138,6 +73,8 @@ class SubmissionContext(msgspec.Struct, frozen=True):
     configs: Mapping[str, TaskConfigRecord] = {}
     """Current task configs, by name."""
     defaults: TaskDefaults = NO_DEFAULTS
+    is_template: bool = False
+    """Whether the task is a schedule's template. Each of its tasks gets the options that are declared at the time."""
 
 
 def admit_task(
@@ -258,10 +195,10 @@ def build_task(
     effective = apply_defaults(request, context.defaults, context.attempt_timeout_ms)
     partition = _build_partition_options(request, task, context, effective)
     not_before_ms = to_epoch_ms(request.not_before, "not_before")
-    deadline_ms = to_epoch_ms(request.deadline, "deadline")
+    deadline_ms = to_epoch_ms(request.deadline, "deadline") if isinstance(request.deadline, datetime) else 0
     if not_before_ms and request.delay:
         raise invalid_field("delay", "`delay` and `not_before` both set the start time; remove one of them")
-    return NewTask(
+    new_task = NewTask(
         id=task,
         handler=request.handler,
         args=args,
@@ -280,10 +217,12 @@ def build_task(
         labels=request.labels or None,
         principal=context.caller.principal,
         trace=request.traceparent or context.trace,
-        options=_build_options(request, context, partition),
+        options=_build_options(request, context, partition, effective.declaration),
+        deadline_in_ms=round(request.deadline * 1000) if isinstance(request.deadline, int | float) else 0,
         delay_ms=round(request.delay * 1000),
         dependency_scope=context.caller.dependency_scope if after else None,
     )
+    return new_task if context.is_template else apply_declaration(new_task, effective.declaration)
 
 
 def _build_with_config(
@@ -330,10 +269,34 @@ def _build_partition_options(
 
 
 def _build_options(
-    request: TaskRequest, context: SubmissionContext, partition: PartitionOptions | None
+    request: TaskRequest,
+    context: SubmissionContext,
+    partition: PartitionOptions | None,
+    declaration: Declaration | None,
 ) -> TaskOptions | None:
     """Build the task's rarely used options. Return None if the request sets none of them, to save memory."""
-    fields = _collect_options(request, context.region)
+    try:
+        fields = parse_options(request)
+    except InvalidOptionError as error:
+        raise invalid_field(error.field, str(error)) from None
+    declared = None if declaration is None else declaration.options
+    if (
+        declared is not None
+        and declared.throttle is not None
+        and fields.get("throttle") not in (None, declared.throttle)
+    ):
+        detail = f"handler {request.handler!r} declares a throttle, which a task cannot replace; remove `throttle`"
+        raise invalid_field("throttle", detail)
+    if (request.strategy or (declared is not None and declared.strategy)) == GEOGRAPHIC:
+        fields["origin"] = context.region
+    if request.at_deadline != "nothing":
+        if request.deadline is None:
+            raise invalid_field(
+                "at_deadline", f"`at_deadline` is {request.at_deadline!r}, but the task has no deadline; set `deadline`"
+            )
+        fields["at_deadline"] = request.at_deadline
+    if isinstance(request.expires, datetime):
+        fields["expires_at_ms"] = to_epoch_ms(request.expires, "expires")
     if partition is not None:
         fields["partition"] = partition
     if request.unique_key is not None:
@@ -519,7 +482,7 @@ def _compute_digest(request: TaskRequest, not_before_ms: int, deadline_ms: int) 
         request.namespace,
         "default" if request.queue is UNSET else request.queue,
         0 if request.priority is UNSET else request.priority,
-        deadline_ms,
+        deadline_ms or request.deadline,
         not_before_ms,
         request.timeout,
         request.held,
@@ -539,27 +502,8 @@ def _compute_digest(request: TaskRequest, not_before_ms: int, deadline_ms: int) 
         request.config,
         request.delay,
         request.unique_key,
+        request.expires.timestamp() if isinstance(request.expires, datetime) else request.expires,
         request.partition,
         request.compensate,
     )
     return hashlib.sha256(_canonical(contents)).digest()[:16]
-
-
-def parse_resources(requested: Mapping[str, float | str]) -> dict[str, int]:
-    """Convert resource requests to exact thousandths of a unit, omitting zero amounts."""
-    amounts: dict[str, int] = {}
-    for name in sorted(requested):
-        try:
-            amount = parse_amount(name, requested[name])
-        except InvalidAmountError as error:
-            raise invalid_field(f"requires.{name}", str(error)) from None
-        if amount:
-            amounts[name] = amount
-    return amounts
-
-
-def parse_constraint_field(field: str, requested: Mapping[str, Any]) -> tuple[Constraint, ...]:
-    try:
-        return parse_constraints(round_numbers(requested))
-    except InvalidConstraintError as error:
-        raise invalid_field(f"{field}.{error.field}" if error.field else field, error.message) from None

@@ -106,6 +106,8 @@ def render_task(task: Task, machine: StateMachine, caller: Caller) -> TaskInfo:
         _add_failure_handler(info, task)
     if task.runtime is not None and task.runtime.plans:
         info.recovery = render_recovery(task)
+    if task.runtime is not None and task.runtime.expires_at_ms:
+        info.expires = format_optional_time(task.runtime.expires_at_ms)
     if task.runtime is not None and task.runtime.version:
         info.version = task.runtime.version
     if task.trace:

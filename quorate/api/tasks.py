@@ -58,6 +58,10 @@ TASK_FILTERS: Final = (
 AttemptSeconds = Annotated[
     float, Meta(ge=0, le=MAX_TIMEOUT_S, description=f"seconds per attempt, at most {MAX_TIMEOUT_S}; 0 for none")
 ]
+TimeOrSeconds = Annotated[
+    Annotated[float, Meta(ge=0.001, le=MAX_DELAY_S)] | Timestamp,
+    Meta(description=f"seconds, 0.001 to {MAX_DELAY_S:,}, or an RFC 3339 time with a time zone"),
+]
 StrategyName = Annotated[
     str,
     Meta(
@@ -162,13 +166,13 @@ class ThrottleRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Concurrency and rate limits shared by all tasks in a namespace that use the same key.
 
     Attributes:
-        key: Name of the throttle.
+        key: Name of the throttle. Defaults to the name of the handler.
         running: Maximum number of concurrent attempts.
         starts: Maximum number of attempts that start in any period of `per` seconds.
         per: Length of the period, in seconds.
     """
 
-    key: Key
+    key: Key | None = None
     running: Annotated[int, Meta(ge=1, le=MAX_QUOTA, description="an integer, at least 1")] | None = None
     starts: (
         Annotated[int, Meta(ge=1, le=MAX_THROTTLE_STARTS, description=f"an integer from 1 to {MAX_THROTTLE_STARTS:,}")]
@@ -185,6 +189,9 @@ class ThrottleRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class TaskRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """A task to submit.
 
+    The labels, resources and constraints that the handler declares are added to those of the request. Other declared
+    options apply if the request omits them, and a declared throttle cannot be changed.
+
     Attributes:
         handler: Name of the registered handler.
         args: Keyword arguments (object) or positional arguments (array). To pass both, put the array in the object's
@@ -198,10 +205,11 @@ class TaskRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
         namespace: Namespace name.
         queue: Queue name. Defaults to the handler's queue, then to `default`.
         priority: Higher priorities run first. Defaults to the handler's priority, then to 0.
-        deadline: Time by which the task should finish.
+        deadline: Time by which the task should finish, or the seconds from the commit of the submission until then.
         not_before: Earliest start time.
         delay: Seconds from the commit of the submission to the earliest start time, on the cluster's clock. It cannot
             be combined with `not_before`.
+        expires: Seconds from the submission, or a time, after which the task is cancelled if it has not started.
         timeout: Timeout of each attempt, in seconds. Defaults to the handler's timeout, then to the cluster's.
         at_deadline: Action at the deadline: do nothing, cancel the task, or escalate it to the highest priority.
         total_timeout: Seconds allowed from submission to completion, including all attempts and delays.
@@ -232,12 +240,15 @@ class TaskRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
     namespace: Identifier = "default"
     queue: Identifier | UnsetType = UNSET
     priority: Priority | UnsetType = UNSET
-    deadline: Timestamp | None = None
+    deadline: TimeOrSeconds | None = None
     not_before: Timestamp | None = None
     delay: Annotated[float, Meta(ge=0, le=MAX_DELAY_S, description=f"seconds, 0 to {MAX_DELAY_S:,}")] = 0.0
+    expires: TimeOrSeconds | None = None
     timeout: AttemptSeconds | None = None
     at_deadline: DeadlineAction = "nothing"
-    total_timeout: Annotated[float, Meta(ge=0, le=MAX_TIMEOUT_S, description="seconds; 0 for no limit")] = 0.0
+    total_timeout: Annotated[float, Meta(ge=0, le=MAX_TIMEOUT_S, description="seconds; 0 for the handler's limit")] = (
+        0.0
+    )
     held: bool = False
     after: Annotated[tuple[Ref, ...], Meta(max_length=10000, description="task IDs, or refs from this request")] = ()
     ref: Ref | None = None
@@ -486,6 +497,7 @@ class TaskInfo(msgspec.Struct):
         strategy: Placement strategy.
         at_deadline: Action at the deadline: do nothing, cancel the task, or escalate it to the highest priority.
         total_timeout: Seconds allowed from submission to completion, including all attempts and delays.
+        expires: Time at which the task is cancelled if it has not started. Omitted once it has started.
         schedule: Schedule that created the task, as `namespace/name`.
         occurrence: Scheduled time of the task. Null if it was triggered manually.
         throttle: Concurrency and rate limits shared with other tasks.
@@ -537,6 +549,7 @@ class TaskInfo(msgspec.Struct):
     strategy: str | None = None
     at_deadline: str = "nothing"
     total_timeout: float = 0.0
+    expires: datetime | None = None
     schedule: str | None = None
     occurrence: datetime | None = None
     throttle: ThrottleInfo | None = None

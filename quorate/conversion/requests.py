@@ -20,7 +20,7 @@ BY_NAME_ADVICE: Final = (
 )
 _CONVERTED_OPTIONS: Final = frozenset(
     {"after", "retry", "throttle", "on_failure", "compensate", "partition"}
-    | {"timeout", "total_timeout", "delay", "not_before"}
+    | {"timeout", "total_timeout", "delay", "not_before", "expires", "deadline"}
 )
 
 

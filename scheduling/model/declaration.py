@@ -19,8 +19,9 @@ from quorate.conversion.schema import ANY, Budget, Index, Indexes, Schema, check
 from quorate.scheduling.model.breaker import BreakerRule
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.islands import EMPTY_PARTITION_RULE, PartitionRule
+from quorate.scheduling.model.options import Constraint, TaskOptions
 from quorate.scheduling.model.schedules import ScheduleDeclaration
-from quorate.scheduling.model.task import Retry
+from quorate.scheduling.model.task import NewTask, Retry
 from quorate.scheduling.model.types import Ms, Priority
 
 PARAMETERS_MAX = 64
@@ -69,6 +70,9 @@ class Declaration(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknow
     """Whether the handler is an `async def` function, which counts towards a peer's async concurrency limit."""
     signatures: Annotated[dict[str, Signature | None], msgspec.Meta(max_length=64)] = {}
     """The signature of each newer version on the peer that differs from `signature`, which is the oldest version's."""
+    options: TaskOptions | None = None
+    """The limits, placement and failure handler that `apply_declaration` adds to every task."""
+    labels: dict[str, str] = {}
 
     def of_version(self, version: str) -> "Declaration":
         """Return the declaration with the signature of one version. "" selects the oldest version."""
@@ -100,7 +104,48 @@ def _declare_version(handler: Handler) -> Declaration:
         partition=handler.partition,
         schedules=handler.schedules,
         is_async=handler.is_async,
+        options=handler.options,
+        labels=handler.labels,
     )
+
+
+def apply_declaration(task: NewTask, declaration: Declaration | None) -> NewTask:
+    """Add a handler's declared options and labels to a task. Applying them again changes nothing.
+
+    The task can add labels, resources and constraints, or replace them one by one. It cannot replace the throttle.
+    """
+    if declaration is None:
+        return task
+    if declaration.labels:
+        task = msgspec.structs.replace(task, labels=declaration.labels | (task.labels or {}))
+    if (declared := declaration.options) is None:
+        return task
+    own = task.options or TaskOptions()
+    options = msgspec.structs.replace(
+        own,
+        total_timeout_ms=own.total_timeout_ms or declared.total_timeout_ms,
+        expires_in_ms=own.expires_in_ms or (0 if own.expires_at_ms else declared.expires_in_ms),
+        requires=dict(sorted((declared.requires | own.requires).items())),
+        where=_combine_constraints(declared.where, own.where),
+        prefer=_combine_constraints(declared.prefer, own.prefer),
+        strategy=own.strategy or declared.strategy,
+        throttle=declared.throttle or own.throttle,
+        on_failure=own.on_failure or declared.on_failure,
+    )
+    return msgspec.structs.replace(task, options=options)
+
+
+def _combine_constraints(declared: tuple[Constraint, ...], own: tuple[Constraint, ...]) -> tuple[Constraint, ...]:
+    replaced = set(map(_subject_of, own))
+    return (*[constraint for constraint in declared if _subject_of(constraint) not in replaced], *own)
+
+
+def _subject_of(constraint: Constraint) -> object:
+    """Return a value that is equal for two constraints if one replaces the other. Required capabilities accumulate."""
+    if constraint.attribute == "capability" and constraint.operator == "=":
+        return constraint
+    is_selection = constraint.operator == "in" and constraint.attribute != "capability"
+    return constraint.attribute, "=" if is_selection else constraint.operator
 
 
 def _convert_signature(handler: Handler) -> Signature | None:

@@ -24,7 +24,7 @@ from quorate.scheduling.model.islands import (
 )
 from quorate.scheduling.model.rollout import FIRST_VERSION, VERSION_DESCRIPTION, VERSION_PATTERN
 from quorate.scheduling.model.schedules import ScheduleDeclaration
-from quorate.scheduling.model.task import Retry
+from quorate.scheduling.model.task import Retry, TaskOptions
 
 NAME_PATTERN = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.:/-]{0,127}")
 NAME_DESCRIPTION = "1 to 128 letters, digits or `_.:/-`, starting with a letter, a digit or `_`"
@@ -73,6 +73,9 @@ class Handler:
     """Whether running the same task twice is harmless."""
     partition: PartitionRule = EMPTY_PARTITION_RULE
     """How the handler's tasks behave in a minority partition."""
+    options: TaskOptions | None = None
+    """The limits, placement and failure handler of every task."""
+    labels: dict[str, str] = field(default_factory=dict)
     version: str = FIRST_VERSION
     """A peer can serve several versions of a handler. A rollout selects the version for each task."""
     schedules: tuple[ScheduleDeclaration, ...] = ()

@@ -99,6 +99,10 @@ class TaskOptions(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknow
 
     total_timeout_ms: Ms = 0
     """Time limit for all attempts and delays since the submission or the last manual retry. 0 means no limit."""
+    expires_in_ms: Ms = 0
+    """The task is dropped if it has not started this long after its submission. 0 means no limit."""
+    expires_at_ms: Ms = 0
+    """The same limit as a Unix time."""
     at_deadline: DeadlineAction = "nothing"
     priority_offset_ms: PriorityOffset | None = None
     """Extra waiting time (ms) that a priority plugin credited to the task, which moves it ahead in its queue.
@@ -195,6 +199,10 @@ class TaskRuntime(msgspec.Struct, omit_defaults=True, gc=False):
     """The cluster monotonic time at which the total timeout expires, or 0 for never."""
     delay_until_age: Instant = 0
     """The cluster's age at which the task's `delay` ends. If it is set, `Task.not_before_ms` is only informative."""
+    expires_at_ms: Ms = 0
+    """The Unix time at which the task expires, or 0 if it cannot expire, as after its first attempt has started."""
+    expires_at_age: Instant = 0
+    """The cluster's age at which a relative limit ends. If it is set, `expires_at_ms` is only informative."""
     snoozes: Count = 0
     escalated: bool = False
     """Whether the deadline has passed and escalated the task to the highest priority."""

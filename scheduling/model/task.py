@@ -150,6 +150,10 @@ class NewTask(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, 
     """If not 0, the task starts no earlier than this long after the log entry that accepts it."""
     dependency_scope: tuple[str, ...] | None = None
     """The namespaces in which the tasks in `after` must be, or None for any. The proposing peer checks this."""
+    waited_ms: Ms = 0
+    """The time that the submission has spent in an outbox, which counts towards its expiry and deadline."""
+    deadline_in_ms: Ms = 0
+    """If not 0, the task's deadline is this long after its submission."""
 
 
 class Lineage(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -246,6 +250,10 @@ class Task(msgspec.Struct, array_like=True, gc=False):
     def producer(self) -> tuple[str, str]:
         """The name and version of the handler that returns the task's result."""
         return self.handler, "" if self.runtime is None else self.runtime.version
+
+    @property
+    def can_expire(self) -> bool:
+        return self.runtime is not None and self.runtime.expires_at_ms > 0
 
     @property
     def current_handler(self) -> str:

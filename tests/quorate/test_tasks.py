@@ -2,7 +2,7 @@
 
 import runpy
 import socket
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
@@ -134,7 +134,27 @@ def test_generator_function_is_rejected() -> None:
         ({"idempotent": "no"}, "idempotent: got 'no'"),
         ({"breaker": 5}, "breaker: got 5"),
         ({"breaker": quorate.Breaker(failures=0)}, r"breaker\.failures"),
-        ({"partition": {"on_partition": "wait"}}, "on_partition"),
+        ({"partition": {"on_partition": "wait"}}, r"partition\.on_partition of handler 'a'"),
+        ({"partition": quorate.Partition(island="run")}, r"partition\.island of handler 'a'"),
+        ({"partition": quorate.Partition(compensate={"handler": "b"})}, r"partition\.compensate of handler 'a'"),
+        ({"retry": {"maximum": 3}}, r"retry\.maximum"),
+        ({"throttle": {}}, "throttle of handler 'a'.*no limit"),
+        ({"throttle": {"starts": 5}}, r"throttle\.per of handler"),
+        ({"throttle": {"running": 0}}, r"throttle\.running of handler"),
+        ({"throttle": 5}, "throttle of handler"),
+        ({"where": {"zone": "c"}}, r"where\.zone of handler"),
+        ({"prefer": {"region": 3}}, r"prefer\.region of handler"),
+        ({"requires": {"memory": "much"}}, r"requires\.memory of handler"),
+        ({"labels": {"team": 3}}, "labels.* of handler"),
+        ({"labels": {"team": object()}}, "labels of handler"),
+        ({"strategy": "No Such"}, "strategy of handler"),
+        ({"total_timeout": -1}, "total_timeout of handler"),
+        ({"expires": 0}, "expires of handler"),
+        ({"expires": datetime.now(UTC)}, "expires: got datetime"),
+        ({"on_failure": "cleanup"}, "on_failure: got 'cleanup'"),
+        ({"on_failure": {"handler": "b", "args": ["x" * 3_000]}}, r"on_failure\.args of handler"),
+        ({"delay": 3}, r"no option 'delay'.*\.options"),
+        ({"rate_limit": "1/s"}, "no option 'rate_limit'$"),
     ],
 )
 def test_invalid_option_fails_at_the_decorator(options: dict[str, Any], message: str) -> None:

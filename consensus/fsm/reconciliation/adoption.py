@@ -91,6 +91,7 @@ def revive(store: Store, task: Task) -> None:
 
 def _begin(store: Store, task: Task, offline_result: OfflineResult) -> None:
     transitions.stop(store, task)
+    store.timers.stop_expiry(task)
     if failures.is_in_failure_handler(task):
         failures.reset_for_retry(task)
     now = store.now

@@ -25,6 +25,10 @@ class TaskTimers:
         """The deadlines at which a task is cancelled or gets the highest priority, in scheduling time."""
         self.totals: SortedInts = SortedIndex()
         """The timeouts that cover all attempts of a task together, in cluster monotonic time."""
+        self.expiries: SortedInts = SortedIndex()
+        """The times at which tasks that have not started are dropped, in scheduling time."""
+        self.relative_expiries: SortedInts = SortedIndex()
+        """The same for limits that were given as durations, by the age of the cluster."""
         self.quiet_until = 0
         """Cluster monotonic time (ms) before which no timer is due, so that housekeeping can skip its checks.
 
@@ -45,19 +49,38 @@ class TaskTimers:
         self._kind(task).remove(with_seq(task.due_ms, task.seq))
 
     def watch(self, task: Task) -> None:
-        """Add the timers for an unfinished task's deadline and total timeout."""
+        """Add the timers for an unfinished task's deadline, total timeout and expiry."""
         if _has_pending_deadline(task):
             self.deadlines.add(with_seq(task.deadline_ms, task.seq))
         if task.runtime is not None and task.runtime.total_due:
             self.totals.add(with_seq(task.runtime.total_due, task.seq))
             self.expect(task.runtime.total_due)
+        if expiry := self._expiry(task):
+            expiry[0].add(expiry[1])
 
     def unwatch(self, task: Task) -> None:
-        """Remove the timers for a task's deadline and total timeout. Call this before changing either."""
+        """Remove the timers for a task's deadline, total timeout and expiry. Call this before changing any of them."""
         if _has_pending_deadline(task):
             self.deadlines.remove(with_seq(task.deadline_ms, task.seq))
         if task.runtime is not None and task.runtime.total_due:
             self.totals.remove(with_seq(task.runtime.total_due, task.seq))
+        if expiry := self._expiry(task):
+            expiry[0].remove(expiry[1])
+
+    def stop_expiry(self, task: Task) -> None:
+        """Keep an unfinished task from expiring. The caller must have marked the task as changed."""
+        if task.runtime is not None and (expiry := self._expiry(task)):
+            expiry[0].remove(expiry[1])
+            task.runtime.expires_at_ms = task.runtime.expires_at_age = 0
+
+    def _expiry(self, task: Task) -> tuple[SortedInts, int] | None:
+        """Return the index of a task's expiry and its timer, or None if it cannot expire."""
+        runtime = task.runtime
+        if runtime is None or not runtime.expires_at_ms or task.options is None:
+            return None
+        if runtime.expires_at_age:
+            return self.relative_expiries, with_seq(runtime.expires_at_age, task.seq)
+        return self.expiries, with_seq(runtime.expires_at_ms, task.seq)
 
     def _kind(self, task: Task) -> SortedInts:
         if task.state is RUNNING:

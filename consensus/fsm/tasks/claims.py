@@ -1,8 +1,8 @@
 """The `Claim` command, which grants ready tasks to a peer by compare-and-set, and `WithdrawClaim`, which undoes it.
 
-Invariant: a claim succeeds only if the task is ready and eligible, its attempt count is still the one that the peer
-observed, and the peer has a live session with a free slot. Every successful claim gets a fencing token greater than all
-earlier ones.
+Invariant: a claim succeeds only if the task is ready, eligible and not expired, its attempt count is still the one that
+the peer observed, and the peer has a live session with a free slot. Every successful claim gets a fencing token greater
+than all earlier ones.
 """
 
 from quorate.consensus.fsm.records.core import PeerSession
@@ -10,6 +10,7 @@ from quorate.consensus.fsm.resources.rollouts import override_version
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.versions import allowed_versions
 from quorate.consensus.fsm.tasks import transitions
+from quorate.consensus.fsm.tasks.deadlines import has_expired
 from quorate.consensus.fsm.tasks.dependencies import notify_early
 from quorate.consensus.fsm.tasks.eligibility import blocking_reason, class_blocking_reason
 from quorate.consensus.fsm.tasks.fence_check import check_fence
@@ -42,7 +43,7 @@ def claim(store: Store, command: Claim) -> Applied:
             fences.append("")
             continue
         version = command.versions.get(task_id, "")
-        if session.running >= session.slots or _is_blocked(store, task, session, version):
+        if session.running >= session.slots or has_expired(store, task) or _is_blocked(store, task, session, version):
             fences.append("")
             continue
         transitions.start(store, task, session.peer, session.incarnation)

@@ -1,4 +1,4 @@
-"""Enforcement of task deadlines (scheduling time) and total timeouts (cluster monotonic time).
+"""Enforcement of task deadlines (scheduling time), total timeouts (cluster monotonic time) and expiry.
 
 Invariant: housekeeping handles one task per step and continues in the next log entry if its budget runs out. A manual
 retry does not reset a deadline, so a deadline in the past applies again immediately.
@@ -10,10 +10,45 @@ from quorate.consensus.fsm.tasks import transitions
 from quorate.consensus.fsm.tasks.failures import fail_task, is_in_failure_handler
 from quorate.consensus.fsm.tasks.recovery_plans import add_cancellation
 from quorate.scheduling.model.task import State, Task, TaskError, TaskRuntime
+from quorate.scheduling.model.types import MAX_MS
 
 DEADLINE = "deadline"
 """The `reason` of a task that was cancelled at its deadline."""
+EXPIRED = "expired"
+"""The `reason` of a task that was cancelled because it had not started in time."""
 MAX_PRIORITY = 100
+
+
+def start_expiry(store: Store, task: Task, waited_ms: int) -> None:
+    """Set the time at which a new task expires. Its submission has already waited for `waited_ms`."""
+    options = task.options
+    if options is None or not (options.expires_in_ms or options.expires_at_ms):
+        return
+    runtime = task.runtime = task.runtime if task.runtime is not None else TaskRuntime()
+    runtime.expires_at_ms = options.expires_at_ms
+    if options.expires_in_ms:
+        left_ms = options.expires_in_ms - waited_ms
+        runtime.expires_at_ms = max(1, min(store.scheduling_ms + left_ms, MAX_MS))
+        runtime.expires_at_age = max(1, store.age + left_ms)
+
+
+def has_expired(store: Store, task: Task) -> bool:
+    """Return whether it is too late to start a task, even if housekeeping has not cancelled it yet."""
+    runtime = task.runtime
+    if runtime is None or not runtime.expires_at_ms:
+        return False
+    if runtime.expires_at_age:
+        return runtime.expires_at_age <= store.age
+    return runtime.expires_at_ms <= store.scheduling_ms
+
+
+def expire_one_task(store: Store) -> bool:
+    """Cancel one task that has not started in time. Return False if there is none."""
+    seq = due_seq(store.timers.relative_expiries, store.age) or due_seq(store.timers.expiries, store.scheduling_ms)
+    if seq is None:
+        return False
+    transitions.cancel(store, store.by_seq[seq], EXPIRED)
+    return True
 
 
 def start_total_timeout(store: Store, task: Task) -> None:

@@ -164,12 +164,12 @@ def is_in_failure_handler(task: Task) -> bool:
 
 
 def reset_for_retry(task: Task) -> None:
-    """Clear a task's failure state for a manual retry, but keep the record of its past recovery decisions."""
+    """Clear a task's failure state and expiry for a manual retry, but keep its past recovery decisions."""
     runtime = task.runtime
     if runtime is not None:
         runtime.failing, runtime.main_failures, runtime.snoozes = False, 0, 0
         runtime.handled = runtime.handling_error = None
-        runtime.island_stamp = 0
+        runtime.island_stamp = runtime.expires_at_ms = runtime.expires_at_age = 0
 
 
 def _stop_total_timeout(store: Store, task: Task) -> None:
@@ -212,8 +212,9 @@ def _record_error(task: Task, error: TaskError) -> None:
 
 
 def _start_failure_handler(store: Store, task: Task, error: TaskError) -> None:
-    """Queue a failed task to run its failure handler, ignoring the task's dependencies and total timeout."""
+    """Queue a failed task to run its failure handler, ignoring the task's dependencies, total timeout and expiry."""
     transitions.stop(store, task)
+    store.timers.stop_expiry(task)
     if task.options is not None:
         store.timers.unwatch(task)
     runtime = _ensure_runtime(task)

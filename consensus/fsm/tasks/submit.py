@@ -18,7 +18,7 @@ from quorate.consensus.fsm.store.ownership import check_owned
 from quorate.consensus.fsm.store.purged import is_purged, is_retained, mark_purged
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks.checkpoint_retention import cancel_retention
-from quorate.consensus.fsm.tasks.deadlines import start_total_timeout
+from quorate.consensus.fsm.tasks.deadlines import start_expiry, start_total_timeout
 from quorate.consensus.fsm.tasks.dependencies import fail_dependent, fails_dependent, retract_notifications
 from quorate.consensus.fsm.tasks.failures import reset_for_retry
 from quorate.consensus.fsm.tasks.group_members import (
@@ -30,6 +30,7 @@ from quorate.consensus.fsm.tasks.group_members import (
 )
 from quorate.consensus.fsm.tasks.transitions import enqueue, submit_held
 from quorate.consensus.protocol.commands import Applied, Done, FinishedDependency, Refused, RetryTask, Submit, reject
+from quorate.scheduling.model.declaration import apply_declaration
 from quorate.scheduling.model.options import TaskRuntime
 from quorate.scheduling.model.task import (
     TERMINAL_STATES,
@@ -241,7 +242,11 @@ def apply_submission(store: Store, plan: SubmissionPlan, lineage: Lineage | None
     failing: list[tuple[Task, Tombstone]] = []
     waiting: list[Task] = []
     first = store.now.seq + 1
-    for new in plan.new.values():
+    handlers = store.handlers.records
+    for submitted in plan.new.values():
+        # The submitting peer may not have known the current declaration, and a schedule's template omits it.
+        handler = handlers.get(submitted.handler)
+        new = submitted if handler is None else apply_declaration(submitted, handler.declared)
         after = plan.after.get(new.id, ())
         args = new.args
         for name in new.after if plan.aliases else ():
@@ -250,8 +255,10 @@ def apply_submission(store: Store, plan: SubmissionPlan, lineage: Lineage | None
         store.now.seq += 1
         task = _new_record(store, new, args, after)
         task.lineage = lineage
-        if task.options is not None and task.options.group:
-            join(store, task)
+        if task.options is not None:
+            start_expiry(store, task, new.waited_ms)
+            if task.options.group:
+                join(store, task)
         failed_dependency = _begin(store, task, new.held, "submitted")
         if failed_dependency is not None:
             failing.append((task, failed_dependency))
@@ -287,7 +294,7 @@ def _new_record(store: Store, new: NewTask, args: bytes, after: tuple[TaskId, ..
         new.key,
         new.digest,
         min(store.scheduling_ms + new.delay_ms, MAX_MS) if new.delay_ms else new.not_before_ms,
-        new.deadline_ms,
+        _deadline_of(store, new) if new.deadline_in_ms else new.deadline_ms,
         new.timeout_ms,
         after,
         new.run_after_failure,
@@ -300,6 +307,10 @@ def _new_record(store: Store, new: NewTask, args: bytes, after: tuple[TaskId, ..
         options=new.options,
         runtime=TaskRuntime(delay_until_age=store.age + new.delay_ms) if new.delay_ms else None,
     )
+
+
+def _deadline_of(store: Store, new: NewTask) -> int:
+    return max(1, min(store.scheduling_ms + new.deadline_in_ms - new.waited_ms, MAX_MS))
 
 
 def _begin(store: Store, task: Task, held: bool, kind: str) -> Tombstone | None:

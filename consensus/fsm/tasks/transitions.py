@@ -140,6 +140,7 @@ def start(store: Store, task: Task, peer: str, incarnation: int) -> None:
         store.ready.charge(task)
     if task.options is not None:
         store.throttle_index.start(task, now.elapsed)
+        store.timers.stop_expiry(task)
     now.fence += 1
     overtaken = find_overtaken(store, task) if is_promotion_turn(now.fence) else None
     store.leave(task)

@@ -200,7 +200,7 @@ class ClientRecord:
         self.purged_keys: set[str] = set()
         """The idempotency keys of the tasks that a client tried to purge. A purge frees the key for a new task."""
         self.self_cancelling_keys: set[str] = set()
-        """Idempotency keys of tasks that a deadline may cancel without a client request."""
+        """Idempotency keys of tasks that a deadline or expiry may cancel without a client request."""
         self.purged: dict[TaskId, ObservedPurge] = {}
         """Tasks whose purge was acknowledged."""
         self.lease_grants: list[LeaseGrant] = []

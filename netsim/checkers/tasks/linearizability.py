@@ -1,6 +1,6 @@
 """Check that the clients' task operations are linearizable, separately for each idempotency key.
 
-Requests that were never answered are included. Purged tasks and tasks that their deadline may cancel are excluded,
+Requests that were never answered are included. Tasks that are purged or that a time limit may cancel are excluded,
 because the sequential specification has neither purges nor deadlines. Other checkers cover those tasks.
 """
 

@@ -264,6 +264,12 @@ def _build_template(service: HttpService, request: HttpRequest, body: ScheduleRe
         if getattr(task, field):
             fix = "use deadline_after" if field == "deadline" else "remove it"
             raise invalid_field(f"task.{field}", f"this field is not allowed in the task template of a schedule; {fix}")
+    if isinstance(task.expires, datetime):
+        raise invalid_field(
+            "task.expires", "the task template of a schedule cannot expire at a fixed time; use seconds"
+        )
+    if task.partition is not None and task.partition.compensate is not None:
+        raise invalid_field("task.partition.compensate", "the task template of a schedule cannot have a compensation")
     if task.namespace not in ("default", namespace):
         raise invalid_field(
             "task.namespace",
@@ -275,7 +281,7 @@ def _build_template(service: HttpService, request: HttpRequest, body: ScheduleRe
     deadline = PLACEHOLDER_DEADLINE if body.deadline_after else None
     task = msgspec.structs.replace(task, namespace=namespace, deadline=deadline, config=None)
     # The runs of a schedule do not belong to the trace of the request that created it.
-    context = msgspec.structs.replace(submission_context(service, request), trace="")
+    context = msgspec.structs.replace(submission_context(service, request), trace="", is_template=True)
     try:
         return build_task(task, TaskId(""), "", context, {})
     except ProblemError as problem:

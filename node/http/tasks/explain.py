@@ -166,6 +166,8 @@ def _explain_time_limits(task: Task, now: ClusterNow) -> Sequence[str]:
     if task.deadline_ms:
         action = task.options.at_deadline if task.options is not None else "nothing"
         sentences.append(f"its deadline is {format_time(task.deadline_ms)}{_AT_DEADLINE[action]}")
+    if task.runtime is not None and task.runtime.expires_at_ms:
+        sentences.append(f"it expires unless it starts before {format_time(task.runtime.expires_at_ms)}")
     due = task.runtime.total_due if task.runtime is not None else 0
     if due:
         sentences.append(f"its total timeout expires in {max(0, due - now.elapsed) / 1000:.1f} s")

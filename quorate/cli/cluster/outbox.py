@@ -9,7 +9,7 @@ from quorate.cli.common.arguments import submit_with_args
 from quorate.cli.common.connection import CliConnection, with_connection
 from quorate.cli.common.help import examples
 from quorate.cli.common.options import KEY, NAMESPACE
-from quorate.cli.common.task_options import DELAY, PARTITION, UNIQUE_KEY
+from quorate.cli.common.task_options import DELAY, EXPIRES, PARTITION, UNIQUE_KEY
 
 COLUMNS = ("number", "state", "accepted_at", "ids", "committed_ids", "offline_results", "reason")
 
@@ -29,6 +29,7 @@ def outbox() -> None:
 @KEY
 @UNIQUE_KEY
 @DELAY
+@EXPIRES
 @PARTITION
 @with_connection
 def put(connection: CliConnection, handler: str, args: tuple[str, ...], **fields: Any) -> None:

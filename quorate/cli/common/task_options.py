@@ -32,6 +32,16 @@ def _parse_partition(ctx: click.Context, param: click.Parameter, given: tuple[st
     return options or None
 
 
+def parse_time_or_seconds(_ctx: click.Context, _param: click.Parameter, given: str | None) -> float | str | None:
+    return float(given) if given is not None and given.replace(".", "", 1).isdecimal() else given
+
+
+EXPIRES = click.option(
+    "--expires",
+    metavar="SECONDS|TIME",
+    callback=parse_time_or_seconds,
+    help="Cancel the task if it has not started within this many seconds, or by this time.",
+)
 UNIQUE_KEY = click.option(
     "--unique-key",
     metavar="KEY",
@@ -72,6 +82,7 @@ TASK_OPTIONS = (
         metavar="SECONDS",
         help="Time limit from submission to completion, including retries.",
     ),
+    EXPIRES,
     click.option(
         "--at-deadline",
         type=click.Choice(["nothing", "cancel", "escalate"]),

@@ -12,7 +12,14 @@ from quorate.cli.common.filters import parse_labels
 from quorate.cli.common.help import examples
 from quorate.cli.common.options import KEY, with_options
 from quorate.cli.common.output import to_dict
-from quorate.cli.common.task_options import DELAY, PARTITION, TASK_OPTIONS, UNIQUE_KEY, parse_handler_call
+from quorate.cli.common.task_options import (
+    DELAY,
+    PARTITION,
+    TASK_OPTIONS,
+    UNIQUE_KEY,
+    parse_handler_call,
+    parse_time_or_seconds,
+)
 from quorate.cli.tasks.placement import parse_amounts, parse_constraint_options
 from quorate.cli.tasks.wait import WAIT_TIMEOUT, print_results, wait_for_tasks
 from quorate.client.protocol.tasks import new_key
@@ -51,7 +58,9 @@ def _parse_throttle(_ctx: click.Context, _param: click.Parameter, given: str | N
 )
 @click.option("--not-before", metavar="TIME", help="Earliest start time, such as 2026-11-20T18:00:00Z.")
 @DELAY
-@click.option("--deadline", metavar="TIME", help="Time by which the task should finish.")
+@click.option(
+    "--deadline", metavar="SECONDS|TIME", callback=parse_time_or_seconds, help="When the task should have finished."
+)
 @click.option("--retry-preset", type=click.Choice(["online", "on-premises"]), help="Use a predefined retry schedule.")
 @click.option("--retry-on", metavar="ERRORS", help="Retry only these errors, such as 'GatewayDown:503;Timeout'.")
 @click.option(

@@ -32,27 +32,19 @@ class HasId(Protocol):
     def id(self) -> str: ...
 
 
-class TaskOptions(TypedDict, total=False):
-    """Options for submitting a task. They override the handler's declared defaults.
+class SharedOptions(TypedDict, total=False):
+    """The task options that `@quorate.task` declares for every task of a handler, and that a call can also set.
+
+    A call adds to the declared `labels`, `requires`, `where`, `prefer` and `partition`, and replaces only the entries
+    that it names. It cannot replace a declared `throttle`. It overrides the other options.
 
     Every duration is a number of seconds or a `timedelta`.
 
     Attributes:
-        key: Idempotency key. Generated if omitted.
-        unique_key: While an unfinished task of the same handler has this key, return that task instead of creating
-            another. Unlike `key`, it is free again when the task finishes.
-        namespace: Namespace (tenant) of the task.
         queue: Queue within the namespace.
         priority: Priority from -100 to 100. Higher priorities run first.
-        deadline: Time by which the task should finish, with a time zone.
-        not_before: Earliest start time, with a time zone.
-        delay: Seconds or a `timedelta` to wait before the task may start. The cluster measures the delay from the time
-            at which it commits the task, so the submitter's clock does not matter.
-        at_deadline: Action to take when the deadline passes.
-        total_timeout: Seconds allowed for all attempts together.
-        timeout: Seconds allowed per attempt, or 0 for no limit.
-        held: Keep the task from running until `client.ready` is called.
-        after: Handles or IDs of the tasks that must finish first. Handles among the arguments are added to it.
+        timeout: Time allowed per attempt, or 0 for no limit. If omitted, the cluster's default applies.
+        total_timeout: Time allowed for all attempts together, including waiting.
         retry: Retry policy.
         on_failure: Handler to run if the task fails, such as `cleanup.request(order)`.
         labels: Labels for filtering.
@@ -60,27 +52,15 @@ class TaskOptions(TypedDict, total=False):
         where: Placement constraints that a peer must satisfy.
         prefer: Placement preferences.
         strategy: Name of the placement strategy.
-        throttle: Limit shared by all tasks with the same throttle key.
-        on_dependency_failure: Action to take if a task in `after` does not succeed.
+        throttle: Limits on concurrent attempts (`running`) and on the start rate (`starts` and `per`). The tasks of a
+            namespace share them if they have the same `key`, which defaults to the handler's name.
         partition: How the task behaves in a network partition.
-        compensate: Handler that undoes a step that a handler adds to its saga.
-        config: Name of a task config that supplies defaults.
-        allow_unknown_handler: Accept the task even if no peer has registered its handler.
     """
 
-    key: str
-    unique_key: str
-    namespace: str
     queue: str
     priority: int
-    deadline: datetime | str
-    not_before: datetime | str
-    delay: Duration
-    at_deadline: str
-    total_timeout: Duration
     timeout: Duration
-    held: bool
-    after: Sequence[HasId | str]
+    total_timeout: Duration
     retry: Retry | Mapping[str, Any]
     on_failure: Mapping[str, Any]
     labels: Mapping[str, str]
@@ -89,8 +69,42 @@ class TaskOptions(TypedDict, total=False):
     prefer: Mapping[str, Any]
     strategy: str
     throttle: Mapping[str, Any]
-    on_dependency_failure: str
     partition: Partition | Mapping[str, Any]
+
+
+class TaskOptions(SharedOptions, total=False):
+    """Options for submitting a task: those of `SharedOptions`, and the following.
+
+    Attributes:
+        key: Idempotency key. Generated if omitted.
+        unique_key: While an unfinished task of the same handler has this key, return that task instead of creating
+            another. Unlike `key`, it is free again when the task finishes.
+        namespace: Namespace (tenant) of the task.
+        deadline: Time by which the task should finish, with a time zone, or a duration from the submission.
+        not_before: Earliest start time, with a time zone.
+        delay: Time to wait before the task may start. The cluster measures the delay from the time at which it commits
+            the task, so the submitter's clock does not matter.
+        expires: Cancel the task if it has not started this long after its submission, or by this time.
+        at_deadline: Action to take when the deadline passes.
+        held: Keep the task from running until `client.ready` is called.
+        after: Handles or IDs of the tasks that must finish first. Handles among the arguments are added to it.
+        on_dependency_failure: Action to take if a task in `after` does not succeed.
+        compensate: Handler that undoes a step that a handler adds to its saga.
+        config: Name of a task config that supplies defaults.
+        allow_unknown_handler: Accept the task even if no peer has registered its handler.
+    """
+
+    key: str
+    unique_key: str
+    namespace: str
+    deadline: Duration | datetime | str
+    not_before: datetime | str
+    delay: Duration
+    expires: Duration | datetime | str
+    at_deadline: str
+    held: bool
+    after: Sequence[HasId | str]
+    on_dependency_failure: str
     compensate: Mapping[str, Any]
     config: str
     allow_unknown_handler: bool

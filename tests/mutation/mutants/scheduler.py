@@ -14,8 +14,17 @@ from quorate.consensus.fsm.store import capacity, fair_share, throttles, version
 from quorate.consensus.fsm.store.capacity import ResourceUsage
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.throttles import ThrottleIndex
-from quorate.consensus.fsm.store.timers import due_seq
-from quorate.consensus.fsm.tasks import deadlines, effects, eligibility, failures, leases, schedules, transitions
+from quorate.consensus.fsm.store.timers import TaskTimers, due_seq
+from quorate.consensus.fsm.tasks import (
+    claims,
+    deadlines,
+    effects,
+    eligibility,
+    failures,
+    leases,
+    schedules,
+    transitions,
+)
 from quorate.consensus.leader import clock
 from quorate.consensus.leader.clock import LeaderClock, SkewTracker
 from quorate.consensus.leader.cron import CronScheduler
@@ -207,6 +216,21 @@ def cancel_a_second_before_the_deadline(patch: Patcher) -> None:
         return False
 
     _replace_housekeeping_step(patch, deadlines.enforce_one_deadline, early)
+
+
+def start_expired_tasks(patch: Patcher) -> None:
+    """Grant a claim that is in the same log entry as the task's expiry."""
+    patch.setattr(claims, "has_expired", always(False))
+
+
+def expire_started_tasks(patch: Patcher) -> None:
+    """Let a task expire after its first attempt has started."""
+    patch.setattr(TaskTimers, "stop_expiry", always(None))
+
+
+def never_expire(patch: Patcher) -> None:
+    """Leave expired tasks in the queue."""
+    _replace_housekeeping_step(patch, deadlines.expire_one_task, always(False))
 
 
 def reset_total_timeout_on_retry(patch: Patcher) -> None:

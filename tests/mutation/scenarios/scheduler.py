@@ -56,6 +56,16 @@ def urgent_stream_meets_old_backlog() -> None:
     cluster.finish()
 
 
+def claims_race_with_expiry() -> None:
+    """Submit tasks that expire at about the time at which their claims reach the leader."""
+    cluster = ScenarioCluster(132)
+    leader = cluster.leader()
+    for expires_ms in range(1, 40):
+        cluster.submit(leader, [replace(cluster.new_task(leader), options=TaskOptions(expires_in_ms=expires_ms))])
+        cluster.run(0.1)
+    cluster.finish()
+
+
 def throttled_tasks_with_idle_workers() -> None:
     """Submit tasks that share a concurrency limit of one while every peer has free worker slots."""
     cluster = ScenarioCluster(122)

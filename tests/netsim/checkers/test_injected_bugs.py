@@ -418,6 +418,7 @@ INJECTED_BUGS = [
 ]
 
 DIRECTED = {
+    "expiry_enforced": "start_expired_tasks",
     "priority_order": "never_promote",
     "increasing_attempts": "lower_attempt_on_withdrawal",
     "waiters_woken": "keep_waiting_for_purged_task",

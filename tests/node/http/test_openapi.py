@@ -146,9 +146,9 @@ async def test_task_schema_matches_server_validation(site: Site) -> None:
     )
     assert schema["required"] == ["handler"]
     assert schema["additionalProperties"] is False
-    wrong: dict[str, Any] = {"string": 7, "integer": "x", "number": "x", "boolean": "x", "array": 7, "object": 7}
+    wrong: dict[str, Any] = {"string": True, "integer": "x", "number": "x", "boolean": "x", "array": 7, "object": 7}
     for name, described in schema["properties"].items():
-        choices = described.get("anyOf", [described])
+        choices = [inner for choice in described.get("anyOf", [described]) for inner in choice.get("anyOf", [choice])]
         kinds = {choice.get("type", "object") for choice in choices} | ({"string"} if "enum" in described else set())
         bad = next(value for kind, value in wrong.items() if kind in kinds)
         status, data = await site.post("/v1/tasks", {"handler": "shop.ship", name: bad})

@@ -8,8 +8,9 @@ from hypothesis import given
 from hypothesis import settings as of_hypothesis
 from hypothesis import strategies as st
 
+from quorate.consensus.fsm.records.sort_keys import effective_priority
 from quorate.consensus.fsm.resources import priority_recompute
-from quorate.consensus.fsm.resources.priority import Urgency, effective_priority, urgency_of
+from quorate.consensus.fsm.resources.priority import Urgency, urgency_of
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.protocol.commands import Cancel, SetPriority
 from quorate.scheduling.model.task import Task

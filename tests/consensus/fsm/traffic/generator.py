@@ -171,6 +171,8 @@ class Traffic:
         options = TaskOptions(
             at_deadline=rng.choice(("nothing", "cancel", "escalate")),
             total_timeout_ms=rng.choice((0, 700, 9_000)),
+            expires_in_ms=900 if self.last % 5 == 0 else 0,
+            expires_at_ms=self.log.wall_ms + 300 if self.last % 5 == 1 else 0,
             on_failure=failures.on_failure(rng),
             precomputed_recovery=failures.precomputed_recovery(rng),
             throttle=throttle(rng),

@@ -47,6 +47,7 @@ FULL: dict[str, Any] = {
     "labels": {"country": "Österreich"},
     "at_deadline": "escalate",
     "total_timeout": 864000.5,
+    "expires": "2037-01-02T03:04:05.000Z",
     "on_dependency_failure": "run",
     "requires": {"cpu": 1.5},
     "where": {"region": {"!=": "us"}},
@@ -98,7 +99,7 @@ async def test_every_task_field_is_stored_and_returned(site: Site) -> None:
         "on_dependency_failure",
     ):
         assert data[name] == FULL[name], name
-    for name in ("requires", "where", "prefer", "strategy"):
+    for name in ("requires", "where", "prefer", "strategy", "expires"):
         assert data[name] == FULL[name], name
     undo = {"handler": "shop.charge", "args": {"refund": {"$result": data["id"], "path": "id", "or": None}}}
     assert data["partition"] == FULL["partition"] | {"compensate": undo}

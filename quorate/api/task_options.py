@@ -1,0 +1,108 @@
+"""Convert the options of a task request that a handler can also declare. Peers and `@quorate.task` share this code."""
+
+from collections.abc import Mapping
+from typing import Any
+
+import msgspec
+
+from quorate.api.tasks import PartitionRequest, TaskRequest, ThrottleRequest
+from quorate.conversion.plain import parse_exact_number, round_numbers
+from quorate.conversion.requests import normalize_request
+from quorate.scheduling.model.islands import PartitionRule
+from quorate.scheduling.model.options import Constraint, HandlerCall, TaskOptions, Throttle
+from quorate.scheduling.model.schedules import MAX_DECLARED_ARGS_BYTES
+from quorate.scheduling.placement.constraints import InvalidConstraintError, parse_constraints
+from quorate.scheduling.placement.resources import InvalidAmountError, parse_amount
+
+_FIELD_TYPES = TaskRequest.__annotations__
+
+
+class InvalidOptionError(ValueError):
+    """A task option is invalid. `field` is its path, such as `throttle.per`."""
+
+    def __init__(self, field: str, problem: str) -> None:
+        super().__init__(problem)
+        self.field = field
+
+
+def parse_options(request: TaskRequest) -> dict[str, Any]:
+    """Return a request's placement, throttle and relative time limits as keyword arguments for `TaskOptions`."""
+    fields: dict[str, Any] = {}
+    if request.requires and (amounts := _parse_resources(request.requires)):
+        fields["requires"] = amounts
+    if request.where:
+        fields["where"] = _parse_constraint_field("where", request.where)
+    if request.prefer:
+        fields["prefer"] = _parse_constraint_field("prefer", request.prefer)
+    if request.strategy:
+        fields["strategy"] = request.strategy
+    if request.throttle is not None:
+        fields["throttle"] = _parse_throttle(request.throttle, request.handler)
+    if request.total_timeout:
+        fields["total_timeout_ms"] = max(1, round(request.total_timeout * 1000))
+    if isinstance(request.expires, int | float):
+        fields["expires_in_ms"] = round(request.expires * 1000)
+    return fields
+
+
+def parse_declared_options(
+    handler: str, given: Mapping[str, Any]
+) -> tuple[PartitionRule, TaskOptions | None, dict[str, str]]:
+    """Return the partition rule, the other options and the labels that a decorator declares."""
+    fields = {}
+    for name, value in given.items():
+        try:
+            encoded = msgspec.json.encode(normalize_request({name: value})[name], enc_hook=dict)
+            fields[name] = msgspec.json.Decoder(_FIELD_TYPES[name], float_hook=parse_exact_number).decode(encoded)
+        except msgspec.ValidationError as error:
+            problem, _, path = str(error).partition(" - at `$")
+            raise InvalidOptionError(name + path.rstrip("`"), problem) from None
+        except (TypeError, ValueError) as error:
+            raise InvalidOptionError(name, str(error)) from None
+    request = TaskRequest(handler=handler, **fields)
+    options = parse_options(request)
+    if (call := request.on_failure) is not None:
+        options["on_failure"] = HandlerCall(call.handler, msgspec.json.encode(call.args))
+        if len(options["on_failure"].args) > MAX_DECLARED_ARGS_BYTES:
+            raise InvalidOptionError("on_failure.args", f"expected at most {MAX_DECLARED_ARGS_BYTES:,} bytes as JSON")
+    partition = request.partition or PartitionRequest()
+    if partition.compensate is not None:
+        raise InvalidOptionError("partition.compensate", "a compensation undoes one call, so pass it to `.options()`")
+    rule = PartitionRule(partition.on_partition, partition.island, partition.on_conflict, partition.merge)
+    return rule, TaskOptions(**options) if options else None, dict(request.labels)
+
+
+def _parse_throttle(throttle: ThrottleRequest, handler: str) -> Throttle:
+    if throttle.running is None and throttle.starts is None:
+        raise InvalidOptionError(
+            "throttle",
+            "the throttle has no limit; set `running` to limit concurrency, or `starts` and `per` to limit the start "
+            "rate",
+        )
+    if (throttle.starts is None) != (throttle.per is None):
+        raise InvalidOptionError(
+            "throttle.per",
+            "a throttle's `starts` and `per` must be set together to allow `starts` task starts every `per` seconds",
+        )
+    per_ms = round((throttle.per or 0) * 1000)
+    return Throttle(throttle.key or handler, throttle.running or 0, throttle.starts or 0, per_ms)
+
+
+def _parse_resources(requested: Mapping[str, float | str]) -> dict[str, int]:
+    """Convert resource requests to exact thousandths of a unit, omitting zero amounts."""
+    amounts: dict[str, int] = {}
+    for name in sorted(requested):
+        try:
+            amount = parse_amount(name, requested[name])
+        except InvalidAmountError as error:
+            raise InvalidOptionError(f"requires.{name}", str(error)) from None
+        if amount:
+            amounts[name] = amount
+    return amounts
+
+
+def _parse_constraint_field(field: str, requested: Mapping[str, Any]) -> tuple[Constraint, ...]:
+    try:
+        return parse_constraints(round_numbers(requested))
+    except InvalidConstraintError as error:
+        raise InvalidOptionError(f"{field}.{error.field}" if error.field else field, error.message) from None
