@@ -53,6 +53,7 @@ nav:
   - How-to guides:
       - guide/index.md
       - Running tasks:
+          - guide/client.md
           - guide/types.md
           - guide/workers.md
           - guide/hooks.md
@@ -70,7 +71,6 @@ nav:
       - Web frameworks:
           - guide/django.md
           - guide/fastapi.md
-          - guide/client.md
       - Workflows:
           - guide/groups.md
           - guide/sagas.md

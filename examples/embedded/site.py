@@ -14,14 +14,11 @@ def evaluate(site: str, celsius: float) -> dict[str, object]:
 
 
 async def run_site(cluster_file: str, site: str) -> None:
-    async with (
-        quorate.Peer(cluster_file, site, handlers=[evaluate]) as peer,
-        quorate.AsyncClient([peer.url]) as client,
-    ):
+    async with quorate.Peer(cluster_file, site, handlers=[evaluate]):
         while True:
             celsius = 20.0 + time.time() % 80
             try:
-                handle = await client.submit(evaluate, site=site, celsius=celsius)
+                handle = await evaluate.asubmit(site=site, celsius=celsius)
                 print(f"{site}: {celsius:.1f} C -> {await handle.result(timeout=30)}", flush=True)
             except (quorate.QuorateError, TimeoutError) as error:
                 print(f"{site}: {celsius:.1f} C is not evaluated: {error}", flush=True)

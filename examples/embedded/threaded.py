@@ -11,11 +11,8 @@ def double(number: int) -> int:
 
 
 def main(cluster_file: str, site: str) -> None:
-    with (
-        quorate.Peer(cluster_file, site, handlers=[double]) as peer,
-        quorate.Client([peer.url]) as client,
-    ):
-        handles = [client.submit(double, number=number) for number in range(10)]
+    with quorate.Peer(cluster_file, site, handlers=[double]):
+        handles = [double.submit(number=number) for number in range(10)]
         print([handle.result(timeout=60) for handle in handles])
 
 

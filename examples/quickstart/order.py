@@ -2,8 +2,5 @@ from decimal import Decimal
 
 from shop import total
 
-import quorate
-
-with quorate.Client() as client:  # connects to ports 8101-8103 by default
-    handle = client.submit(total, price=Decimal("19.99"), quantity=3)
-    print(repr(handle.result(timeout=30)))
+handle = total.submit(price=Decimal("19.99"), quantity=3)  # connects to ports 8101-8103 by default
+print(repr(handle.result(timeout=30)))

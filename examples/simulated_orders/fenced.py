@@ -33,5 +33,5 @@ def ship(order: str) -> None:
 def place(order: str, cents: int) -> None:
     """Submit the order's charge, reservation and shipping tasks. They are created only if this task succeeds."""
     charged = charge.submit(order, cents)
-    reserved = quorate.current().submit(reserve.options(after=[charged]), order)
-    quorate.current().submit(ship.options(after=[reserved]), order)
+    reserved = reserve.options(after=[charged]).submit(order)
+    ship.options(after=[reserved]).submit(order)

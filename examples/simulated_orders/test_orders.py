@@ -28,7 +28,7 @@ def orders(request: pytest.FixtureRequest, cluster: Cluster) -> ModuleType:
 def test_every_order_is_charged_reserved_and_shipped_once(cluster: Cluster, orders: ModuleType) -> None:
     cluster.latency = (0.2, 2.0)  # External calls take 0.2 to 2 seconds.
     for order in ORDERS:
-        cluster.options(key=order).submit(orders.place, order, 999)
+        orders.place.options(key=order).submit(order, 999)
     cluster.chaos(20)
     cluster.run(20)
     cluster.heal()
@@ -41,6 +41,6 @@ def test_every_order_is_charged_reserved_and_shipped_once(cluster: Cluster, orde
 
 def test_a_frozen_peer_does_not_charge_twice(cluster: Cluster, orders: ModuleType) -> None:
     cluster.when("bank.read", lambda effect: cluster.freeze(effect.peer, for_s=20))
-    cluster.options(key="o-1").submit(orders.place, "o-1", 999)
+    orders.place.options(key="o-1").submit("o-1", 999)
     cluster.run(30)
     assert len(cluster.effects("bank.add", key="o-1")) == 1

@@ -86,6 +86,14 @@ def test_handles_inside_annotated_values_are_converted(cluster: Cluster) -> None
     assert cluster.run(typed, {"$result": Decimal(1), "b": two}) == "{'$result': Decimal('1'), 'b': Decimal('2')}"
 
 
+def test_annotated_result_keeps_its_type_in_an_unannotated_tuple_or_mapping(cluster: Cluster) -> None:
+    one = price.submit("1.10")
+    assert same.submit((one, {1: one.output, "$result": "x"})).result() == (
+        Decimal("1.10"),
+        {1: Decimal("1.10"), "$result": "x"},
+    )
+
+
 def test_staged_handle_is_an_argument(cluster: Cluster) -> None:
     data = {"$result": "x"}
     assert [cluster.task(task).result() for task in cluster.run(stage, data)] == [[1, data], {"n": 1, "data": data}]
