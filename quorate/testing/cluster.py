@@ -37,6 +37,7 @@ from quorate.netsim.world.workers import SLOTS, WorkObserver
 from quorate.netsim.world.world import AttemptCallback, World
 from quorate.node.handlers import builtin
 from quorate.node.handlers.registry import Definition, HandlerRegistry
+from quorate.node.handlers.threads import track_handler_threads
 from quorate.node.http.serialization import encode
 from quorate.node.http.task_info import render_task
 from quorate.node.security.authorization import UNRESTRICTED, Caller
@@ -94,6 +95,7 @@ class Cluster(SimulatedClient):
         if not 1 <= peers <= MAX_PEERS:
             raise ValueError(f"peers: got {peers}, expected 1 to {MAX_PEERS}")
         configure_embedded_logging()
+        track_handler_threads()
         self.seed = seed
         self.random = random.Random(f"{seed} test")
         """A seeded random number generator for tests and handlers."""

@@ -1,10 +1,13 @@
 """Tests for `f.submit` with the `cluster` fixture."""
 
+from concurrent.futures import ThreadPoolExecutor
+
 import pytest
 
 import quorate
 from quorate.client import default
 from quorate.client.aio import as_completed
+from quorate.context import NoContextError
 from quorate.testing import Cluster
 
 
@@ -19,6 +22,8 @@ def misuse() -> int:
     for use in (handle.result, handle.cancel, handle.info, lambda: handle.state, lambda: quorate.gather([handle])):
         with pytest.raises(RuntimeError, match="only after this handler returns"):
             use()
+    with ThreadPoolExecutor() as pool, pytest.raises(NoContextError):
+        pool.submit(double.submit, 2).result()
     return len(quorate.current().staged)
 
 
