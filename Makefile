@@ -1,10 +1,12 @@
-# Every target runs from .venv and creates it if necessary.
+# Every target runs from .venv, and first installs the packages that it needs there.
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
 .PHONY: help venv upgrade check test test-slow docs docs-serve bench bench-rivals demo explore shops up soak fuzz mutants mutate-raft stock formats clean
 
 BIN := .venv/bin
 RIVALS := build/rivals
+RUNTIME_ENV := .venv/.installed-runtime
+TEST_ENV := .venv/.installed-test
 SOAK_S ?= 600
 FUZZ_S ?= 60
 FUZZ_TARGETS ?= frames commands wal snapshot backup
@@ -19,15 +21,18 @@ export PYTHONDONTWRITEBYTECODE :=
 help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' Makefile | expand -t 20
 
-venv: .venv/.installed ## create .venv and install Quorate (PYTHON=... selects the interpreter)
+venv: .venv/.installed ## install the full development environment (PYTHON=... selects the interpreter)
 
 .venv/.installed: pyproject.toml .ci/venv .ci/constraints.txt
 	@PYTHON="$(PYTHON)" .ci/venv
 
+$(RUNTIME_ENV) $(TEST_ENV): .venv/.installed-%: pyproject.toml .ci/venv .ci/constraints.txt
+	@PYTHON="$(PYTHON)" .ci/venv $*
+
 upgrade: ## recreate .venv with the newest allowed versions and pin them
 	@PYTHON="$(PYTHON)" .ci/pin
 
-check: venv ## run lint, type checks and import contracts
+check: $(TEST_ENV) ## run lint, type checks and import contracts
 	@$(BIN)/ruff check --quiet .
 	@$(BIN)/ruff format --check --quiet .
 	@$(BIN)/lint-imports --no-logo & layers=$$!; $(BIN)/mypy --no-error-summary; types=$$?; wait $$layers && exit $$types
@@ -57,16 +62,16 @@ $(RIVALS)/.installed: .venv/.installed bench/rivals/requirements.txt
 	@$(RIVALS)/bin/python -m pip install --quiet --disable-pip-version-check --requirement bench/rivals/requirements.txt
 	@touch $@
 
-demo: venv ## process 5,000 orders while peers fail, then audit the results
+demo: $(RUNTIME_ENV) ## process 5,000 orders while peers fail, then audit the results
 	@$(BIN)/python -m examples.orders
 
-explore: venv ## run the demo's cluster under a light load until Ctrl-C, to explore the dashboard
+explore: $(RUNTIME_ENV) ## run the demo's cluster under a light load until Ctrl-C, to explore the dashboard
 	@$(BIN)/python -m examples.orders --explore
 
-shops: venv ## run two shops and a head office as three shards, cut the WAN and check the orders
+shops: $(RUNTIME_ENV) ## run two shops and a head office as three shards, cut the WAN and check the orders
 	@$(BIN)/python -m examples.shops
 
-up: venv ## start the three peers of cluster.example.yaml on this machine
+up: $(RUNTIME_ENV) ## start the three peers of cluster.example.yaml on this machine
 	@$(BIN)/quorate up cluster.example.yaml
 
 soak: venv ## simulate new seeds, then repeat all tests with random examples, for SOAK_S seconds each

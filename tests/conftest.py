@@ -7,6 +7,8 @@ serially, so that clusters do not compete for CPU.
 import resource
 import signal
 import sys
+from importlib.util import find_spec
+from pathlib import Path
 
 import pytest
 import structlog
@@ -43,8 +45,34 @@ structlog.configure(logger_factory=lambda *_: structlog.PrintLogger(sys.stderr))
 STARTS_PEERS = {"LiveCluster", "demo_command", "write_cluster"}
 """A test module starts real peers if it defines or imports one of these names."""
 
+TESTS = Path(__file__).parent
+NEEDS_PACKAGE = {
+    TESTS / "browser": "playwright",
+    TESTS / "live/test_django.py": "psycopg",
+    TESTS / "live/test_tooz.py": "testtools",
+}
+"""Slow tests that cannot be imported without a package that `make test` does not install."""
+
+
+def _list_uncollectable(config: pytest.Config) -> list[Path]:
+    if config.option.markexpr.startswith("slow"):
+        return []  # The slow tier must fail if a package is missing.
+    return [path for path, package in NEEDS_PACKAGE.items() if find_spec(package) is None]
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    return (collection_path in NEEDS_PACKAGE and collection_path in _list_uncollectable(config)) or None
+
+
+def pytest_report_header(config: pytest.Config) -> list[str]:
+    paths = [str(path.relative_to(config.rootpath)) for path in _list_uncollectable(config)]
+    return [f"slow tests that need `make venv` and are not collected: {', '.join(paths)}"] if paths else []
+
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    for item in items:
+        if (item.path in NEEDS_PACKAGE or item.path.parent in NEEDS_PACKAGE) and not item.get_closest_marker("slow"):
+            raise pytest.UsageError(f"{item.nodeid} would run in neither tier; mark it as slow")
     if not hasattr(config, "workerinput"):  # not running under xdist
         return
     live: list[pytest.Item] = []

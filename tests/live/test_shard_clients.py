@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from tooz import coordination
 
 from quorate import AsyncClient, Client, Executor
 from quorate.cli import main
@@ -155,7 +156,6 @@ def test_lock_uses_a_new_session_if_the_map_is_outdated(cluster: ShardedCluster)
 
 
 def test_tooz_driver_holds_locks_in_the_shard_of_its_namespace(cluster: ShardedCluster) -> None:
-    coordination = pytest.importorskip("tooz.coordination")
     url = f"quorate://127.0.0.1:{cluster.http_port['a']}?namespace=north"
     first, second = (coordination.get_coordinator(url, name) for name in (b"one", b"two"))
     first.start()

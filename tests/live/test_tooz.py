@@ -39,7 +39,7 @@ SUITES = (test_coordination.TestAPI, test_partitioner.TestPartitioner)
 TESTS = [(suite, name) for suite in SUITES for name in unittest.TestLoader().getTestCaseNames(suite)]
 
 # The upstream tests do not stop all of their coordinators.
-pytestmark = pytest.mark.filterwarnings("default")
+pytestmark = [pytest.mark.filterwarnings("default"), pytest.mark.slow]
 
 
 @pytest.fixture
