@@ -49,10 +49,8 @@ def normalize_request(request: Mapping[str, Any], *, is_group_member: bool = Fal
     changed = convert_durations(request)
     if after := request.get("after"):
         changed["after"] = [getattr(name, "id", name) for name in after]
-    if isinstance(retry := request.get("retry"), msgspec.Struct):
-        changed["retry"] = msgspec.to_builtins(retry)
-    elif isinstance(retry, Mapping) and isinstance(retry.get("schedule"), list | tuple):
-        changed["retry"] = {**retry, "schedule": [to_seconds(delay) for delay in retry["schedule"]]}
+    if "retry" in request:
+        changed["retry"] = normalize_retry(request["retry"])
     if isinstance(throttle := request.get("throttle"), Mapping):
         changed["throttle"] = convert_durations(throttle)
     if isinstance(on_failure := request.get("on_failure"), Mapping):
@@ -66,6 +64,15 @@ def normalize_request(request: Mapping[str, Any], *, is_group_member: bool = Fal
     if "partition" in request:
         changed["partition"] = _normalize_partition(request["partition"])
     return changed
+
+
+def normalize_retry(retry: object) -> object:
+    """Convert a `Retry`, or a mapping with its fields, to the JSON form of a retry policy."""
+    if isinstance(retry, msgspec.Struct):
+        return msgspec.to_builtins(retry)
+    if isinstance(retry, Mapping) and isinstance(retry.get("schedule"), list | tuple):
+        return {**retry, "schedule": [to_seconds(delay) for delay in retry["schedule"]]}
+    return retry
 
 
 def _normalize_partition(partition: object) -> object:

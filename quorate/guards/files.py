@@ -8,6 +8,7 @@ import os
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from datetime import timedelta
 from pathlib import Path
 
 from quorate.guards.fence import FenceRejectedError, require_fence
@@ -20,7 +21,7 @@ DIGITS = 20
 
 
 @contextmanager
-def fenced(path: str | os.PathLike[str], fence: int | None, wait: float = WAIT_S) -> Iterator[None]:
+def fenced(path: str | os.PathLike[str], fence: int | None, wait: float | timedelta = WAIT_S) -> Iterator[None]:
     """Check a fencing token, and exclude other guarded writers for the duration of the `with` block.
 
     Args:
@@ -39,7 +40,7 @@ def fenced(path: str | os.PathLike[str], fence: int | None, wait: float = WAIT_S
     fence_path = Path(f"{os.fspath(path)}.fence")
     descriptor = os.open(fence_path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o666)
     try:
-        _lock(descriptor, fence_path, wait)
+        _lock(descriptor, fence_path, wait.total_seconds() if isinstance(wait, timedelta) else wait)
         highest = _read_highest(descriptor, fence_path)
         if number < highest:
             raise FenceRejectedError(os.fspath(path), number, highest)
@@ -51,7 +52,7 @@ def fenced(path: str | os.PathLike[str], fence: int | None, wait: float = WAIT_S
         os.close(descriptor)
 
 
-def replace(path: str | os.PathLike[str], data: bytes, fence: int | None, wait: float = WAIT_S) -> None:
+def replace(path: str | os.PathLike[str], data: bytes, fence: int | None, wait: float | timedelta = WAIT_S) -> None:
     """Check a fencing token, then replace a file atomically and durably.
 
     Args:

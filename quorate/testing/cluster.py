@@ -25,7 +25,7 @@ from quorate.client.sync import Client
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import PeerDescriptor
 from quorate.consensus.protocol.ports import WorkerPort
-from quorate.conversion.durations import to_seconds
+from quorate.conversion.durations import Duration, to_seconds
 from quorate.errors import ConnectError, NotFoundError
 from quorate.netsim.scenario.scenario import MAX_PEERS, Conditions
 from quorate.netsim.scenario.scenario import Fault as FaultData
@@ -252,7 +252,8 @@ class Cluster(SimulatedClient):
         return self._driver.wait_limit_s
 
     @wait_limit.setter
-    def wait_limit(self, seconds: float) -> None:
+    def wait_limit(self, seconds: Duration) -> None:
+        seconds = to_seconds(seconds)
         if not MIN_WAIT_LIMIT_S <= seconds < math.inf:
             raise ValueError(f"wait_limit: got {seconds!r}, expected at least {MIN_WAIT_LIMIT_S:g} virtual seconds")
         self._driver.set_wait_limit(seconds)
@@ -345,7 +346,7 @@ class Cluster(SimulatedClient):
             raise LookupError("there is no leader; wait for an election with cluster.run(2)")
         return leader.id
 
-    def partition(self, *peers: str, for_s: float | None = None) -> InjectedFault:
+    def partition(self, *peers: str, for_s: Duration | None = None) -> InjectedFault:
         """Disconnect peers from the rest of the cluster. Their handlers can still reach external systems.
 
         Args:
@@ -357,7 +358,7 @@ class Cluster(SimulatedClient):
         """
         return self._inject("partition", peers, for_s)
 
-    def freeze(self, *peers: str, for_s: float | None = None) -> InjectedFault:
+    def freeze(self, *peers: str, for_s: Duration | None = None) -> InjectedFault:
         """Suspend peers and their handlers, as SIGSTOP does.
 
         Args:
@@ -369,7 +370,7 @@ class Cluster(SimulatedClient):
         """
         return self._inject("freeze", peers, for_s)
 
-    def kill(self, *peers: str, for_s: float | None = None) -> InjectedFault:
+    def kill(self, *peers: str, for_s: Duration | None = None) -> InjectedFault:
         """Crash peers, as `kill -9` does. `PeerDied` is raised inside their running handlers.
 
         Args:
@@ -381,7 +382,7 @@ class Cluster(SimulatedClient):
         """
         return self._inject("kill", peers, for_s)
 
-    def lose_power(self, *peers: str, for_s: float | None = None) -> InjectedFault:
+    def lose_power(self, *peers: str, for_s: Duration | None = None) -> InjectedFault:
         """Crash peers and discard a random subset of their unflushed disk sectors.
 
         Args:
@@ -394,7 +395,7 @@ class Cluster(SimulatedClient):
         return self._inject("power", peers, for_s)
 
     def fault(
-        self, kind: str, *peers: str, for_s: float | None = None, amount: float | str | None = None
+        self, kind: str, *peers: str, for_s: Duration | None = None, amount: Duration | str | None = None
     ) -> InjectedFault:
         """Inject any kind of fault that the simulator supports.
 
@@ -442,7 +443,7 @@ class Cluster(SimulatedClient):
         self._world.heal_everything()
         self._reap_workers()
 
-    def chaos(self, seconds: float, *, kinds: Sequence[str] = DEFAULT_KINDS) -> None:
+    def chaos(self, seconds: Duration, *, kinds: Sequence[str] = DEFAULT_KINDS) -> None:
         """Inject random temporary faults in the background. This call returns immediately.
 
         Args:
@@ -452,12 +453,13 @@ class Cluster(SimulatedClient):
         self._external.require_test_thread("chaos")
         self._ensure_started()
         self._check_kinds(kinds)
-        self._chaos.append(ChaosInjector(self._world, self._external, seconds, kinds))
+        self._chaos.append(ChaosInjector(self._world, self._external, to_seconds(seconds), kinds))
 
     def _inject(
-        self, kind: str, peers: Sequence[str], for_s: float | None, amount: float | str | None = None
+        self, kind: str, peers: Sequence[str], for_s: Duration | None, amount: Duration | str | None = None
     ) -> InjectedFault:
         self._check_kinds((kind,))
+        for_s, amount = to_seconds(for_s), amount if isinstance(amount, str) else to_seconds(amount)
         if expected := FAULT_KINDS[kind].check_amount(amount):
             raise ValueError(f"amount of {kind}: got {amount!r}, expected {expected}")
         self._external.require_test_thread(kind)
@@ -580,13 +582,13 @@ class Cluster(SimulatedClient):
         return self._external.latency_s
 
     @latency.setter
-    def latency(self, bounds: tuple[float, float]) -> None:
-        low, high = bounds
+    def latency(self, bounds: tuple[Duration, Duration]) -> None:
+        low, high = to_seconds(bounds[0]), to_seconds(bounds[1])
         if not 0 <= low <= high:
             raise ValueError(f"latency: got {bounds!r}, expected (min, max) in virtual seconds")
-        self._external.latency_s = bounds
+        self._external.latency_s = low, high
 
-    def check(self, timeout: float = DEFAULT_TIMEOUT_S) -> None:
+    def check(self, timeout: Duration = DEFAULT_TIMEOUT_S) -> None:
         """Heal all faults, wait for the replicas to converge, and verify the cluster's guarantees.
 
         Args:
@@ -597,7 +599,7 @@ class Cluster(SimulatedClient):
         """
         if self._is_started:
             self.heal()
-            self._guarantees.settle(timeout)
+            self._guarantees.settle(to_seconds(timeout))
             self._reap_workers()
             self._guarantees.check()
 

@@ -7,6 +7,8 @@ from quorate.api import namespaces as namespaces_api
 from quorate.api.namespaces import NamespaceInfo
 from quorate.client.core import AsyncResource
 from quorate.client.transport.streams import AsyncStream
+from quorate.conversion.requests import normalize_retry
+from quorate.scheduling.model.task import Retry
 
 
 class NamespaceSettings(TypedDict, total=False):
@@ -30,7 +32,7 @@ class NamespaceSettings(TypedDict, total=False):
     burst: int | None
     closed: bool
     queues: Mapping[str, int]
-    retry: Mapping[str, Any] | None
+    retry: Retry | Mapping[str, Any] | None
 
 
 class AsyncNamespaces(AsyncResource):
@@ -57,7 +59,8 @@ class AsyncNamespaces(AsyncResource):
         Returns:
             The new settings and the current usage.
         """
-        return await self._transport.call(namespaces_api.PUT, name, body=settings)
+        body = {**settings, "retry": normalize_retry(settings.get("retry"))}
+        return await self._transport.call(namespaces_api.PUT, name, body=body)
 
     async def reset(self, name: str) -> None:
         """Reset a namespace to weight 1 and no quotas. Its tasks are not affected.

@@ -35,6 +35,7 @@ from quorate.contrib.django.api import (
     task_backends,
 )
 from quorate.conversion.arguments import join_arguments
+from quorate.conversion.durations import convert_durations
 from quorate.conversion.requests import encode_untyped_arguments
 from quorate.conversion.untyped import decode_untyped
 from quorate.errors import NotFoundError
@@ -176,7 +177,7 @@ class QuorateBackend(BaseTaskBackend):
     def _parse_options(self) -> BackendOptions:
         options = {name: str(value) if isinstance(value, PurePath) else value for name, value in self.options.items()}
         try:
-            return msgspec.convert(options, BackendOptions)
+            return msgspec.convert(convert_durations(options), BackendOptions)
         except msgspec.ValidationError as error:
             names = ", ".join(BackendOptions.__struct_encode_fields__)
             raise ImproperlyConfigured(
