@@ -5,6 +5,8 @@ The model follows the specification directly. If it disagrees with the state mac
 
 from dataclasses import dataclass, field
 
+from quorate.scheduling.policy.priority import is_promotion_turn
+
 LIVE = ("held", "scheduled", "blocked", "ready", "running")
 GRACE_MS = 5_000
 
@@ -28,6 +30,7 @@ class ModelTask:
     due: int = 0
     by_elapsed: bool = False
     ready_ms: int = 0
+    promoted: bool = False
     inherited_priority: int = -100
     """Highest priority among the task's direct and indirect dependents."""
 
@@ -113,7 +116,8 @@ class Model:
         elif task.not_before_ms > self.wall_ms:
             task.state, task.due, task.by_elapsed = "scheduled", task.not_before_ms, False
         else:
-            task.state, task.ready_ms = "ready", self.wall_ms
+            task.state, task.ready_ms = "ready", self.elapsed
+            task.promoted = False
 
     def may_claim(self, number: int, attempt: int, peer: str) -> bool:
         task = self.tasks.get(number)
@@ -129,6 +133,15 @@ class Model:
         self.fence += 1
         task.state, task.peer, task.fence, task.attempt = "running", peer, self.fence, task.attempt + 1
         task.due = self.elapsed + task.timeout_ms + GRACE_MS
+        if is_promotion_turn(self.fence) and not task.promoted:
+            self.promote_oldest_below(task)
+
+    def promote_oldest_below(self, started: ModelTask) -> None:
+        ready = [task for task in self.tasks.values() if task.state == "ready"]
+        lower = [task for task in ready if self.sort_key(task)[0] > self.sort_key(started)[0]]
+        oldest = min(lower, key=lambda task: self.sort_key(task)[1:], default=None)
+        if oldest is not None and self.sort_key(oldest)[1] < self.elapsed - 5_000:
+            oldest.promoted = sum(task.promoted for task in ready) < 8
 
     def fail(self, task: ModelTask, delay_ms: int) -> None:
         task.failures += 1
@@ -174,7 +187,8 @@ class Model:
         for task in self.tasks.values():
             now = self.elapsed if task.by_elapsed else self.wall_ms
             if task.state == "scheduled" and task.due <= now:
-                task.state, task.ready_ms = "ready", self.wall_ms
+                task.state, task.ready_ms = "ready", self.elapsed
+                task.promoted = False
         self.recompute_priorities()
 
     def recompute_priorities(self) -> None:
@@ -220,7 +234,8 @@ class Model:
 
     def ready_in_order(self) -> list[int]:
         ready = [task for task in self.tasks.values() if task.state == "ready"]
-        return [t.number for t in sorted(ready, key=lambda t: (t.ready_ms - self.priority_offset_ms(t), t.number))]
+        return [task.number for task in sorted(ready, key=self.sort_key)]
 
-    def priority_offset_ms(self, task: ModelTask) -> int:
-        return max(task.priority, task.inherited_priority) * 10_000 - min(task.failures, 30) * 1_000
+    def sort_key(self, task: ModelTask) -> tuple[int, int, int]:
+        priority = 101 if task.promoted else max(task.priority, task.inherited_priority)
+        return -priority, task.ready_ms + min(task.failures, 30) * 1_000, task.number

@@ -51,7 +51,7 @@ def test_ready_tasks_of_different_handlers_are_returned_in_one_priority_order(
     for number, (priority, handler, gap_ms) in enumerate(requests, start=1):
         log.wait(gap_ms)
         log.submit(new(number, priority=priority, handler=handler))
-        keys.append((log.wall_ms - priority * 10_000, number, handler))
+        keys.append((-priority, number, handler))
     for handlers in (("g",), ("i", "g"), ("g", "h", "i", "g")):
         expected = [id_of(number) for _, number, handler in sorted(keys) if handler in handlers]
         assert [task.id for task in log.machine.ready_head(handlers, 100)] == expected

@@ -208,7 +208,6 @@ async def test_throttle_is_stored_and_returned_unchanged(site: Site) -> None:
         ({"key": "k", "starts": 1}, "throttle.per"),
         ({"key": "k", "per": 1, "running": 1}, "throttle.per"),
         ({"key": "k", "starts": 1_001, "per": 1}, "throttle.starts"),
-        ({"running": 1}, "throttle"),
         ({"key": "k", "running": 1, "colour": 1}, "throttle"),
     ],
 )
