@@ -1,4 +1,4 @@
-"""Tests for handles as arguments, for data that resembles a reference, and for empty batches."""
+"""Tests for handles as arguments, for data that resembles a reference, and for the limits of batches."""
 
 import json
 from collections.abc import Callable
@@ -144,3 +144,11 @@ def test_output_cannot_be_used_as_a_value(cluster: Cluster) -> None:
 def test_empty_batches_succeed(cluster: Cluster) -> None:
     assert cluster.submit_many([]) == quorate.gather([], 1) == list(quorate.as_completed([], 1)) == []
     assert list(cluster.map(same, [])) == list(quorate.Executor(cluster).map(same, [])) == []
+
+
+@pytest.mark.parametrize(("size", "accepted"), [(1_000, 0), (200_000, 22)])
+def test_batch_is_atomic_unless_it_exceeds_the_size_of_a_request(cluster: Cluster, size: int, accepted: int) -> None:
+    tasks = [same.options(held=True).request("x" * size)] * 22
+    with pytest.raises(quorate.RequestRejectedError, match="unknown"):
+        cluster.submit_many([*tasks, {"handler": "unknown.handler"}])
+    assert len(list(cluster.tasks())) == accepted
