@@ -12,7 +12,7 @@ import time
 from quorate.node.handlers.registry import HandlerSources
 from quorate.node.workers.ipc import WorkerSettings
 from quorate.node.workers.pool import WorkerPool
-from quorate.scheduling.model.task import Attempt, AttemptOutcome, TaskId
+from quorate.scheduling.model.task import Attempt, TaskId
 
 IN_FLIGHT = (1, 16, 64, 256)
 
@@ -29,7 +29,7 @@ async def measure(tasks: int, in_flight: int) -> tuple[float, float]:
         name = TaskId(f"{started:026d}")
         pool.start(Attempt(name, "builtin.noop", b"{}", 1, 1, 300_000, 0, {}, "default", "default", "", {}, ""))
 
-    def on_done(_task: TaskId, _fence: int, _outcome: AttemptOutcome) -> None:
+    def on_done(_task: TaskId, _fence: int, _outcome: object) -> None:
         nonlocal ended
         ended += 1
         if started < tasks:

@@ -35,7 +35,7 @@ from quorate.consensus.replica.settings import PeerSettings
 from quorate.consensus.status import PeerStatus, status_of
 from quorate.scheduling.cron.declared import define_schedules
 from quorate.scheduling.model import hlc
-from quorate.scheduling.model.task import TERMINAL_STATES, AttemptOutcome, NewTask, Task, TaskId
+from quorate.scheduling.model.task import TERMINAL_STATES, AttemptOutcome, NewTask, Stopping, Task, TaskId
 
 NEVER = float("inf")
 MAX_ROUNDS = 4
@@ -258,8 +258,10 @@ class Peer:
     def on_flushed(self, ticket: int) -> None:
         self.raft.flushed(ticket)
 
-    def on_work_done(self, task: TaskId, fence: int, outcome: AttemptOutcome) -> None:
-        if fence == NO_FENCE:
+    def on_work_done(self, task: TaskId, fence: int, outcome: AttemptOutcome | Stopping) -> None:
+        if isinstance(outcome, Stopping):
+            self.execution.attempts.on_stopping(task, fence, outcome)
+        elif fence == NO_FENCE:
             self.islands.island.on_work_done(task, fence, outcome)
         else:
             self.execution.attempts.on_work_done(task, fence, outcome)

@@ -50,6 +50,9 @@ class Peer:
         processes: Run handlers in worker processes, as `quorate peer` does. They must then be defined at the top level
             of an importable module. By default, handlers run in threads of this process and share its memory, so a
             handler that crashes or holds the GIL also stops the application and the peer.
+        interrupt: Raise `quorate.Interrupted` in a synchronous handler that runs in this process when its attempt times
+            out or is cancelled. The exception can leave a library that the application shares in an inconsistent state.
+            Handlers in worker processes are always interrupted.
         bootstrap: Form a new cluster without waiting for every listed peer.
         shared: Let several processes on this machine, such as the workers of a web server, start the same peer. One of
             them hosts it. In the others, `start` returns immediately, and one takes over when the host stops or dies.
@@ -72,6 +75,7 @@ class Peer:
         handlers: Iterable[Definition] = (),
         *,
         processes: bool = False,
+        interrupt: bool = False,
         bootstrap: bool = False,
         shared: bool = False,
     ) -> None:
@@ -81,6 +85,7 @@ class Peer:
         self.id = peer_id
         self._handlers = tuple(handlers)
         self._processes = processes
+        self._interrupt = interrupt
         self._bootstrap = bootstrap
         self._shared = shared
         self._host_lock: DirectoryLock | None = None
@@ -129,7 +134,14 @@ class Peer:
         EMBEDDED_PEERS.append(self._default)
 
     async def _start_node(self) -> None:
-        node = Node(self.config, self.id, self._handlers, in_process=not self._processes, bootstrap=self._bootstrap)
+        node = Node(
+            self.config,
+            self.id,
+            self._handlers,
+            in_process=not self._processes,
+            interrupt=self._interrupt,
+            bootstrap=self._bootstrap,
+        )
         await node.start()
         self._node = node
 

@@ -76,7 +76,7 @@ from quorate.scheduling.model import ulid
 from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.handler import Handler, HandlerDefinition
 from quorate.scheduling.model.hlc import format_rfc3339
-from quorate.scheduling.model.task import AttemptOutcome, Task, TaskError, TaskId
+from quorate.scheduling.model.task import AttemptOutcome, Stopping, Task, TaskError, TaskId
 
 log = structlog.get_logger("quorate.peer")
 
@@ -129,6 +129,7 @@ class Node:
         handlers: Sequence[Definition] = (),
         *,
         in_process: bool = False,
+        interrupt: bool = False,
         logging: LogSettings = DEFAULT_LOGGING,
         bootstrap: bool = False,
     ) -> None:
@@ -154,7 +155,9 @@ class Node:
         self._open_storage = resolve_storage(config, plugins.load(plugins.STORAGES))
         self.pool = _create_pool(
             config,
-            worker_settings(config, peer_id, self.host, logging),
+            msgspec.structs.replace(
+                worker_settings(config, peer_id, self.host, logging), interrupt_in_process=interrupt
+            ),
             handlers,
             self._on_work_done,
             in_process=in_process,
@@ -412,7 +415,7 @@ class Node:
         self.peer.on_disconnected(peer)
         self.driver.wake()
 
-    def _on_work_done(self, task: TaskId, fence: int, outcome: AttemptOutcome) -> None:
+    def _on_work_done(self, task: TaskId, fence: int, outcome: AttemptOutcome | Stopping) -> None:
         self.peer.on_work_done(task, fence, outcome)
         self.driver.wake()
 

@@ -34,6 +34,11 @@ class UsageMetrics(Collector):
         for reason, count in self._workers.restarts.items():
             restarts.add_metric([reason], count)
         yield restarts
+        yield GaugeMetricFamily(
+            "quorate_workers_draining",
+            "Shared workers that are replaced after their attempts because a handler was interrupted or is stuck",
+            value=self._workers.draining,
+        )
         yield CounterMetricFamily(
             "quorate_log_lines_dropped",
             "Lines of this peer and its workers that were dropped because the log collector had stalled or gone away",

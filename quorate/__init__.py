@@ -33,7 +33,7 @@ from quorate.scheduling.model.hooks import (
     submit_middleware,
 )
 from quorate.scheduling.model.islands import Partition
-from quorate.scheduling.model.outcomes import Fail, RetryAfter, Snooze
+from quorate.scheduling.model.outcomes import Fail, Interrupted, RetryAfter, Snooze
 from quorate.scheduling.model.task import Retry, State
 from quorate.tasks import TaskFunction, task
 
@@ -96,6 +96,7 @@ __all__ = [
     "Handle",
     "HolderInfo",
     "IncompleteListWarning",
+    "Interrupted",
     "InvalidResponseError",
     "KeyValueInfo",
     "Leadership",

@@ -113,12 +113,16 @@ class TaskCancelledError(QuorateError):
     Attributes:
         task: Task ID.
         reason: The reason given for the cancellation, or an empty string.
+        traceback: Where the handler was if the task was running, or an empty string.
     """
 
-    def __init__(self, task: str, reason: str) -> None:
+    def __init__(self, task: str, reason: str, traceback: str = "") -> None:
+        self.traceback = traceback
         self.task = task
         self.reason = reason
         super().__init__(f"task {task} was cancelled" + (f": {reason}" if reason else ""))
+        if traceback:
+            self.add_note(f"\n{traceback.rstrip()}")
 
 
 class IncompleteListWarning(PicklableError, UserWarning):

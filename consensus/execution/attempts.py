@@ -6,6 +6,7 @@ Invariants:
   expired. A claim that another peer made on this peer's behalf also needs a confirmation (see `delegation.py`).
 - Each handler outcome is proposed with the attempt's fencing token, in a `Finish` command or as part of a
   `CommitResults` command. The state machine decides whether the token is still current.
+- Each stopping attempt of this process in the replicated state is reported as stopped once no handler runs for it.
 - A worker slot counts as free as soon as the attempt has ended, so that its outcome and the next claim can share one
   log entry. The outcome is always proposed before that claim.
 """
@@ -32,6 +33,7 @@ from quorate.consensus.protocol.commands import (
     FinishOp,
     Outcome,
     Refused,
+    ReportStop,
     Requeue,
     SetError,
     SetResult,
@@ -55,6 +57,7 @@ from quorate.scheduling.model.task import (
     Returned,
     Snoozed,
     State,
+    Stopping,
     Succeeded,
     Task,
     TaskError,
@@ -147,6 +150,8 @@ A proposal that times out is sent again, because the task stays in the running s
 TRANSIENT_REJECTIONS = frozenset({"no_quorum", "overloaded"})
 """Rejection codes meaning that the command never reached the log."""
 CLAIM_DEADLINE_S = 5.0
+MAX_STOPPING = 1_000
+"""A peer claims no tasks while this many of its handlers have not stopped, which bounds the replicated records."""
 MAX_BATCHED_RESULTS = 256
 MAX_BATCHED_RESULT_BYTES = 1_024
 """A larger result gets a `Finish` command of its own, so that a `CommitResults` command stays small."""
@@ -215,6 +220,10 @@ class AttemptManager:
         self._recovery_planner = RecoveryPlanner(settings.recoveries)
         self._held: dict[TaskId, int] = {}
         """The fencing token of each task that the workers have started and not yet finished."""
+        self._stopping: dict[TaskId, int] = {}
+        """The same for attempts that were asked to stop. Their handlers are still running, but no longer use a slot."""
+        self._reported_stops: set[int] = set()
+        """The fencing tokens in the uncommitted reports that a handler has stopped."""
         self._finishing: set[tuple[TaskId, int]] = set()
         """Attempts that have finished locally and whose outcome is not yet committed."""
         self._results: list[tuple[TaskId, int, bytes]] = []
@@ -241,7 +250,7 @@ class AttemptManager:
         session = self._replica.machine.sessions.get(self._settings.me)
         if session is None or session.incarnation != self._replica.proposer.incarnation or not self._replica.serving:
             return 0
-        if not self._proctor.trusted(self._replica.now()):
+        if not self._proctor.trusted(self._replica.now()) or len(self._stopping) >= MAX_STOPPING:
             return 0
         local = self.slots - len(self._held) - len(self.delegated.unconfirmed)
         granted = session.slots - max(0, session.running - len(self._finishing))
@@ -266,9 +275,11 @@ class AttemptManager:
         # waits behind at most one earlier command from this peer.
         free = 0 if self._claim_in_flight else self.free_slots()
         offline = self.island.tasks()
-        chosen = self.planner.choose(
-            self._replica.machine, self._held.keys() | offline if offline else self._held, free, now
-        )
+        held = self._held.keys() | offline if offline else self._held
+        if self._stopping:
+            # These tasks are ready if the session that they started in has expired.
+            held = {*held, *(task for task in self._stopping if task not in self._replica.machine.stopping)}
+        chosen = self.planner.choose(self._replica.machine, held, free, now)
         if chosen:
             self._claim_in_flight = True
             claims = [(task.id, task.started_attempts, task.current_handler) for task in chosen]
@@ -410,6 +421,47 @@ class AttemptManager:
                 continue
             if event.kind == "cancelled" or not self.island.is_continued(event.task, old):
                 self._ports.work.cancel(event.task, old)
+        if self._replica.machine.stopping:
+            self._report_stopped()
+
+    def _report_stopped(self) -> None:
+        """Release the stopping attempts whose handlers have stopped or have never started."""
+        own = (self._settings.me, self._replica.proposer.incarnation)
+        for attempt in list(self._replica.machine.stopping.values()):
+            if (attempt.peer, attempt.incarnation) == own:
+                self._report_if_stopped(attempt.task, attempt.fence)
+
+    def _report_if_stopped(self, task: TaskId, fence: int) -> None:
+        if fence not in (self._held.get(task), self._stopping.get(task)) and fence not in self._reported_stops:
+            self._reported_stops.add(fence)
+            self._report_stop(ReportStop(task, fence, "", True))
+
+    def _report_stop(self, command: ReportStop) -> None:
+        def on_outcome(outcome: Outcome, _index: int) -> None:
+            if _must_resend(outcome):
+                self._retry_finish(partial(self._report_stop, command))
+            elif command.has_stopped:
+                self._reported_stops.discard(command.fence)
+
+        self._replica.propose_reserved(command, self._replica.now() + FINISH_DEADLINE_S, on_outcome)
+
+    def _is_stopping(self, task: TaskId, fence: int) -> bool:
+        attempt = self._replica.machine.stopping.get(task)
+        return attempt is not None and attempt.fence == fence
+
+    def on_stopping(self, task: TaskId, fence: int, report: Stopping) -> None:
+        """Commit the timeout or the stack of an attempt whose handler is still running."""
+        if self._held.get(task) != fence or self.island.is_continued(task, fence):
+            return
+        if self._is_stopping(task, fence):
+            self._report_stop(ReportStop(task, fence, report.stack, False))
+        elif report.timeout is not None:
+            self._finish(task, fence, self._operations(task, report.timeout), is_running=True)
+        else:
+            return  # The attempt ends with its outcome, for example at shutdown.
+        if report.timeout is not None:
+            self._meter.record_attempt(report.timeout)
+        self._stopping[task] = self._held.pop(task)
 
     def _start_delegated(self, task: Task) -> None:
         """Start an attempt that another peer claimed for this one, or withdraw the claim if it cannot start now."""
@@ -427,7 +479,7 @@ class AttemptManager:
         if not self._replica.serving or not self._proctor.trusted(self._replica.now()):
             self._finish(task.id, fence, (Requeue("the peer was stopping or its lease had expired"),))
             return
-        old = self._held.get(task.id)
+        old = self._held.get(task.id) or self._stopping.get(task.id)
         if old is not None:
             # A revoked attempt of this task still occupies a worker. Contexts are keyed by task, so a second attempt
             # cannot run here at the same time.
@@ -445,6 +497,10 @@ class AttemptManager:
     def on_work_done(self, task: TaskId, fence: int, result: AttemptOutcome) -> None:
         """Commit the outcome of an attempt. The workers call this exactly once per started attempt."""
         if self._held.get(task) != fence:
+            if self._stopping.get(task) == fence:
+                del self._stopping[task]
+                if self._is_stopping(task, fence):
+                    self._report_if_stopped(task, fence)
             return
         self._hit("work.done")
         self._meter.record_attempt(result)
@@ -460,6 +516,8 @@ class AttemptManager:
             self._finish(task, fence, self._operations(task, result))
             if isinstance(result, Succeeded):
                 self._claim_successors(task)
+        if self._replica.machine.stopping and self._is_stopping(task, fence):
+            self._report_if_stopped(task, fence)
 
     def _add_result(self, task: TaskId, fence: int, result: bytes) -> None:
         self._hit("work.finish")
@@ -555,7 +613,13 @@ class AttemptManager:
         return (SetError(result.error, None, plan),)
 
     def _finish(
-        self, task: TaskId, fence: int, ops: tuple[FinishOp, ...], then: Callable[[Outcome], None] = _ignore_outcome
+        self,
+        task: TaskId,
+        fence: int,
+        ops: tuple[FinishOp, ...],
+        then: Callable[[Outcome], None] = _ignore_outcome,
+        *,
+        is_running: bool = False,
     ) -> None:
         self._hit("work.finish")
         attempt = (task, fence)
@@ -563,14 +627,15 @@ class AttemptManager:
 
         def on_outcome(outcome: Outcome, _index: int) -> None:
             if _must_resend(outcome):
-                self._retry_finish(partial(self._finish, task, fence, ops, then))
+                self._retry_finish(partial(self._finish, task, fence, ops, then, is_running=is_running))
                 return
             self._finishing.discard(attempt)
             if isinstance(outcome, Done) and outcome.value and outcome.value[0] == "staged_refused":
                 self._report_rejected_effects(task, fence)
             then(outcome)
 
-        self._replica.propose_reserved(Finish(task, fence, ops), self._replica.now() + FINISH_DEADLINE_S, on_outcome)
+        command = Finish(task, fence, ops, is_running)
+        self._replica.propose_reserved(command, self._replica.now() + FINISH_DEADLINE_S, on_outcome)
 
     def requeue_all(self, reason: str) -> None:
         """Requeue every task that is running on this peer. This does not count as a failure."""
@@ -578,7 +643,7 @@ class AttemptManager:
             record = self._replica.machine.tasks.get(task)
             runs = record is not None and record.state is State.RUNNING and record.fence == fence
             if runs and (task, fence) not in self._finishing:
-                self._finish(task, fence, (Requeue(reason),))
+                self._finish(task, fence, (Requeue(reason),), is_running=True)
 
     def on_lease_lost(self) -> None:
         """Notify the running handlers and the network partition hooks that this peer's session may have expired."""
@@ -614,6 +679,7 @@ class AttemptManager:
                 self.delegated.await_confirmation(task.id, task.fence)
             else:
                 self._start(task, task.fence)
+        self._report_stopped()
 
     def wake_at(self) -> float:
         """Request no wake-up, because this class has no timers of its own."""

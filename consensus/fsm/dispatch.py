@@ -29,6 +29,7 @@ from quorate.consensus.fsm.tasks import (
     work_queues,
 )
 from quorate.consensus.fsm.tasks.actions import purge, set_priority
+from quorate.consensus.fsm.tasks.stopping import report_stop
 from quorate.consensus.protocol.commands import (
     Acquire,
     ActivateShard,
@@ -52,6 +53,7 @@ from quorate.consensus.protocol.commands import (
     Reconcile,
     RecordOwners,
     RejectCheckpoint,
+    ReportStop,
     ReservePermits,
     ResetBreaker,
     ResolveConflict,
@@ -145,6 +147,7 @@ APPLY: dict[type, Callable[[Store, Any], Applied]] = {
     WithdrawClaim: claims.withdraw,
     Finish: attempts.finish,
     CommitResults: attempts.commit_results,
+    ReportStop: report_stop,
     Cancel: attempts.cancel,
     MakeReady: attempts.make_ready,
     RetryTask: submit.retry,

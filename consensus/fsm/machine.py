@@ -33,7 +33,7 @@ from quorate.consensus.fsm.queries.tasks import TaskFilter, TaskSelection
 from quorate.consensus.fsm.reconciliation.conflicts import record_ended_tasks
 from quorate.consensus.fsm.records.breakers import Breaker
 from quorate.consensus.fsm.records.breakers import Key as BreakerKey
-from quorate.consensus.fsm.records.core import HandlerRecord, PeerSession, Tombstone
+from quorate.consensus.fsm.records.core import HandlerRecord, PeerSession, StoppingAttempt, Tombstone
 from quorate.consensus.fsm.records.join_tokens import JoinTokenRecord
 from quorate.consensus.fsm.records.namespaces import NamespaceRecord, PauseRecord
 from quorate.consensus.fsm.records.peer_failures import PeerFailure
@@ -96,6 +96,7 @@ class StateMachine:
         self._snapshot: IncrementalSnapshot | None = None
         self.tasks: Mapping[TaskId, Task] = self._store.tasks.records
         """The unfinished tasks. Read a task again after each entry, because the object may be a copy."""
+        self.stopping: dict[TaskId, StoppingAttempt] = self._store.stopping.records
         self.tombstones: dict[TaskId, Tombstone] = self._store.tombstones.records
         self.sessions: dict[str, PeerSession] = self._store.sessions.records
         self.handlers: dict[str, HandlerRecord] = self._store.handlers.records

@@ -25,7 +25,7 @@ from quorate.consensus.fsm.records.barriers import BarrierArrival, BarrierGenera
 from quorate.consensus.fsm.records.breakers import Breaker
 from quorate.consensus.fsm.records.checkpoints import TaskCheckpoints
 from quorate.consensus.fsm.records.conflicts import ConflictRecord, ReconciliationRecord
-from quorate.consensus.fsm.records.core import IdempotencyRecord, Tombstone
+from quorate.consensus.fsm.records.core import IdempotencyRecord, StoppingAttempt, Tombstone
 from quorate.consensus.fsm.records.groups import GroupMember, GroupRecord, WorkItem
 from quorate.consensus.fsm.records.kv import KvRecord
 from quorate.consensus.fsm.records.locks import LimiterRecord, LockTicket, Primitive
@@ -227,6 +227,7 @@ def _restore_task(store: Store, task: Task) -> None:
 
 _INDEXERS: dict[type, Callable[[Store, Any], None]] = {
     Task: _restore_task,
+    StoppingAttempt: lambda store, record: store.count_stopping(record, 1),
     Tombstone: Store.attach_tombstone,
     ScheduleRecord: Store.attach_schedule,
     KvRecord: index_value,

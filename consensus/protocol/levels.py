@@ -46,6 +46,7 @@ LEVELS: Mapping[int, FeatureLevel] = {
             commands.Submit,
             commands.Claim,
             commands.WithdrawClaim,
+            commands.ReportStop,
             commands.Finish,
             commands.CommitResults,
             commands.MakeReady,

@@ -126,10 +126,13 @@ class WorkerPort(Protocol):
     """The local workers that run handlers."""
 
     def start(self, attempt: Attempt) -> None:
-        """Start an attempt. The driver calls `Peer.on_work_done` exactly once, and never from within this call."""
+        """Start an attempt. The driver calls `Peer.on_work_done` with its outcome once the handler has stopped.
+
+        A `Stopping` report may precede the outcome. Neither is delivered from within this call.
+        """
 
     def cancel(self, task: TaskId, fence: int) -> None:
-        """Signal `ctx.cancelled` to a running handler. Its result will be rejected."""
+        """Stop a running handler. Its result will be rejected."""
 
     def slots_for(self, handler: str) -> int:
         """Return how many tasks this peer should have claimed at once, counting running and prefetched tasks.

@@ -66,7 +66,13 @@ from quorate.netsim.checkers.tasks.dependencies import DependencyOrder
 from quorate.netsim.checkers.tasks.effects import AtomicEffects
 from quorate.netsim.checkers.tasks.failure_handlers import FailureHandledOnce
 from quorate.netsim.checkers.tasks.groups import GroupConcurrency, GroupCountsChecker, GroupOutcomeChecker, GroupsFinish
-from quorate.netsim.checkers.tasks.handlers import HandlersStopped, HandlersWarned, SuspectsIsolated, ValidStart
+from quorate.netsim.checkers.tasks.handlers import (
+    HandlersStopped,
+    HandlersWarned,
+    NoOverlap,
+    SuspectsIsolated,
+    ValidStart,
+)
 from quorate.netsim.checkers.tasks.leases import LeaseSafety
 from quorate.netsim.checkers.tasks.lineage import LineageRecorded
 from quorate.netsim.checkers.tasks.linearizability import Linearizable
@@ -101,6 +107,7 @@ def all_checkers(world: World, record: ClientRecord) -> list[Checker]:
         ValidStart(world, progress, event_log),
         SuspectsIsolated(world, event_log),
         HandlersStopped(),
+        NoOverlap(world, event_log),
         HandlersWarned(),
         LeaseSafety(world, event_log),
         SagaCompensation(event_log),

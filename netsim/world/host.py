@@ -18,7 +18,7 @@ from quorate.netsim.world.history import SimHistory
 from quorate.netsim.world.network import NetworkPort
 from quorate.netsim.world.workers import FinishedAttempt, ProcessedItem, StartedAttempt
 from quorate.scheduling.model.declaration import Declaration
-from quorate.scheduling.model.task import Attempt, AttemptOutcome, TaskId
+from quorate.scheduling.model.task import Attempt, AttemptOutcome, Stopping, TaskId
 
 if TYPE_CHECKING:
     from quorate.netsim.world.world import World
@@ -133,7 +133,7 @@ class SimProcess:
         self._host.failure = str(error)
         self._world.kill(self._host.id)
 
-    def _work_done(self, task: TaskId, fence: int, outcome: AttemptOutcome) -> None:
+    def _work_done(self, task: TaskId, fence: int, outcome: AttemptOutcome | Stopping) -> None:
         if self._host.work is self.work:
             self._world.deliver_input(self._host, lambda peer: peer.on_work_done(task, fence, outcome))
 

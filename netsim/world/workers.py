@@ -23,6 +23,7 @@ from quorate.scheduling.model.task import (
     NewTask,
     Returned,
     Snoozed,
+    Stopping,
     Succeeded,
     TaskError,
     TaskId,
@@ -36,6 +37,7 @@ MERGE_HANDLER = "sim.merge"
 SLOTS = 8
 """Number of attempts that a peer runs concurrently."""
 MERGE_S = 0.2
+SLOW_STOP_S = 1.5
 SNOOZE_MS = 150
 WORKER_LOST = "the simulated worker was lost"
 QUEUE_POLL_S = 0.1
@@ -186,7 +188,7 @@ class SimWorkers:
         self,
         schedule: CallLater,
         entropy: Entropy,
-        done: Callable[[TaskId, int, AttemptOutcome], None],
+        done: Callable[[TaskId, int, AttemptOutcome | Stopping], None],
         observer: WorkObserver,
     ) -> None:
         self._schedule = schedule
@@ -278,7 +280,10 @@ class SimWorkers:
     def cancel(self, task: TaskId, fence: int) -> None:
         attempt = self.running.pop((task, fence), None)
         if attempt is not None:
-            self._schedule(0.0, self._report, attempt, "cancelled", Returned("cancelled"))
+            # Every other handler is slow to stop. The choice uses no randomness, so that it shifts no other event.
+            if fence % 2:
+                self._schedule(0.0, self._done, task, fence, Stopping(f"the stack of attempt {fence}"))
+            self._schedule(fence % 2 * SLOW_STOP_S, self._report, attempt, "cancelled", Returned("cancelled"))
 
     def slots_for(self, _handler: str) -> int:
         """Return how many attempts the peer may run at once. Simulated workers do not prefetch additional tasks."""

@@ -32,12 +32,12 @@ from quorate.netsim.world.network import SimNetwork
 from quorate.netsim.world.timeline import periodic
 from quorate.netsim.world.versions import create_peer
 from quorate.netsim.world.workers import FinishedAttempt, ProcessedItem, SimWorkers, StartedAttempt, WorkObserver
-from quorate.scheduling.model.task import AttemptOutcome, TaskId
+from quorate.scheduling.model.task import AttemptOutcome, Stopping, TaskId
 
 MIN_STEP_INTERVAL_S = 1e-6
 """Minimum time between two event loop iterations of a peer that receives no input."""
 
-AttemptCallback = Callable[[TaskId, int, AttemptOutcome], None]
+AttemptCallback = Callable[[TaskId, int, AttemptOutcome | Stopping], None]
 WorkerFactory = Callable[[SimHost, AttemptCallback, WorkObserver], WorkerPort]
 
 

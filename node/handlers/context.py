@@ -382,6 +382,11 @@ class Context:
         If the peer's lease expires, for example during a network partition, the handler is asked to stop only if the
         task's `on_partition` option is "stop".
         """
+        self.notifier.is_watched = True
+        return self.find_stop_reason()
+
+    def find_stop_reason(self) -> str:
+        """Internal form of `stop_reason`, which does not count as the handler watching its signals."""
         return self.cancelled.reason or (self.lost.reason if self._attempt.on_partition == "stop" else "")
 
     def sleep(self, seconds: Duration) -> bool:

@@ -36,8 +36,7 @@ class LockContext(Protocol):
     channel: RpcChannel
     lost: CancellationSignal
 
-    @property
-    def stop_reason(self) -> str: ...
+    def find_stop_reason(self) -> str: ...
 
 
 class LockOptions(TypedDict, total=False):
@@ -164,10 +163,10 @@ class AttemptLock:
         command = msgspec.structs.replace(self._command, key=f"{next(_request_numbers)}")
         request, fences = 0, list[str]()
         while not fences:
-            if self._context.stop_reason or abandoned.is_set():
+            if self._context.find_stop_reason() or abandoned.is_set():
                 self._withdraw(command)
                 detail = f"the attempt was stopped while waiting for {command.kind} {command.names[0]!r}"
-                raise OperationFailedError(self._context.stop_reason or "cancelled", detail)
+                raise OperationFailedError(self._context.find_stop_reason() or "cancelled", detail)
             with contextlib.suppress(OperationTimeoutError):  # The request is idempotent, so retry it.
                 if request:
                     fences = self._await_grant(command, request)

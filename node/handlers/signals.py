@@ -48,10 +48,14 @@ class SignalNotifier:
     The condition variable is created on first use.
     """
 
-    __slots__ = ("_condition", "_listener", "lock")
+    __slots__ = ("_condition", "_listener", "is_interrupted", "is_watched", "lock")
 
     def __init__(self) -> None:
         self.lock = threading.Lock()
+        self.is_watched = False
+        """Whether the handler has looked at a signal, and is therefore expected to stop by itself."""
+        self.is_interrupted = False
+        """Whether the handler was sent `Interrupted` or, if it is async, a cancellation."""
         self._condition: threading.Condition | None = None
         self._listener: Callable[[], None] | None = None
 
@@ -93,11 +97,12 @@ class CancellationSignal:
         self.reason = ""
 
     def __bool__(self) -> bool:
+        self._notifier.is_watched = True
         return self.reason != ""
 
     def is_set(self) -> bool:
         """Return whether the signal is set."""
-        return self.reason != ""
+        return bool(self)
 
     def wait(self, timeout: Duration | None = None) -> bool:
         """Block until the signal is set.

@@ -1,7 +1,7 @@
 """The dependencies and state that all request handlers share."""
 
 import asyncio
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 
@@ -31,6 +31,9 @@ from quorate.node.http.task_info import render_task
 from quorate.node.task_logs.exchange import TelemetryExchange
 from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.task import Retry, Task, TaskId
+
+STACK_WAIT_S = 1.0
+STACK_POLL_S = 0.01
 
 
 @dataclass(slots=True)
@@ -80,6 +83,14 @@ class HttpService:
     def _namespace_retry(self, name: str) -> Retry | None:
         record = self.peer.machine.namespaces.get(name)
         return msgspec.msgpack.decode(record.retry, type=Retry) if record is not None and record.retry else None
+
+    async def wait_for_stacks(self, tasks: Sequence[TaskId]) -> None:
+        """Wait briefly for the stacks of tasks that were ended while they ran, so that the response includes them."""
+        for _ in range(round(STACK_WAIT_S / STACK_POLL_S)):
+            stopping = self.peer.machine.stopping
+            if not stopping or not any(task in stopping and stopping[task].needs_stack for task in tasks):
+                return
+            await asyncio.sleep(STACK_POLL_S)
 
     def require_task(self, request: HttpRequest, task: TaskId | None = None) -> Task:
         """Return the task in the request's path, or `task`, if the caller may access it. Raise 404 if it is unknown."""

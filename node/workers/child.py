@@ -38,7 +38,7 @@ from quorate.node.workers.ipc import (
 from quorate.node.workers.output import capture_log_records, capture_printed_lines, install_record_factory
 from quorate.node.workers.reaper import PR_SET_PDEATHSIG, STOP_SIGNALS, prctl
 from quorate.node.workers.runner import AttemptRunner
-from quorate.node.workers.shared_state import SharedState
+from quorate.node.workers.shared_state import DUMP_OFFSET, SharedState
 from quorate.streams import open_closed_streams
 
 READ_BYTES = 64 * 1024
@@ -157,7 +157,9 @@ def main(socket_fd: int, memory_fd: int) -> None:
         sys.stdout.reconfigure(line_buffering=True)  # Buffered lines would be lost if the worker is killed.
     faulthandler.enable(sys.stderr.fileno(), all_threads=False)
     connection, state = PeerConnection(socket_fd), SharedState(memory_fd)
-    os.close(memory_fd)
+    os.set_inheritable(memory_fd, False)
+    os.lseek(memory_fd, DUMP_OFFSET, os.SEEK_SET)
+    faulthandler.register(signal.SIGWINCH, memory_fd, all_threads=True)
     init = connection.read_init()
     sys.path[:] = init.import_path
     del sys.argv[1:]
@@ -176,6 +178,7 @@ def main(socket_fd: int, memory_fd: int) -> None:
             state,
             connection.send,
             isolated=init.isolated,
+            is_process=True,
             is_signalled=lambda: stop_signals.received,
         )
         # An application may configure logging when it is imported or in a start hook.
@@ -187,6 +190,8 @@ def main(socket_fd: int, memory_fd: int) -> None:
         connection.send(WorkerFailed(str(error)), False)
         return
     stop_signals.install()  # An imported library may have replaced the signal handlers.
+    if init.isolated:
+        signal.signal(signal.SIGURG, lambda _signum, frame: runner.on_interrupt_signal(frame))
     connection.start_threads(runner)
     start_heap_trimmer()
     connection.send(WorkerReady(os.getpid(), registry.manifest()), False)

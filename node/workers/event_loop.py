@@ -13,6 +13,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, ParamSpec, TypeVar
 
 from quorate.node.handlers.context import Context, current_or_none
+from quorate.node.workers.interruption import call_interruptibly
 
 MIN_EXECUTOR_THREADS = 32
 """Lower bound for the size of the executor behind `asyncio.to_thread`. asyncio's default is too small to share."""
@@ -31,10 +32,11 @@ class AttemptExecutor(ThreadPoolExecutor):
         self._calls = calls
 
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
-        future = super().submit(fn, *args, **kwargs)
-        if (context := current_or_none()) is not None:
-            self._calls[future] = context
-            future.add_done_callback(self._calls.pop)
+        if (context := current_or_none()) is None:
+            return super().submit(fn, *args, **kwargs)
+        future = super().submit(call_interruptibly, context, fn, args, kwargs)
+        self._calls[future] = context
+        future.add_done_callback(self._calls.pop)
         return future
 
 
@@ -60,6 +62,10 @@ class HandlerLoop:
             return False
         contexts = set(running)
         return sum([call.running() and owner not in contexts for call, owner in self._calls.copy().items()]) >= limit
+
+    def has_calls(self, context: Context) -> bool:
+        """Return whether a call of `asyncio.to_thread` by an attempt is still running."""
+        return context in self._calls.copy().values()
 
     def call_soon(self, callback: Callable[[], object]) -> None:
         self._ensure_started().call_soon_threadsafe(callback)

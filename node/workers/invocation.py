@@ -21,6 +21,7 @@ from quorate.errors import TaskFailedError
 from quorate.node.handlers.context import Context, reset_current, set_current
 from quorate.node.workers.arguments import encode_result, prepare_arguments
 from quorate.node.workers.errors import flatten_group, sanitize, skip_own_frames, to_task_error
+from quorate.node.workers.interruption import await_interruptibly, call_interruptibly
 from quorate.node.workers.output import finish_printed_lines
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.outcomes import Fail, RetryAfter, Snooze
@@ -104,7 +105,7 @@ async def invoke_async_handler(
 
 def _is_foreign_cancellation(exception: BaseException, context: Context) -> bool:
     """Return whether user code cancelled this task, as code that cancels `asyncio.all_tasks()` does."""
-    if not isinstance(exception, asyncio.CancelledError) or context.stop_reason:
+    if not isinstance(exception, asyncio.CancelledError) or context.find_stop_reason():
         return False
     task = asyncio.current_task()
     return task is not None and task.cancelling() > 0
@@ -133,7 +134,7 @@ def _prepare(handler: Handler, attempt: Attempt, context: Context) -> TaskError 
 
 def _call(handler: Handler, context: Context) -> Any:
     args, kwargs = split_arguments(context.args)
-    return handler.function(*args, **kwargs)
+    return call_interruptibly(context, handler.function, args, kwargs)
 
 
 async def _call_async(handler: Handler, context: Context) -> Any:
@@ -158,20 +159,24 @@ def _run(coroutine: Coroutine[Any, Any, Any], context: Context, run: CoroutineRu
 async def _await_until_stopped(awaitable: Awaitable[Any], context: Context) -> Any:
     """Await an object, and cancel the current task once if the attempt is asked to stop."""
     loop, task = asyncio.get_running_loop(), asyncio.current_task()
-    is_cancelled = False
+
+    def cancel() -> None:
+        with context.notifier.lock:
+            # A second exception would disturb the handler's cleanup.
+            if task is not None and not context.notifier.is_interrupted:
+                context.notifier.is_interrupted = True
+                task.cancel()
 
     def cancel_if_stopped() -> None:
-        nonlocal is_cancelled
-        # A second cancellation would interrupt the handler's cleanup.
-        if task is not None and context.stop_reason and not is_cancelled:
-            is_cancelled = True
-            loop.call_soon_threadsafe(task.cancel)
+        if context.find_stop_reason():
+            loop.call_soon_threadsafe(cancel)
 
     context.notifier.set_listener(cancel_if_stopped)
     try:
         cancel_if_stopped()
-        return await awaitable
+        return await await_interruptibly(context, awaitable)
     finally:
+        task = None
         context.notifier.clear_listener()
 
 
@@ -191,8 +196,8 @@ def _fail(error: TaskError, context: Context, retry_override: RetryOverride = ""
 
 def _outcome_from_exception(exception: BaseException, context: Context) -> AttemptOutcome:
     """Map `Snooze`, `Fail` and `RetryAfter` to their outcomes. Other exceptions follow the retry policy."""
-    if context.stop_reason:
-        return Returned(context.stop_reason)
+    if context.find_stop_reason():
+        return Returned(context.find_stop_reason())
     if isinstance(exception, FrozenInstanceError) and "__traceback__" in str(exception):
         # `contextlib` assigns to an exception that passes through a middleware, which fails for a frozen dataclass.
         exception = exception.__context__ or exception

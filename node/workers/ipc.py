@@ -23,6 +23,7 @@ DELIVERIES_MAX = 10_000
 """Maximum number of outbox deliveries that wait for their hooks, in the peer and in a worker. Others are dropped."""
 NAMESPACE_WORKERS = 4
 """The number of shared workers beyond `max_processes` that may be started to keep namespaces apart."""
+DRAINING_WORKERS = 4
 
 T = TypeVar("T")
 
@@ -42,10 +43,17 @@ class WorkerSettings(msgspec.Struct, frozen=True):
     logging: LogSettings = DEFAULT_LOGGING
     task_logs: TaskLogSettings | None = None
 
+    interrupt_in_process: bool = False
+
+    @property
+    def max_draining(self) -> int:
+        """No shared worker is started while this many wait for their attempts because of an interruption."""
+        return max(DRAINING_WORKERS, self.max_processes)
+
     @property
     def max_workers(self) -> int:
         """The limit on all workers: an isolated one for each thread, the shared ones and their replacements."""
-        return self.max_threads + 2 * self.max_processes + NAMESPACE_WORKERS
+        return self.max_threads + 2 * self.max_processes + NAMESPACE_WORKERS + self.max_draining
 
 
 # --- From the peer to a worker ---
@@ -142,6 +150,20 @@ class AttemptFinished(msgspec.Struct, frozen=True, array_like=True, tag=True):
     signalled: bool = False
 
 
+class AttemptStack(msgspec.Struct, frozen=True, array_like=True, tag=True):
+    """Where a handler was when it was asked to stop, and the reason, which may be a lease that expired unnoticed."""
+
+    slot: int
+    reason: str
+    stack: str
+
+
+class AttemptInterrupted(msgspec.Struct, frozen=True, array_like=True, tag=True):
+    """The worker is about to raise `Interrupted` in a handler. A worker process starts no attempts afterwards."""
+
+    slot: int
+
+
 class HandlerRequest(msgspec.Struct, frozen=True, array_like=True, tag=True):
     """An RPC request from a running attempt. The `HandlerResponse` has the same `number`."""
 
@@ -170,6 +192,8 @@ FromWorker = (
     | WorkerFailed
     | RetireWorker
     | AttemptFinished
+    | AttemptStack
+    | AttemptInterrupted
     | HandlerRequest
     | LogGrown
     | ProgressUpdate

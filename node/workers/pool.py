@@ -5,7 +5,8 @@ Invariants:
 - At most `max_threads` synchronous or isolated attempts and `max_async` async attempts run at once, over all workers.
 - The end of a worker fails an attempt only if the attempt was isolated. Attempts that ran in a shared worker are
   requeued without using a retry, and run isolated from then on.
-- A timeout is reported immediately, and the handler's own outcome is then discarded.
+- An outcome is reported only when the handler has stopped, except for an in-process handler at shutdown. Before that, a
+  timeout or cancellation is reported as `Stopping`. After a timeout, the handler's own outcome is discarded.
 """
 
 import asyncio
@@ -24,9 +25,12 @@ from quorate.node.handlers.effects import verify_child_effects, verify_child_req
 from quorate.node.handlers.registry import HandlerManifest, HandlerSources, HandlerTraits
 from quorate.node.task_logs.files import LogId
 from quorate.node.workers.estimates import MAX_PREFETCH, HandlerEstimate, prefetch_count
+from quorate.node.workers.interruption import CLEANUP_S, join_stack, timeout_error
 from quorate.node.workers.ipc import (
     DELIVERIES_MAX,
     AttemptFinished,
+    AttemptInterrupted,
+    AttemptStack,
     HandlerRequest,
     HandlerResponse,
     LogFailure,
@@ -35,10 +39,19 @@ from quorate.node.workers.ipc import (
     SignalAttempt,
     WorkerSettings,
 )
-from quorate.node.workers.supervisor import WorkerSupervisor, wait_for_event
+from quorate.node.workers.supervisor import EXIT_WAIT_S, WorkerSupervisor, wait_for_event
 from quorate.node.workers.worker import SATURATED_CPU, STALL_S, RegistryLoader, Worker, WorkerJob
 from quorate.scheduling.model.hooks import OutboxDelivery
-from quorate.scheduling.model.task import Attempt, AttemptOutcome, Failed, Returned, Succeeded, TaskError, TaskId
+from quorate.scheduling.model.task import (
+    Attempt,
+    AttemptOutcome,
+    Failed,
+    Returned,
+    Stopping,
+    Succeeded,
+    TaskError,
+    TaskId,
+)
 from quorate.scheduling.model.tracing import trace_log_fields
 
 BUSY_CHECK_S = 0.05
@@ -51,13 +64,15 @@ WORKER_WAIT_S = (3.0, 30.0)
 
 The cluster measures the timeout from the claim, so a long wait could make it revoke the attempt early.
 """
-CANCEL_GRACE_S = 1.0
+STACK_WAIT_S = 0.5
+"""How long the pool waits for the stack of a handler that it has asked to stop."""
+CANCEL_GRACE_S = 2.0
 """At shutdown, handlers that have not finished in time are cancelled and have this long to react."""
 SIGNAL_GRACE_S = 1.0
 """Time for a stop signal that reached a worker to reach the peer too."""
 NO_ESTIMATE = HandlerEstimate()
 
-OnDone = Callable[[TaskId, int, AttemptOutcome], None]
+OnDone = Callable[[TaskId, int, AttemptOutcome | Stopping], None]
 RpcListener = Callable[[RpcRequest, Callable[[RpcResponse], None]], None]
 
 log = structlog.get_logger("quorate.workers")
@@ -167,8 +182,9 @@ class WorkerPool:
 
     def _signal(self, job: WorkerJob, *, cancelled: str = "", lost: bool = False) -> None:
         job.cancelled, job.lost = job.cancelled or cancelled, job.lost or lost
-        if job.stop_reason:
+        if job.cancelled:
             job.stopped_at = min(job.stopped_at, time.monotonic())
+            job.stuck_at = job.stopped_at + CLEANUP_S
         if job.worker is not None:
             job.worker.send(SignalAttempt(job.slot, job.cancelled, job.lost))
         self._schedule_dispatch()
@@ -214,7 +230,7 @@ class WorkerPool:
             return "draining"
         if len(self._jobs) >= self.max_jobs:
             return "full"
-        return "no_worker" if self.problem else ""
+        return "no_worker" if self.problem or self.supervisor.is_backed_up else ""
 
     # --- Assignment ---
 
@@ -314,7 +330,7 @@ class WorkerPool:
         job = worker.release_slot(message.slot)
         if job is None:
             return
-        outcome = message.outcome
+        outcome = self._time_out(job) if job.cancelled == "timeout" else message.outcome
         if message.ran_ms:
             self._record_timing(worker, job, message.ran_ms, message.cpu_ms)
         if isinstance(outcome, Succeeded) and (outcome.staged or outcome.effects):
@@ -323,7 +339,7 @@ class WorkerPool:
             if denial:
                 outcome = self._fail(job.attempt, TaskError("StagedRefused", denial, "forbidden"), outcome.ran_ms)
         self.supervisor.on_attempt_finished()
-        if not (message.signalled and isinstance(outcome, Failed)):
+        if job.cancelled or not (message.signalled and isinstance(outcome, Failed)):
             self._report(job, outcome)
         elif self._stopping:
             self._report(job, Returned("draining"))
@@ -360,7 +376,10 @@ class WorkerPool:
             self._schedule_dispatch()
 
         job = self._jobs.get((message.task, message.fence))
-        if job is None or job.worker is not worker:
+        if job is None and message.fence:
+            # A stopping attempt may still release its locks. The cluster rejects its other writes.
+            job = next((each for each in worker.stopping.values() if each.key == (message.task, message.fence)), None)
+        if job is None or job.worker not in (worker, None) or (job.worker is None and not job.cancelled):
             reply(Refused("stale_fence", "the handler's context can no longer be used, because this attempt has ended"))
         elif denial := verify_child_request(job.attempt, self.settings.staging, message.request):
             reply(Refused("forbidden", denial, "namespace"))
@@ -373,14 +392,30 @@ class WorkerPool:
         elif (job := self._jobs.get((message.task, message.fence))) is not None and job.worker is worker:
             job.progress = message.progress
 
+    def on_stopping(self, worker: Worker, message: AttemptStack | AttemptInterrupted) -> None:
+        job = worker.jobs.get(message.slot) or worker.stopping.get(message.slot)
+        if isinstance(message, AttemptInterrupted):
+            self.supervisor.drain(worker, "a handler was interrupted")
+            if job is not None:
+                job.stuck_at = time.monotonic() + CLEANUP_S
+            for waiting in list(worker.jobs.values()) if worker.is_draining else ():
+                self._take_back(waiting)
+        elif job is not None and job.worker is worker:
+            job.cancelled, job.stack = job.cancelled or message.reason, message.stack
+            job.stuck_at = time.monotonic() + CLEANUP_S
+            self._report_stopping(worker, job)
+
     def on_worker_lost(self, worker: Worker, description: str) -> None:
         reason = f"the worker process {description}"
+        self._release_stopping(worker)
         for job in list(worker.jobs.values()):
             if self._take_back(job):
                 continue
             ran_ms = round((time.monotonic() - job.started_at) * 1000)
             worker.detach(job)
-            if job.stop_reason:
+            if job.cancelled == "timeout" and (job.isolated or not job.attempt.fence):
+                self._report(job, self._time_out(job))
+            elif job.stop_reason and job.cancelled != "timeout":
                 self._report(job, Returned(job.stop_reason))
             elif self._stopping:
                 self._report(job, Returned("draining"))
@@ -394,22 +429,39 @@ class WorkerPool:
                 job.isolated, job.may_need_core, job.queued_at = True, False, time.monotonic()
                 self._queue.append(job)
 
+    def _release_stopping(self, worker: Worker) -> None:
+        while worker.stopping:
+            _, job = worker.stopping.popitem()
+            self._report(job, job.timeout or Returned(job.stop_reason))
+
     # --- Reporting ---
 
     def _report(self, job: WorkerJob, outcome: AttemptOutcome) -> None:
-        del self._jobs[job.key]
-        self._async_jobs -= not job.needs_thread
-        if not self._jobs:
-            self._idle.set()
+        self._forget(job)
         self._on_done(job.attempt.task, job.attempt.fence, outcome)
+        if not self._jobs and not self._has_stopping:
+            self._idle.set()
 
-    def _abandon(self, job: WorkerJob, outcome: AttemptOutcome) -> None:
-        """Report the outcome of a running attempt without waiting for its handler to return."""
-        worker = job.worker
-        assert worker is not None
+    def _forget(self, job: WorkerJob) -> None:
+        if self._jobs.get(job.key) is job:
+            del self._jobs[job.key]
+            self._async_jobs -= not job.needs_thread
+
+    @property
+    def _has_stopping(self) -> bool:
+        return any(worker.stopping for worker in self.supervisor.workers)
+
+    def _report_stopping(self, worker: Worker, job: WorkerJob) -> None:
+        """Give up the slot of an attempt whose handler is still running, and report its timeout or its stack."""
         worker.detach(job)
-        worker.abandoned[job.slot] = (job, time.monotonic())
-        self._report(job, outcome)
+        worker.stopping[job.slot] = job
+        self._forget(job)
+        if job.cancelled == "timeout":
+            job.timeout = self._time_out(job)
+        self._on_done(job.attempt.task, job.attempt.fence, Stopping(job.stack, job.timeout))
+
+    def _time_out(self, job: WorkerJob) -> Failed:
+        return job.timeout or self._fail(job.attempt, timeout_error(job.attempt, job.stack), job.attempt.timeout_ms)
 
     def _fail(self, attempt: Attempt, error: TaskError, ran_ms: int = 0) -> Failed:
         self.log_failure(LogFailure(attempt.task, attempt.handler, attempt.attempt, error, attempt.trace))
@@ -459,7 +511,7 @@ class WorkerPool:
         self.supervisor.check(now, elapsed_s, sum([job.may_need_core for job in self._queue]))
         for worker in self.supervisor.workers:
             self._check_jobs(worker, now)
-        if self.problem:
+        if self.problem or self.supervisor.is_backed_up:
             self._return_waiting(self._jobs.values(), "no_worker")
         elif self._thread_jobs > self.settings.max_threads and now - self._progress_at >= NO_PROGRESS_S:
             self._return_surplus()
@@ -476,32 +528,38 @@ class WorkerPool:
         for job in list(worker.jobs.values()):
             started_at = job.started_at
             if not started_at:
-                if is_stalled:
+                if is_stalled or worker.is_draining:
                     self._take_back(job)
                 elif _has_waited_too_long(job, now):
                     self._return_waiting([job], "no_free_thread")
+            elif job.cancelled:
+                if now - job.stopped_at >= STACK_WAIT_S:
+                    self._stop_without_answer(worker, job, now)
             elif job.attempt.timeout_ms and (now - started_at) * 1000 >= job.attempt.timeout_ms:
-                if not self.supervisor.kill_if_stalled(worker):
-                    self._time_out(job)
+                self._signal(job, cancelled="timeout")
             elif job.may_need_core and not worker.saturated and started_at <= worker.cpu_window[0]:
                 # The worker was mostly idle while the attempt ran, so the handler waits for I/O.
                 job.may_need_core = False
                 worker.core_jobs -= 1
                 self._stop_waiting_for_core(job.attempt.handler)
 
-    def _time_out(self, job: WorkerJob) -> None:
-        attempt = job.attempt
-        self._signal(job, cancelled="timeout")
-        error = TaskError("TimeoutError", f"{attempt.handler} timed out after {attempt.timeout_ms / 1000:g} s")
-        self._abandon(job, self._fail(attempt, error, attempt.timeout_ms))
+    def _stop_without_answer(self, worker: Worker, job: WorkerJob, now: float) -> None:
+        """Report a stopping attempt whose worker has not sent its stack, because a handler holds the GIL."""
+        if not worker.dumped_at and now - worker.state.thread_beat_at >= STACK_WAIT_S:
+            worker.dump_stacks(now)
+        # An attempt that timed out beside others may have been starved by one of them.
+        is_suspect = job.cancelled == "timeout" and len(worker.running_jobs) + len(worker.stopping) > 1
+        if now - worker.dumped_at >= BUSY_CHECK_S and not is_suspect:
+            job.stack = join_stack(worker.state.dumped_frames(job.slot))
+            self._report_stopping(worker, job)
 
     # --- Shutdown ---
 
     async def drain(self, grace_s: float) -> None:
-        """Report every attempt within `grace_s` plus `CANCEL_GRACE_S` seconds, and accept no more.
+        """Report every attempt within `grace_s` plus a few seconds, and accept no more.
 
         Attempts that have not started are returned immediately. Running attempts may finish for `grace_s` seconds and
-        are then cancelled. Any that still do not stop are returned.
+        are then cancelled. The workers of any that still do not stop are killed.
         """
         self._stopping = True
         self.supervisor.stop_replacing()
@@ -511,8 +569,18 @@ class WorkerPool:
                 self._signal(job, cancelled="draining")
             await self._wait_until_idle(CANCEL_GRACE_S)
         self._return_waiting(self._jobs.values(), "draining")
+        busy = [worker for worker in self.supervisor.workers if worker.jobs or worker.stopping]
+        for worker in busy:
+            if worker.is_process:
+                worker.kill("the peer is stopping")
+        if any(worker.is_process for worker in busy):
+            await self._wait_until_idle(EXIT_WAIT_S)
+        for worker in busy:
+            self._release_stopping(worker)
         for job in list(self._jobs.values()):
-            self._abandon(job, Returned("draining"))
+            if job.worker is not None:
+                job.worker.detach(job)
+            self._report(job, Returned("draining"))
 
     async def close(self, timeout_s: float) -> None:
         """Stop the workers after `drain`, and allow their stop hooks `timeout_s` seconds."""
@@ -523,7 +591,7 @@ class WorkerPool:
 
     async def _wait_until_idle(self, timeout_s: float) -> bool:
         self._idle.clear()
-        return not self._jobs or await wait_for_event(self._idle, timeout_s)
+        return not (self._jobs or self._has_stopping) or await wait_for_event(self._idle, timeout_s)
 
 
 def _choose_shared(workers: list[Worker], *, wants_own_core: bool = False) -> Worker | None:

@@ -8,20 +8,25 @@ Invariants:
 - An attempt learns of an expired lease from this host's clock, without a message from the peer.
 - A thread or asyncio task that a handler starts inherits its context, but may serve other attempts. What it logs
   reaches the attempt's log only while the attempt runs, and only if the process has seen no other namespace.
+- The stack of a handler is sent to the peer before the handler learns that it must stop.
 - The heartbeat stops while a thread holds the GIL, or while async attempts wait for a blocked event loop.
 """
 
 import asyncio
+import contextlib
 import contextvars
 import inspect
 import itertools
 import logging
 import os
 import queue
+import sys
 import threading
 import time
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
+from functools import partial
+from types import FrameType
 from typing import Any, NamedTuple
 
 import msgspec
@@ -36,10 +41,13 @@ from quorate.node.handlers.signals import LeaseSignal
 from quorate.node.handlers.threads import track_handler_threads
 from quorate.node.task_logs.files import OFFLINE, LogId, LogWriter
 from quorate.node.workers.event_loop import HandlerLoop
+from quorate.node.workers.interruption import Interruption, awaiting_frames, find_threads, format_stack, grace_s
 from quorate.node.workers.invocation import invoke_async_handler, invoke_handler, log_failure
 from quorate.node.workers.ipc import (
     DELIVERIES_MAX,
     AttemptFinished,
+    AttemptInterrupted,
+    AttemptStack,
     FromWorker,
     HandlerRequest,
     HandlerResponse,
@@ -63,6 +71,11 @@ from quorate.scheduling.model.hooks import Hook, OutboxDelivery
 from quorate.scheduling.model.task import Attempt, Failed, Returned, TaskError, TaskId
 
 HEARTBEAT_S = 0.2
+STOP_POLL_S = 0.02
+"""Interval between tries to interrupt a handler that was asked to stop."""
+LOST_GRACE_S = 3.0
+"""A handler in a shared worker is stopped when the lease has been lost for this long. An election takes less."""
+BLOCKED_LOOP_S = 0.5
 RPC_GRACE_S = 2.0
 """Seconds that a handler keeps waiting after its request's timeout, so that the peer can report the timeout itself."""
 WITHHELD_NOTICE = (
@@ -94,6 +107,12 @@ class AttemptChannel:
     """The thread that runs the handler, if it is synchronous."""
     task: "asyncio.Task[Any] | None" = None
     """The asyncio task that runs the handler, if it is async."""
+    greenlet: Any = None
+    """The greenlet that runs the handler, if gevent has replaced the threads."""
+    stopped_at = 0.0
+    interruption: Interruption | None = None
+    """Set when the handler has had its time to stop by itself."""
+    is_announced = False
     _writer: LogWriter | None = None
     _has_withheld = False
 
@@ -102,7 +121,13 @@ class AttemptChannel:
         self._attempt = attempt
 
     def call(self, request: RpcRequest) -> RpcResponse:
-        return self._runner.call_peer(self._attempt, request)
+        response = self._runner.call_peer(self._attempt, request)
+        self.interrupt_on_return()
+        return response
+
+    def interrupt_on_return(self) -> None:
+        if self.interruption is not None and not self._runner.is_forked:
+            self.interruption.raise_on_return()
 
     def is_attributable(self) -> bool:
         if len(_namespaces) < 2 or threading.get_ident() == self.thread:
@@ -118,6 +143,7 @@ class AttemptChannel:
         return await awaitable
 
     def record_text(self, at_ms: int, level: LineLevel, source: str, text: str) -> None:
+        self.interrupt_on_return()
         if not self.is_attributable():
             if self._has_withheld:
                 return
@@ -142,6 +168,7 @@ class AttemptRunner:
         send: Send,
         *,
         isolated: bool,
+        is_process: bool = False,
         is_signalled: Callable[[], bool] = lambda: False,
     ) -> None:
         """Create a runner. If it is `isolated`, synchronous handlers run on the thread that calls `serve`.
@@ -155,6 +182,15 @@ class AttemptRunner:
         self._state = state
         self._send = send
         self._isolated = isolated
+        self._is_process = is_process
+        self._is_draining = False
+        self._stopping: dict[int, ActiveAttempt] = {}
+        """The attempts that are still to be interrupted, by slot."""
+        self._wake_monitor = threading.Event()
+        self._loop_beat_at = 0.0
+        """When the pending heartbeat was passed to the event loop."""
+        monkey = sys.modules.get("gevent.monkey")
+        self._gevent = sys.modules["gevent"] if monkey is not None and monkey.is_module_patched("threading") else None
         self._pid = os.getpid()
         self._threads = ThreadPool(self._run, settings.min_threads, start_threads=not isolated)
         self._loop = HandlerLoop(settings.max_threads)
@@ -231,10 +267,10 @@ class AttemptRunner:
             case SetThreadLimit(limit):
                 self._threads.set_limit(limit)
             case SignalAttempt(slot, cancelled, lost) if active := self._active.get(slot):
-                if cancelled:
-                    active.context.cancelled.set(cancelled)
                 if lost:
                     active.context.lost.set("lost")
+                if cancelled:
+                    self._stop(active, cancelled)
             case HandlerResponse(number, response) if future := self._requests.pop(number, None):
                 future.set_result(response)
             case LogFailure(task, handler, number, error, trace):
@@ -249,6 +285,7 @@ class AttemptRunner:
             case StopWorker():
                 self._threads.close()
                 self._stopped.set()
+                self._wake_monitor.set()
                 self._deliveries.put(None)
 
     def _accept(self, slot: int, attempt: Attempt) -> None:
@@ -279,6 +316,8 @@ class AttemptRunner:
         if not self._begin(active):
             return
         channel.thread = threading.get_ident()
+        if self._gevent is not None:
+            channel.greenlet = self._gevent.getcurrent()
         cpu_s = time.thread_time()
         outcome = copy_variables(self._variables).run(
             invoke_handler,
@@ -296,11 +335,18 @@ class AttemptRunner:
         if self._begin(active):
             channel.task = asyncio.current_task()
             outcome = await invoke_async_handler(handler, attempt, context, self._settings.result_max_bytes)
+            # Cancelling `asyncio.to_thread` does not stop its thread, which is still a part of the attempt.
+            while context.cancelled.reason and self._loop.has_calls(context):
+                context.notifier.is_interrupted &= channel.is_announced
+                with contextlib.suppress(asyncio.CancelledError):
+                    await asyncio.sleep(STOP_POLL_S)
             self._finish(AttemptFinished(slot, outcome, signalled=self._is_signalled()), len(self._async_slots) > 1)
 
     def _begin(self, active: ActiveAttempt) -> bool:
         """Start an attempt, or return it to the peer if it was revoked or stopped while it was queued."""
-        reason = active.context.stop_reason or ("" if self._state.begin(active.slot) else "no_free_thread")
+        reason = active.context.find_stop_reason() or (
+            "" if not self._is_draining and self._state.begin(active.slot) else "no_free_thread"
+        )
         if reason:
             self._finish(AttemptFinished(active.slot, Returned(reason)), True)
             return False
@@ -332,6 +378,52 @@ class AttemptRunner:
             self._requests.pop(number, None)
             return Unknown("the peer did not respond in time to the handler's request, which may still be applied")
 
+    # --- Stopping ---
+
+    def _stop(self, active: ActiveAttempt, reason: str) -> None:
+        """Report where a handler is, signal it, and let the monitor interrupt it later."""
+        slot, _, handler, context, channel = active
+        if channel.stopped_at:
+            return
+        channel.stopped_at = now = time.monotonic()
+        frames = next(iter(find_threads(context, channel.greenlet).values()), [])
+        is_starved = (
+            handler.is_async and not frames and self._beat_pending and now - self._loop_beat_at > BLOCKED_LOOP_S
+        )
+        if (task := channel.task) is not None:
+            awaiting = awaiting_frames(task.get_coro())
+            frames = frames if set(frames) & set(awaiting) else awaiting + frames
+        # An attempt that waits for a blocked loop is not at fault, so the peer waits for it or for the worker's end.
+        if self._state.started_at(slot) and not is_starved:
+            self._send(AttemptStack(slot, reason, format_stack(frames)), True)
+        context.cancelled.set(reason)
+        if self._is_process or self._settings.interrupt_in_process:
+            self._stopping[slot] = active
+            self._wake_monitor.set()
+
+    def _interrupt_overdue(self) -> None:
+        now = time.monotonic()
+        for slot, active in list(self._stopping.items()):
+            context, channel = active.context, active.channel
+            if self._active.get(slot) is not active or (channel.is_announced and context.notifier.is_interrupted):
+                if self._stopping.get(slot) is active:
+                    del self._stopping[slot]
+            elif now - channel.stopped_at >= grace_s(context) and not context.notifier.is_interrupted:
+                channel.interruption = Interruption(context, partial(self._announce, active), channel.greenlet)
+                channel.interruption.try_from_outside(signals_main_thread=self._isolated)
+
+    def _announce(self, active: ActiveAttempt) -> None:
+        if not active.channel.is_announced and self._active.get(active.slot) is active:
+            active.channel.is_announced = True
+            self._send(AttemptInterrupted(active.slot), True)
+            self._is_draining = self._is_process
+
+    def on_interrupt_signal(self, frame: FrameType | None) -> None:
+        """Raise `Interrupted` on the main thread of an isolated worker, if it is due."""
+        for active in list(self._active.values()):
+            if active.channel.interruption is not None and not self.is_forked:
+                active.channel.interruption.raise_in(frame)
+
     # --- Logs and progress ---
 
     @property
@@ -360,24 +452,33 @@ class AttemptRunner:
     # --- Heartbeat and lease ---
 
     def _monitor(self) -> None:
-        retire_reason = ""
-        while True:
+        retire_reason, valid_at = "", time.monotonic()
+        while not self._stopped.is_set():
+            self._wake_monitor.clear()
             if not retire_reason and (retire_reason := self._find_retire_reason()):
                 # This thread watches the lease, so it must not wait for a frozen peer.
                 self._send(RetireWorker(retire_reason), True)
             remaining_s = self._state.lease_remaining_s()
             self._send_progress(has_lease=remaining_s > 0)
-            if remaining_s <= 0:
+            if remaining_s > 0:
+                valid_at = time.monotonic()
+            else:
+                is_overdue = self._isolated or time.monotonic() - valid_at >= LOST_GRACE_S
                 for active in list(self._active.values()):
                     if active.attempt.fence:
                         active.context.lost.set("lost")
+                        if is_overdue and active.attempt.on_partition == "stop":
+                            self._stop(active, "lost")
+            self._interrupt_overdue()
+            self._state.beat_from_thread()
             if not self._async_slots:
                 self._state.beat()
             elif not self._beat_pending:
-                self._beat_pending = True
+                self._beat_pending, self._loop_beat_at = True, time.monotonic()
                 self._loop.call_soon(self._beat_on_loop)
-            if self._stopped.wait(remaining_s if 0 < remaining_s < HEARTBEAT_S else HEARTBEAT_S):
-                return
+            wait_s = STOP_POLL_S if self._stopping else HEARTBEAT_S
+            if not self._stopped.is_set():
+                self._wake_monitor.wait(remaining_s if 0 < remaining_s < wait_s else wait_s)
 
     def _find_retire_reason(self) -> str:
         if self._is_signalled():

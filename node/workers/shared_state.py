@@ -11,14 +11,19 @@ Invariants:
 
 import mmap
 import os
+import re
+import threading
 import time
 
 from quorate.node.system.clock import BOOT_CLOCK
 
 SLOTS = 16_384
 """The number of attempts that one worker can hold. Pages that are never used take no memory."""
-_HEARTBEAT, _LEASE, _FIRST_SLOT = 0, 1, 2
-_SIZE_BYTES = 8 * (_FIRST_SLOT + 2 * SLOTS)
+_HEARTBEAT, _LEASE, _THREAD_BEAT, _FIRST_SLOT = 0, 1, 2, 3
+_FIRST_THREAD = _FIRST_SLOT + 2 * SLOTS
+DUMP_OFFSET = 8 * (_FIRST_THREAD + SLOTS)
+"""The position at which `faulthandler` writes the stacks of a worker in which a handler holds the GIL."""
+_SIZE_BYTES = DUMP_OFFSET + 256 * 1024
 _MEMORY_DIRECTORY = "/dev/shm"
 
 
@@ -57,9 +62,25 @@ class SharedState:
     def heartbeats(self) -> float:
         return self._values[_HEARTBEAT]
 
+    def beat_from_thread(self) -> None:
+        """Show that threads can run. Unlike `beat`, this continues while the event loop is blocked."""
+        self._values[_THREAD_BEAT] = time.monotonic()
+
+    @property
+    def thread_beat_at(self) -> float:
+        return self._values[_THREAD_BEAT]
+
+    def dumped_frames(self, slot: int) -> list[str]:
+        """Return the formatted frames of an attempt's handler in the dump of `faulthandler`, outermost first."""
+        dump = self._memory[DUMP_OFFSET:].rstrip(b"\0").decode("utf-8", "replace")
+        thread = int(self._values[_FIRST_THREAD + slot])
+        found = re.search(rf"hread 0x0*{thread:x} .*\n((?:  .*\n)+?).* in (?:call|await)_interruptibly\n", dump)
+        return [] if found is None else found[1].replace(" in ", ", in ").splitlines(keepends=True)[::-1]
+
     def begin(self, slot: int) -> bool:
         """Record that an attempt starts now. Return False if the peer has revoked it."""
         self._values[_FIRST_SLOT + 2 * slot] = time.monotonic()
+        self._values[_FIRST_THREAD + slot] = threading.get_ident()
         return not self._values[_FIRST_SLOT + 2 * slot + 1]
 
     def started_at(self, slot: int) -> float:

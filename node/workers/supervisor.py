@@ -4,7 +4,8 @@ A shared worker runs many attempts at once. An isolated worker runs one attempt 
 
 Invariants:
 - There is always one shared worker that serves or is starting, except while the peer waits to retry a failed start.
-- A worker process that crashes, hangs during startup, stops responding or ignores a timeout is replaced.
+- A worker process that crashes, hangs during startup, stops responding or has a handler interrupted is replaced.
+- A worker is never killed because of a stopping handler while it runs a healthy attempt.
 - The number of workers is bounded.
 """
 
@@ -20,6 +21,8 @@ from quorate.node.system.host import host_idle_s, is_process_stopped, process_me
 from quorate.node.workers.ipc import (
     NAMESPACE_WORKERS,
     AttemptFinished,
+    AttemptInterrupted,
+    AttemptStack,
     FromWorker,
     HandlerRequest,
     InitWorker,
@@ -33,10 +36,8 @@ from quorate.node.workers.ipc import (
 from quorate.node.workers.scaling import ScaleUpTimer
 from quorate.node.workers.worker import STALL_S, LocalWorker, ProcessWorker, RegistryLoader, Worker, WorkerJob
 
-KILL_AFTER_S = 1.0
-"""Time that a handler has to react to a timeout or, in an isolated worker, to any request to stop."""
-SHARED_KILL_AFTER_S = 5.0
-"""Time that the other attempts of a worker have to finish after one attempt has ignored its timeout."""
+EXIT_WAIT_S = 1.0
+"""Time that a killed worker has to exit."""
 NAMESPACE_IDLE_TIMEOUT_S = 600.0
 """The idle timeout of a worker that was started for a namespace, whose next task would have to wait for another."""
 STOP_TIMEOUT_S = 10.0
@@ -47,8 +48,8 @@ SLOW_START_S = 10.0
 """A warning is logged when a worker has been starting for this long."""
 RESTART_DELAY_S = (0.25, 10.0)
 """The first and the longest delay before a failed start is retried."""
-MAX_ABANDONED_THREADS = 8
-"""An in-process worker accepts no attempts while more handlers than this keep running after their timeout."""
+MAX_STUCK_THREADS = 8
+"""An in-process worker accepts no attempts while more handlers than this have failed to stop."""
 RESTART_REASONS = ("crashed", "killed", "start_failed", "recycled")
 """A worker ended unexpectedly, was killed by the peer, did not become ready, or was replaced gracefully.
 
@@ -64,6 +65,8 @@ class SupervisorListener(Protocol):
     def on_request(self, worker: Worker, message: HandlerRequest) -> None: ...
 
     def on_telemetry(self, worker: Worker, message: LogGrown | ProgressUpdate) -> None: ...
+
+    def on_stopping(self, worker: Worker, message: AttemptStack | AttemptInterrupted) -> None: ...
 
     def on_worker_lost(self, worker: Worker, description: str) -> None:
         """Resolve the attempts of a worker that has exited."""
@@ -128,14 +131,14 @@ class WorkerSupervisor:
         """Stop all workers. Kill those that still run a handler, or whose stop hooks take longer than `timeout_s`."""
         self.stop_replacing()
         for worker in self.workers:
-            if not worker.ready or (worker.is_process and (worker.jobs or worker.abandoned)):
+            if not worker.ready or (worker.is_process and (worker.jobs or worker.stopping)):
                 worker.kill("the peer is stopping")
             elif worker.stop_deadline is None:
                 worker.stop(time.monotonic() + timeout_s)
         await self._wait_for_exits(timeout_s)
         for worker in self.workers:
             self._kill(worker, "its stop hooks or other threads did not finish in time")
-        await self._wait_for_exits(KILL_AFTER_S)
+        await self._wait_for_exits(EXIT_WAIT_S)
 
     async def _wait_for_exits(self, timeout_s: float) -> None:
         if self.workers:
@@ -153,8 +156,10 @@ class WorkerSupervisor:
     def problem(self) -> str:
         """The reason why the peer cannot run tasks, or "" if it can."""
         for worker in self.workers:
-            if not worker.is_process and len(worker.abandoned) > MAX_ABANDONED_THREADS:
-                return f"{len(worker.abandoned)} handlers are still running after their timeout"
+            if not worker.is_process and len(worker.stopping) > MAX_STUCK_THREADS:
+                stuck = sum([time.monotonic() >= job.stuck_at for job in worker.stopping.values()])
+                if stuck > MAX_STUCK_THREADS:
+                    return f"{stuck} handlers are still running after a timeout or cancellation"
             if worker.serving and not worker.isolated:
                 return ""
         if self._start_problem:
@@ -166,6 +171,16 @@ class WorkerSupervisor:
             if not worker.ready and not worker.isolated:
                 return f"a worker is still {worker.start_step} after {now - worker.created_at:.0f} s"
         return "no worker is responding"
+
+    @property
+    def draining(self) -> int:
+        """The number of shared workers that wait for their attempts after a handler was interrupted or got stuck."""
+        return sum([worker.is_draining and not worker.isolated for worker in self.workers])
+
+    @property
+    def is_backed_up(self) -> bool:
+        """Whether the peer must claim no tasks until a draining worker has exited. It stays ready meanwhile."""
+        return self.draining >= self._settings.max_draining and not self.serving(isolated=False)
 
     @property
     def can_isolate(self) -> bool:
@@ -199,7 +214,7 @@ class WorkerSupervisor:
 
     def find_isolated(self, job: WorkerJob) -> Worker | None:
         """Return an idle isolated worker. One that does not suit the attempt is used only if no other should start."""
-        idle = [worker for worker in self.serving(isolated=True) if not worker.jobs and not worker.abandoned]
+        idle = [worker for worker in self.serving(isolated=True) if not worker.jobs and not worker.stopping]
         suitable = next((worker for worker in idle if not job.is_async or worker.suits(job)), None)
         is_full = len(idle) >= NAMESPACE_WORKERS or len(self.workers) >= self._settings.max_workers
         return suitable or (idle[-1] if idle and (is_full or self._isolated_start_failed) else None)
@@ -234,6 +249,8 @@ class WorkerSupervisor:
     def _spawn(self, *, isolated: bool) -> Worker | None:
         if self._stopping or time.monotonic() < self._restart_at or len(self.workers) >= self._settings.max_workers:
             return None
+        if not isolated and self.draining >= self._settings.max_draining:
+            return None
         worker: Worker
         if self._load_local is not None and not isolated:
             worker = LocalWorker(self._load_local, self._settings, self)
@@ -260,10 +277,10 @@ class WorkerSupervisor:
             elif worker.is_process:
                 self._check_process(worker, now, elapsed_s)
         shared = self.serving(isolated=False)
-        if shared:
+        if shared or self.is_backed_up:
             self._served_at = now
         for worker in (*shared[1:], *self.serving(isolated=True)):
-            if not worker.jobs and now - worker.active_at >= worker.idle_timeout_s:
+            if not worker.jobs and not worker.stopping and now - worker.active_at >= worker.idle_timeout_s:
                 worker.retired = True
         self._ensure_shared()
         if not self.can_isolate:
@@ -297,25 +314,20 @@ class WorkerSupervisor:
         else:
             worker.sample(now, elapsed_s)
             self._check_memory(worker)
-            reason = self._check_ignored_stop(worker, now) or self._check_heartbeat(worker)
+            reason = self._check_stuck(worker, now) or self._check_heartbeat(worker)
             if reason:
                 self._kill(worker, reason)
-            elif worker.retired and not worker.jobs and not worker.abandoned:
+            elif worker.retired and not worker.jobs and not worker.stopping:
                 worker.stop(now + STOP_TIMEOUT_S)
 
-    def _check_ignored_stop(self, worker: Worker, now: float) -> str:
-        """Return a reason to kill the worker if a handler keeps running although it should have stopped."""
-        if worker.isolated and any(now - job.stopped_at >= KILL_AFTER_S for job in worker.jobs.values()):
-            return "its handler ignored a request to stop"
-        if not worker.abandoned:
+    def _check_stuck(self, worker: Worker, now: float) -> str:
+        """Return a reason to kill the worker if all of its remaining handlers have failed to stop."""
+        stuck = [job for job in worker.stopping.values() if now >= job.stuck_at]
+        if not stuck:
             return ""
-        job, abandoned_at = min(worker.abandoned.values(), key=lambda entry: entry[1])
-        overdue_s = now - abandoned_at - KILL_AFTER_S
-        if overdue_s < 0:
-            return ""
-        worker.retired = True
-        must_kill = overdue_s >= SHARED_KILL_AFTER_S or not worker.jobs
-        return f"task {job.attempt.task} ignored its timeout" if must_kill else ""
+        reason = f"the handler of task {stuck[0].attempt.task} did not stop"
+        self.drain(worker, reason)
+        return "" if worker.jobs or len(stuck) < len(worker.stopping) else reason
 
     def _check_heartbeat(self, worker: Worker) -> str:
         """Return a reason to kill the worker if it has been unresponsive for too long.
@@ -325,7 +337,9 @@ class WorkerSupervisor:
         if worker.silent_s < self._settings.unresponsive_s:
             return ""
         running = worker.running_jobs
-        if len(running) == 1 and not running[0].stop_reason and not is_process_stopped(worker.pid):
+        if time.monotonic() - worker.state.thread_beat_at < STALL_S and any(not job.is_async for job in running):
+            return ""  # Only the event loop is blocked, which does not affect synchronous handlers.
+        if len(running) == 1 and not worker.stopping and not is_process_stopped(worker.pid):
             return ""
         return f"it did not respond for {worker.silent_s:.0f} s"
 
@@ -353,11 +367,13 @@ class WorkerSupervisor:
             log.warning("worker_killed", pid=worker.pid, reason=reason)
             worker.kill(reason)
 
-    def kill_if_stalled(self, worker: Worker) -> bool:
-        """Kill a worker in which one attempt may be keeping the others from running. Return whether it was killed."""
-        if worker.silent_s >= STALL_S / 2 and len(worker.running_jobs) + len(worker.abandoned) > 1:
-            self._kill(worker, "it did not respond while an attempt reached its timeout")
-        return bool(worker.kill_reason)
+    def drain(self, worker: Worker, reason: str) -> None:
+        """Replace a worker process whose state cannot be trusted, once its other attempts have finished."""
+        if worker.is_process and not worker.is_draining:
+            worker.is_draining = True
+            self._retire(worker, reason)
+            if self.is_backed_up:
+                log.warning("too_many_draining_workers", count=self.draining)
 
     # --- Events from workers ---
 
@@ -366,6 +382,9 @@ class WorkerSupervisor:
             if isinstance(message, (LogGrown, ProgressUpdate)):
                 # These do not count as heartbeats, because a handler that blocks the event loop can keep logging.
                 self._listener.on_telemetry(worker, message)
+                continue
+            if isinstance(message, (AttemptStack, AttemptInterrupted)):
+                self._listener.on_stopping(worker, message)
                 continue
             worker.silent_s = 0.0
             if isinstance(message, AttemptFinished):

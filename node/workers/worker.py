@@ -47,7 +47,7 @@ from quorate.node.workers.output import capture_log_records, copy_printed_lines,
 from quorate.node.workers.runner import AttemptRunner
 from quorate.node.workers.shared_state import SLOTS, SharedState, create_memory_file
 from quorate.node.workers.variables import copy_variables
-from quorate.scheduling.model.task import Attempt, TaskId
+from quorate.scheduling.model.task import Attempt, Failed, TaskId
 from quorate.streams import child_output
 
 STALL_S = 1.0
@@ -81,7 +81,10 @@ class WorkerJob:
         "progress",
         "queued_at",
         "slot",
+        "stack",
         "stopped_at",
+        "stuck_at",
+        "timeout",
         "worker",
     )
 
@@ -100,6 +103,11 @@ class WorkerJob:
         self.progress: Progress | None = None
         self.stopped_at = float("inf")
         """The monotonic time at which the attempt was asked to stop."""
+        self.stuck_at = float("inf")
+        """The time after which the handler is no longer expected to stop."""
+        self.timeout: Failed | None = None
+        self.stack = ""
+        """Where the handler was when it was asked to stop."""
 
     @property
     def key(self) -> tuple[TaskId, int]:
@@ -150,8 +158,11 @@ class Worker(ABC):
         self.stop_deadline: float | None = None
         self.jobs: dict[int, WorkerJob] = {}
         """The queued and running attempts, by slot."""
-        self.abandoned: dict[int, tuple[WorkerJob, float]] = {}
-        """Attempts that were reported as ended while their handlers kept running, and the time of the report."""
+        self.stopping: dict[int, WorkerJob] = {}
+        """The attempts that were reported as stopping and whose handlers are still running, by slot."""
+        self.is_draining = False
+        """Whether the worker is retired because a handler was interrupted or is stuck."""
+        self.dumped_at = 0.0
         self.namespace: str | None = ""
         """The namespace of all attempts so far. It is "" before the first attempt, and None if there were several."""
         self.is_reserved = False
@@ -222,13 +233,12 @@ class Worker(ABC):
         self.active_at = time.monotonic()
 
     def release_slot(self, slot: int) -> WorkerJob | None:
-        """Free a slot that the worker has reported on. Return its attempt, unless that was detached earlier."""
+        """Free a slot that the worker has reported on. Return its attempt, unless that was taken back."""
         self._free_slots.append(slot)
-        self.abandoned.pop(slot, None)
         job = self.jobs.get(slot)
         if job is not None:
             self.detach(job)
-        return job
+        return job or self.stopping.pop(slot, None)
 
     # --- Messages ---
 
@@ -237,8 +247,8 @@ class Worker(ABC):
         self._outbox.append(message)
 
     def flush(self) -> None:
-        # An abandoned handler keeps its thread, so the worker needs another one in its place.
-        limit = self.thread_limit + sum([not job.is_async for job, _ in self.abandoned.values()])
+        # A stopping handler keeps its thread, so the worker needs another one in its place.
+        limit = self.thread_limit + sum([not job.is_async for job in self.stopping.values()])
         # A limit that is too high has no effect while the worker has no more attempts than it may run.
         if limit > self._sent_limit or (limit < self._sent_limit and self.thread_jobs > self.thread_limit):
             self._sent_limit = limit
@@ -269,6 +279,13 @@ class Worker(ABC):
         is_busy = cpu_s - self._cpu_s >= BUSY_START_CPU * elapsed_s
         self.start_waited_s += elapsed_s * (BUSY_START_WEIGHT if is_busy else 1.0)
         self._cpu_s = cpu_s
+
+    def dump_stacks(self, now: float) -> None:
+        """Make a worker process write its stacks to the shared memory, which needs no GIL. This works only once."""
+        self.dumped_at = now
+        if self.is_process:
+            with contextlib.suppress(OSError):
+                os.kill(self.pid, signal.SIGWINCH)
 
     def stop(self, deadline: float) -> None:
         """Ask the worker to run its stop hooks and exit by `deadline`."""

@@ -15,7 +15,8 @@ from quorate.conversion.durations import Duration, to_seconds
 from quorate.node.handlers.context import Context, current_or_none
 from quorate.node.handlers.effects import DEFAULT_STAGING, StagedHandle, TaskRequestBuilder
 from quorate.node.handlers.signals import CancellationSignal, SignalNotifier
-from quorate.scheduling.model.task import Attempt, AttemptOutcome
+from quorate.node.workers.interruption import Interruption, grace_s
+from quorate.scheduling.model.task import Attempt, AttemptOutcome, Failed
 from quorate.testing.lockstep import LockstepThread, PeerDied
 from quorate.testing.loop import VirtualLoop
 
@@ -112,6 +113,7 @@ class VirtualSignal(CancellationSignal):
         self._scheduler = scheduler
 
     def __bool__(self) -> bool:
+        self._notifier.is_watched = True
         self._scheduler.pause(0.0)
         return self.reason != ""
 
@@ -119,6 +121,7 @@ class VirtualSignal(CancellationSignal):
         return bool(self)
 
     def wait(self, timeout: Duration | None = None) -> bool:
+        self._notifier.is_watched = True
         return self._notifier.wait_until(lambda: self.reason != "", to_seconds(timeout))
 
 
@@ -138,10 +141,9 @@ class VirtualContext(Context):
     def peer(self) -> str:
         return self._scheduler.peer
 
-    @property
-    def stop_reason(self) -> str:
+    def find_stop_reason(self) -> str:
         # An attempt that ends with its peer has not failed, so it must not be logged as a failure.
-        return "lost" if self._scheduler.is_dead else super().stop_reason
+        return "lost" if self._scheduler.is_dead else super().find_stop_reason()
 
     def check_may_act(self) -> None:
         """Check that the handler may continue.
@@ -216,8 +218,10 @@ class VirtualAttempt:
         self.has_started = False
         self.outcome: AttemptOutcome | None = None
         """The attempt's outcome, which is None until the handler has returned or raised."""
-        self.is_reported = False
-        """Whether an outcome, such as a timeout, has been reported. Any later outcome is discarded."""
+        self.timeout: Failed | None = None
+        """The failure of an attempt that has timed out, which replaces the handler's own outcome."""
+        self.stopped_at = float("inf")
+        """The time at which the handler was asked to stop."""
         self.pause_count = 0
         """Identifies the current pause, so that wake-ups for earlier pauses are ignored."""
         self._wake_after = wake_after
@@ -243,6 +247,8 @@ class VirtualAttempt:
         if seconds is not None:
             self._wake_after(self, max(seconds, self._step_s()))
         self.thread.park()
+        if self.clock.monotonic() - self.stopped_at >= grace_s(self.context):
+            Interruption(self.context).raise_on_return()
 
     def pause_loop(self, seconds: float | None) -> None:
         if not self.thread.is_dead or seconds is None or seconds > 0:

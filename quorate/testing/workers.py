@@ -3,7 +3,7 @@
 Invariants:
 - The outcome of each started attempt is reported to the peer exactly once, in a later simulation step.
 - As on a real peer, an attempt that is stopped before it starts is requeued. A timeout is reported immediately, and a
-  later result is discarded.
+  later result is discarded. A handler that does not stop is interrupted when its next call of the context returns.
 - The handlers of a frozen peer are suspended, and those of a killed peer are stopped with `PeerDied`.
 """
 
@@ -19,9 +19,10 @@ from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.workers import SLOTS, WorkObserver
 from quorate.netsim.world.world import AttemptCallback, World
 from quorate.node.handlers.registry import HandlerRegistry
+from quorate.node.workers.interruption import CLEANUP_S, find_threads, format_stack, grace_s, timeout_error
 from quorate.node.workers.invocation import invoke_handler
 from quorate.node.workers.variables import copy_variables
-from quorate.scheduling.model.task import Attempt, AttemptOutcome, Failed, Returned, TaskError, TaskId
+from quorate.scheduling.model.task import Attempt, AttemptOutcome, Failed, Returned, Stopping, TaskError, TaskId
 from quorate.testing.attempt import VirtualAttempt
 
 RESULT_MAX_BYTES = 256 * 1024
@@ -76,12 +77,12 @@ class LockstepWorkers:
         self._observer.on_start(attempt)
         self._wake_after(run, self._between(START_S))
         if attempt.timeout_ms:
-            self._world.after(self._world_s(attempt.timeout_ms / 1000), self._on_timeout, run)
+            self._world.after(self._world_s(attempt.timeout_ms / 1000), self._when_awake, self._stop, run)
 
     def cancel(self, task: TaskId, fence: int) -> None:
         run = self.runs.get((task, fence))
         if run is not None:
-            run.context.cancelled.set("cancelled")
+            self._stop(run, "cancelled")
 
     def slots_for(self, _handler: str) -> int:
         return SLOTS
@@ -117,7 +118,7 @@ class LockstepWorkers:
     def _run(self, run: VirtualAttempt) -> None:
         if not run.has_started:
             run.has_started = True
-            stop = run.context.stop_reason
+            stop = run.context.find_stop_reason()
             if stop:
                 self._finish(run, Returned(stop))
                 return
@@ -137,24 +138,36 @@ class LockstepWorkers:
 
     def _finish(self, run: VirtualAttempt, outcome: AttemptOutcome) -> None:
         self.runs.pop((run.attempt.task, run.attempt.fence), None)
-        self._report(run, outcome)
+        self._deliver(run.attempt, run.timeout or outcome)
 
-    def _on_timeout(self, run: VirtualAttempt) -> None:
-        if self.is_over or run.is_reported:
-            return
-        if self._host.frozen:
-            self._host.held_inputs.append((lambda _peer: self._on_timeout(run), self._incarnation))
-            return
-        timeout_s = run.attempt.timeout_ms / 1000
-        run.context.cancelled.set("timeout")
-        error = TaskError("TimeoutError", f"{run.attempt.handler} timed out after {timeout_s:g} s")
-        self._report(run, Failed(error, run.attempt.timeout_ms))
+    def _is_running(self, run: VirtualAttempt) -> bool:
+        return not self.is_over and (run.attempt.task, run.attempt.fence) in self.runs
 
-    def _report(self, run: VirtualAttempt, outcome: AttemptOutcome) -> None:
-        if run.is_reported:
+    def _when_awake(self, action: Callable[[VirtualAttempt], None], run: VirtualAttempt) -> None:
+        if self._is_running(run) and self._host.frozen:
+            self._host.held_inputs.append((lambda _peer: self._when_awake(action, run), self._incarnation))
+        elif self._is_running(run):
+            action(run)
+
+    def _stop(self, run: VirtualAttempt, reason: str = "timeout") -> None:
+        if run.context.cancelled.reason:
             return
-        run.is_reported = True
-        self._deliver(run.attempt, outcome)
+        stack = format_stack(next(iter(find_threads(run.context).values()), []))
+        if reason == "timeout":
+            run.timeout = Failed(timeout_error(run.attempt, stack), run.attempt.timeout_ms)
+        run.stopped_at = run.clock.monotonic()
+        run.context.cancelled.set(reason)
+        self._world.after(0.0, self._report_stopping, run, Stopping(stack, run.timeout))
+        self._world.after(self._world_s(grace_s(run.context) + CLEANUP_S), self._when_awake, self._kill, run)
+
+    def _report_stopping(self, run: VirtualAttempt, report: Stopping) -> None:
+        if self._is_running(run):
+            self._done(run.attempt.task, run.attempt.fence, report)
+
+    def _kill(self, run: VirtualAttempt) -> None:
+        """End a stuck handler, as a real peer does by replacing its worker."""
+        run.thread.kill()
+        self._finish(run, Returned(run.context.cancelled.reason))
 
     def _deliver(self, attempt: Attempt, outcome: AttemptOutcome) -> None:
         if self.is_over:

@@ -1,4 +1,4 @@
-"""Exceptions that a handler raises to control how its attempt ends.
+"""Exceptions that end an attempt: those that a handler raises to control its outcome, and `Interrupted`.
 
 Any other exception is a handler error and is subject to the task's retry policy.
 """
@@ -11,6 +11,14 @@ from quorate.errors import PicklableError
 SNOOZE_MAX_S = 31 * 24 * 3600.0
 SNOOZES_MAX = 10_000
 """Maximum number of times that a handler can postpone one task with `Snooze`. After that, the attempt fails."""
+
+
+class Interrupted(BaseException):
+    """Raised once in a synchronous handler whose attempt has timed out or was cancelled.
+
+    Like `KeyboardInterrupt`, it is not an `Exception`. Clean up in `finally` blocks and let it propagate.
+    `quorate.current().stop_reason` gives the cause.
+    """
 
 
 class Fail(PicklableError):

@@ -46,6 +46,7 @@ __all__ = [
     "Returned",
     "Snoozed",
     "State",
+    "Stopping",
     "Succeeded",
     "Task",
     "TaskError",
@@ -440,6 +441,16 @@ class Returned(msgspec.Struct, frozen=True, tag=True):
 
     reason: str
     isolate: bool = False
+
+
+class Stopping(msgspec.Struct, frozen=True, tag=True):
+    """A handler was asked to stop and is still running. Its outcome follows when it has stopped.
+
+    `stack` shows where it was. `timeout` is the failure to commit now if the attempt has timed out.
+    """
+
+    stack: str
+    timeout: Failed | None = None
 
 
 AttemptOutcome = Succeeded | Failed | Snoozed | Returned

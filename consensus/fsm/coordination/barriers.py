@@ -15,7 +15,7 @@ from typing import Any
 
 import msgspec
 
-from quorate.consensus.fsm.coordination.wait_queues import drop_session_if_drained, is_alive
+from quorate.consensus.fsm.coordination.wait_queues import drop_session_if_drained, is_alive, is_orphaned
 from quorate.consensus.fsm.records.barriers import BarrierArrival, BarrierGeneration, GenerationState
 from quorate.consensus.fsm.records.locks import MAX_PER_ATTEMPT, Address
 from quorate.consensus.fsm.store.ownership import check_owned
@@ -344,7 +344,7 @@ def _attach_to_lease(store: Store, arrival: BarrierArrival) -> None:
     store.lock_index.attach_to_lease(arrival.lease, arrival.number)
     store.barrier_index.count_by_lease[arrival.lease] += 1
     # The lease may have ended earlier in this log entry, or before the snapshot that is being restored.
-    if arrival.lease and not is_alive(store, arrival.lease):
+    if arrival.lease and is_orphaned(store, arrival.lease):
         store.lock_index.orphans.add(arrival.number)
 
 

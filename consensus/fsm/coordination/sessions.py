@@ -5,20 +5,19 @@ Invariants:
   unless the leader has logged that the session is silent.
 - Housekeeping releases the locks and lock requests of an ended session one at a time. The session record remains until
   then, so its ID cannot be reused early.
-- An attempt that reports its outcome releases its locks in the same log entry. The locks of an interrupted attempt are
-  released later by housekeeping.
+- An attempt releases its locks in the log entry which reports that its handler has ended. The locks of an attempt that
+  is lost with its peer are released later by housekeeping.
 """
 
 from quorate.consensus.fsm.coordination.barriers import remove_party
 from quorate.consensus.fsm.coordination.wait_queues import remove_ticket
-from quorate.consensus.fsm.records.locks import ClientSession, SessionState, attempt_lease
+from quorate.consensus.fsm.records.locks import ClientSession, SessionState
 from quorate.consensus.fsm.store.ownership import is_replaced
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.protocol.commands import Applied, Done, reject
 from quorate.consensus.protocol.commands.coordination import CloseClientSession, OpenClientSession, RenewClientSessions
 from quorate.consensus.protocol.commands.entry import Expiry, SessionRef
 from quorate.consensus.protocol.events import ClientSessionEvent
-from quorate.scheduling.model.task import Task
 
 MAX_CLIENT_SESSIONS = 100_000
 
@@ -113,9 +112,9 @@ def _end(store: Store, session: ClientSession, state: SessionState) -> None:
         store.client_sessions.drop(session.id)
 
 
-def release_attempt_locks(store: Store, task: Task) -> None:
+def release_attempt_locks(store: Store, lease: str) -> None:
     """Release the locks of a finished task attempt, and queue its barrier arrivals for removal."""
-    for number in list(store.lock_index.by_lease.get(attempt_lease(task), ())):
+    for number in list(store.lock_index.by_lease.get(lease, ())):
         ticket = store.tickets.records.get(number)
         if ticket is not None:
             remove_ticket(store, ticket, "released")

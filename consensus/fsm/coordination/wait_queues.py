@@ -91,6 +91,13 @@ def is_alive(store: Store, lease: str) -> bool:
     return session is not None and session.state == "live"
 
 
+def is_orphaned(store: Store, lease: str) -> bool:
+    """Return whether a lease has lost what it holds. A stopping attempt keeps it, but cannot acquire more."""
+    task_id, _, fence = lease.partition(".")
+    attempt = store.stopping.records.get(TaskId(task_id))
+    return not is_alive(store, lease) and (attempt is None or str(attempt.fence) != fence)
+
+
 def enqueue(store: Store, ticket: LockTicket) -> None:
     """Add a validated lock request to the wait queue, and grant the lock immediately if possible."""
     store.tickets.put(ticket.number, ticket)
@@ -106,7 +113,7 @@ def enqueue(store: Store, ticket: LockTicket) -> None:
 def restore_ticket(store: Store, ticket: LockTicket) -> None:
     """Index a lock holder or waiter from a snapshot. Sessions, tasks and locks must be restored first."""
     store.attach_ticket(ticket)
-    if not is_alive(store, ticket.lease):
+    if is_orphaned(store, ticket.lease):
         store.lock_index.orphans.add(ticket.number)
     refresh(store, ticket.address)
 

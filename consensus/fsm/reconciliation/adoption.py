@@ -90,6 +90,7 @@ def revive(store: Store, task: Task) -> None:
 
 
 def _begin(store: Store, task: Task, offline_result: OfflineResult) -> None:
+    transitions.keep_until_stopped(store, task, needs_stack=False)
     transitions.stop(store, task)
     store.timers.stop_expiry(task)
     if failures.is_in_failure_handler(task):

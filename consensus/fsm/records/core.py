@@ -11,7 +11,7 @@ import msgspec
 from quorate.consensus.protocol.commands import Applied, Done, PeerDescriptor, Slots
 from quorate.consensus.protocol.commands.entry import NO_ADJUSTMENTS, ClockAdjustments
 from quorate.scheduling.model.declaration import Declaration
-from quorate.scheduling.model.task import Count, HlcTimestamp, Instant, Ms, State, Task, TaskId
+from quorate.scheduling.model.task import Count, HlcTimestamp, Instant, Ms, State, Task, TaskId, UniqueKey
 from quorate.scheduling.model.types import FencingToken, KvVersion
 
 
@@ -85,6 +85,21 @@ class PeerSession(msgspec.Struct, array_like=True):
     """Number of attempts running on the peer."""
     missed_claim: bool = False
     """Whether a claim made on the peer's behalf was withdrawn since its last update. Placement then avoids it."""
+
+
+class StoppingAttempt(msgspec.Struct, array_like=True):
+    """An attempt that is no longer current, but whose handler may still be running. See `tasks.stopping`."""
+
+    task: TaskId
+    fence: FencingToken
+    peer: str
+    incarnation: Count
+    namespace: str
+    throttle: str | None
+    unique_key: UniqueKey | None
+    requires: dict[str, int]
+    needs_stack: bool
+    """Whether the task's error still lacks the handler's stack, which the peer is about to report."""
 
 
 class NotifyState(IntEnum):

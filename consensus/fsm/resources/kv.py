@@ -9,7 +9,7 @@ Invariants:
 
 import msgspec
 
-from quorate.consensus.fsm.coordination.wait_queues import drop_session_if_drained, is_alive
+from quorate.consensus.fsm.coordination.wait_queues import drop_session_if_drained, is_alive, is_orphaned
 from quorate.consensus.fsm.records.kv import KvRecord, PreviousVersion, ValueKey
 from quorate.consensus.fsm.store.ownership import check_owned
 from quorate.consensus.fsm.store.store import Store
@@ -80,7 +80,7 @@ def apply_changes(store: Store, changes: KvChanges, task: str, principal: str) -
 def index_value(store: Store, value: KvRecord) -> None:
     """Index a new or restored key-value entry, and queue it for deletion if its owning session has already ended."""
     store.value_index.add(value)
-    if value.session and not is_alive(store, value.session):
+    if value.session and is_orphaned(store, value.session):
         store.value_index.orphans.add(value.address)
 
 

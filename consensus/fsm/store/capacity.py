@@ -1,10 +1,10 @@
 """Placement constraints and resource accounting.
 
 Invariant: a peer is never granted a task that exceeds its free resources. A peer that reduces its capacity keeps its
-running attempts. Usage is derived from the running attempts and never stored.
+running attempts. Usage is derived from the running and stopping attempts and never stored.
 """
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final
 
@@ -43,30 +43,17 @@ class ResourceUsage:
     def on_peer(self, peer: str) -> Mapping[str, int]:
         return self._by_peer.get(peer, NOTHING)
 
-    def allocate(self, task: Task) -> None:
-        """Allocate the resources of a task that has started."""
-        for name, amount in _required(task):
-            held = self._by_peer.setdefault(task.peer, {})
-            held[name] = held.get(name, 0) + amount
-
-    def release(self, task: Task) -> None:
-        """Release the resources of a task that has stopped running."""
-        for name, amount in _required(task):
-            held = self._by_peer[task.peer]
-            held[name] -= amount
+    def count_resources(self, peer: str, requires: Mapping[str, int], change: int) -> None:
+        """Allocate the resources of an attempt if `change` is 1, or release them if it is -1."""
+        if not requires:
+            return
+        held = self._by_peer.setdefault(peer, {})
+        for name, amount in requires.items():
+            held[name] = held.get(name, 0) + change * amount
             if not held[name]:
                 del held[name]
-            if not held:
-                del self._by_peer[task.peer]
-
-
-def _required(task: Task) -> Iterator[tuple[str, int]]:
-    """Yield (resource name, amount) for each resource that the task requires.
-
-    Zero amounts are skipped, because `ResourceUsage` keeps a counter only for resources that are in use.
-    """
-    if task.options is not None:
-        yield from ((name, amount) for name, amount in task.options.requires.items() if amount)
+        if not held:
+            del self._by_peer[peer]
 
 
 def has_requirements(task: Task) -> bool:

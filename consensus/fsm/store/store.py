@@ -9,6 +9,7 @@ from array import array
 from bisect import bisect_left, insort
 from collections import deque
 from sys import intern
+from typing import Any
 
 import msgspec
 
@@ -16,7 +17,7 @@ from quorate.consensus.fsm.records.barriers import BarrierIndex
 from quorate.consensus.fsm.records.breakers import BreakerIndex
 from quorate.consensus.fsm.records.checkpoints import CheckpointIndex
 from quorate.consensus.fsm.records.conflicts import ConflictIndex
-from quorate.consensus.fsm.records.core import IdempotencyRecord, NotifyState, StateCounters, Tombstone
+from quorate.consensus.fsm.records.core import IdempotencyRecord, NotifyState, StateCounters, StoppingAttempt, Tombstone
 from quorate.consensus.fsm.records.groups import GroupMember, WorkItem
 from quorate.consensus.fsm.records.kv import KvIndex
 from quorate.consensus.fsm.records.locks import LockIndex, LockTicket
@@ -60,6 +61,12 @@ class NamespaceCounts(msgspec.Struct, gc=False):
     """
 
 
+def _add_count(counts: dict[Any, int], key: object, change: int) -> None:
+    counts[key] = counts.get(key, 0) + change
+    if not counts[key]:
+        del counts[key]
+
+
 class Store(Tables):
     """The replicated tables together with their indexes."""
 
@@ -88,6 +95,10 @@ class Store(Tables):
         self.descendants: dict[TaskId, SortedInts] = {}
         """For each task, the `seq` of the unfinished tasks whose root it is."""
         self.running: dict[str, dict[TaskId, Task]] = {}
+        self.stopping_counts: dict[TaskId | UniqueKey, int] = {}
+        """The number of stopping attempts by task and by unique key."""
+        self.stopping_in: dict[str, int] = {}
+        """The number of stopping attempts by namespace."""
         self.resource_usage = ResourceUsage()
         self.namespace_counts: dict[str, NamespaceCounts] = {}
         """Task counts for each namespace that has unfinished tasks."""
@@ -153,8 +164,9 @@ class Store(Tables):
         return 0 if counts is None else counts.ready
 
     def running_in(self, namespace: str) -> int:
+        """Return the number of running and stopping attempts."""
         counts = self.namespace_counts.get(namespace)
-        return 0 if counts is None else counts.running
+        return (0 if counts is None else counts.running) + self.stopping_in.get(namespace, 0)
 
     @property
     def wall_ms(self) -> int:
@@ -257,7 +269,7 @@ class Store(Tables):
             self.group_index.enter(TaskId(task.options.group), state)
         if state is READY:
             counts.ready += 1
-            if task.options is None:
+            if task.options is None and not self.stopping_counts:
                 self.ready.add(task)
             else:
                 self._enter_ready(task)
@@ -288,7 +300,7 @@ class Store(Tables):
             del counts.by_queue[name]
         if state is READY:
             counts.ready -= 1
-            if task.options is None:
+            if task.options is None and not self.stopping_counts:
                 self.ready.remove(task)
             else:
                 self._leave_ready(task)
@@ -314,7 +326,31 @@ class Store(Tables):
         if not parked:
             del self.parked[task.namespace]
 
+    def awaits_stop(self, task: Task) -> bool:
+        """Return whether a stopping attempt keeps a task from starting. Such a task is not in the ready queue."""
+        counts = self.stopping_counts
+        return bool(counts) and (task.id in counts or unique_key_of(task) in counts)
+
+    def count_stopping(self, attempt: StoppingAttempt, change: int) -> None:
+        """Add a stopping attempt to the indexes if `change` is 1, or remove it if `change` is -1."""
+        seqs = self.unique_keys.get(attempt.unique_key, []) if attempt.unique_key else []
+        tasks = [self.by_seq[seq] for seq in seqs] if seqs else [self.tasks.records.get(attempt.task)]
+        ready = [task for task in tasks if task is not None and task.state is READY]
+        for task in ready:
+            self._leave_ready(task)
+        _add_count(self.stopping_counts, attempt.task, change)
+        if attempt.unique_key:
+            _add_count(self.stopping_counts, attempt.unique_key, change)
+        for task in ready:
+            self._enter_ready(task)
+        _add_count(self.stopping_in, attempt.namespace, change)
+        self.resource_usage.count_resources(attempt.peer, attempt.requires, change)
+        if attempt.throttle is not None:
+            self.throttle_index.count_stopping((attempt.namespace, attempt.throttle), change)
+
     def _enter_ready(self, task: Task) -> None:
+        if self.awaits_stop(task):
+            return
         throttle_key = key_of(task)
         if throttle_key is None:
             self.ready.add(task)
@@ -322,6 +358,8 @@ class Store(Tables):
             self.throttle_index.enter_ready(task, throttle_key)
 
     def _leave_ready(self, task: Task) -> None:
+        if self.awaits_stop(task):
+            return
         throttle_key = key_of(task)
         if throttle_key is None:
             self.ready.remove(task)
@@ -329,13 +367,13 @@ class Store(Tables):
             self.throttle_index.leave_ready(task, throttle_key)
 
     def _enter_running(self, task: Task) -> None:
-        self.resource_usage.allocate(task)
+        self.resource_usage.count_resources(task.peer, task.options.requires if task.options else {}, 1)
         throttle_key = key_of(task)
         if throttle_key is not None:
             self.throttle_index.enter_running(throttle_key)
 
     def _leave_running(self, task: Task) -> None:
-        self.resource_usage.release(task)
+        self.resource_usage.count_resources(task.peer, task.options.requires if task.options else {}, -1)
         throttle_key = key_of(task)
         if throttle_key is not None:
             self.throttle_index.leave_running(throttle_key)

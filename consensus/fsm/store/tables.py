@@ -25,6 +25,7 @@ from quorate.consensus.fsm.records.core import (
     ProposerRecord,
     PurgedBlock,
     StateCounters,
+    StoppingAttempt,
     Tombstone,
     unpack_task,
 )
@@ -229,6 +230,7 @@ class Tables:
         self.tasks = TaskTable()
         self.tombstones = StateTable[TaskId, Tombstone]("tombstones", Tombstone, lambda record: record.id)
         self.sessions = StateTable[str, PeerSession]("sessions", PeerSession, lambda record: record.peer)
+        self.stopping = StateTable[TaskId, StoppingAttempt]("stopping", StoppingAttempt, lambda record: record.task)
         self.proposers = StateTable[str, ProposerRecord]("proposers", ProposerRecord, lambda record: record.peer)
         self.proposal_results = StateTable[tuple[str, int, int], ProposalResults](
             "proposal_results", ProposalResults, lambda record: (record.peer, record.incarnation, record.index)
@@ -298,6 +300,7 @@ class Tables:
             self.limits,
             self.handlers,
             self.sessions,
+            self.stopping,
             self.client_sessions,
             self.proposers,
             self.peer_losses,

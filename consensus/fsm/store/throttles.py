@@ -141,6 +141,13 @@ class ThrottleIndex:
         queue.running -= 1
         self._rebalance(key, queue)
 
+    def count_stopping(self, key: ThrottleKey, change: int) -> None:
+        """Count an attempt whose handler has not stopped yet, which keeps the throttle even if its task has ended."""
+        queue = self._queue(key)
+        queue.running += change
+        queue.live += change
+        self._rebalance(key, queue)
+
     def start(self, task: Task, elapsed: int) -> None:
         """Record the start of an attempt for rate limiting."""
         key = key_of(task)

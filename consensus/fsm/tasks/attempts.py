@@ -4,6 +4,7 @@ Invariant: only the holder of the current fencing token can finish an attempt, s
 """
 
 from quorate.consensus.fsm.coordination.sessions import release_attempt_locks
+from quorate.consensus.fsm.records.locks import attempt_lease
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import effects, failures, transitions
 from quorate.consensus.fsm.tasks.deadlines import restart_total_timeout
@@ -41,8 +42,10 @@ def finish(store: Store, command: Finish) -> Applied:
     outcome = outcomes[0]
     if len(command.ops) > 1:
         return _finish_staged(store, task, outcome, [op for op in command.ops if not isinstance(op, OutcomeOp)])
-    if store.lock_index.by_lease:
-        release_attempt_locks(store, task)
+    if command.is_running:
+        transitions.keep_until_stopped(store, task, needs_stack=False)
+    elif store.lock_index.by_lease:
+        release_attempt_locks(store, attempt_lease(task))
     if isinstance(outcome, SetResult):
         failures.succeed(store, task, outcome.result)
     elif isinstance(outcome, SetError):
@@ -61,7 +64,7 @@ def commit_results(store: Store, command: CommitResults) -> Applied:
         if isinstance(task, Refused):
             continue
         if store.lock_index.by_lease:
-            release_attempt_locks(store, task)
+            release_attempt_locks(store, attempt_lease(task))
         failures.succeed(store, task, result)
     return DONE
 
@@ -74,7 +77,7 @@ def _finish_staged(store: Store, task: Task, outcome: OutcomeOp, staged: list[ef
     if isinstance(failure, Refused):
         return failure
     if store.lock_index.by_lease:
-        release_attempt_locks(store, task)
+        release_attempt_locks(store, attempt_lease(task))
     if isinstance(failure, TaskError):
         failures.fail_by_policy(store, task, failure)
         return Done(["staged_refused", failure.code])

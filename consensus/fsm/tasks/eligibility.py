@@ -51,6 +51,8 @@ def class_blocking_reason(store: Store, task: Task, session: PeerSession | None)
     """
     if store.shard.records and is_replaced(store):
         return "wrong_shard"
+    if store.stopping_counts and store.awaits_stop(task):
+        return "attempt_stopping"
     if task.options is None and session is not None:
         is_unrestricted = not (store.pauses.records or store.namespaces.records or store.breaker_index.tripped)
         return "" if is_unrestricted else _plain_blocking_reason(store, task, session)

@@ -81,11 +81,13 @@ def fail_by_policy(store: Store, task: Task, error: TaskError, failure: FailureT
 def time_out(store: Store, task: Task) -> None:
     """Revoke an attempt that its peer did not finish within the timeout and grace period."""
     message = f"attempt {task.attempt} exceeded its timeout of {task.timeout_ms} ms and the grace period"
+    transitions.keep_until_stopped(store, task, needs_stack=True)
     fail_by_policy(store, task, TaskError(TIMEOUT_ERROR_TYPE, message), "timeout")
 
 
 def fail_task(store: Store, task: Task, error: TaskError, reason: str, failure: FailureType) -> None:
     """Fail a task in any state for an external cause, such as a failed dependency. Run its failure handler, if any."""
+    transitions.keep_until_stopped(store, task, needs_stack=True)
     store.tasks.touch(task.id)
     close_plan(task, "failed again")
     planned = decision_for(task, failure, _final_action(task))

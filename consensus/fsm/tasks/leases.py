@@ -14,7 +14,7 @@ from quorate.consensus.fsm.coordination.sessions import expire as expire_clients
 from quorate.consensus.fsm.records.core import HandlerRecord, PeerSession
 from quorate.consensus.fsm.resources import shards
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.fsm.tasks import declared_schedules
+from quorate.consensus.fsm.tasks import declared_schedules, stopping
 from quorate.consensus.fsm.tasks.peer_failures import assess, record_return
 from quorate.consensus.fsm.tasks.poison import record_peer_loss
 from quorate.consensus.fsm.tasks.transitions import requeue
@@ -107,6 +107,7 @@ def _forget_declarations(store: Store, session: PeerSession) -> None:
 
 def _drop_session(store: Store, session: PeerSession) -> None:
     _forget_declarations(store, session)
+    stopping.end_all_on(store, session.peer)
     store.sessions.drop(session.peer)
     store.changed_peers.append(session.peer)
 

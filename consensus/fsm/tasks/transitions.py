@@ -9,11 +9,12 @@ emits one `TaskEvent`.
 
 import msgspec
 
-from quorate.consensus.fsm.records.core import NotifyState, Tombstone
+from quorate.consensus.fsm.records.core import NotifyState, StoppingAttempt, Tombstone
 from quorate.consensus.fsm.records.locks import attempt_lease
 from quorate.consensus.fsm.resources.breakers import end_probe, start_probe
 from quorate.consensus.fsm.resources.priority import find_overtaken, promote, record_run_time, update_boost
 from quorate.consensus.fsm.resources.rollouts import assign_variants
+from quorate.consensus.fsm.store.purged import is_retained, mark_purged
 from quorate.consensus.fsm.store.retention import add_to_history, payload_bytes
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.tables import encode
@@ -25,7 +26,15 @@ from quorate.consensus.fsm.tasks.tombstones import TOMBSTONE_MS, drop_if_unused
 from quorate.consensus.fsm.tasks.work_queues import finish_item, requeue_item
 from quorate.consensus.protocol.events import TaskEvent
 from quorate.scheduling.model.lifecycle import RETRYING
-from quorate.scheduling.model.task import MAX_TIMELINE_EVENTS, State, Task, TaskError, TimelineEvent, total_args_bytes
+from quorate.scheduling.model.task import (
+    MAX_TIMELINE_EVENTS,
+    State,
+    Task,
+    TaskError,
+    TimelineEvent,
+    total_args_bytes,
+    unique_key_of,
+)
 from quorate.scheduling.policy.priority import is_promotion_turn
 
 DETAIL_CHARS = 200
@@ -169,10 +178,36 @@ def adjust_running(store: Store, peer: str, change: int) -> None:
         session.running += change
 
 
+def keep_until_stopped(store: Store, task: Task, *, needs_stack: bool) -> None:
+    """Let a task's running attempt, if any, keep what it holds until its peer reports that the handler has stopped.
+
+    Call this before a transition that does not result from the end of the handler.
+    """
+    session = store.sessions.records.get(task.peer) if task.state is RUNNING else None
+    if session is None or session.incarnation != task.incarnation or task.id in store.stopping.records:
+        return
+    options = task.options
+    attempt = StoppingAttempt(
+        task.id,
+        task.fence,
+        task.peer,
+        task.incarnation,
+        task.namespace,
+        None if options is None or options.throttle is None else options.throttle.key,
+        unique_key_of(task),
+        {} if options is None else options.requires,
+        # While the failure handler runs, the task's error describes an earlier attempt.
+        needs_stack and not (task.runtime is not None and task.runtime.failing),
+    )
+    store.stopping.put(task.id, attempt)
+    store.count_stopping(attempt, 1)
+
+
 def stop(store: Store, task: Task) -> None:
     """Prepare a task for a state change by removing it from the indexes of its current state.
 
-    If it is running, also release its worker slot, locks and work queue item. `task.peer` is not cleared.
+    If it is running, also release its worker slot, its work queue item and, unless the attempt is stopping, its locks.
+    `task.peer` is not cleared.
     """
     store.tasks.touch(task.id)
     store.leave(task)
@@ -182,7 +217,7 @@ def stop(store: Store, task: Task) -> None:
             requeue_item(store, task)
         if store.breaker_index.tripped:
             end_probe(store, task)
-        if store.lock_index.by_lease or store.value_index.by_lease:
+        if (store.lock_index.by_lease or store.value_index.by_lease) and task.id not in store.stopping.records:
             store.orphan(attempt_lease(task))
     elif task.state is SCHEDULED:
         task.reason = ""
@@ -270,6 +305,7 @@ def fail(store: Store, task: Task, error: TaskError, reason: str) -> None:
 
 
 def cancel(store: Store, task: Task, reason: str) -> None:
+    keep_until_stopped(store, task, needs_stack=True)
     stop(store, task)
     task.reason = reason[:DETAIL_CHARS]
     _end(store, task, CANCELLED, reason)
@@ -290,9 +326,7 @@ def _end(store: Store, task: Task, state: State, detail: str) -> None:
         record_recovery(store, task)
     store.tasks.drop(task.id)
     store.detach(task)
-    tombstone = tombstone_of(
-        task, now.index, (now.elapsed + TOMBSTONE_MS) // TOMBSTONE_STEP_MS * TOMBSTONE_STEP_MS + TOMBSTONE_STEP_MS
-    )
+    tombstone = tombstone_of(task, now.index, _tombstone_expiry(store))
     if task.id in store.dependents:
         tombstone.notify_state = NotifyState.PENDING
     store.tombstones.put(task.id, tombstone)
@@ -305,6 +339,26 @@ def _end(store: Store, task: Task, state: State, detail: str) -> None:
         store.stale_priorities.update(dict.fromkeys(task.after))
         for dependency in task.after:
             drop_if_unused(store, dependency)
+
+
+def amend_ended(store: Store, task: Task, old: Tombstone) -> None:
+    """Replace the record of an ended task. Rows of the history never change, so the task gets a new one."""
+    now = store.now
+    if is_retained(store, task.end_seq):
+        mark_purged(store, task.end_seq)
+    now.end_seq += 1
+    task.end_seq, task.ended_age = now.end_seq, max(0, store.age - now.adjustments.revoked_ms)
+    tombstone = tombstone_of(task, now.index, _tombstone_expiry(store))
+    tombstone.notify_state, tombstone.notified_seq = old.notify_state, old.notified_seq
+    store.detach_tombstone(old)
+    store.tombstones.put(task.id, tombstone)
+    store.attach_tombstone(tombstone)
+    store.rows.append(task)
+    add_to_history(store, task, tombstone.payload_bytes)
+
+
+def _tombstone_expiry(store: Store) -> int:
+    return (store.now.elapsed + TOMBSTONE_MS) // TOMBSTONE_STEP_MS * TOMBSTONE_STEP_MS + TOMBSTONE_STEP_MS
 
 
 def tombstone_of(task: Task, index: int, until_elapsed: int) -> Tombstone:

@@ -76,6 +76,7 @@ from quorate.consensus.protocol.commands.tasks import (
     OutcomeOp,
     PlannedRecovery,
     PurgeTasks,
+    ReportStop,
     Requeue,
     RetryTask,
     SetError,
@@ -90,7 +91,7 @@ from quorate.consensus.protocol.commands.work_queues import AddItems, TakeItem
 
 Command = (
     OpenSession | UpdateSession | CloseSession | Submit | Claim | WithdrawClaim | Finish | MakeReady | Cancel
-    | RetryTask | CommitResults | SetLimits | RaiseLevel
+    | RetryTask | CommitResults | ReportStop | SetLimits | RaiseLevel
     | SetSchedule | DeleteSchedule | PauseSchedule | ResumeSchedule | FireSchedule | TriggerSchedule
     | ExpireDeclarations
     | PurgeTasks | ChangeValue | SaveCheckpoint | RejectCheckpoint | RestoreCheckpoint
@@ -171,6 +172,7 @@ __all__ = [
     "RejectCheckpoint",
     "Release",
     "RenewClientSessions",
+    "ReportStop",
     "Requeue",
     "ReservePermits",
     "ResetBreaker",

@@ -153,6 +153,17 @@ class Finish(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
     task: TaskId
     fence: FencingToken
     ops: tuple[FinishOp, ...]
+    is_running: bool = False
+    """Whether the handler is still running. The attempt then keeps what it holds until a `ReportStop`."""
+
+
+class ReportStop(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="report_stop"):
+    """Report where the handler of a revoked attempt was when it was asked to stop, or that it has stopped."""
+
+    task: TaskId
+    fence: FencingToken
+    stack: Annotated[str, msgspec.Meta(max_length=16_384)]
+    has_stopped: bool
 
 
 class CommitResults(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="results"):

@@ -6,12 +6,16 @@ Invariants:
 - No other attempt of the same task is running on that peer.
 - The handler receives the result of every dependency that has succeeded.
 - A handler is cancelled as soon as its peer's replica stops showing the attempt as running.
+- While a handler runs and its peer keeps its session, its task is not claimed again, no task with its unique key is
+  claimed, and it counts against its throttle.
 - Handlers are notified when their peer considers its session lost.
 - After a task was requeued because its shared worker was lost, every later attempt runs isolated.
 """
 
 from typing import NamedTuple
 
+from quorate.consensus.fsm.store.throttles import key_of
+from quorate.consensus.protocol.events import SessionEvent, TaskEvent
 from quorate.netsim.checkers.core.checker import CheckTrigger
 from quorate.netsim.checkers.core.event_log import MergedEventLog
 from quorate.netsim.checkers.core.progress import ProgressTracker
@@ -19,7 +23,7 @@ from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.workers import WORKER_LOST, SimWorkers, StartedAttempt
 from quorate.netsim.world.world import World
-from quorate.scheduling.model.task import State, TaskId
+from quorate.scheduling.model.task import State, TaskId, unique_key_of
 
 
 class ObservedGrant(NamedTuple):
@@ -206,6 +210,50 @@ class HandlersStopped:
                         "was revoked"
                     ),
                 )
+
+    def end(self) -> None:
+        """Do nothing. This checker has nothing left to verify when the simulation ends."""
+
+
+class NoOverlap:
+    name = "no_overlap"
+    trigger = CheckTrigger.STATE_CHANGE
+
+    def __init__(self, world: World, event_log: MergedEventLog) -> None:
+        self._world = world
+        self._event_log = event_log
+        self._claims: dict[int, TaskEvent] = {}
+        """The claims of the attempts that have not finished and whose peer still has its session, by fencing token."""
+        self._started: set[int] = set()
+        self._limits: dict[tuple[str, str], int] = {}
+        """The highest concurrency limit that any task has given to each throttle."""
+        self._starts_read = self._finishes_read = 0
+
+    def step(self, _host: SimHost) -> None:
+        world = self._world
+        self._started.update([start.attempt.fence for start in world.started_attempts[self._starts_read :]])
+        self._started.difference_update([end.fence for end in world.finished_attempts[self._finishes_read :]])
+        self._starts_read, self._finishes_read = len(world.started_attempts), len(world.finished_attempts)
+        for _, _, event in self._event_log.new:
+            if isinstance(event, SessionEvent) and event.kind in ("closed", "expired", "replaced"):
+                self._claims = {fence: claim for fence, claim in self._claims.items() if claim.peer != event.peer}
+            elif isinstance(event, TaskEvent):
+                self._on_task_event(event)
+
+    def _on_task_event(self, event: TaskEvent) -> None:
+        task, throttle = event.record, key_of(event.record)
+        if throttle is not None and task.options is not None and task.options.throttle is not None:
+            self._limits[throttle] = max(self._limits.get(throttle, 0), task.options.throttle.running or 1 << 60)
+        if event.kind != "running":
+            return
+        running = [self._claims[fence].record for fence in self._started if fence in self._claims]
+        self._claims[event.fence] = event
+        revoked = [other for other in running if other.id == task.id or other.state is not State.RUNNING]
+        key = unique_key_of(task)
+        if any(other.id == task.id or (key and unique_key_of(other) == key) for other in revoked):
+            raise Violation(self.name, f"task {task.id} was claimed while the handler that it replaces was running")
+        if throttle is not None and sum([key_of(other) == throttle for other in running]) >= self._limits[throttle]:
+            raise Violation(self.name, f"task {task.id} was claimed while running handlers filled its throttle")
 
     def end(self) -> None:
         """Do nothing. This checker has nothing left to verify when the simulation ends."""

@@ -52,6 +52,7 @@ async def cancel(service: HttpService, request: HttpRequest) -> web.StreamRespon
         if problem is rejection or service.require_task(request).state is not State.CANCELLED:
             raise problem from rejection
         index = service.peer.machine.index  # Already cancelled, so repeat the first response.
+    await service.wait_for_stacks([request.task_id])
     return service.task_response(service.require_task(request), request, index)
 
 

@@ -173,9 +173,17 @@ def _explain_other(
     return [f"the task is blocked ({info.reason}): {_describe_blocked_peers(eligibility)}"]
 
 
+def _explain_attempt_stopping(
+    _task: Task, _machine: StateMachine, _now: ClusterNow, _eligibility: TaskExplanation, info: ExplanationInfo
+) -> Sequence[str]:
+    info.blocked_by = BlockerInfo("attempt_stopping")
+    return ["an earlier attempt of this task, or of one with the same unique key, has not stopped yet"]
+
+
 _EXPLAINERS: Final[
     Mapping[str, Callable[[Task, StateMachine, ClusterNow, TaskExplanation, ExplanationInfo], Sequence[str]]]
 ] = {
+    "attempt_stopping": _explain_attempt_stopping,
     "paused": _explain_paused,
     "quota": _explain_quota,
     "throttled": _explain_throttled,

@@ -48,6 +48,9 @@ async def get_task(service: HttpService, request: HttpRequest) -> web.StreamResp
         await service.waiters.wait_for_tasks([task.id], request.clamp_wait_s(wait_s))
         task = service.require_task(request)
         index = service.peer.machine.index
+    if wait_s and task.id in service.peer.machine.stopping:
+        await service.wait_for_stacks([task.id])
+        task, index = service.require_task(request), service.peer.machine.index
     return service.task_response(task, request, index, headers=headers)
 
 

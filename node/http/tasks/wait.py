@@ -139,6 +139,7 @@ class _TaskWaitStream:
             ended, self._ended = self._ended, []
             for task in ended:
                 remaining.pop(task, None)
+            await self._service.wait_for_stacks(ended)
             await self._write_tasks(ended)
 
     async def _write_tasks(self, ids: Sequence[TaskId]) -> None:

@@ -30,7 +30,8 @@ def task_error(task: TaskInfo) -> TaskFailedError | TaskCancelledError | None:
     if task.state is State.FAILED:
         return make_task_error(task.id, msgspec.to_builtins(task.error) if task.error else {})
     if task.state is State.CANCELLED:
-        return TaskCancelledError(task.id, task.reason or "")
+        stack = task.error.traceback if task.error and task.error.type == "Cancelled" else ""
+        return TaskCancelledError(task.id, task.reason or "", stack or "")
     return None
 
 

@@ -251,7 +251,15 @@ def check_invariants(machine: StateMachine) -> None:
     for keys in (store.keys, restored.keys):
         assert len(keys) == len(keyed)
         assert [keys.get((record.namespace, record.key)) for record in keyed] == [record.id for record in keyed]
-    for derived in ("unique_keys", "dependents", "namespace_counts", "live_bytes", "tombstone_bytes"):
+    for derived in (
+        "unique_keys",
+        "stopping_counts",
+        "stopping_in",
+        "dependents",
+        "namespace_counts",
+        "live_bytes",
+        "tombstone_bytes",
+    ):
         assert getattr(restored, derived) == getattr(store, derived), derived
     for index in ("children", "descendants"):
         kept, loaded = ({key: list(seqs) for key, seqs in getattr(one, index).items()} for one in (store, restored))

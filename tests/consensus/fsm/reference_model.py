@@ -57,6 +57,8 @@ class Model:
         self.tasks: dict[int, ModelTask] = {}
         self.sessions: dict[str, ModelSession] = {}
         self.peer_losses: list[ModelPeerLoss] = []
+        self.stopping: dict[int, str] = {}
+        """The peer of each task whose revoked attempt has not stopped."""
         self.elapsed = 0
         self.wall_ms = 0
         self.fence = 0
@@ -81,7 +83,15 @@ class Model:
     def close(self, peer: str) -> None:
         for task in self.held_by(peer):
             self.requeue(task)
+        self.drop_session(peer)
+
+    def drop_session(self, peer: str) -> None:
         del self.sessions[peer]
+        self.stopping = {number: other for number, other in self.stopping.items() if other != peer}
+
+    def revoke(self, task: ModelTask) -> None:
+        if task.state == "running":
+            self.stopping[task.number] = task.peer
 
     def submit(self, task: ModelTask, held: bool) -> None:
         self.tasks[task.number] = task
@@ -124,6 +134,7 @@ class Model:
         return (
             task is not None
             and task.state == "ready"
+            and number not in self.stopping
             and task.attempt == attempt
             and len(self.held_by(peer)) < self.sessions[peer].slots
         )
@@ -137,7 +148,7 @@ class Model:
             self.promote_oldest_below(task)
 
     def promote_oldest_below(self, started: ModelTask) -> None:
-        ready = [task for task in self.tasks.values() if task.state == "ready"]
+        ready = [task for task in self.tasks.values() if task.state == "ready" and task.number not in self.stopping]
         lower = [task for task in ready if self.sort_key(task)[0] > self.sort_key(started)[0]]
         oldest = min(lower, key=lambda task: self.sort_key(task)[1:], default=None)
         if oldest is not None and self.sort_key(oldest)[1] < self.elapsed - 5_000:
@@ -183,6 +194,7 @@ class Model:
         """Fire timers, as the state machine does at the end of each log entry."""
         for task in list(self.tasks.values()):
             if task.state == "running" and task.timeout_ms and task.due <= self.elapsed:
+                self.revoke(task)
                 self.fail(task, 1_000)
         for task in self.tasks.values():
             now = self.elapsed if task.by_elapsed else self.wall_ms
@@ -204,7 +216,7 @@ class Model:
 
     def lose(self, peer: str) -> None:
         lost = self.held_by(peer)
-        del self.sessions[peer]
+        self.drop_session(peer)
         shared = [loss for loss in self.peer_losses if peer in loss.awaited]
         for loss in shared:
             for number in loss.counted:
@@ -233,7 +245,7 @@ class Model:
         return [task for task in self.tasks.values() if task.state == "running" and task.peer == peer]
 
     def ready_in_order(self) -> list[int]:
-        ready = [task for task in self.tasks.values() if task.state == "ready"]
+        ready = [task for task in self.tasks.values() if task.state == "ready" and task.number not in self.stopping]
         return [task.number for task in sorted(ready, key=self.sort_key)]
 
     def sort_key(self, task: ModelTask) -> tuple[int, int, int]:

@@ -19,6 +19,7 @@ from quorate.consensus.protocol.commands import (
     OpenSession,
     PeerDescriptor,
     Refused,
+    ReportStop,
     Requeue,
     RetryTask,
     SetError,
@@ -198,7 +199,16 @@ class ModelComparison(RuleBasedStateMachine):
         outcome = self.entry(Cancel(id_of(task.number)))
         if task.state in LIVE:
             assert outcome == Done()
+            self.model.revoke(task)
             self.model.end(task, "cancelled")
+        self.model.pass_time()
+
+    @precondition(lambda self: self.model.stopping)
+    @rule(data=st.data())
+    def report_stop(self, data: st.DataObject) -> None:
+        number = data.draw(st.sampled_from(sorted(self.model.stopping)))
+        self.done(ReportStop(id_of(number), self.model.tasks[number].fence, "", True))
+        del self.model.stopping[number]
         self.model.pass_time()
 
     @rule(data=st.data())

@@ -11,13 +11,18 @@ from quorate.consensus.fsm import StateMachine
 from quorate.consensus.fsm.records.core import Tombstone
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.timers import TaskTimers
-from quorate.consensus.fsm.tasks import failures, tombstones
+from quorate.consensus.fsm.tasks import failures, tombstones, transitions
 from quorate.consensus.protocol.commands import PlannedRecovery
 from quorate.consensus.protocol.events import Event
 from quorate.consensus.replica.divergence import DivergenceDetector
 from quorate.scheduling.model.task import Failed, Task
 from tests.mutation.mutants.replication import always
 from tests.mutation.patch import Patcher
+
+
+def forget_stopping_attempts(patch: Patcher) -> None:
+    """Free what a revoked attempt holds at once, although its handler may still be running."""
+    patch.setattr(transitions, "keep_until_stopped", lambda *_args, **_options: None)
 
 
 def start_attempt_with_expired_session(patch: Patcher) -> None:

@@ -124,13 +124,12 @@ def ignore_placement_constraints(patch: Patcher) -> None:
 
 def overcommit_resources(patch: Patcher) -> None:
     """Do not track the resources that running attempts hold."""
-    patch.setattr(ResourceUsage, "allocate", always(None))
-    patch.setattr(ResourceUsage, "release", always(None))
+    patch.setattr(ResourceUsage, "count_resources", always(None))
 
 
 def keep_resources_when_a_session_ends(patch: Patcher) -> None:
     """Leak an attempt's resources when its peer is lost."""
-    put_back, give_back = transitions.requeue, ResourceUsage.release
+    put_back, give_back = transitions.requeue, ResourceUsage.count_resources
     lost: list[TaskId] = []
 
     def track_lost_task(store: Store, task: Task, kind: str, detail: str) -> None:
@@ -139,13 +138,13 @@ def keep_resources_when_a_session_ends(patch: Patcher) -> None:
         put_back(store, task, kind, detail)
         lost.clear()
 
-    def keep(self: ResourceUsage, task: Task) -> None:
-        if task.id not in lost:
-            give_back(self, task)
+    def keep(self: ResourceUsage, peer: str, requires: dict[str, int], change: int) -> None:
+        if not lost:
+            give_back(self, peer, requires, change)
 
     patch.setattr(leases, "requeue", track_lost_task)
     patch.setattr(transitions, "requeue", track_lost_task)
-    patch.setattr(ResourceUsage, "release", keep)
+    patch.setattr(ResourceUsage, "count_resources", keep)
 
 
 # --- time ---

@@ -181,6 +181,7 @@ THROTTLED = Scenario(
     conditions=Conditions(run_s=(0.3, 0.8)),
     load=Load(rate=40.0, reads=0.1, option_share=1.0),
 )
+LONG_TASK_OPTIONS = replace(TASK_OPTIONS, conditions=replace(TASK_OPTIONS.conditions, run_s=(0.3, 0.8)))
 FLOODED = Scenario(
     name="one namespace is flooded and others are not",
     seed=3,
@@ -317,6 +318,7 @@ INJECTED_BUGS = [
     InjectedBug("valid_start", handlers.omit_dependency_results, QUIET),
     InjectedBug("suspects_isolated", handlers.forget_suspects, TASK_OPTIONS),
     InjectedBug("handlers_stopped", handlers.skip_handler_cancellation, FROZEN),
+    InjectedBug("no_overlap", handlers.forget_stopping_attempts, replace(THROTTLED, seed=5)),
     InjectedBug("handlers_warned", handlers.skip_session_loss_signal, FROZEN),
     InjectedBug(
         "retention_bounded",
@@ -345,7 +347,7 @@ INJECTED_BUGS = [
     InjectedBug("quotas_enforced", scheduler.run_more_than_the_quota, TASK_OPTIONS),
     InjectedBug("throttles_enforced", scheduler.ignore_throttle_concurrency, THROTTLED),
     InjectedBug("placement_enforced", scheduler.ignore_placement_constraints, TASK_OPTIONS),
-    InjectedBug("placement_enforced", scheduler.overcommit_resources, TASK_OPTIONS),
+    InjectedBug("placement_enforced", scheduler.overcommit_resources, LONG_TASK_OPTIONS),
     InjectedBug("no_starvation", bugs.serve_namespaces_alphabetically, FLOODED),
     InjectedBug("deadlines_enforced", scheduler.compare_deadlines_with_monotonic_time, TASK_OPTIONS),
     InjectedBug("deadlines_enforced", scheduler.cancel_a_second_before_the_deadline, TASK_OPTIONS),

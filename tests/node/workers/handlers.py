@@ -1,15 +1,20 @@
 """Handlers for the worker tests, in a module that worker processes can import."""
 
 import asyncio
+import contextlib
 import ctypes
 import functools
+import logging
 import multiprocessing
 import os
+import re
+import select
 import signal
 import subprocess
 import sys
 import threading
 import time
+import traceback
 from collections.abc import Callable
 from contextvars import ContextVar
 from pathlib import Path
@@ -343,3 +348,46 @@ def set_variable() -> str:
     before = VARIABLE.get()
     VARIABLE.set("set")
     return before
+
+
+@task("t.stubborn")
+def stubborn(path: str) -> None:
+    """Swallow every exception until `path` exists."""
+    while not os.path.exists(path):
+        with contextlib.suppress(BaseException):
+            while not os.path.exists(path):
+                select.select([], [], [], 0.01)
+
+
+ACTIVITIES: dict[str, Callable[[], object]] = {
+    "compute": lambda: None,
+    "nap": lambda: select.select([], [], [], 0.01),
+    "block": lambda: select.select([], [], [], 600),
+    "request": lambda: current().get("k"),
+    "log": lambda: logging.getLogger("t").info("working"),
+    "print": lambda: print(end="."),  # noqa: T201
+    "command": lambda: subprocess.run(["sleep", "600"], check=False),
+    "backtrack": lambda: re.match(r"(a+)+$", "a" * 64 + "b"),
+}
+
+
+@task("t.repeat")
+def repeat(path: str, activity: str) -> None:
+    """Repeat an activity forever. The cleanup writes the names of the frames that the exception has left to `path`."""
+    try:
+        while True:
+            ACTIVITIES[activity]()
+    finally:
+        select.select([], [], [], 0.2)  # A second interruption would arrive here.
+        frames = traceback.extract_tb(sys.exc_info()[2])
+        Path(path).write_text(" ".join([type(sys.exception()).__name__, *(frame.name for frame in frames)]), "utf-8")
+
+
+@task("t.async_repeat")
+async def async_repeat(path: str, activity: str) -> None:
+    repeat(path, activity)
+
+
+@task("t.threaded_repeat")
+async def threaded_repeat(path: str, activity: str) -> None:
+    await asyncio.to_thread(repeat, path, activity)

@@ -14,7 +14,7 @@ from quorate.node.workers.ipc import WorkerSettings
 from quorate.node.workers.pool import WorkerPool
 from quorate.node.workers.worker import Worker
 from quorate.scheduling.model.effects import SavedCheckpoint
-from quorate.scheduling.model.task import Attempt, AttemptOutcome, Failed, Succeeded, TaskId
+from quorate.scheduling.model.task import Attempt, AttemptOutcome, Failed, Stopping, Succeeded, TaskId
 from tests.node.workers import handlers
 from tests.polling import eventually_async
 
@@ -31,10 +31,14 @@ class PoolHarness:
         self.directory = directory
         self._gates: set[Path] = set()
         self.outcomes: dict[tuple[str, int], list[AttemptOutcome]] = {}
+        self.reports: dict[tuple[str, int], Stopping] = {}
         self._waiting: dict[tuple[str, int], asyncio.Future[AttemptOutcome]] = {}
         self._started = 0
 
-    def on_done(self, task: TaskId, fence: int, outcome: AttemptOutcome) -> None:
+    def on_done(self, task: TaskId, fence: int, outcome: AttemptOutcome | Stopping) -> None:
+        if isinstance(outcome, Stopping):
+            self.reports[task, fence] = outcome
+            return
         self.outcomes.setdefault((task, fence), []).append(outcome)
         waiting = self._waiting.pop((task, fence), None)
         if waiting is not None and not waiting.done():
@@ -53,6 +57,10 @@ class PoolHarness:
         future = self._waiting.setdefault(key, asyncio.get_running_loop().create_future())
         async with asyncio.timeout(within_s):
             return await future
+
+    async def stopping(self, attempt: Attempt) -> Stopping:
+        await self.wait_until(lambda: (attempt.task, attempt.fence) in self.reports, "the attempt is stopping")
+        return self.reports[attempt.task, attempt.fence]
 
     async def run(self, handler: str, args: Any = None, **fields: Any) -> AttemptOutcome:
         return await self.outcome(self.start(handler, args, **fields))
@@ -84,8 +92,8 @@ class PoolHarness:
         return self.pool.supervisor.workers
 
     @property
-    def abandoned(self) -> int:
-        return sum(len(worker.abandoned) for worker in self.workers)
+    def still_running(self) -> int:
+        return sum(len(worker.stopping) for worker in self.workers)
 
     async def wait_until_started(self, *attempts: Attempt) -> None:
         await self.wait_until(lambda: all(map(self.has_started, attempts)), "the handlers run")
@@ -167,7 +175,7 @@ async def pool_harness(
         finally:
             harness.open_gates()
             await harness.pool.drain(5.0)
-            await harness.wait_until(lambda: processes or not harness.abandoned, "all handlers have returned")
+            await harness.wait_until(lambda: processes or not harness.still_running, "all handlers have returned")
             await harness.pool.close(10.0)
             assert not harness.workers
     assert all(len(outcomes) == 1 for outcomes in harness.outcomes.values())

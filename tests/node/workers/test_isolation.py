@@ -156,7 +156,7 @@ async def test_timed_out_child_process_is_killed_and_its_worker_thread_is_freed(
     async with pool_harness() as harness:
         await harness.run("t.print_isolated")
         assert error_type(await harness.run("t.hog_isolated", timeout_s=0.1)) == "TimeoutError"
-        await harness.wait_until(lambda: not harness.abandoned, "the process is killed")
+        await harness.wait_until(lambda: not harness.still_running, "the process is killed")
         assert value_of(await harness.run("t.print_isolated")) == "printed"
 
 

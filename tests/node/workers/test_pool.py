@@ -110,12 +110,14 @@ async def test_idle_threads_are_stopped(monkeypatch: pytest.MonkeyPatch) -> None
 
 async def test_timeout_is_reported_immediately_and_late_result_is_discarded(open_pool: OpenPool) -> None:
     async with open_pool(max_threads=1) as harness:
-        assert error_type(await harness.outcome(harness.start_gated(timeout_s=0.1))) == "TimeoutError"
-        assert harness.abandoned == 1
-        # The abandoned thread is replaced even though the maximum is one thread.
+        attempt = harness.start_gated(handler="t.stubborn", timeout_s=0.1)
+        assert (await harness.stopping(attempt)).timeout is not None
+        assert harness.still_running == 1
+        # The thread is replaced even though the maximum is one thread.
         assert value_of(await harness.run("t.add", {"a": 1})) == 2
         harness.open_gates()
-        await harness.wait_until(lambda: not harness.abandoned, "the stuck handler ended")
+        await harness.wait_until(lambda: not harness.still_running, "the stuck handler ended")
+        assert error_type(await harness.outcome(attempt)) == "TimeoutError"
 
 
 async def test_timeout_does_not_affect_other_attempts(open_pool: OpenPool) -> None:
@@ -131,7 +133,7 @@ async def test_queue_time_does_not_count_toward_timeout(monkeypatch: pytest.Monk
     monkeypatch.setattr("quorate.node.workers.pool.NO_PROGRESS_S", 60.0)
     async with pool_harness(max_threads=1) as harness:
         harness.start_gated()
-        second = harness.start_gated("closed", timeout_s=0.2)
+        second = harness.start("t.wait", timeout_s=0.2)
         expired_at = time.monotonic() + 0.3
         await harness.wait_until(lambda: time.monotonic() > expired_at, "it has queued longer than its timeout")
         unblocked_at = time.monotonic()
@@ -143,11 +145,12 @@ async def test_queue_time_does_not_count_toward_timeout(monkeypatch: pytest.Monk
 async def test_in_process_pool_refuses_work_while_too_many_timed_out_handlers_run(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("quorate.node.workers.supervisor.MAX_ABANDONED_THREADS", 2)
+    monkeypatch.setattr("quorate.node.workers.supervisor.MAX_STUCK_THREADS", 2)
+    monkeypatch.setattr("quorate.node.workers.pool.CLEANUP_S", 0.0)
     async with pool_harness(max_threads=2) as harness:
         for _ in range(3):
-            assert error_type(await harness.outcome(harness.start_gated(timeout_s=0.05))) == "TimeoutError"
-        assert harness.pool.problem == "3 handlers are still running after their timeout"
+            await harness.stopping(harness.start_gated(timeout_s=0.05))
+        assert harness.pool.problem == "3 handlers are still running after a timeout or cancellation"
         assert harness.pool.slots == 0
         assert await harness.run("t.add", {"a": 1}) == Returned("no_worker")
         harness.open_gates()
@@ -282,7 +285,7 @@ async def test_race_between_timeout_and_completion_reports_one_outcome() -> None
         attempts = [harness.start("t.nap", {"seconds": 0.03}, timeout_s=0.02) for _ in range(40)]
         for attempt in attempts:
             await harness.outcome(attempt)
-        await harness.wait_until(lambda: not harness.abandoned, "all threads are back")
+        await harness.wait_until(lambda: not harness.still_running, "all threads are back")
         assert [len(outcomes) for outcomes in harness.outcomes.values()] == [1] * 40
 
 

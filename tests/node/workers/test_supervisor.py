@@ -97,34 +97,11 @@ async def test_attempt_that_holds_the_gil_alone_may_finish_while_another_worker_
 
 @pytest.mark.slow
 async def test_attempt_does_not_time_out_because_another_holds_the_gil() -> None:
-    async with pool_harness(processes=True, unresponsive_s=60.0) as harness:
+    async with pool_harness(processes=True, unresponsive_s=4.0) as harness:
         innocent = harness.start_gated(timeout_s=3)
         await harness.wait_until_started(innocent)
         harness.start("t.hold_gil", {"seconds": 600})
         assert "did not respond" in suspect_reason(await harness.outcome(innocent))
-
-
-@pytest.mark.slow
-async def test_worker_that_ignores_a_timeout_is_replaced_after_its_other_attempts_finish() -> None:
-    async with pool_harness(processes=True) as harness:
-        bystander = harness.start_gated()
-        hung = harness.start_gated("pid", handler="t.command", timeout_s=0.5)
-        (command,) = await read_pids(harness, harness.gate("pid"))
-        (worker,) = harness.workers
-        assert error_type(await harness.outcome(hung)) == "TimeoutError"
-        await harness.wait_until(lambda: worker.retired, "the worker is retired")
-        harness.open_gates()
-        assert value_of(await harness.outcome(bystander)) == worker.pid
-        await harness.wait_until(lambda: not is_alive(worker.pid) and not is_alive(command), "both are killed")
-        assert value_of(await harness.run("t.pid")) != worker.pid
-
-
-@pytest.mark.slow
-async def test_long_attempt_is_requeued_when_its_worker_ignores_a_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorate.node.workers.supervisor.SHARED_KILL_AFTER_S", 0.1)
-    async with pool_harness(processes=True) as harness:
-        bystander, hung = harness.start_gated(), harness.start_gated(timeout_s=0.1)
-        assert f"task {hung.task} ignored its timeout" in suspect_reason(await harness.outcome(bystander))
 
 
 @pytest.mark.slow

@@ -15,6 +15,7 @@ from quorate.consensus.protocol.commands import (
     OpenSession,
     PeerDescriptor,
     PurgeTasks,
+    ReportStop,
     Requeue,
     RetryTask,
     SetError,
@@ -199,6 +200,9 @@ class Traffic:
         if peer not in self.log.machine.sessions and self.rng.random() < 0.5:
             return open_capable_session(peer, incarnation)
         machine = self.log.machine
+        stopping = [machine.stopping[task] for task in sorted(machine.stopping)]
+        if stopping and machine.index % 3:
+            return ReportStop(stopping[0].task, stopping[0].fence, "stack", machine.index % 5 > 0)
         delegated = [task for task in machine.running_on(peer) if task.delegated]
         if delegated and machine.index % 4 == 0:
             return WithdrawClaim(delegated[0].id, delegated[0].fence, "no response")

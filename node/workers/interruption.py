@@ -1,0 +1,254 @@
+"""Find where a handler is running, and raise `Interrupted` in it.
+
+Python can raise an exception in another thread only asynchronously, at the thread's next call or loop iteration. The
+exception is therefore sent only while the thread is in the application's code, and `call_interruptibly` takes one that
+is still pending when the handler returns. A handler that is inside Quorate's code gets it when that call returns.
+
+Invariants:
+- `Interrupted` is raised at most once per attempt, and not at all if the attempt's asyncio task was cancelled first.
+- It is not raised inside Quorate's code, nor inside `logging`, whose locks the other attempts of the worker need.
+"""
+
+import contextlib
+import ctypes
+import gc
+import operator
+import signal
+import subprocess
+import sys
+import threading
+import traceback
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from itertools import compress, dropwhile
+from types import FrameType
+from typing import Any, TypeVar
+
+from quorate.node.handlers.context import Context
+from quorate.node.workers.errors import TRACEBACK_MAX, sanitize
+from quorate.scheduling.model.outcomes import Interrupted
+from quorate.scheduling.model.task import Attempt, TaskError
+
+INTERRUPT_AFTER_S = 0.25
+"""Time that a handler has to return by itself, which saves replacing its worker."""
+COOPERATIVE_S = 5.0
+"""The same for a handler that has looked at its cancellation signal, and is therefore expected to react to it."""
+SHUTDOWN_COOPERATIVE_S = 1.0
+CLEANUP_S = 6.0
+"""A handler is stuck if it still runs this long after it was asked to stop, and after it was interrupted."""
+STACK_FRAMES = 30
+STACK_HEADER = "Stack of the handler when it was asked to stop (most recent call last):\n"
+_FORWARDERS = frozenset(
+    {
+        ("quorate.tasks", "__call__"),
+        ("quorate.node.handlers.threads", "_call_for_handler"),
+        ("quorate.node.workers.invocation", "_call_async"),
+        ("quorate.contrib.django.discovery", "run"),
+        ("quorate.contrib.django.discovery", "run_async"),
+        ("quorate.contrib.django.discovery", "_call"),
+    }
+)
+"""The functions of Quorate that only call the application's code, as (module, name)."""
+
+T = TypeVar("T")
+
+_frames_lock = threading.RLock()
+
+
+def call_interruptibly(
+    context: Context,  # noqa: ARG001 - `_find_stack` reads it from the frame
+    function: Callable[..., T],
+    args: Sequence[Any],
+    kwargs: Mapping[str, Any],
+) -> T:
+    try:
+        return function(*args, **kwargs)
+    finally:
+        _receive_pending()
+
+
+async def await_interruptibly(context: Context, awaitable: Awaitable[T]) -> T:  # noqa: ARG001 - as above
+    try:
+        return await awaitable
+    finally:
+        _receive_pending()
+
+
+def _receive_pending() -> None:
+    """Do nothing. Entering a function makes the interpreter raise the thread's pending exception."""
+
+
+def grace_s(context: Context) -> float:
+    """Return how long after the request to stop a handler is interrupted."""
+    if not context.notifier.is_watched:
+        return INTERRUPT_AFTER_S
+    return SHUTDOWN_COOPERATIVE_S if context.cancelled.reason == "draining" else COOPERATIVE_S
+
+
+def timeout_error(attempt: Attempt, stack: str) -> TaskError:
+    message = f"{attempt.handler} timed out after {attempt.timeout_ms / 1000:g} s"
+    return TaskError("TimeoutError", message, traceback=stack)
+
+
+# --- Stacks ---
+
+
+@contextlib.contextmanager
+def _without_collection() -> Iterator[None]:
+    """Pause the garbage collector, which runs arbitrary code and can deadlock `sys._current_frames` in Python 3.11."""
+    with _frames_lock:
+        was_enabled = gc.isenabled()
+        gc.disable()
+        try:
+            yield
+        finally:
+            if was_enabled:
+                gc.enable()
+
+
+def _find_stack(frame: FrameType | None) -> tuple[Context | None, list[FrameType]]:
+    """Return the attempt that a thread's innermost frame works for, and the handler's frames, outermost first."""
+    frames: list[FrameType] = []
+    while frame is not None:
+        if frame.f_code is call_interruptibly.__code__ or frame.f_code is await_interruptibly.__code__:
+            return frame.f_locals.get("context"), frames[::-1]
+        frames.append(frame)
+        frame = frame.f_back
+    return None, []
+
+
+def find_threads(context: Context, greenlet: Any = None) -> dict[int, list[FrameType]]:
+    """Return the handler's frames in each thread that is running its code. Under gevent, pass its greenlet."""
+    with _without_collection():
+        tops = sys._current_frames() if greenlet is None else {0: greenlet.gr_frame}
+    stacks = {thread: _find_stack(frame) for thread, frame in tops.items()}
+    return {thread: frames for thread, (owner, frames) in stacks.items() if owner is context and frames}
+
+
+def awaiting_frames(coroutine: Any) -> list[FrameType]:
+    """Return the handler's frames in a suspended coroutine and in those that it awaits."""
+    frames = []
+    while (frame := getattr(coroutine, "cr_frame", None) or getattr(coroutine, "gi_frame", None)) is not None:
+        frames.append(frame)
+        coroutine = getattr(coroutine, "cr_await", None) or getattr(coroutine, "gi_yieldfrom", None)
+    return list(dropwhile(lambda frame: _module_of(frame).startswith("quorate.node.workers."), frames))
+
+
+def format_stack(frames: Sequence[FrameType]) -> str:
+    shown = [(frame, frame.f_lineno or 0) for frame in frames if not _is_forwarder(frame)]
+    if len(shown) > STACK_FRAMES:
+        del shown[STACK_FRAMES // 2 : -STACK_FRAMES // 2]
+    return join_stack(traceback.StackSummary.extract(iter(shown)).format())
+
+
+def join_stack(entries: Sequence[str]) -> str:
+    """Join formatted frames, and keep the innermost ones if the text is too long."""
+    return (
+        sanitize(STACK_HEADER + "".join(entries)[-TRACEBACK_MAX:], 2 * TRACEBACK_MAX)[-TRACEBACK_MAX - 100 :]
+        if entries
+        else ""
+    )
+
+
+def _module_of(frame: FrameType) -> str:
+    return str(frame.f_globals.get("__name__"))
+
+
+def _is_forwarder(frame: FrameType) -> bool:
+    return (_module_of(frame), frame.f_code.co_name) in _FORWARDERS
+
+
+def _is_protected(frame: FrameType) -> bool:
+    """Return whether a frame must not be interrupted. An exception in a finalizer would be ignored."""
+    return _module_of(frame).partition(".")[0] in ("quorate", "logging") or frame.f_code.co_name == "__del__"
+
+
+def _is_interruptible(frames: Sequence[FrameType]) -> bool:
+    if not frames or _is_protected(frames[-1]):
+        return False
+    return not any(_is_protected(frame) and not _is_forwarder(frame) for frame in frames)
+
+
+# --- Raising ---
+
+
+class Interruption:
+    """Raises `Interrupted` in the handler of one attempt. `announce` is called before, possibly more than once."""
+
+    def __init__(self, context: Context, announce: Callable[[], None] = lambda: None, greenlet: Any = None) -> None:
+        self._context = context
+        self._announce = announce
+        self._greenlet = greenlet
+
+    def try_from_outside(self, *, signals_main_thread: bool) -> None:
+        """Interrupt the handler if it is in the application's code. Repeat this until the attempt is interrupted."""
+        for thread, frames in find_threads(self._context, self._greenlet).items():
+            if not _is_interruptible(frames):
+                continue
+            self._announce()
+            if self._greenlet is not None:
+                self._greenlet.parent.loop.run_callback(self._throw_into_greenlet)
+            elif signals_main_thread and thread == threading.main_thread().ident:
+                signal.pthread_kill(thread, signal.SIGURG)  # Unlike an asynchronous exception, it ends a blocking call.
+            else:
+                self._send_to_thread(thread, frames)
+
+    def _send_to_thread(self, thread: int, frames: Sequence[FrameType]) -> None:
+        notifier = self._context.notifier
+        with notifier.lock:
+            if notifier.is_interrupted or not _raise_if_still_in(thread, frames[-1]):
+                return
+            notifier.is_interrupted = True
+        # The exception cannot arrive while the thread waits for a child process.
+        for frame in frames:
+            if _module_of(frame) == "subprocess" and isinstance(child := frame.f_locals.get("self"), subprocess.Popen):
+                with contextlib.suppress(OSError, AttributeError):  # The child may be starting or have exited.
+                    child.terminate()
+                return
+
+    def _throw_into_greenlet(self) -> None:
+        if self._take(self._greenlet.gr_frame):
+            self._greenlet.throw(Interrupted)
+
+    def raise_in(self, frame: FrameType | None) -> None:
+        """Raise `Interrupted` if the handler is in the application's code at `frame` of the calling thread."""
+        if self._take(frame):
+            raise Interrupted(self._context.cancelled.reason)
+
+    def _take(self, frame: FrameType | None) -> bool:
+        owner, frames = _find_stack(frame)
+        if owner is not self._context or not _is_interruptible(frames):
+            return False
+        self._announce()
+        with owner.notifier.lock:
+            was_interrupted, owner.notifier.is_interrupted = owner.notifier.is_interrupted, True
+        return not was_interrupted
+
+    def raise_on_return(self) -> None:
+        """Raise `Interrupted` when the calling thread returns from Quorate's code to the handler.
+
+        A handler that gives up the GIL only inside Quorate's code could otherwise never be seen outside it.
+        """
+        if not self._context.notifier.is_interrupted and self._greenlet is None and sys.getprofile() is None:
+            sys.setprofile(self._on_profile_event)
+
+    def _on_profile_event(self, frame: FrameType, event: str, _argument: object) -> None:
+        if event != "return" or not _is_protected(frame):
+            return
+        owner, frames = _find_stack(frame.f_back)
+        if owner is None or not frames or _is_interruptible(frames):
+            sys.setprofile(None)
+            # After `__enter__`, the exception would skip the matching `__exit__`.
+            if frame.f_code.co_name not in ("__enter__", "__aenter__", "__del__"):
+                self.raise_in(frame.f_back)
+
+
+def _raise_if_still_in(thread: int, frame: FrameType) -> bool:
+    """Send `Interrupted` to a thread if `frame` is still its innermost one, and return whether it was sent.
+
+    The iterators perform the check and the call in C, so the interpreter cannot switch threads between them.
+    """
+    innermost = map(operator.methodcaller("get", thread), map(operator.call, [sys._current_frames]))
+    target = compress([ctypes.c_ulong(thread)], map(operator.is_, innermost, [frame]))
+    calls = map(ctypes.pythonapi.PyThreadState_SetAsyncExc, target, [ctypes.py_object(Interrupted)])
+    with _without_collection():
+        return any(calls)
