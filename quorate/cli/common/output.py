@@ -74,7 +74,19 @@ def format_field(name: str, value: object) -> str:
 
 def format_result(result: object) -> str:
     """Format a task's result: a string as text, and any other value as JSON."""
+    result = _remove_tags(result)
     return format_text(result if isinstance(result, str) else msgspec.json.encode(result).decode())
+
+
+def _remove_tags(data: Any) -> Any:
+    """Replace tagged objects with their values, so that a result looks the same with and without an annotation."""
+    from quorate.conversion.plain import get_tag
+
+    if get_tag(data) and "value" in data:
+        return _remove_tags(data["value"])
+    if isinstance(data, dict):
+        return {name: _remove_tags(value) for name, value in data.items()}
+    return list(map(_remove_tags, data)) if isinstance(data, list) else data
 
 
 def format_text(text: str) -> str:

@@ -40,6 +40,8 @@ def endpoints(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
         ("59.97", "59.97"),
         ("two\nlines\x1b[2J", "two\nlines [2J"),
         ({"n": [1]}, '{"n":[1]}'),
+        ({"$quorate": "decimal", "value": "1.50"}, "1.50"),
+        ({"n": [{"$quorate": "tuple", "value": [1, 2]}]}, '{"n":[[1,2]]}'),
         (0, "0"),
         (False, "false"),
         ([], "[]"),
