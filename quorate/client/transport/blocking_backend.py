@@ -6,6 +6,7 @@ threads. All waiting uses `socket` and `threading`, so it becomes cooperative if
 
 Invariants:
 - A thread holds the backend's lock while it runs a coroutine, and never while it blocks or runs application code.
+- An HTTP operation ends at most `WATCHDOG_S` after its deadline, however slowly the peer sends or receives.
 - A task that has been cancelled is resumed with `_Cancelled`, even if the operation that it awaited has succeeded.
 """
 
@@ -13,23 +14,35 @@ import _thread
 import contextlib
 import math
 import socket
+import ssl
 import threading
 import types
 from collections import defaultdict, deque
-from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar, cast
+from urllib.parse import urlsplit
 
 from quorate.client.protocol.messages import ClientRequest
 from quorate.client.protocol.settings import ConnectionSettings
-from quorate.client.transport.backend import MAX_CONNECTIONS, Backend, BackgroundTask, ResponseStream, Signal
+from quorate.client.transport.backend import (
+    IDLE_CONNECTION_S,
+    MAX_CONNECTIONS,
+    Backend,
+    BackgroundTask,
+    ResponseStream,
+    Signal,
+)
 
 if TYPE_CHECKING:
+    from urllib3 import BaseHTTPResponse, HTTPConnectionPool
+
     from quorate.client.transport.connections import Exchange
 
 T = TypeVar("T")
 
 MAX_GATHER_THREADS = 8
+WATCHDOG_S = 0.25
 
 
 class _Cancelled(BaseException):
@@ -48,7 +61,7 @@ class _Task:
         self.is_started = False
         self.is_cancelled = False
         self.is_helper = False
-        """Whether the task shares the work of a `gather` call, which cancels it and can also finish without it."""
+        """Whether the operation that started the task can also finish without it."""
         self.exchange: Exchange | None = None
         """The HTTP exchange on which the task is blocked."""
         self.wakeup: threading.Lock | None = None
@@ -76,9 +89,12 @@ class BlockingBackend(Backend):
     """Runs a client in the threads that call it."""
 
     def __init__(self, settings: ConnectionSettings) -> None:
-        from quorate.client.transport.connections import ConnectionPools  # only a program with a client needs urllib3
+        from quorate.client.transport import connections  # only a program with a client needs urllib3
 
-        self._connections = ConnectionPools(settings)
+        self._create_pool, self._create_exchange = connections.create_pool, connections.Exchange
+        self._settings = settings
+        self._tls = settings.ssl_context()
+        self._watchdog = _Task()
         self._current = _Task()
         """The task of the thread that holds the lock."""
         self._reset()
@@ -90,6 +106,11 @@ class BlockingBackend(Backend):
         self._background: dict[_Task, threading.Lock] = {}
         """The background tasks, each with a lock that is held until the task's thread ends."""
         self._unstarted: dict[_Task, Callable[[], None]] = {}
+        self._exchanges: set[Exchange] = set()
+        self._pools: dict[str, HTTPConnectionPool] = {}
+        """The connection pool of each endpoint. urllib3 closes a pool when it is no longer referenced."""
+        self._pools_expire_at = 0.0
+        self._socket_class = socket.socket
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine in this thread and return its result. Ctrl-C raises `KeyboardInterrupt` inside it."""
@@ -152,11 +173,6 @@ class BlockingBackend(Backend):
         while task.callbacks:
             task.callbacks.popleft()()
 
-    @property
-    def deadline(self) -> float:
-        """The time at which the innermost `timeout` block of the running coroutine expires."""
-        return self._current.deadline
-
     async def call(self, function: Callable[[], T]) -> T:
         return await _block(function)
 
@@ -180,24 +196,60 @@ class BlockingBackend(Backend):
 
     async def open(self, endpoint: str, request: ClientRequest) -> ResponseStream:
         async with contextlib.nullcontext() if request.wait_s else self._request_slots[request.shard]:
-            response = _Response(self, self._connections.begin(endpoint))
+            self._expire_pools()
+            if len(self._exchanges) >= MAX_CONNECTIONS or self._is_reentered():  # A full pool would log warnings.
+                pool = self._create_pool(endpoint, self._tls, 1)
+            else:
+                pool = self._pools.get(endpoint) or self._create_pool(endpoint, self._tls, MAX_CONNECTIONS)
+                self._pools[endpoint] = pool
+            exchange = self._create_exchange()
             try:
-                await self._use(response.exchange, partial(response.exchange.send, request))
+                self._exchanges.add(exchange)
+                head = await self._use(exchange, partial(exchange.send, pool, urlsplit(endpoint).path, request))
             except BaseException:
-                response.close()
+                self._end(exchange)
                 raise
-            return response
+            return _Response(self, exchange, head)
 
-    async def _use(self, exchange: "Exchange", operation: Callable[[float], T]) -> T:
+    def _expire_pools(self) -> None:
+        """Discard the pools if their connections may have been idle for too long, or predate gevent's patches."""
+        if self._tls is not None and type(self._tls) is not ssl.SSLContext:
+            self._tls, self._pools = self._settings.ssl_context(), {}
+        if self.now() >= self._pools_expire_at or self._socket_class is not socket.socket:
+            self._pools, self._pools_expire_at, self._socket_class = {}, self.now() + IDLE_CONNECTION_S, socket.socket
+
+    def _is_reentered(self) -> bool:
+        """Return whether the caller, such as a signal handler, has interrupted urllib3, which may hold a lock."""
+        return threading.get_ident() in [exchange.thread for exchange in list(self._exchanges)]
+
+    async def _use(self, exchange: "Exchange", operation: Callable[[], T]) -> T:
         """Run a blocking operation with the task's deadline, in a way that cancellation can interrupt."""
         task = self._current
-        task.exchange = exchange
+        task.exchange, exchange.deadline, exchange.thread = exchange, task.deadline, threading.get_ident()
         if self.is_closed or task.is_cancelled:
             exchange.interrupt()
+        elif self._watchdog.is_cancelled or self._watchdog not in self._background:
+            self._watchdog = self.spawn(self._enforce_deadlines)
+            self._watchdog.is_helper = True
         try:
-            return await _block(partial(operation, task.deadline))
+            return await _block(operation)
         finally:
-            task.exchange = None
+            task.exchange, exchange.deadline, exchange.thread = None, math.inf, 0
+
+    async def _enforce_deadlines(self) -> None:
+        """Interrupt overdue exchanges. A socket's timeout does not expire while data keeps arriving."""
+        while not self._current.is_cancelled:
+            await self.sleep(WATCHDOG_S)
+            for exchange in list(self._exchanges):
+                if self.now() >= exchange.deadline:
+                    exchange.interrupt()
+            if not self._exchanges:
+                self._current.cancel()
+
+    def _end(self, exchange: "Exchange") -> None:
+        with self._lock:  # The garbage collector may finalize an abandoned stream in any thread.
+            self._exchanges.discard(exchange)
+            exchange.close()
 
     async def resolve(self, host: str) -> set[str]:
         found = await _block(partial(socket.getaddrinfo, host, None, type=socket.SOCK_STREAM))
@@ -271,35 +323,32 @@ class BlockingBackend(Backend):
     async def close(self) -> None:
         # Cancelling a helper would leave its caller waiting forever. Its requests fail as the caller's own do.
         await self.cancel(task for task in list(self._background) if not task.is_helper)
-        self._connections.close()
+        self._watchdog.cancel()
+        for exchange in list(self._exchanges):
+            exchange.interrupt()
+        pools, self._pools = self._pools, {}
+        if not self._is_reentered():
+            for pool in pools.values():
+                pool.close()
 
     def after_fork(self) -> None:
-        self._connections.after_fork()
+        for exchange in list(self._exchanges):
+            exchange.disown()
         for task in list(self._background):
             task.is_cancelled = True  # threads do not survive a fork, but gevent's greenlets do
         self._reset()
 
 
 class _Response:
-    def __init__(self, backend: BlockingBackend, exchange: "Exchange") -> None:
-        self._backend = backend
-        self.exchange = exchange
-
-    @property
-    def status(self) -> int:
-        return self.exchange.status
-
-    @property
-    def headers(self) -> Mapping[str, str]:
-        return self.exchange.headers
+    def __init__(self, backend: BlockingBackend, exchange: "Exchange", head: "BaseHTTPResponse") -> None:
+        self._backend, self._exchange, self._head = backend, exchange, head
+        self.status, self.headers = head.status, head.headers
 
     async def read(self) -> bytes:
-        return b"" if self.exchange.is_complete else await self._backend._use(self.exchange, self.exchange.read)
+        return b"" if self._head.closed else await self._backend._use(self._exchange, self._exchange.read)
 
     def close(self) -> None:
-        # The garbage collector may finalize an abandoned stream in any thread.
-        with self._backend._lock:
-            self._backend._connections.end(self.exchange)
+        self._backend._end(self._exchange)
 
 
 class _Timeout:

@@ -2,13 +2,14 @@
 
 import asyncio
 import contextlib
+import http.client
 import logging
+import queue
 import signal
 import socket
 import subprocess
 import sys
 import threading
-import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any
@@ -20,8 +21,8 @@ from quorate import Client
 from quorate.api.endpoint import RetrySafety
 from quorate.client.protocol.messages import ClientRequest
 from quorate.client.protocol.settings import resolve_settings
-from quorate.client.transport import blocking_backend, connections
-from quorate.client.transport.backend import IDLE_CONNECTION_S
+from quorate.client.transport import blocking_backend
+from quorate.client.transport.backend import IDLE_CONNECTION_S, ResponseStream
 from tests.polling import eventually
 from tests.quorate.fake_cluster import FakeCluster
 
@@ -96,7 +97,7 @@ def test_timeout_applies_to_response_that_trickles_in(start: bytes) -> None:
         b"HTTP",
         b"HTTP/1.1 200 OK\r\n",
         b"HTTP/1.1 103 Early Hints\r\n\r\n",
-        b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n0",
+        b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n4",
         b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nhalf",
         b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n4\r\nhalf\r\n",
     ],
@@ -160,18 +161,17 @@ def test_timeout_applies_to_request_that_is_read_slowly() -> None:
             finished.set()
 
 
-def exchange_once(pools: connections.ConnectionPools, url: str, **headers: str) -> connections.Exchange:
-    """Send a request and read the whole response, without ending the exchange."""
-    exchange, deadline = pools.begin(url), time.monotonic() + 30
-    exchange.send(ClientRequest("GET", "/", RetrySafety.READ_ONLY, headers=headers), deadline)
-    while exchange.read(deadline):
+async def exchange_once(backend: blocking_backend.BlockingBackend, url: str, **headers: str) -> ResponseStream:
+    """Send a request and read the whole response, without closing it."""
+    response = await backend.open(url, ClientRequest("GET", "/", RetrySafety.READ_ONLY, headers=headers))
+    while await response.read():
         pass
-    return exchange
+    return response
 
 
 @contextlib.contextmanager
-def recorded_pools(response: bytes) -> Iterator[tuple[connections.ConnectionPools, str, list[list[bytes]]]]:
-    """Yield pools, the URL of a server that always sends `response`, and the requests on each of its connections."""
+def recorded_backend(response: bytes) -> Iterator[tuple[blocking_backend.BlockingBackend, str, list[list[bytes]]]]:
+    """Yield a backend, the URL of a server that always sends `response`, and the requests on each connection."""
     requests: list[list[bytes]] = []
 
     def serve(connection: socket.socket) -> None:
@@ -183,64 +183,85 @@ def recorded_pools(response: bytes) -> Iterator[tuple[connections.ConnectionPool
             connection.sendall(response)
 
     with raw_server(serve) as address:
-        pools = connections.ConnectionPools(resolve_settings(address))
+        backend = blocking_backend.BlockingBackend(resolve_settings(address))
         try:
-            yield pools, f"http://{address}", requests
+            yield backend, f"http://{address}", requests
         finally:
-            pools.close()
-            for exchange in list(pools._exchanges):
-                pools.end(exchange)
+            backend.run(backend.close())
+            for exchange in list(backend._exchanges):
+                exchange.close()
 
 
 NO_CONTENT = b"HTTP/1.1 204 No Content\r\n\r\n"
 
 
 def test_request_without_response_is_not_repeated() -> None:
-    with recorded_pools(b"") as (pools, url, requests), pytest.raises(ConnectionError, match="was closed"):
-        exchange_once(pools, url)
+    with recorded_backend(b"") as (backend, url, requests), pytest.raises(ConnectionError, match="closed connection"):
+        backend.run(exchange_once(backend, url))
     assert list(map(len, requests)) == [1]
 
 
 @pytest.mark.parametrize("status", [307, 503])
 def test_redirect_and_retry_after_are_left_to_the_caller(status: int) -> None:
     response = b"HTTP/1.1 %d X\r\nLocation: /other\r\nRetry-After: 0\r\nContent-Length: 0\r\n\r\n" % status
-    with recorded_pools(response) as (pools, url, requests):
-        assert exchange_once(pools, url).status == status
+    with recorded_backend(response) as (backend, url, requests):
+        assert backend.run(exchange_once(backend, url)).status == status
     assert list(map(len, requests)) == [1]
 
 
-def test_late_interruption_does_not_affect_next_request_on_the_connection() -> None:
-    with recorded_pools(NO_CONTENT) as (pools, url, requests):
-        first = exchange_once(pools, url)
-        first.interrupt()
-        pools.end(first)
-        assert exchange_once(pools, url).status == 204
-    assert list(map(len, requests)) == [2]
+def test_late_interruption_does_not_affect_next_request_on_the_connection(monkeypatch: pytest.MonkeyPatch) -> None:
+    with recorded_backend(NO_CONTENT) as (backend, url, requests):
+        backend.run(exchange_once(backend, url))
+        (first,) = backend._exchanges
+
+        def interrupt_first(connection: http.client.HTTPConnection) -> Any:
+            first.interrupt()
+            return get_response(connection)
+
+        get_response = http.client.HTTPConnection.getresponse
+        monkeypatch.setattr(http.client.HTTPConnection, "getresponse", interrupt_first)
+        assert backend.run(exchange_once(backend, url)).status == 204
+        assert backend.run(exchange_once(backend, url)).status == 204
+    assert list(map(len, requests)) == [3]
 
 
 def test_connection_is_not_reused_shortly_before_the_peer_would_close_it() -> None:
-    with recorded_pools(NO_CONTENT) as (pools, url, requests):
-        first = exchange_once(pools, url)
-        pools.end(first)
-        idle: Any = first._pool.pool
-        idle._idle[0].idle_since -= IDLE_CONNECTION_S
-        exchange_once(pools, url)
+    with recorded_backend(NO_CONTENT) as (backend, url, requests):
+        backend.run(exchange_once(backend, url)).close()
+        backend._pools_expire_at -= IDLE_CONNECTION_S
+        backend.run(exchange_once(backend, url))
     assert list(map(len, requests)) == [1, 1]
 
 
 def test_header_is_sent_as_utf8_and_cannot_contain_a_line_break() -> None:
-    with recorded_pools(NO_CONTENT) as (pools, url, requests):
+    with recorded_backend(NO_CONTENT) as (backend, url, requests):
         with pytest.raises(ValueError, match="Name header contains a line break"):
-            exchange_once(pools, url, Name="a\r\n b")
-        exchange_once(pools, url, Name="€")
+            backend.run(exchange_once(backend, url, Name="a\r\n b"))
+        backend.run(exchange_once(backend, url, Name="€"))
     assert "Name: €\r\n".encode() in requests[0][0]
 
 
-def test_concurrent_requests_are_not_logged(client: Client, caplog: pytest.LogCaptureFixture) -> None:
-    """A log handler may submit tasks, and urllib3 warns if its pool is too small."""
-    with caplog.at_level(logging.DEBUG, "urllib3"), ThreadPoolExecutor(32) as threads:
+def test_more_requests_than_pooled_connections_log_no_warning(
+    client: Client, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(blocking_backend, "MAX_CONNECTIONS", 2)
+    with caplog.at_level(logging.INFO, "urllib3"), ThreadPoolExecutor(32) as threads:
         assert list(threads.map(lambda n: client.run("builtin.echo", n), range(64))) == [[n] for n in range(64)]
     assert not [record for record in caplog.records if record.name.startswith("urllib3")]
+
+
+@pytest.mark.timeout(30)
+def test_signal_handler_can_use_client_while_pool_is_locked(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    results = []
+
+    def interrupted_get(pool: queue.LifoQueue[Any]) -> Any:
+        monkeypatch.undo()
+        results.append(client.run("builtin.echo", 1))
+        return pool._get()
+
+    monkeypatch.setattr(queue.LifoQueue, "_get", interrupted_get)
+    results.append(client.run("builtin.echo", 2))
+    assert results == [[1], [2]]
 
 
 def test_client_works_with_sentry_instrumentation(cluster: FakeCluster) -> None:
