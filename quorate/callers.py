@@ -14,6 +14,8 @@ class EmbeddedPeer(NamedTuple):
 
 
 EMBEDDED_PEERS: list[EmbeddedPeer] = []
+RETURN_HOOKS: list[Callable[[], None]] = []
+"""Run in the calling thread before a blocking call of a client returns. A worker interrupts its handlers there."""
 TASK_FINDERS: list[Callable[[], str]] = []
 """One function for each worker in this process, which does the work of `find_calling_task`."""
 

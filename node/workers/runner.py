@@ -31,7 +31,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from quorate.callers import TASK_FINDERS
+from quorate.callers import RETURN_HOOKS, TASK_FINDERS
 from quorate.consensus.protocol.commands import Refused, Unknown
 from quorate.consensus.protocol.handler_rpc import RPC_TIMEOUT_S, RpcRequest, RpcResponse
 from quorate.consensus.protocol.telemetry import LineLevel, Progress
@@ -157,6 +157,14 @@ class AttemptChannel:
 
     def record_progress(self, progress: Progress) -> None:
         self._runner.set_progress(self._attempt, progress)
+
+
+def _interrupt_client_caller() -> None:
+    if (context := current_or_none()) is not None and isinstance(context.channel, AttemptChannel):
+        context.channel.interrupt_on_return()
+
+
+RETURN_HOOKS.append(_interrupt_client_caller)
 
 
 class AttemptRunner:

@@ -69,7 +69,7 @@ def print_results(connection: CliConnection, ended: Sequence[TaskInfo]) -> None:
         connection.output.document(to_dict(ended[0]))
     elif ended[0].state is State.SUCCEEDED:
         click.echo(format_result(ended[0].result))
-    elif ended[0].state is State.FAILED and (info := ended[0].error) and info.traceback:
+    elif (info := ended[0].error) and info.traceback:
         click.echo(format_text(info.traceback.rstrip()), err=True)
     failures = [failure for task in ended if (failure := task_error(task))]
     if len(failures) == 1:

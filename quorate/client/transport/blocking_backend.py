@@ -23,6 +23,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 from urllib.parse import urlsplit
 
+from quorate.callers import RETURN_HOOKS
 from quorate.client.protocol.messages import ClientRequest
 from quorate.client.protocol.settings import ConnectionSettings
 from quorate.client.transport.backend import (
@@ -114,7 +115,11 @@ class BlockingBackend(Backend):
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine in this thread and return its result. Ctrl-C raises `KeyboardInterrupt` inside it."""
-        return self._drive(coroutine, _Task())
+        try:
+            return self._drive(coroutine, _Task())
+        finally:
+            for hook in RETURN_HOOKS:
+                hook()
 
     def join(self, timeout_s: float) -> None:
         """Wait for the background threads to exit after `close`."""

@@ -107,6 +107,10 @@ async def test_handler_module_can_patch_the_standard_library_with_gevent(
         await harness.wait_until(harness.gate("pid").exists, "the command runs")
         os.kill(int(harness.gate("pid").read_text("ascii")), signal.SIGKILL)
         assert error_type(await harness.outcome(command)) == "CalledProcessError"
+        cleanup = harness.directory / "cleanup"
+        timed_out = await harness.run("t.repeat", {"path": str(cleanup), "activity": "block"}, timeout_s=0.3)
+        assert error_type(timed_out) == "TimeoutError"
+        assert cleanup.read_text().startswith("Interrupted")
         harness.open_gates()
         for attempt in attempts:
             assert value_of(await harness.outcome(attempt))
