@@ -83,7 +83,7 @@ def add(a, b):
 """
 
 MORE_FIXTURE_TESTS = """
-import asyncio, quorate
+import asyncio, pytest, quorate
 
 @quorate.task("shop.wait")
 async def wait() -> int:
@@ -91,7 +91,16 @@ async def wait() -> int:
     print("waited")
     return quorate.current().attempt
 
-def test_async_handler_and_lock(cluster):
+@quorate.task("shop.hang", timeout=1, retry=quorate.Retry(max=0))
+def hang() -> None:
+    quorate.current().sleep(600)
+
+def test_timeout(cluster):
+    cluster.register(hang)
+    with pytest.raises(quorate.TaskFailedError):
+        cluster.submit(hang).result(timeout=300)
+
+def test_async_handler(cluster):
     cluster.register(wait)
     assert cluster.submit(wait).result(timeout=600) == 1
     cluster.kill(cluster.leader)
@@ -206,7 +215,7 @@ def test_client_commands_use_a_linux_peer(host: Host, linux_peer: str) -> None:
 def test_generated_project_passes_its_tests(host: Host) -> None:
     host.cli("init")
     (host.project / "test_more.py").write_text(MORE_FIXTURE_TESTS)
-    assert "2 passed" in host.run(sys.executable, "-m", "pytest", "-p", "no:schemathesis")
+    assert "3 passed" in host.run(sys.executable, "-m", "pytest", "-p", "no:schemathesis")
 
 
 @slow
