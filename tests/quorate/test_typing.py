@@ -8,7 +8,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from mypy import api
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -91,9 +90,11 @@ WRONG = {n for n, line in enumerate(PROGRAM.splitlines(), 1) if line.endswith("#
 def test_results_are_typed_and_wrong_arguments_are_errors(tmp_path: Path) -> None:
     program = tmp_path / "program.py"
     program.write_text(PROGRAM)
-    out, problems, _ = api.run([str(program), f"--config-file={ROOT / 'pyproject.toml'}", "--no-error-summary"])
-    assert not problems
-    messages = [line.partition(": ") for line in out.splitlines() if "program.py" in line]
+    # In this process, mypy would raise the recursion limit for all later tests.
+    command = [sys.executable, "-m", "mypy", str(program), "--no-error-summary"]
+    run = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert not run.stderr
+    messages = [line.partition(": ") for line in run.stdout.splitlines() if "program.py" in line]
     revealed = [text.split('"')[1] for _, _, text in messages if "Revealed type is" in text]
     assert [name.replace("builtins.", "").replace("quorate.client.handle.", "") for name in revealed] == REVEALED
     assert {int(location.rpartition(":")[2]) for location, _, text in messages if text.startswith("error")} == WRONG
