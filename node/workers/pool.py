@@ -439,12 +439,12 @@ class WorkerPool:
     def _report(self, job: WorkerJob, outcome: AttemptOutcome) -> None:
         self._forget(job)
         self._on_done(job.attempt.task, job.attempt.fence, outcome)
-        if not self._jobs and not self._has_stopping:
+        if self._stopping and not self._jobs and not self._has_stopping:
             self._idle.set()
 
     def _forget(self, job: WorkerJob) -> None:
-        if self._jobs.get(job.key) is job:
-            del self._jobs[job.key]
+        if self._jobs.get(key := job.key) is job:
+            del self._jobs[key]
             self._async_jobs -= not job.needs_thread
 
     @property

@@ -96,6 +96,7 @@ class WorkerSupervisor:
         self._settings = settings
         self._listener = listener
         self._max_shared = settings.max_processes if load_local is None else 1
+        self._max_draining = settings.max_draining
         self._scale_up = ScaleUpTimer(host_idle_s)
         self._lease_until = float("-inf")
         self._first_result = asyncio.Event()
@@ -180,7 +181,8 @@ class WorkerSupervisor:
     @property
     def is_backed_up(self) -> bool:
         """Whether the peer must claim no tasks until a draining worker has exited. It stays ready meanwhile."""
-        return self.draining >= self._settings.max_draining and not self.serving(isolated=False)
+        limit = self._max_draining
+        return len(self.workers) >= limit and self.draining >= limit and not self.serving(isolated=False)
 
     @property
     def can_isolate(self) -> bool:
@@ -249,7 +251,7 @@ class WorkerSupervisor:
     def _spawn(self, *, isolated: bool) -> Worker | None:
         if self._stopping or time.monotonic() < self._restart_at or len(self.workers) >= self._settings.max_workers:
             return None
-        if not isolated and self.draining >= self._settings.max_draining:
+        if not isolated and self.draining >= self._max_draining:
             return None
         worker: Worker
         if self._load_local is not None and not isolated:

@@ -252,7 +252,12 @@ class NoOverlap:
         key = unique_key_of(task)
         if any(other.id == task.id or (key and unique_key_of(other) == key) for other in revoked):
             raise Violation(self.name, f"task {task.id} was claimed while the handler that it replaces was running")
-        if throttle is not None and sum([key_of(other) == throttle for other in running]) >= self._limits[throttle]:
+        if throttle is None:
+            return
+        sharing = [other for other in running if key_of(other) == throttle]
+        # `ThrottlesEnforced` reports a limit that the current attempts exceed by themselves.
+        current = sum([other.state is State.RUNNING for other in sharing])
+        if current < self._limits[throttle] <= len(sharing):
             raise Violation(self.name, f"task {task.id} was claimed while running handlers filled its throttle")
 
     def end(self) -> None:

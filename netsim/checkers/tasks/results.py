@@ -24,7 +24,7 @@ class CommittedResult(NamedTuple):
     state: str
     fence: int
     result: bytes | None
-    end_seq: int
+    ended_stamp: int
 
 
 class OneResult:
@@ -61,7 +61,7 @@ class OneResult:
                 (f"log entry {index} ends task {task} as {event.state}, but it had already ended as {before.state}"),
             )
         fence = self._running.pop(task, None)
-        self._ended[task] = CommittedResult(str(event.state), event.fence, record.result, record.end_seq)
+        self._ended[task] = CommittedResult(str(event.state), event.fence, record.result, record.ended_stamp)
         if event.state is not State.SUCCEEDED:
             return
         if fence != event.fence:
@@ -123,8 +123,8 @@ class OneResult:
             assert host.peer is not None
             for task, expected in self._ended.items():
                 found = host.peer.find(task)
-                if found is None or found.end_seq != expected.end_seq:
+                if found is None or found.ended_stamp != expected.ended_stamp:
                     continue  # The peer lags behind, which `ReplicasConverge` checks.
-                actual = CommittedResult(str(found.state), found.fence, found.result, found.end_seq)
+                actual = CommittedResult(str(found.state), found.fence, found.result, found.ended_stamp)
                 if actual != expected:
                     raise Violation(self.name, f"task {task} ended as {expected}, but peer {host.id} reports {actual}")

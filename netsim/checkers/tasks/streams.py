@@ -167,4 +167,4 @@ class WaitResults(LivenessChecker):
 
 
 def _outcome_of(record: Task) -> tuple[str, int, int]:
-    return str(record.state), record.fence, record.end_seq
+    return str(record.state), record.fence, record.ended_stamp

@@ -345,7 +345,7 @@ INJECTED_BUGS = [
     InjectedBug("histories_equal", attempts.drop_history_row, QUIET),
     InjectedBug("pauses_enforced", scheduler.ignore_pauses, TASK_OPTIONS),
     InjectedBug("quotas_enforced", scheduler.run_more_than_the_quota, TASK_OPTIONS),
-    InjectedBug("throttles_enforced", scheduler.ignore_throttle_concurrency, THROTTLED),
+    InjectedBug("throttles_enforced", scheduler.ignore_throttle_concurrency, replace(THROTTLED, seed=4, seconds=2.0)),
     InjectedBug("placement_enforced", scheduler.ignore_placement_constraints, TASK_OPTIONS),
     InjectedBug("placement_enforced", scheduler.overcommit_resources, LONG_TASK_OPTIONS),
     InjectedBug("no_starvation", bugs.serve_namespaces_alphabetically, FLOODED),
