@@ -37,13 +37,12 @@ from quorate.client.handle import Handle
 from quorate.client.runner import BlockingRunner, BlockingWrapper
 '''
 GROUP_HANDLE_METHODS = """
-    def __init__(self, runner: BlockingRunner, group: str, converters: dict[str, Converter] | None = None) -> None:
-        shared = {} if converters is None else converters
-        super().__init__(runner, lambda core: AsyncGroupHandle(core, group, shared))
-        self.id = group
+    def __init__(self, runner: BlockingRunner, target: AsyncGroupHandle) -> None:
+        super().__init__(runner, target)
+        self.id = target.id
 
     def __repr__(self) -> str:
-        return f"<handle of group {self.id}>"
+        return repr(self._target)
 """
 
 Method = ast.FunctionDef | ast.AsyncFunctionDef
@@ -70,13 +69,13 @@ def render_body(method: Method, returns: str) -> list[str]:
     arguments += [f"{parameter.arg}={parameter.arg}" for parameter in parameters.kwonlyargs]
     if parameters.kwarg:
         arguments.append(f"**{parameters.kwarg.arg}")
-    delegate = f"lambda target: target.{method.name}({', '.join(arguments)})"
+    call = method.name if method.decorator_list else f"{method.name}({', '.join(arguments)})"
     if returns.startswith("AsyncStream"):
-        return [f"return self._iterate({delegate})"]
+        return [f"return self._runner.iterate(self._target.{call})"]
     if isinstance(method, ast.AsyncFunctionDef):
-        return [*render_list_conversions(parameters), *render_call(delegate, returns)]
-    # A property returns a resource. A plain method constructs a handle from its arguments.
-    return [f"return {blocking_name(returns)}(self._runner, {', '.join(arguments) or returns})"]
+        return [*render_list_conversions(parameters), *render_call(f"lambda target: target.{call}", returns)]
+    # A property returns a resource. A plain method returns a handle.
+    return [f"return {blocking_name(returns)}(self._runner, self._target.{call})"]
 
 
 def render_list_conversions(parameters: ast.arguments) -> Iterator[str]:
@@ -88,7 +87,7 @@ def render_list_conversions(parameters: ast.arguments) -> Iterator[str]:
 
 def render_call(delegate: str, returns: str) -> list[str]:
     if returns == "AsyncGroupHandle":
-        return [f"handle = self._call({delegate})", "return GroupHandle(self._runner, handle.id, handle._converters)"]
+        return [f"return GroupHandle(self._runner, self._call({delegate}))"]
     if returns == "AsyncHandle[Any] | None":
         return [
             f"handle = self._call({delegate})",

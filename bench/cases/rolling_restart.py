@@ -10,7 +10,7 @@ from bench.cases import BenchOptions
 from bench.cluster import IDS, BenchCluster
 from bench.measurement import Measurement
 from bench.probes import monitor_host
-from quorate.client.rolling_restart import ClientAdapter, RestartTimeouts, rolling_restart
+from quorate.client.rolling_restart import RestartTimeouts, rolling_restart
 
 BASELINE_S = 10.0
 TIMEOUTS = RestartTimeouts(drain_s=5.0, ready_s=60.0)
@@ -67,7 +67,7 @@ def measure_rolling_restart(options: BenchOptions) -> Iterator[Measurement]:
                 time.sleep(BASELINE_S)
                 started = time.perf_counter()
                 for _ in rolling_restart(
-                    ClientAdapter(client, lambda http: quorate.Client(http, timeout=2.0)), IDS, restart, TIMEOUTS
+                    client, lambda http: quorate.Client(http, timeout=2.0), IDS, restart, TIMEOUTS
                 ):
                     pass
                 ended = time.perf_counter()

@@ -1,26 +1,23 @@
 """The asyncio client."""
 
-from collections.abc import AsyncIterator, Coroutine, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Coroutine, Iterable, Mapping
 from types import TracebackType
 from typing import Any, ParamSpec, Self, TypeVar, Unpack, overload
 
-from quorate.client.aio_handle import AsyncHandle, as_completed, gather, make_batch_handles
+from quorate.client.aio_handle import AsyncHandle, as_completed, gather
+from quorate.client.base import ClientBase
 from quorate.client.coordination.aio_barriers import AsyncBarrier, AsyncLatch
 from quorate.client.coordination.aio_locks import AsyncElection, AsyncLock, AsyncMembership
 from quorate.client.coordination.factories import CoordinationFactories
-from quorate.client.coordination.grants import AsyncGrant, AsyncLeadership
+from quorate.client.coordination.grants import AsyncGrant
 from quorate.client.coordination.limiter import AsyncRateLimiter
 from quorate.client.coordination.votes import AsyncVoteHandle
-from quorate.client.core import CONNECT_TIMEOUT_S, TIMEOUT_S, ClientCore
+from quorate.client.core import ClientCore
 from quorate.client.protocol.responses import task_result
-from quorate.client.protocol.settings import resolve_settings
 from quorate.client.protocol.tasks import RequestFactory, TaskOptions, TypedHandler, build_task_request, get_converter
 from quorate.client.resources.root import AsyncResources
-from quorate.client.sessions.specs import BarrierSpec, LimiterSpec, LockSpec
 from quorate.client.transport.asyncio_backend import AsyncioBackend
-from quorate.conversion.durations import Duration, to_seconds
 from quorate.conversion.requests import find_converter
-from quorate.scheduling.model.hooks import Hook
 
 __all__ = ["AsyncClient", "AsyncHandle", "AsyncSubmitter", "as_completed", "gather"]
 
@@ -130,6 +127,7 @@ class AsyncSubmitter:
 
 
 class AsyncClient(
+    ClientBase,
     AsyncSubmitter,
     AsyncResources,
     CoordinationFactories[
@@ -171,45 +169,9 @@ class AsyncClient(
         TypeError: An item of `middleware` is not a submit middleware.
     """
 
-    def __init__(  # noqa: PLR0913 - one keyword argument for each setting
-        self,
-        endpoints: str | Sequence[str] | None = None,
-        *,
-        token: str | None = None,
-        ca: str | None = None,
-        cert: str | None = None,
-        key: str | None = None,
-        insecure_discovery: bool | None = None,
-        shard: str | None = None,
-        timeout: Duration = TIMEOUT_S,
-        connect_timeout: Duration = CONNECT_TIMEOUT_S,
-        middleware: Iterable[Hook] = (),
-    ) -> None:
-        self._settings = resolve_settings(
-            endpoints, token=token, ca=ca, cert=cert, key=key, insecure_discovery=insecure_discovery, shard=shard
-        )
-        AsyncResources.__init__(
-            self,
-            ClientCore(
-                AsyncioBackend(self._settings), self._settings, to_seconds(timeout), to_seconds(connect_timeout)
-            ),
-        )
-        self._core.set_middleware(middleware)
+    def _start(self, timeout_s: float, connect_s: float) -> None:
+        AsyncResources.__init__(self, ClientCore(AsyncioBackend(self._settings), self._settings, timeout_s, connect_s))
         AsyncSubmitter.__init__(self, self, {})
-
-    @property
-    def endpoints(self) -> tuple[str, ...]:
-        """The URLs of the configured peers, followed by those of the discovered ones."""
-        return self._transport.endpoints
-
-    @property
-    def island(self) -> tuple[str, ...]:
-        """The IDs of the peers that are cut off from the majority, according to the latest response.
-
-        If the responding peer had no quorum, this lists the peers on its side of the network partition. Otherwise it is
-        empty.
-        """
-        return self._transport.island
 
     def options(self, **options: Unpack[TaskOptions]) -> AsyncSubmitter:
         """Set task options, as in `client.options(priority=5, after=[first]).submit(...)`.
@@ -274,31 +236,7 @@ class AsyncClient(
     ) -> None:
         await self.close()
 
-    def __repr__(self) -> str:
-        return f"<client of {', '.join(self.endpoints)}>"
-
     async def _submit(self, tasks: Iterable[Mapping[str, Any]], *, is_atomic: bool = True) -> list[AsyncHandle[Any]]:
         with self._core.prepare(tasks) as prepared:
             ids = await self._core.submit(prepared, is_atomic=is_atomic)
-        return make_batch_handles(self._core, ids, prepared)
-
-    def _make_lock(self, spec: LockSpec, wait: float | None) -> AsyncLock[AsyncGrant]:
-        return AsyncLock(self._core, spec, wait, AsyncGrant)
-
-    def _make_election(self, spec: LockSpec, wait: float | None) -> AsyncElection:
-        return AsyncElection(self._core, spec, wait, AsyncLeadership)
-
-    def _make_membership(self, spec: LockSpec, member: str) -> AsyncMembership:
-        return AsyncMembership(self._core, spec, 0, AsyncLeadership, member)
-
-    def _make_barrier(self, spec: BarrierSpec, party: str, timeout: float) -> AsyncBarrier:
-        return AsyncBarrier(self._core, spec, party, timeout)
-
-    def _make_latch(self, spec: BarrierSpec) -> AsyncLatch:
-        return AsyncLatch(self._core, spec)
-
-    def _make_limiter(self, spec: LimiterSpec) -> AsyncRateLimiter:
-        return AsyncRateLimiter(self._core, spec)
-
-    def _make_vote(self, name: str, namespace: str) -> AsyncVoteHandle:
-        return AsyncVoteHandle(self._core, name, namespace)
+        return AsyncHandle._for_batch(self._core, ids, prepared)

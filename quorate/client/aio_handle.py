@@ -1,29 +1,26 @@
 """Task handles for `AsyncClient`, and functions that wait for many of them."""
 
 import asyncio
-import weakref
-from collections.abc import AsyncIterator, Iterable, Sequence
+from collections.abc import AsyncIterator, Iterable
 from typing import Any, TypeVar, cast
 
-from quorate.api import explain as explain_api
 from quorate.api import tasks as tasks_api
 from quorate.api.explain import PlacementInfo
-from quorate.api.tasks import TaskCancelRequest, TaskInfo
-from quorate.client.core import MIN_DIRECT_WAIT_S, ClientCore, PreparedTasks
+from quorate.api.tasks import TaskInfo
+from quorate.client.base import HandleBase
+from quorate.client.core import ClientCore, FutureListener
 from quorate.client.protocol.filters import Consistency
 from quorate.client.protocol.responses import task_error, task_result
-from quorate.client.read_ahead import ResultSlot
+from quorate.client.resources.tasks import AsyncTaskMethods
 from quorate.conversion.converter import Converter
 from quorate.conversion.durations import Duration, to_seconds
-from quorate.conversion.references import HasOutput
-from quorate.conversion.requests import find_converter
 from quorate.errors import ConflictError, TaskCancelledError, TaskFailedError
 from quorate.scheduling.model.task import State
 
 R = TypeVar("R")
 
 
-class AsyncHandle(HasOutput[R]):
+class AsyncHandle(HandleBase[R]):
     """A reference to a task, as returned by `await f.asubmit(...)` and by an `AsyncClient`.
 
     As an argument of another task, a handle stands for this task's result, and the other task waits for it.
@@ -33,18 +30,12 @@ class AsyncHandle(HasOutput[R]):
         key: Idempotency key of the submission.
     """
 
-    __slots__ = ("__weakref__", "_batch", "_converter", "_core", "_future", "_pid", "_slot", "key")
+    __slots__ = ("_core", "_future")
 
     def __init__(self, core: ClientCore, task: str, key: str, converter: Converter | None = None) -> None:
-        self.id = task
-        self.key = key
-        self._converter = converter
+        super().__init__(task, key, converter)
         self._core = core
         self._future: asyncio.Future[TaskInfo] | None = None
-        self._pid = 0
-        """The process that polls for `_future`."""
-        self._batch: Sequence[weakref.ref[AsyncHandle[Any]]] = ()
-        self._slot: ResultSlot | None = None
 
     async def result(self, timeout: Duration | None = None) -> R:  # noqa: ASYNC109  # as in concurrent.futures
         """Wait for the task to finish and return its result.
@@ -101,7 +92,7 @@ class AsyncHandle(HasOutput[R]):
 
     async def placement(self) -> PlacementInfo:
         """Return the peers that can run the task, with their scores, and the reasons why the others cannot."""
-        return await self._core.transport.call(explain_api.PLACEMENT, self.id)
+        return await AsyncTaskMethods(self._core).placement(self.id)
 
     async def cancel(self, reason: str = "") -> bool:
         """Cancel the task.
@@ -113,9 +104,7 @@ class AsyncHandle(HasOutput[R]):
             True if the task is now cancelled, or False if it had already succeeded or failed.
         """
         try:
-            await self._core.transport.call(
-                tasks_api.CANCEL, self.id, body=TaskCancelRequest(reason), key=self._core.backend.new_key()
-            )
+            await AsyncTaskMethods(self._core).cancel(self.id, reason)
         except ConflictError:
             return False
         return True
@@ -126,8 +115,7 @@ class AsyncHandle(HasOutput[R]):
         The first call starts one shared long poll for all tasks that were submitted in the same batch.
         """
         if self._needs_watch():
-            watch_all([self, *(other for ref in self._batch if (other := ref()) is not None)])
-            self._batch = ()
+            watch_all(self._take_batch())
         assert self._future is not None
         return self._future
 
@@ -135,7 +123,7 @@ class AsyncHandle(HasOutput[R]):
         limit = asyncio.timeout(timeout)
         try:
             async with limit:
-                if not self._batch and (timeout is None or timeout >= MIN_DIRECT_WAIT_S) and self._needs_watch():
+                if self._can_wait_directly(timeout) and self._needs_watch():
                     await self._wait_directly()
                 # The future is shared, so one caller's cancellation must not affect the others.
                 return await asyncio.shield(self.future())
@@ -159,28 +147,7 @@ class AsyncHandle(HasOutput[R]):
 
     def _watch(self) -> None:
         self._future, self._pid = asyncio.get_running_loop().create_future(), self._core.pid
-        self._core.watch([(self.id, self._future)])
-
-    def __repr__(self) -> str:
-        return f"<handle of task {self.id}>"
-
-
-def make_batch_handles(core: ClientCore, tasks: Iterable[str], prepared: PreparedTasks) -> list[AsyncHandle[Any]]:
-    """Create the handles for a batch of submitted tasks.
-
-    Waiting on one handle polls for all of them in one request, because a caller usually needs all the results.
-    """
-    handles = [
-        AsyncHandle[Any](core, task, request["key"], find_converter(request))
-        for task, request in zip(tasks, prepared.tasks, strict=True)
-    ]
-    if len(handles) == 1:
-        handles[0]._slot = prepared.slot
-        return handles
-    batch = [weakref.ref(handle) for handle in handles]
-    for handle in handles:
-        handle._batch = batch
-    return handles
+        self._core.watch(self.id, FutureListener(self._future))
 
 
 def watch_all(handles: Iterable[AsyncHandle[Any]]) -> None:

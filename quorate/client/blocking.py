@@ -65,7 +65,6 @@ from quorate.client.resources.rollouts import AsyncRollouts, RolloutFields
 from quorate.client.resources.root import AsyncResources
 from quorate.client.resources.schedules import AsyncSchedules, ScheduleOptions
 from quorate.client.runner import BlockingRunner, BlockingWrapper
-from quorate.conversion.converter import Converter
 from quorate.conversion.durations import Duration
 from quorate.scheduling.model.barrier import BarrierKind
 from quorate.scheduling.model.limits import ConflictResolution, PrimitiveKind
@@ -79,13 +78,12 @@ class GroupHandle(BlockingWrapper[AsyncGroupHandle]):
         id: Group ID.
     """
 
-    def __init__(self, runner: BlockingRunner, group: str, converters: dict[str, Converter] | None = None) -> None:
-        shared = {} if converters is None else converters
-        super().__init__(runner, lambda core: AsyncGroupHandle(core, group, shared))
-        self.id = group
+    def __init__(self, runner: BlockingRunner, target: AsyncGroupHandle) -> None:
+        super().__init__(runner, target)
+        self.id = target.id
 
     def __repr__(self) -> str:
-        return f"<handle of group {self.id}>"
+        return repr(self._target)
 
     def info(self) -> GroupInfo:
         """Return the group's current details."""
@@ -432,8 +430,7 @@ class Groups(BlockingWrapper[AsyncGroups]):
             A handle for the group.
         """
         steps = list(steps)
-        handle = self._call(lambda target: target.sequential(steps, **options))
-        return GroupHandle(self._runner, handle.id, handle._converters)
+        return GroupHandle(self._runner, self._call(lambda target: target.sequential(steps, **options)))
 
     def parallel(self, tasks: Iterable[TaskObject], **options: Unpack[GroupOptions]) -> GroupHandle:
         """Submit tasks that run concurrently, subject to their `after` dependencies.
@@ -446,8 +443,7 @@ class Groups(BlockingWrapper[AsyncGroups]):
             A handle for the group.
         """
         tasks = list(tasks)
-        handle = self._call(lambda target: target.parallel(tasks, **options))
-        return GroupHandle(self._runner, handle.id, handle._converters)
+        return GroupHandle(self._runner, self._call(lambda target: target.parallel(tasks, **options)))
 
     def saga(self, steps: Iterable[TaskObject], **options: Unpack[GroupOptions]) -> GroupHandle:
         """Submit steps that run in order, and that are compensated in reverse order if one fails.
@@ -460,8 +456,7 @@ class Groups(BlockingWrapper[AsyncGroups]):
             A handle for the group.
         """
         steps = list(steps)
-        handle = self._call(lambda target: target.saga(steps, **options))
-        return GroupHandle(self._runner, handle.id, handle._converters)
+        return GroupHandle(self._runner, self._call(lambda target: target.saga(steps, **options)))
 
     def pipelined(
         self, items: Iterable[Any], stages: Sequence[TaskTemplate], *, buffer: int = 10, **options: Unpack[GroupOptions]
@@ -478,8 +473,9 @@ class Groups(BlockingWrapper[AsyncGroups]):
             A handle for the group.
         """
         items = list(items)
-        handle = self._call(lambda target: target.pipelined(items, stages, buffer=buffer, **options))
-        return GroupHandle(self._runner, handle.id, handle._converters)
+        return GroupHandle(
+            self._runner, self._call(lambda target: target.pipelined(items, stages, buffer=buffer, **options))
+        )
 
     def map_reduce(
         self,
@@ -505,10 +501,12 @@ class Groups(BlockingWrapper[AsyncGroups]):
             A handle for the group.
         """
         items = list(items)
-        handle = self._call(
-            lambda target: target.map_reduce(items, map=map, reduce=reduce, combine=combine, chunk=chunk, **options)
+        return GroupHandle(
+            self._runner,
+            self._call(
+                lambda target: target.map_reduce(items, map=map, reduce=reduce, combine=combine, chunk=chunk, **options)
+            ),
         )
-        return GroupHandle(self._runner, handle.id, handle._converters)
 
     def worker_pool(
         self, worker: TaskTemplate, items: Iterable[Any] = (), *, workers: int = 1, **options: Unpack[GroupOptions]
@@ -525,8 +523,9 @@ class Groups(BlockingWrapper[AsyncGroups]):
             A handle for the group.
         """
         items = list(items)
-        handle = self._call(lambda target: target.worker_pool(worker, items, workers=workers, **options))
-        return GroupHandle(self._runner, handle.id, handle._converters)
+        return GroupHandle(
+            self._runner, self._call(lambda target: target.worker_pool(worker, items, workers=workers, **options))
+        )
 
     def submit(self, group: TaskObject) -> GroupHandle:
         """Submit a prepared group request.
@@ -537,8 +536,7 @@ class Groups(BlockingWrapper[AsyncGroups]):
         Returns:
             A handle for the group.
         """
-        handle = self._call(lambda target: target.submit(group))
-        return GroupHandle(self._runner, handle.id, handle._converters)
+        return GroupHandle(self._runner, self._call(lambda target: target.submit(group)))
 
     def handle(self, group: str) -> GroupHandle:
         """Create a handle for an existing group, without contacting the cluster.
@@ -549,7 +547,7 @@ class Groups(BlockingWrapper[AsyncGroups]):
         Returns:
             A handle for the group.
         """
-        return GroupHandle(self._runner, group)
+        return GroupHandle(self._runner, self._target.handle(group))
 
     def get(self, group: str, wait: Duration = 0.0) -> GroupInfo:
         """Get a group.
@@ -575,7 +573,7 @@ class Groups(BlockingWrapper[AsyncGroups]):
         Returns:
             An iterator over the groups, newest first.
         """
-        return self._iterate(lambda target: target.list(namespace))
+        return self._runner.iterate(self._target.list(namespace))
 
 
 class KeyValues(BlockingWrapper[AsyncKeyValues]):
@@ -686,7 +684,7 @@ class KeyValues(BlockingWrapper[AsyncKeyValues]):
         Returns:
             An iterator over the entries, sorted by key.
         """
-        return self._iterate(lambda target: target.list(prefix, namespace=namespace))
+        return self._runner.iterate(self._target.list(prefix, namespace=namespace))
 
 
 class Namespaces(BlockingWrapper[AsyncNamespaces]):
@@ -725,7 +723,7 @@ class Namespaces(BlockingWrapper[AsyncNamespaces]):
 
     def list(self) -> Iterator[NamespaceInfo]:
         """Return an iterator over the namespaces that have settings or unfinished tasks, sorted by name."""
-        return self._iterate(lambda target: target.list())
+        return self._runner.iterate(self._target.list())
 
 
 class Operations(BlockingWrapper[AsyncOperations]):
@@ -1222,52 +1220,52 @@ class Resources(BlockingWrapper[AsyncResources]):
     @property
     def bulk(self) -> Bulk:
         """Actions on all tasks that match a filter."""
-        return Bulk(self._runner, AsyncBulk)
+        return Bulk(self._runner, self._target.bulk)
 
     @property
     def configs(self) -> Configs:
         """Task configs, which are named sets of default options."""
-        return Configs(self._runner, AsyncConfigs)
+        return Configs(self._runner, self._target.configs)
 
     @property
     def groups(self) -> Groups:
         """Task groups: sequences, parallel sets, pipelines, map-reduce, worker pools and sagas."""
-        return Groups(self._runner, AsyncGroups)
+        return Groups(self._runner, self._target.groups)
 
     @property
     def kv(self) -> KeyValues:
         """The key-value store."""
-        return KeyValues(self._runner, AsyncKeyValues)
+        return KeyValues(self._runner, self._target.kv)
 
     @property
     def namespaces(self) -> Namespaces:
         """The weights and quotas of namespaces."""
-        return Namespaces(self._runner, AsyncNamespaces)
+        return Namespaces(self._runner, self._target.namespaces)
 
     @property
     def operations(self) -> Operations:
         """Cluster maintenance: leadership transfer, draining, backups and join tokens."""
-        return Operations(self._runner, AsyncOperations)
+        return Operations(self._runner, self._target.operations)
 
     @property
     def outbox(self) -> OutboxEntries:
         """A peer's outbox, which stores submissions while the peer has no quorum."""
-        return OutboxEntries(self._runner, AsyncOutboxEntries)
+        return OutboxEntries(self._runner, self._target.outbox)
 
     @property
     def reconciliations(self) -> Reconciliations:
         """The results and conflicts of work that was done on the minority side of a network partition."""
-        return Reconciliations(self._runner, AsyncReconciliations)
+        return Reconciliations(self._runner, self._target.reconciliations)
 
     @property
     def rollouts(self) -> Rollouts:
         """Canary rollouts."""
-        return Rollouts(self._runner, AsyncRollouts)
+        return Rollouts(self._runner, self._target.rollouts)
 
     @property
     def schedules(self) -> Schedules:
         """Cron and interval schedules."""
-        return Schedules(self._runner, AsyncSchedules)
+        return Schedules(self._runner, self._target.schedules)
 
     def tasks(self, **filters: Unpack[TaskFilters]) -> Iterator[TaskInfo]:
         """List unfinished and finished tasks, fetching pages as needed.
@@ -1280,7 +1278,7 @@ class Resources(BlockingWrapper[AsyncResources]):
         Returns:
             An iterator over the matching tasks, newest first.
         """
-        return self._iterate(lambda target: target.tasks(**filters))
+        return self._runner.iterate(self._target.tasks(**filters))
 
     def timeline(self, task: str) -> list[TimelineEventInfo]:
         """Get the state changes and custom events of a task.
@@ -1314,7 +1312,7 @@ class Resources(BlockingWrapper[AsyncResources]):
         Raises:
             NotFoundError: The task or the attempt does not exist. This is raised during iteration.
         """
-        return self._iterate(lambda target: target.logs(task, attempt=attempt, follow=follow, consistency=consistency))
+        return self._runner.iterate(self._target.logs(task, attempt=attempt, follow=follow, consistency=consistency))
 
     def progress(self, task: str, consistency: Consistency = "linearizable") -> ProgressInfo:
         """Get the latest progress that a running task's handler reported with `context.progress()`.
@@ -1446,7 +1444,7 @@ class Resources(BlockingWrapper[AsyncResources]):
         Returns:
             An endless iterator over the events.
         """
-        return self._iterate(lambda target: target.events(after, **filters))
+        return self._runner.iterate(self._target.events(after, **filters))
 
     def cluster(self, *, all_shards: bool = False) -> ClusterInfo:
         """Return the members, leader and Raft progress as seen by one peer. This works without quorum.
@@ -1549,7 +1547,7 @@ class Resources(BlockingWrapper[AsyncResources]):
         Returns:
             An iterator over the primitives, sorted by name.
         """
-        return self._iterate(lambda target: target.locks(prefix, kind=kind, namespace=namespace))
+        return self._runner.iterate(self._target.locks(prefix, kind=kind, namespace=namespace))
 
     def barriers(
         self, prefix: str = "", *, kind: BarrierKind = "barrier", namespace: str = DEFAULT_NAMESPACE
@@ -1564,7 +1562,7 @@ class Resources(BlockingWrapper[AsyncResources]):
         Returns:
             An iterator over the barriers or latches, sorted by name.
         """
-        return self._iterate(lambda target: target.barriers(prefix, kind=kind, namespace=namespace))
+        return self._runner.iterate(self._target.barriers(prefix, kind=kind, namespace=namespace))
 
     def votes(self, prefix: str = "", *, namespace: str = DEFAULT_NAMESPACE) -> Iterator[VoteInfo]:
         """List the open and recently decided votes.
@@ -1576,4 +1574,4 @@ class Resources(BlockingWrapper[AsyncResources]):
         Returns:
             An iterator over the votes, sorted by name.
         """
-        return self._iterate(lambda target: target.votes(prefix, namespace=namespace))
+        return self._runner.iterate(self._target.votes(prefix, namespace=namespace))

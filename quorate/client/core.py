@@ -8,9 +8,9 @@ import os
 import re
 import weakref
 from collections import defaultdict
-from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future, InvalidStateError
-from contextlib import AbstractContextManager, asynccontextmanager, contextmanager, nullcontext, suppress
+from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import partial
 from http import HTTPStatus
 from typing import Any
@@ -26,25 +26,22 @@ from quorate.client.protocol.settings import ConnectionSettings
 from quorate.client.protocol.tasks import encode_tasks, ensure_key, resolve_refs
 from quorate.client.read_ahead import ReadAhead, ResultSlot
 from quorate.client.sessions.session import SessionPool
+from quorate.client.sessions.specs import task_owner
 from quorate.client.transport.backend import Backend
 from quorate.client.transport.deadlocks import DeadlockGuard
 from quorate.client.transport.http import LONG_POLL_S, REOPEN_PAUSE_S, HttpTransport
-from quorate.client.transport.waiter import MAX_STREAMS, TaskWaiter, WaitOutcome
+from quorate.client.transport.waiter import MAX_STREAMS, CompletionListener, TaskWaiter, WaitOutcome
 from quorate.errors import OutcomeUnknownError, QuorateError, RequestRejectedError
 from quorate.platforms import register_at_fork
 from quorate.scheduling.model.hooks import Hook, apply_submit_middleware
 from quorate.scheduling.model.shards import tag_of
 
-TIMEOUT_S = 30.0
-CONNECT_TIMEOUT_S = 10.0
 STREAM_BATCH_SIZE = 1_000
 """Tasks per request in a streamed submission."""
 MAX_BATCH_SIZE = 10_000
 """Maximum number of tasks in an atomic submission."""
 MAX_BATCH_BYTES = 4 * 1024 * 1024
 """Maximum size of an atomic submission. It matches the default size limit of a request."""
-MIN_DIRECT_WAIT_S = 1.0
-"""Shorter waits use a poll that continues in the background, so that a caller who repeats them eventually succeeds."""
 
 AnyFuture = Future[TaskInfo] | asyncio.Future[TaskInfo]
 
@@ -65,8 +62,10 @@ class ClientCore:
     """Holds a client's HTTP transport, its polls for task results and its lock sessions. Not thread-safe."""
 
     def __init__(self, backend: Backend, settings: ConnectionSettings, timeout_s: float, connect_s: float) -> None:
-        self._middleware: tuple[Hook, ...] = ()
+        self.middleware: tuple[Hook, ...] = ()
         self.backend = backend
+        self.owner: Callable[[], str] = task_owner
+        """Returns the name under which the caller owns locks and takes part in barriers."""
         self.transport = HttpTransport(backend, settings, timeout_s, connect_s)
         self._reset()
         _cores.add(self)
@@ -88,7 +87,8 @@ class ClientCore:
         """
         if self.pid != os.getpid():
             self.sessions.disown()
-            self.transport.after_fork()
+            self.transport.backend.after_fork()
+            self.transport.router.reset()
             self._reset()
 
     async def close(self) -> None:
@@ -100,27 +100,13 @@ class ClientCore:
             for waiter in list(self._waiters.values()):
                 await waiter.close()
 
-    def set_middleware(self, middleware: Iterable[Hook]) -> None:
-        """Set the submit middleware, or raise `TypeError` if an item is something else."""
-        hooks = tuple(middleware)
-        for hook in hooks:
-            if getattr(hook, "kind", None) != "submit_middleware":
-                raise TypeError(
-                    f"middleware: got {hook!r}, expected a function decorated with @quorate.submit_middleware"
-                )
-        self._middleware = hooks
-
-    def prepare(self, tasks: Iterable[Mapping[str, Any]]) -> AbstractContextManager[PreparedTasks]:
-        """Prepare task requests, and wrap the block that submits them in the middleware. Thread-safe."""
-        return (
-            self._prepare_with_middleware(tasks)
-            if self._middleware or PROCESS_MIDDLEWARE
-            else nullcontext(PreparedTasks(tasks, self.backend))
-        )
-
     @contextmanager
-    def _prepare_with_middleware(self, tasks: Iterable[Mapping[str, Any]]) -> Iterator[PreparedTasks]:
-        with apply_submit_middleware((*self._middleware, *PROCESS_MIDDLEWARE), tasks) as requests:
+    def prepare(self, tasks: Iterable[Mapping[str, Any]]) -> Iterator[PreparedTasks]:
+        """Prepare task requests, and wrap the block that submits them in the middleware. Thread-safe."""
+        if not (hooks := (*self.middleware, *PROCESS_MIDDLEWARE)):
+            yield PreparedTasks(tasks, self.backend)
+            return
+        with apply_submit_middleware(hooks, tasks) as requests:
             for request in requests:
                 # The middleware needs the key to act on an unknown outcome.
                 request.update(ensure_key(request, self.backend.new_key))
@@ -129,7 +115,7 @@ class ClientCore:
     @asynccontextmanager
     async def intercept(self, tasks: Iterable[Mapping[str, Any]]) -> AsyncIterator[list[dict[str, Any]]]:
         """Wrap a block of one of the client's coroutines in the middleware, and yield the modified requests."""
-        manager = apply_submit_middleware((*self._middleware, *PROCESS_MIDDLEWARE), tasks)
+        manager = apply_submit_middleware((*self.middleware, *PROCESS_MIDDLEWARE), tasks)
         requests = await self.backend.call(manager.__enter__)
         try:
             yield requests
@@ -265,18 +251,13 @@ class ClientCore:
             if info.has_ended:
                 return info
 
-    def waiter_for(self, task: str) -> TaskWaiter:
-        """Return the waiter of a task's shard. No poll spans shards, so an unreachable shard delays no other."""
+    def watch(self, task: str, listener: CompletionListener) -> None:
+        """Poll for a task until it finishes. No poll spans shards, so an unreachable shard delays no other."""
         in_handler = self.deadlock_guard.detect_handler()
         key = tag_of(task), in_handler
         if key not in self._waiters:
             self._waiters[key] = TaskWaiter(self.transport, self.deadlock_guard if in_handler else None)
-        return self._waiters[key]
-
-    def watch(self, futures: Sequence[tuple[str, AnyFuture]]) -> None:
-        """Start polling for the given tasks, and resolve each task's future when it finishes or when polling fails."""
-        for task, future in futures:
-            self.waiter_for(task).watch(task, _FutureListener(future))
+        self._waiters[key].watch(task, listener)
 
 
 def _rank_stream_error(error: QuorateError) -> int:
@@ -305,7 +286,7 @@ class AsyncResource:
         self._backend = core.backend
 
 
-class _FutureListener:
+class FutureListener:
     """Passes a finished task to the future that is waiting for it.
 
     The future is weakly referenced, so the client can stop polling for the task once the caller discards the future.

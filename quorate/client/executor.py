@@ -13,6 +13,7 @@ from concurrent.futures import wait as wait_for
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, overload
 
 from quorate.api.tasks import CANCEL, TaskCancelRequest, TaskInfo
+from quorate.client.core import ClientCore
 from quorate.client.handle import Handle, watch_all
 from quorate.client.protocol.responses import task_error, task_result
 from quorate.client.protocol.tasks import RequestFactory, TaskOptions, TypedHandler, build_task_request
@@ -68,20 +69,17 @@ class TaskFuture(Future[R]):
             the cancellation.
         """
         if self._is_pending:
-            request = TaskCancelRequest(if_unstarted=True)
             try:
-                self._update(
-                    self.handle._runner.run(
-                        lambda core: core.transport.call(
-                            CANCEL, self.handle.id, body=request, key=core.backend.new_key()
-                        )
-                    )
-                )
+                self._update(self.handle._runner.run(self._cancel_unstarted))
             except ConflictError:
                 self._leave_pending()
             except QuorateError as error:  # Callers such as `map` and asyncio do not expect this method to raise.
                 _log.warning("could not cancel task %s: %s", self.handle.id, error)
         return self.cancelled()
+
+    async def _cancel_unstarted(self, core: ClientCore) -> TaskInfo:
+        body = TaskCancelRequest(if_unstarted=True)
+        return await core.transport.call(CANCEL, self.handle.id, body=body, key=core.backend.new_key())
 
     def _complete(self, awaited: "Future[TaskInfo]") -> None:
         self._thread = threading.get_ident()

@@ -5,7 +5,6 @@ state of the task. If waiting fails, for example with a connection error, the ca
 """
 
 import os
-import weakref
 from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import CancelledError, Future
 from concurrent.futures import as_completed as futures_as_completed
@@ -14,24 +13,22 @@ from typing import Any, TypeVar, cast
 from quorate.api import tasks as tasks_api
 from quorate.api.explain import PlacementInfo
 from quorate.api.tasks import TaskInfo
-from quorate.client.core import MIN_DIRECT_WAIT_S, ClientCore, PreparedTasks
+from quorate.client.base import HandleBase
+from quorate.client.core import FutureListener
 from quorate.client.protocol.filters import Consistency
 from quorate.client.protocol.responses import task_error, task_result
-from quorate.client.read_ahead import ResultSlot
 from quorate.client.resources.tasks import AsyncTaskMethods
 from quorate.client.runner import BlockingRunner
 from quorate.client.transport.waiter import WaitOutcome
 from quorate.conversion.converter import Converter
 from quorate.conversion.durations import Duration, to_seconds
-from quorate.conversion.references import HasOutput
-from quorate.conversion.requests import find_converter
 from quorate.errors import ConflictError, TaskCancelledError, TaskFailedError
 from quorate.scheduling.model.task import State
 
 R = TypeVar("R")
 
 
-class Handle(HasOutput[R]):
+class Handle(HandleBase[R]):
     """A thread-safe reference to a task, as returned by `f.submit(...)` and by a `Client`.
 
     As an argument of another task, a handle stands for this task's result, and the other task waits for it.
@@ -41,19 +38,13 @@ class Handle(HasOutput[R]):
         key: Idempotency key of the submission.
     """
 
-    __slots__ = ("__weakref__", "_batch", "_converter", "_future", "_info", "_pid", "_runner", "_slot", "key")
+    __slots__ = ("_future", "_info", "_runner")
 
     def __init__(self, runner: BlockingRunner, task: str, key: str, converter: Converter | None = None) -> None:
-        self.id = task
-        self.key = key
-        self._converter = converter
+        super().__init__(task, key, converter)
         self._runner = runner
         self._future: Future[TaskInfo] | None = None
-        self._pid = 0
-        """The process that polls for `_future`."""
         self._info: TaskInfo | None = None
-        self._batch: Sequence[weakref.ref[Handle[Any]]] = ()
-        self._slot: ResultSlot | None = None
 
     def result(self, timeout: Duration | None = None) -> R:
         """Wait for the task to finish and return its result.
@@ -104,10 +95,10 @@ class Handle(HasOutput[R]):
         Raises:
             NotFoundError: The task does not exist or has expired from history.
         """
-        query = {"consistency": consistency}
-        return self._cached_info() or self._runner.run(
-            lambda core: core.transport.call(tasks_api.GET, self.id, query=query)
-        )
+        future, query = self._future, {"consistency": consistency}
+        if future is not None and future.done() and not _needs_watch(self):
+            self._info = future.result()
+        return self._info or self._runner.run(lambda core: core.transport.call(tasks_api.GET, self.id, query=query))
 
     def placement(self) -> PlacementInfo:
         """Return the peers that can run the task, with their scores, and the reasons why the others cannot."""
@@ -134,14 +125,13 @@ class Handle(HasOutput[R]):
         The first call starts one shared long poll for all tasks that were submitted in the same batch.
         """
         if _needs_watch(self):
-            watch_all([self, *(other for ref in self._batch if (other := ref()) is not None)])
-            self._batch = ()
+            watch_all(self._take_batch())
         assert self._future is not None
         return self._future
 
     def _wait(self, timeout: float | None) -> TaskInfo:
         try:
-            if self._info is None and self._can_wait_directly(timeout):
+            if self._info is None and self._can_wait_directly(timeout) and _needs_watch(self):
                 self._info = self._runner.run(lambda core: core.wait_directly(self.id, self._slot, timeout))
             if self._info is None:
                 self._info = self.future().result(timeout)
@@ -149,40 +139,10 @@ class Handle(HasOutput[R]):
         except TimeoutError:
             raise TimeoutError(f"task {self.id} did not finish within {timeout} s") from None
 
-    def _can_wait_directly(self, timeout: float | None) -> bool:
-        return not self._batch and (timeout is None or timeout >= MIN_DIRECT_WAIT_S) and _needs_watch(self)
-
-    def _cached_info(self) -> TaskInfo | None:
-        future = self._future
-        if self._info is None and future is not None and not _needs_watch(self) and future.done():
-            self._info = None if future.exception() else future.result()
-        return self._info
-
-    def __repr__(self) -> str:
-        return f"<handle of task {self.id}>"
-
-
-def make_batch_handles(runner: BlockingRunner, tasks: Iterable[str], prepared: PreparedTasks) -> list[Handle[Any]]:
-    """Create the handles for a batch of submitted tasks.
-
-    Waiting on one handle polls for all of them in one request, because a caller usually needs all the results.
-    """
-    handles = [
-        Handle[Any](runner, task, request["key"], find_converter(request))
-        for task, request in zip(tasks, prepared.tasks, strict=True)
-    ]
-    if len(handles) == 1:
-        handles[0]._slot = prepared.slot
-        return handles
-    batch = [weakref.ref(handle) for handle in handles]
-    for handle in handles:
-        handle._batch = batch
-    return handles
-
 
 def watch_all(handles: Iterable[Handle[Any]]) -> None:
     """Start polling for the completion of each task that is not being polled yet, with one request per client."""
-    by_runner: dict[BlockingRunner, list[tuple[str, Future[TaskInfo]]]] = {}
+    by_runner: dict[BlockingRunner, list[tuple[str, FutureListener]]] = {}
     started: list[Handle[Any]] = []
     pid = os.getpid()
     try:
@@ -192,11 +152,11 @@ def watch_all(handles: Iterable[Handle[Any]]) -> None:
             handle._runner.prepare_future(future)
             handle._future, handle._pid = future, pid
             if handle._info is None:
-                by_runner.setdefault(handle._runner, []).append((handle.id, future))
+                by_runner.setdefault(handle._runner, []).append((handle.id, FutureListener(future)))
             else:
                 future.set_result(handle._info)
-        for runner, futures in by_runner.items():
-            runner.watch(futures)
+        for runner, listeners in by_runner.items():
+            runner.watch(listeners)
     except BaseException:
         for handle in started:
             handle._pid = 0  # otherwise the next wait would use a future that nothing resolves
@@ -229,13 +189,8 @@ class _Collector:
 def iter_results(runner: BlockingRunner, handles: Sequence[Handle[R]]) -> Iterator[R]:
     """Yield the results of tasks in order. Only a task that the caller has to wait for needs a future."""
     collector = _Collector()
-
-    async def watch(core: ClientCore) -> None:
-        for handle in handles:
-            core.waiter_for(handle.id).watch(handle.id, collector)
-
     try:
-        runner.run(watch)
+        runner.watch((handle.id, collector) for handle in handles)
         for handle in handles:
             handle._info = collector.finished.get(handle.id)
             if handle._info is None:

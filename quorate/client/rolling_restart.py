@@ -6,9 +6,10 @@ failure stops the procedure and leaves the affected peer drained.
 
 import time
 from collections.abc import Callable, Iterator, Sequence
-from typing import NamedTuple, Protocol
+from functools import partial
+from typing import NamedTuple
 
-from quorate.api.cluster import ClusterInfo, MemberInfo
+from quorate.api.cluster import MemberInfo
 from quorate.client.sync import Client
 from quorate.errors import QuorateError
 
@@ -28,40 +29,6 @@ class RollingRestartError(QuorateError):
         self.drained = drained
 
 
-class RestartableCluster(Protocol):
-    """The cluster operations that a rolling restart needs. Each may raise `QuorateError`."""
-
-    def view(self) -> ClusterInfo: ...
-    def view_of(self, http: str) -> ClusterInfo:
-        """Return the cluster status as seen by the peer at this address."""
-
-    def drain(self, peer: str, timeout_s: float) -> None:
-        """Drain a peer and wait until that is complete."""
-
-    def resume(self, peer: str) -> None: ...
-
-
-class ClientAdapter:
-    """Implements `RestartableCluster` with a client. `connect` creates a client for a single peer's address."""
-
-    def __init__(self, client: Client, connect: Callable[[str], Client]) -> None:
-        self._client = client
-        self._connect = connect
-
-    def view(self) -> ClusterInfo:
-        return self._client.cluster()
-
-    def view_of(self, http: str) -> ClusterInfo:
-        with self._connect(http) as client:
-            return client.cluster()
-
-    def drain(self, peer: str, timeout_s: float) -> None:
-        self._client.operations.drain(peer, timeout_s, reason="rolling restart")
-
-    def resume(self, peer: str) -> None:
-        self._client.resume("peer", peer)
-
-
 class RestartTimeouts(NamedTuple):
     drain_s: float
     """Time for running tasks to finish before they are requeued."""
@@ -69,12 +36,14 @@ class RestartTimeouts(NamedTuple):
     """Time for a restarted peer to become ready and catch up."""
 
 
+Connect = Callable[[str], Client]
+"""Creates a client for the HTTP address of a single peer."""
 Restart = Callable[[str, str], None]
 """Restarts a peer, given its ID and HTTP address, or raises `RollingRestartError`."""
 
 
 def rolling_restart(
-    cluster: RestartableCluster, peers: Sequence[str], restart: Restart, timeouts: RestartTimeouts
+    client: Client, connect: Connect, peers: Sequence[str], restart: Restart, timeouts: RestartTimeouts
 ) -> Iterator[tuple[str, str]]:
     """Restart `peers`, or all peers if it is empty, with the leader last.
 
@@ -84,7 +53,7 @@ def rolling_restart(
     Raises:
         RollingRestartError: A peer is unknown, is the only voter, is unhealthy, or did not come back in time.
     """
-    known = {member.id: member for member in cluster.view().peers}
+    known = {member.id: member for member in client.cluster().peers}
     if unknown := [peer for peer in peers if peer not in known]:
         raise RollingRestartError(f"unknown peer {unknown[0]!r}; the members are {', '.join(known)}")
     remaining = list(peers or known)
@@ -93,27 +62,28 @@ def rolling_restart(
         # The drain would never finish, and the peer would run no tasks until an operator resumed it.
         raise RollingRestartError(f"{voters[0]} is the only voter, so it cannot be drained; restart it by hand")
     while remaining:
-        _wait_for(lambda: _check_health(cluster), timeouts.ready_s, "")
-        leader = cluster.view().leader
+        _wait_for(lambda: _check_health(client, connect), timeouts.ready_s, "")
+        leader = client.cluster().leader
         peer = next((name for name in remaining if name != leader), remaining[0])
         remaining.remove(peer)
-        before = next(member for member in cluster.view().peers if member.id == peer)
-        cluster.drain(peer, timeouts.drain_s)
+        before = next(member for member in client.cluster().peers if member.id == peer)
+        client.operations.drain(peer, timeouts.drain_s, reason="rolling restart")
         yield peer, "drained"
         restart(peer, before.http or "")
         yield peer, "restarting"
-        _wait_for(lambda: _check_restarted(cluster, peer, before), timeouts.ready_s, peer)  # noqa: B023  # called within this iteration
-        cluster.resume(peer)
+        _wait_for(partial(_check_restarted, client, connect, peer, before), timeouts.ready_s, peer)
+        client.resume("peer", peer)
         yield peer, "back"
 
 
-def _check_health(cluster: RestartableCluster) -> str:
+def _check_health(client: Client, connect: Connect) -> str:
     """Return the reason why a restart is unsafe, or an empty string if all peers are ready and caught up."""
     views = []
-    for member in cluster.view().peers:
+    for member in client.cluster().peers:
         if not (member.session and member.http):
             return f"{member.id} is offline"
-        view = cluster.view_of(member.http)
+        with connect(member.http) as direct:
+            view = direct.cluster()
         if view.peer != member.id:
             return f"{member.id} cannot be checked, because peer {view.peer} answers at {member.http}"
         if not view.ready:
@@ -126,12 +96,12 @@ def _check_health(cluster: RestartableCluster) -> str:
     return f"{lagging[0]} has not caught up" if lagging else ""
 
 
-def _check_restarted(cluster: RestartableCluster, peer: str, before: MemberInfo) -> str:
+def _check_restarted(client: Client, connect: Connect, peer: str, before: MemberInfo) -> str:
     """Return the reason why the peer's restart is incomplete, or an empty string."""
-    member = next(member for member in cluster.view().peers if member.id == peer)
+    member = next(member for member in client.cluster().peers if member.id == peer)
     if member.incarnation <= before.incarnation:
         return f"{peer} has not been restarted by the command"
-    return _check_health(cluster)
+    return _check_health(client, connect)
 
 
 def _wait_for(check: Callable[[], str], timeout_s: float, drained: str) -> None:

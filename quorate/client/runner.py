@@ -5,15 +5,15 @@ import atexit
 import contextlib
 import sys
 import weakref
-from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from typing import Any, Generic, TypeVar
 
-from quorate.api.tasks import TaskInfo
 from quorate.client.core import ClientCore
 from quorate.client.sessions.specs import thread_owner
 from quorate.client.transport.blocking_backend import BlockingBackend
 from quorate.client.transport.streams import AsyncStream
+from quorate.client.transport.waiter import CompletionListener
 
 T = TypeVar("T")
 TargetT_co = TypeVar("TargetT_co", covariant=True)
@@ -37,6 +37,7 @@ class BlockingRunner:
 
     def __init__(self, core: ClientCore, backend: BlockingBackend) -> None:
         self.core = core
+        core.owner = thread_owner
         self._backend = backend
         self._is_closed = False
         _open_cores[core] = backend
@@ -53,38 +54,30 @@ class BlockingRunner:
     def _drive(self, coroutine: Coroutine[Any, Any, T]) -> T:
         return self._backend.run(coroutine)
 
-    def iterate(self, open_stream: Callable[[ClientCore], AsyncStream[T]]) -> Iterator[T]:
+    def iterate(self, stream: AsyncStream[T]) -> Iterator[T]:
         """Yield the items of an async stream, fetching one batch at a time."""
-        batches = open_stream(self.core).batches
 
         async def fetch(_: ClientCore) -> Sequence[T] | None:
-            return await anext(batches, None)
-
-        async def close() -> None:
-            if isinstance(batches, AsyncGenerator):
-                await batches.aclose()
+            return await anext(stream.batches, None)
 
         try:
             while (batch := self.run(fetch)) is not None:
                 yield from batch
         finally:
             if not sys.is_finalizing():  # a daemon thread may have been stopped while it held the backend's lock
-                self._drive(close())
+                self._drive(stream.aclose())
 
-    def watch(self, futures: Sequence[tuple[str, Future[TaskInfo]]]) -> None:
-        """Resolve each future when its task finishes. This call does not block."""
+    def watch(self, listeners: Iterable[tuple[str, CompletionListener]]) -> None:
+        """Call each listener when its task finishes. This call does not block."""
 
         async def watch(core: ClientCore) -> None:
-            core.watch(futures)
+            for task, listener in listeners:
+                core.watch(task, listener)
 
         self.run(watch)
 
     def prepare_future(self, future: Future[Any]) -> None:
         """Do nothing. The runner of a simulated cluster makes a new future wait in virtual time."""
-
-    def thread_owner(self) -> str:
-        """Return the name under which the calling thread owns locks."""
-        return thread_owner()
 
     def close(self) -> None:
         self._is_closed = True
@@ -122,17 +115,11 @@ def _release_at_exit() -> None:
 
 
 class BlockingWrapper(Generic[TargetT_co]):
-    """The base class of blocking objects that delegate each method call to an async object.
+    """The base class of blocking objects that delegate each method call to an async object."""
 
-    `bind` creates the async object for each call, in the calling thread.
-    """
-
-    def __init__(self, runner: BlockingRunner, bind: Callable[[ClientCore], TargetT_co]) -> None:
+    def __init__(self, runner: BlockingRunner, target: TargetT_co) -> None:
         self._runner = runner
-        self._bind = bind
+        self._target = target
 
     def _call(self, method: Callable[[TargetT_co], Coroutine[Any, Any, T]]) -> T:
-        return self._runner.run(lambda core: method(self._bind(core)))
-
-    def _iterate(self, method: Callable[[TargetT_co], AsyncStream[T]]) -> Iterator[T]:
-        return self._runner.iterate(lambda core: method(self._bind(core)))
+        return self._runner.run(lambda _: method(self._target))

@@ -86,9 +86,9 @@ class Standby:
         Raise `QuorateError` if the first request cannot reach the cluster. Later outages only prolong the wait.
         """
         owner = self._check_not_entered(thread_owner())
-        entered = self._activate()
-        leadership = entered.__enter__()
-        self._entered[owner] = entered
+        with ExitStack() as stack:
+            leadership = stack.enter_context(_hold_leadership(stack.enter_context(self._election())))
+            self._entered[owner] = stack.pop_all()
         return leadership
 
     def __exit__(
@@ -99,11 +99,6 @@ class Standby:
         Raise `LeadershipLostError` if it was lost during the `with` block, unless the block raised an error of its own.
         """
         self._entered.pop(thread_owner()).__exit__(kind, error, traceback)
-
-    @contextmanager
-    def _activate(self) -> Iterator[Leadership]:
-        with self._election() as election, _hold_leadership(election) as leadership:
-            yield leadership
 
     @contextmanager
     def _election(self) -> Iterator[Election]:
@@ -121,9 +116,10 @@ class Standby:
         Raise `QuorateError` if the first request cannot reach the cluster. Later outages only prolong the wait.
         """
         owner = self._check_not_entered(task_owner())
-        entered = self._activate_async()
-        leadership = await entered.__aenter__()
-        self._entered[owner] = entered
+        async with AsyncExitStack() as stack:
+            election = await stack.enter_async_context(self._election_async())
+            leadership = await stack.enter_async_context(_hold_leadership_async(election, self._settings))
+            self._entered[owner] = stack.pop_all()
         return leadership
 
     async def __aexit__(
@@ -136,11 +132,6 @@ class Standby:
                 statement was cancelled.
         """
         await self._entered.pop(task_owner()).__aexit__(kind, error, traceback)
-
-    @asynccontextmanager
-    async def _activate_async(self) -> AsyncIterator[AsyncLeadership]:
-        async with self._election_async() as election, _hold_leadership_async(election, self._settings) as leadership:
-            yield leadership
 
     @asynccontextmanager
     async def _election_async(self) -> AsyncIterator[AsyncElection]:
@@ -222,7 +213,7 @@ def _hold_leadership(election: Election) -> Iterator[Leadership]:
 async def _hold_leadership_async(election: AsyncElection, settings: StandbySettings) -> AsyncIterator[AsyncLeadership]:
     leadership = await _retry_during_outage_async(election.campaign)
     try:
-        with _CancelBeforeExpiry(leadership, settings):
+        with _cancel_before_expiry(leadership, settings):
             yield leadership
     except BaseException as error:
         leadership_lost = leadership.lost and isinstance(error, LeaseLostError)
@@ -237,40 +228,26 @@ async def _hold_leadership_async(election: AsyncElection, settings: StandbySetti
         raise LeadershipLostError(str(lost)) from lost
 
 
-class _CancelBeforeExpiry:
-    """Cancels the current asyncio task shortly before the lease expires, and then raises `LeadershipLostError`."""
+@contextmanager
+def _cancel_before_expiry(grant: AsyncLeadership, settings: StandbySettings) -> Iterator[None]:
+    """Cancel the current asyncio task while it still has time to clean up, and then raise `LeadershipLostError`."""
+    policy, body = settings.stop_policy(), asyncio.current_task()
+    assert body is not None, "`async with quorate.standby(...)` must be used from inside an asyncio task"
+    cleanup_s, cancelling = policy.grace_s + policy.margin_s, body.cancelling()
 
-    def __init__(self, leadership: AsyncLeadership, settings: StandbySettings) -> None:
-        policy = settings.stop_policy()
-        self._leadership = leadership
-        self._cleanup_s = policy.grace_s + policy.margin_s
-        """How many seconds before the lease expires the asyncio task is cancelled, so that it has time to clean up."""
-        self._has_cancelled = False
-
-    def __enter__(self) -> None:
-        body = asyncio.current_task()
-        assert body is not None, "`async with quorate.standby(...)` must be used from inside an asyncio task"
-        self._body = body
-        self._cancelling = body.cancelling()
-        self._watcher = asyncio.get_running_loop().create_task(self._watch())
-
-    async def _watch(self) -> None:
-        grant = self._leadership
-        while not grant.has_ended and boottime_s() < grant.trusted_until - self._cleanup_s:  # noqa: ASYNC110  # a clock
+    async def watch() -> None:
+        while not grant.has_ended and boottime_s() < grant.trusted_until - cleanup_s:  # noqa: ASYNC110  # a clock
             await asyncio.sleep(POLL_INTERVAL_S)
-        self._has_cancelled = True
-        self._body.cancel()
+        body.cancel()
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
-        self._watcher.cancel()
+    watcher = asyncio.get_running_loop().create_task(watch())
+    try:
+        yield
+    finally:
+        has_cancelled = not watcher.cancel() and not watcher.cancelled()
         # A cancellation from another source must propagate.
-        was_ours = self._has_cancelled and self._body.uncancel() <= self._cancelling
-        if was_ours and isinstance(error, asyncio.CancelledError):
-            raise LeadershipLostError(
-                f"{self._leadership!r} was not renewed in time, so the standby block was cancelled"
-            )
+        if has_cancelled and body.uncancel() <= cancelling and isinstance(sys.exception(), asyncio.CancelledError):
+            raise LeadershipLostError(f"{grant!r} was not renewed in time, so the standby block was cancelled")
 
 
 async def _retry_during_outage_async(campaign: Callable[[], Coroutine[Any, Any, T]]) -> T:

@@ -1,32 +1,41 @@
 """The blocking client."""
 
-from collections.abc import Coroutine, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Coroutine, Iterable, Iterator, Mapping
 from types import TracebackType
 from typing import Any, ParamSpec, Self, TypeVar, Unpack, overload
 
+from quorate.client.base import ClientBase
 from quorate.client.blocking import RateLimiter, Resources, VoteHandle
+from quorate.client.coordination.aio_barriers import AsyncBarrier, AsyncLatch
+from quorate.client.coordination.aio_locks import AsyncElection, AsyncLock, AsyncMembership
 from quorate.client.coordination.barriers import Barrier, Latch
 from quorate.client.coordination.factories import CoordinationFactories
-from quorate.client.coordination.grants import Grant, Leadership
+from quorate.client.coordination.grants import Grant
 from quorate.client.coordination.limiter import AsyncRateLimiter
 from quorate.client.coordination.locks import Election, Lock, Membership
 from quorate.client.coordination.votes import AsyncVoteHandle
-from quorate.client.core import CONNECT_TIMEOUT_S, TIMEOUT_S, ClientCore
-from quorate.client.handle import Handle, iter_results, make_batch_handles
+from quorate.client.core import ClientCore
+from quorate.client.handle import Handle, iter_results
 from quorate.client.protocol.responses import task_result
-from quorate.client.protocol.settings import resolve_settings
 from quorate.client.protocol.tasks import RequestFactory, TaskOptions, TypedHandler, build_task_request, get_converter
 from quorate.client.resources.root import AsyncResources
-from quorate.client.runner import BlockingRunner
-from quorate.client.sessions.specs import BarrierSpec, LimiterSpec, LockSpec
+from quorate.client.runner import BlockingRunner, BlockingWrapper
 from quorate.client.transport.blocking_backend import BlockingBackend
-from quorate.conversion.durations import Duration, to_seconds
 from quorate.conversion.requests import find_converter
-from quorate.scheduling.model.hooks import Hook
 
 P = ParamSpec("P")
 R = TypeVar("R")
 T = TypeVar("T")
+
+_WRAPPERS: dict[type, type[BlockingWrapper[Any]]] = {
+    AsyncLock: Lock,
+    AsyncElection: Election,
+    AsyncMembership: Membership,
+    AsyncBarrier: Barrier,
+    AsyncLatch: Latch,
+    AsyncRateLimiter: RateLimiter,
+    AsyncVoteHandle: VoteHandle,
+}
 
 
 class Submitter:
@@ -125,6 +134,7 @@ class Submitter:
 
 
 class Client(
+    ClientBase,
     Submitter,
     Resources,
     CoordinationFactories[Lock[Grant], Election, Barrier, Latch, Membership, RateLimiter, VoteHandle],
@@ -160,40 +170,11 @@ class Client(
         TypeError: An item of `middleware` is not a submit middleware.
     """
 
-    def __init__(  # noqa: PLR0913 - one keyword argument for each setting
-        self,
-        endpoints: str | Sequence[str] | None = None,
-        *,
-        token: str | None = None,
-        ca: str | None = None,
-        cert: str | None = None,
-        key: str | None = None,
-        insecure_discovery: bool | None = None,
-        shard: str | None = None,
-        timeout: Duration = TIMEOUT_S,
-        connect_timeout: Duration = CONNECT_TIMEOUT_S,
-        middleware: Iterable[Hook] = (),
-    ) -> None:
-        self._settings = resolve_settings(
-            endpoints, token=token, ca=ca, cert=cert, key=key, insecure_discovery=insecure_discovery, shard=shard
-        )
-        Resources.__init__(self, self._make_runner(to_seconds(timeout), to_seconds(connect_timeout)), AsyncResources)
-        self._runner.core.set_middleware(middleware)
+    def _start(self, timeout_s: float, connect_s: float) -> None:
+        runner = self._make_runner(timeout_s, connect_s)
+        self._core = runner.core
+        Resources.__init__(self, runner, AsyncResources(runner.core))
         Submitter.__init__(self, self, {})
-
-    @property
-    def endpoints(self) -> tuple[str, ...]:
-        """The URLs of the configured peers, followed by those of the discovered ones."""
-        return self._runner.core.transport.endpoints
-
-    @property
-    def island(self) -> tuple[str, ...]:
-        """The IDs of the peers that are cut off from the majority, according to the latest response.
-
-        If the responding peer had no quorum, this lists the peers on its side of the network partition. Otherwise it is
-        empty.
-        """
-        return self._runner.core.transport.island
 
     def options(self, **options: Unpack[TaskOptions]) -> Submitter:
         """Set task options, as in `client.options(priority=5, after=[first]).submit(...)`.
@@ -257,35 +238,14 @@ class Client(
     ) -> None:
         self.close()
 
-    def __repr__(self) -> str:
-        return f"<client of {', '.join(self.endpoints)}>"
-
     def _submit(self, tasks: Iterable[Mapping[str, Any]], *, is_atomic: bool = True) -> list[Handle[Any]]:
         with self._runner.core.prepare(tasks) as prepared:
             ids = self._runner.run(lambda core: core.submit(prepared, is_atomic=is_atomic))
-        return make_batch_handles(self._runner, ids, prepared)
+        return Handle._for_batch(self._runner, ids, prepared)
 
     def _make_runner(self, timeout_s: float, connect_s: float) -> BlockingRunner:
         backend = BlockingBackend(self._settings)
         return BlockingRunner(ClientCore(backend, self._settings, timeout_s, connect_s), backend)
 
-    def _make_lock(self, spec: LockSpec, wait: float | None) -> Lock[Grant]:
-        return Lock(self._runner, spec, wait, Grant)
-
-    def _make_election(self, spec: LockSpec, wait: float | None) -> Election:
-        return Election(self._runner, spec, wait, Leadership)
-
-    def _make_membership(self, spec: LockSpec, member: str) -> Membership:
-        return Membership(self._runner, spec, 0, Leadership, member)
-
-    def _make_barrier(self, spec: BarrierSpec, party: str, timeout: float) -> Barrier:
-        return Barrier(self._runner, spec, party, timeout)
-
-    def _make_latch(self, spec: BarrierSpec) -> Latch:
-        return Latch(self._runner, spec)
-
-    def _make_limiter(self, spec: LimiterSpec) -> RateLimiter:
-        return RateLimiter(self._runner, lambda core: AsyncRateLimiter(core, spec))
-
-    def _make_vote(self, name: str, namespace: str) -> VoteHandle:
-        return VoteHandle(self._runner, lambda core: AsyncVoteHandle(core, name, namespace))
+    def _adapt(self, primitive: Any) -> Any:
+        return _WRAPPERS[type(primitive)](self._runner, primitive)

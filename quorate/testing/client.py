@@ -59,6 +59,7 @@ class _Runner(BlockingRunner):
     def __init__(self, host: ClientHost, driver: Driver, core: ClientCore) -> None:
         # The base class would close the client from another thread when it is garbage-collected, and at exit.
         self.core = core
+        core.owner = self._thread_owner
         self._is_closed = False
         self._host = host
         self._driver = driver
@@ -99,7 +100,7 @@ class _Runner(BlockingRunner):
     def prepare_future(self, future: Future[Any]) -> None:
         attach_future(future, self._driver)
 
-    def thread_owner(self) -> str:
+    def _thread_owner(self) -> str:
         if not hasattr(self._thread, "owner"):
             self._thread.owner = f"thread #{next(self._owner_numbers)}"
         return str(self._thread.owner)

@@ -40,7 +40,7 @@ def restart(
     inherit QUORATE_TOKEN. The restart stops at the first error. In a sharded cluster, the shards are restarted one
     after another, unless --shard selects one.
     """
-    from quorate.client.rolling_restart import ClientAdapter, RestartTimeouts, RollingRestartError, rolling_restart
+    from quorate.client.rolling_restart import RestartTimeouts, RollingRestartError, rolling_restart
     from quorate.node.system.environment import environment_without_tokens
 
     def restart_peer(peer: str, http: str) -> None:
@@ -59,7 +59,8 @@ def restart(
         try:
             with connection.client(shard=shard) as client:
                 for peer, status in rolling_restart(
-                    ClientAdapter(client, partial(connection.client, shard="")),
+                    client,
+                    partial(connection.client, shard=""),
                     chosen,
                     restart_peer,
                     RestartTimeouts(grace_period, ready_timeout),

@@ -18,8 +18,8 @@ from quorate.api.barriers import BarrierInfo, BarrierReleaseRequest, GenerationI
 from quorate.api.endpoint import Endpoint
 from quorate.client.core import AsyncResource, ClientCore
 from quorate.client.protocol.messages import ClientResponse, build_request
-from quorate.client.sessions.session import KeepaliveSession
-from quorate.client.sessions.specs import BarrierSpec, Slot, party_name, task_owner
+from quorate.client.sessions.session import SessionResource
+from quorate.client.sessions.specs import BarrierSpec
 from quorate.client.transport.http import LONG_POLL_S
 from quorate.conversion.durations import Duration, to_seconds
 from quorate.errors import LeaseLostError, NotFoundError, QuorateError, RequestRejectedError
@@ -29,27 +29,6 @@ MIN_POLL_S = 0.5
 
 The client keeps polling because only the cluster can declare that the barrier has timed out.
 """
-
-
-class _Participation:
-    """A placeholder that marks a session as in use, so that the client does not close it during a barrier wait."""
-
-    is_held = False
-    slots: tuple[Slot, ...] = ()
-
-    def __init__(self, session: KeepaliveSession) -> None:
-        self.key = session.transport.backend.random_token(16)
-        self.session = session
-        session.attach(self)
-
-    def end(self) -> None:
-        """Do nothing, because the cluster decides how the loss of the session affects the barrier."""
-
-    def revoke(self) -> None:
-        """Do nothing, because only a lock can be revoked."""
-
-    def detach(self) -> None:
-        self.session.detach(self)
 
 
 class AsyncBarrierBase(AsyncResource):
@@ -102,7 +81,7 @@ class AsyncBarrier(AsyncBarrierBase):
         self._party = party
         self._timeout_s = timeout
         self._suffix = self._backend.random_token(4)
-        self._entered: dict[str, _Participation] = {}
+        self._entered: dict[str, SessionResource] = {}
 
     async def wait(self, timeout: Duration | None = None) -> GenerationInfo:  # noqa: ASYNC109
         """Arrive at the barrier and wait for all other parties.
@@ -119,7 +98,7 @@ class AsyncBarrier(AsyncBarrierBase):
             LeaseLostError: This party's session expired.
         """
         generation, participation = await self._arrive(to_seconds(timeout))
-        participation.detach()
+        participation.session.detach(participation)
         return generation
 
     async def leave(self, timeout: Duration | None = None) -> GenerationInfo:  # noqa: ASYNC109
@@ -142,7 +121,8 @@ class AsyncBarrier(AsyncBarrierBase):
         )
 
     async def __aenter__(self) -> GenerationInfo:
-        generation, self._entered[self._party_name()] = await self._arrive(None)
+        party = self._party_name()
+        generation, self._entered[party] = await self._arrive(None)
         return generation
 
     async def __aexit__(
@@ -158,20 +138,22 @@ class AsyncBarrier(AsyncBarrierBase):
             else:
                 await self._backend.shield(self._abandon(party))
         finally:
-            participation.detach()
+            participation.session.detach(participation)
 
     def _party_name(self) -> str:
-        return self._party or party_name(task_owner(), self._backend.process_id(), self._suffix)
+        """Return the caller's name, which differs from those in other clients and in forked processes."""
+        return self._party or f"{self._core.owner()} {self._backend.process_id()}-{self._suffix}"
 
-    async def _arrive(self, timeout_s: float | None) -> tuple[GenerationInfo, _Participation]:
+    async def _arrive(self, timeout_s: float | None) -> tuple[GenerationInfo, SessionResource]:
         party, ttl_s = self._party_name(), self._spec.ttl_s
         session = await self._core.sessions.get(ttl_s, namespace=self._spec.namespace)
-        participation = _Participation(session)
+        participation = SessionResource(session)
+        session.attach(participation)
         body = {"party": party, "session": session.id, **self._spec.options}
         try:
             return await self._poll(barriers_api.ARRIVE, body, participation.key, timeout_s), participation
         except BaseException as error:
-            participation.detach()
+            participation.session.detach(participation)
             if isinstance(error, NotFoundError) and error.kind == "no_session":
                 session.mark_ended()
                 raise LeaseLostError(f"the session of party {party!r} expired: no keepalive for {ttl_s:g} s") from None

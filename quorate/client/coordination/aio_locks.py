@@ -4,9 +4,10 @@ A lock is owned by the asyncio task that acquired it.
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, nullcontext, suppress
 from types import TracebackType
-from typing import Generic, TypeVar
+from typing import Any, Generic, TypeVar, cast
 
 from quorate.api import locks as locks_api
 from quorate.api.locks import ForceReleaseRequest, HolderInfo, PrimitiveInfo
@@ -14,11 +15,12 @@ from quorate.client.coordination.grants import AsyncGrant, AsyncLeadership
 from quorate.client.coordination.holders import Holders, watch_holders
 from quorate.client.core import AsyncResource, ClientCore
 from quorate.client.sessions.acquisition import Acquisition, acquire
-from quorate.client.sessions.specs import LockSpec, task_owner
+from quorate.client.sessions.specs import LockSpec
 from quorate.client.transport.streams import AsyncStream
 from quorate.conversion.durations import Duration, to_seconds
 from quorate.errors import LeaseLostError
 
+T = TypeVar("T")
 G = TypeVar("G", bound=AsyncGrant)
 
 
@@ -29,20 +31,15 @@ class AsyncLock(AsyncResource, Generic[G]):
     lost in between, unless the block raised an error of its own.
     """
 
-    def __init__(
-        self,
-        core: ClientCore,
-        spec: LockSpec,
-        wait: float | None,
-        make_grant: Callable[[Acquisition], G],
-        owner: str = "",
-    ) -> None:
+    _grant_class: Callable[[Acquisition], Any] = AsyncGrant
+
+    def __init__(self, core: ClientCore, spec: LockSpec, wait: float | None, owner: str = "") -> None:
         super().__init__(core)
         self._spec = spec
         self._wait = wait
-        self._make_grant = make_grant
         self._owner = owner
-        self._entered: dict[str, list[G]] = {}
+        self._entered: dict[str, list[Any]] = {}
+        """The grants of each owner's `with` blocks, innermost last."""
 
     async def acquire(self, wait: Duration | None = None) -> G:
         """Wait until the lock is held.
@@ -56,9 +53,11 @@ class AsyncLock(AsyncResource, Generic[G]):
         Raises:
             ConflictError: The wait timed out (`kind` is "held") or would deadlock (`kind` is "deadlock").
         """
-        wait = to_seconds(wait)
-        owner, wait_s = self._owner or task_owner(), self._wait if wait is None else wait
-        return self._make_grant(await acquire(self._core.sessions, self._spec, owner, wait_s))
+        return cast(G, self._grant_class(await self._acquire(wait)))
+
+    async def _acquire(self, wait: Duration | None) -> Acquisition:
+        wait_s = self._wait if wait is None else to_seconds(wait)
+        return await acquire(self._core.sessions, self._spec, self._owner or self._core.owner(), wait_s)
 
     async def info(self) -> PrimitiveInfo:
         """Return the current holders and waiters.
@@ -91,24 +90,26 @@ class AsyncLock(AsyncResource, Generic[G]):
         return revoked.fences
 
     async def __aenter__(self) -> G:
-        grant = await self.acquire()
-        self._entered.setdefault(task_owner(), []).append(grant)
-        return grant
+        return self._enter(await self.acquire())
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        owner = task_owner()
-        grants = self._entered[owner]
-        grant = grants.pop()
-        if not grants:
-            del self._entered[owner]
-        try:
-            # Complete the release even if this task is cancelled.
-            await asyncio.shield(grant.release())
-        except LeaseLostError:
-            if error is None:
-                raise
+        with self._leave(error) as grant:
+            await asyncio.shield(grant.release())  # Complete the release even if this task is cancelled.
+
+    def _enter(self, grant: T) -> T:
+        self._entered.setdefault(self._core.owner(), []).append(grant)
+        return grant
+
+    @contextmanager
+    def _leave(self, error: BaseException | None) -> Iterator[Any]:
+        """Yield the grant to release. The error of the `with` block takes precedence over the loss of the lock."""
+        *outer, grant = self._entered.pop(self._core.owner())
+        if outer:
+            self._entered[self._core.owner()] = outer
+        with nullcontext() if error is None else suppress(LeaseLostError):
+            yield grant
 
     def __repr__(self) -> str:
         return f"<{self._spec}>"
@@ -119,6 +120,8 @@ class AsyncElection(AsyncLock[AsyncLeadership]):
 
     As a context manager, it waits to become the leader on entry and resigns on exit.
     """
+
+    _grant_class = AsyncLeadership
 
     async def campaign(self, wait: Duration | None = None) -> AsyncLeadership:
         """Wait until this candidate is the leader.
@@ -132,7 +135,7 @@ class AsyncElection(AsyncLock[AsyncLeadership]):
         Raises:
             ConflictError: Another candidate was still the leader when the wait ended (`kind` is "held").
         """
-        return await self.acquire(to_seconds(wait))
+        return await self.acquire(wait)
 
     async def leader(self) -> HolderInfo | None:
         """Return the current leader and its published value, or None if there is no leader."""
@@ -151,6 +154,8 @@ class AsyncElection(AsyncLock[AsyncLeadership]):
 class AsyncMembership(AsyncLock[AsyncLeadership]):
     """A group of live processes, created by `client.membership`. As a context manager, it joins and then leaves."""
 
+    _grant_class = AsyncLeadership
+
     async def join(self, wait: Duration | None = None) -> AsyncLeadership:
         """Join the group. The membership lasts until it is released or the client's session ends.
 
@@ -163,7 +168,7 @@ class AsyncMembership(AsyncLock[AsyncLeadership]):
         Raises:
             ConflictError: The group is full.
         """
-        return await self.acquire(to_seconds(wait))
+        return await self.acquire(wait)
 
     async def members(self) -> Holders:
         """Return the current members, in the order in which they joined."""

@@ -3,26 +3,19 @@
 Each thread counts as a separate participant (a "party"), unless the caller supplies a party name.
 """
 
-from collections.abc import Callable
 from types import TracebackType
 from typing import Literal, TypeVar
 
 from quorate.api.barriers import BarrierInfo, GenerationInfo
 from quorate.client.coordination.aio_barriers import AsyncBarrier, AsyncBarrierBase, AsyncLatch
-from quorate.client.core import ClientCore
-from quorate.client.runner import BlockingRunner, BlockingWrapper
-from quorate.client.sessions.specs import BarrierSpec, party_name
-from quorate.conversion.durations import Duration, to_seconds
+from quorate.client.runner import BlockingWrapper
+from quorate.conversion.durations import Duration
 
 B = TypeVar("B", bound=AsyncBarrierBase)
 
 
 class BarrierBase(BlockingWrapper[B]):
     """The operations shared by barriers and latches."""
-
-    def __init__(self, runner: BlockingRunner, spec: BarrierSpec, bind: Callable[[ClientCore], B]) -> None:
-        super().__init__(runner, bind)
-        self._spec = spec
 
     def info(self) -> BarrierInfo:
         """Return the current state and the parties that have arrived."""
@@ -41,7 +34,7 @@ class BarrierBase(BlockingWrapper[B]):
         self._call(lambda barrier: barrier.release(outcome, reason))
 
     def __repr__(self) -> str:
-        return f"<{self._spec.kind} {self._spec.name!r}>"
+        return repr(self._target)
 
 
 class Barrier(BarrierBase[AsyncBarrier]):
@@ -50,18 +43,6 @@ class Barrier(BarrierBase[AsyncBarrier]):
     With `style="double"`, use it as a context manager: the participants wait for each other both when they enter the
     block and when they leave it. If the block raises an error, this participant leaves without waiting for the others.
     """
-
-    def __init__(self, runner: BlockingRunner, spec: BarrierSpec, party: str, timeout: float) -> None:
-        backend = runner.core.backend
-        suffix = backend.random_token(4)
-        super().__init__(
-            runner,
-            spec,
-            lambda core: AsyncBarrier(
-                core, spec, party or party_name(runner.thread_owner(), backend.process_id(), suffix), timeout
-            ),
-        )
-        self._entered: dict[str, AsyncBarrier] = {}
 
     def wait(self, timeout: Duration | None = None) -> GenerationInfo:
         """Arrive at the barrier and wait for all other parties.
@@ -77,7 +58,7 @@ class Barrier(BarrierBase[AsyncBarrier]):
             ConflictError: The barrier timed out (`kind` is "timed_out") or lost a party (`kind` is "broken").
             LeaseLostError: This party's session expired.
         """
-        return self._call(lambda barrier: barrier.wait(to_seconds(timeout)))
+        return self._call(lambda barrier: barrier.wait(timeout))
 
     def leave(self, timeout: Duration | None = None) -> GenerationInfo:
         """Signal that this participant has finished its work, and wait until all the others have finished too.
@@ -94,27 +75,19 @@ class Barrier(BarrierBase[AsyncBarrier]):
         Raises:
             ConflictError: The barrier timed out (`kind` is "timed_out") or lost a party (`kind` is "broken").
         """
-        return self._call(lambda barrier: barrier.leave(to_seconds(timeout)))
+        return self._call(lambda barrier: barrier.leave(timeout))
 
     def __enter__(self) -> GenerationInfo:
-        async def enter(barrier: AsyncBarrier) -> tuple[GenerationInfo, AsyncBarrier]:
-            return await barrier.__aenter__(), barrier
-
-        generation, self._entered[self._runner.thread_owner()] = self._call(enter)
-        return generation
+        return self._call(lambda barrier: barrier.__aenter__())
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        barrier = self._entered.pop(self._runner.thread_owner())
-        self._runner.run(lambda _: barrier.__aexit__(kind, error, traceback))
+        self._call(lambda barrier: barrier.__aexit__(kind, error, traceback))
 
 
 class Latch(BarrierBase[AsyncLatch]):
     """A countdown latch, created by `client.latch`. It opens when its count reaches zero, and stays open."""
-
-    def __init__(self, runner: BlockingRunner, spec: BarrierSpec) -> None:
-        super().__init__(runner, spec, lambda core: AsyncLatch(core, spec))
 
     def count_down(self, party: str = "") -> GenerationInfo:
         """Decrement the count.
@@ -139,4 +112,4 @@ class Latch(BarrierBase[AsyncLatch]):
         Raises:
             ConflictError: The latch expired or was broken by an operator.
         """
-        return self._call(lambda latch: latch.wait(to_seconds(timeout)))
+        return self._call(lambda latch: latch.wait(timeout))

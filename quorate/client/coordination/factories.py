@@ -3,22 +3,25 @@
 These methods send no requests. The objects that `AsyncClient` returns are used with `await` and `async with`.
 """
 
-from abc import ABC, abstractmethod
 from collections.abc import Sequence
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar, cast
 
 from quorate.api.barriers import MINUTE_S
+from quorate.api.limiters import RateLimitRequest
+from quorate.client.coordination.aio_barriers import AsyncBarrier, AsyncLatch
+from quorate.client.coordination.aio_locks import AsyncElection, AsyncLock, AsyncMembership
+from quorate.client.coordination.limiter import AsyncRateLimiter
+from quorate.client.coordination.votes import AsyncVoteHandle
+from quorate.client.core import AsyncResource, ClientCore
 from quorate.client.protocol.filters import DEFAULT_NAMESPACE
 from quorate.client.sessions.specs import (
     TTL_S,
     BarrierSpec,
-    LimiterSpec,
     LockSpec,
     election_spec,
     lock_spec,
     membership_spec,
-    ring_spec,
-    semaphore_spec,
+    sort_names,
 )
 from quorate.conversion.durations import Duration, to_seconds
 from quorate.scheduling.model.barrier import BarrierStyle, OnDeath
@@ -32,11 +35,13 @@ LimiterT = TypeVar("LimiterT")
 VoteT = TypeVar("VoteT")
 
 
-class CoordinationFactories(ABC, Generic[LockT, ElectionT, BarrierT, LatchT, MembershipT, LimiterT, VoteT]):
+class CoordinationFactories(Generic[LockT, ElectionT, BarrierT, LatchT, MembershipT, LimiterT, VoteT]):
     """The client methods that create locks, barriers and other coordination primitives.
 
     The type parameters let `Client` return the blocking classes and `AsyncClient` the async ones.
     """
+
+    _core: ClientCore
 
     def lock(
         self,
@@ -67,9 +72,8 @@ class CoordinationFactories(ABC, Generic[LockT, ElectionT, BarrierT, LatchT, Mem
         Raises:
             ValueError: No name was given, or a name is empty.
         """
-        return self._make_lock(
-            lock_spec(names, namespace, to_seconds(ttl), shared, priority, to_seconds(delay)), to_seconds(wait)
-        )
+        spec = lock_spec(names, namespace, to_seconds(ttl), shared, priority, to_seconds(delay))
+        return cast(LockT, self._adapt(AsyncLock(self._core, spec, to_seconds(wait))))
 
     def semaphore(
         self,
@@ -96,9 +100,9 @@ class CoordinationFactories(ABC, Generic[LockT, ElectionT, BarrierT, LatchT, Mem
         Returns:
             A lock object that acquires and releases the permits.
         """
-        return self._make_lock(
-            semaphore_spec(name, limit, permits, namespace, to_seconds(ttl), priority), to_seconds(wait)
-        )
+        options = {"limit": limit, "permits": permits, "priority": priority}
+        spec = LockSpec("semaphore", sort_names([name]), namespace, to_seconds(ttl), options)
+        return cast(LockT, self._adapt(AsyncLock(self._core, spec, to_seconds(wait))))
 
     def election(  # noqa: PLR0913  # optional keyword arguments
         self,
@@ -131,10 +135,9 @@ class CoordinationFactories(ABC, Generic[LockT, ElectionT, BarrierT, LatchT, Mem
         Returns:
             An object for campaigning in the election or observing it.
         """
-        spec = election_spec(name, value, namespace, to_seconds(ttl), priority, region, prefer)._replace(
-            renew_interval_s=to_seconds(heartbeat)
-        )
-        return self._make_election(spec, to_seconds(wait))
+        spec = election_spec(name, value, namespace, to_seconds(ttl), priority, region, prefer)
+        spec = spec._replace(renew_interval_s=to_seconds(heartbeat))
+        return cast(ElectionT, self._adapt(AsyncElection(self._core, spec, to_seconds(wait))))
 
     def ring(
         self,
@@ -161,9 +164,9 @@ class CoordinationFactories(ABC, Generic[LockT, ElectionT, BarrierT, LatchT, Mem
         Returns:
             A lock object that acquires the token and passes it on.
         """
-        return self._make_lock(
-            ring_spec(name, priority, to_seconds(hold), namespace, to_seconds(ttl)), to_seconds(wait)
-        )
+        options = {"priority": priority, "hold": to_seconds(hold)}
+        spec = LockSpec("ring", sort_names([name]), namespace, to_seconds(ttl), options)
+        return cast(LockT, self._adapt(AsyncLock(self._core, spec, to_seconds(wait))))
 
     def barrier(
         self,
@@ -196,9 +199,8 @@ class CoordinationFactories(ABC, Generic[LockT, ElectionT, BarrierT, LatchT, Mem
             The barrier. Call its `wait` method to arrive.
         """
         options = {"parties": parties, "style": style, "on_death": on_death}
-        return self._make_barrier(
-            BarrierSpec("barrier", name, namespace, to_seconds(ttl), options), party, to_seconds(timeout)
-        )
+        spec = BarrierSpec("barrier", name, namespace, to_seconds(ttl), options)
+        return cast(BarrierT, self._adapt(AsyncBarrier(self._core, spec, party, to_seconds(timeout))))
 
     def latch(self, name: str, count: int, *, namespace: str = DEFAULT_NAMESPACE) -> LatchT:
         """Create a countdown latch.
@@ -211,7 +213,8 @@ class CoordinationFactories(ABC, Generic[LockT, ElectionT, BarrierT, LatchT, Mem
         Returns:
             The latch.
         """
-        return self._make_latch(BarrierSpec("latch", name, namespace, options={"count": count}))
+        spec = BarrierSpec("latch", name, namespace, options={"count": count})
+        return cast(LatchT, self._adapt(AsyncLatch(self._core, spec)))
 
     def membership(
         self,
@@ -236,7 +239,8 @@ class CoordinationFactories(ABC, Generic[LockT, ElectionT, BarrierT, LatchT, Mem
         Returns:
             An object for joining the group or observing it.
         """
-        return self._make_membership(membership_spec(name, value, namespace, to_seconds(ttl)), member)
+        spec = membership_spec(name, value, namespace, to_seconds(ttl))
+        return cast(MembershipT, self._adapt(AsyncMembership(self._core, spec, 0, member)))
 
     def limiter(
         self, name: str, rate: int, *, per: Duration = 1, burst: int = 0, namespace: str = DEFAULT_NAMESPACE
@@ -253,7 +257,8 @@ class CoordinationFactories(ABC, Generic[LockT, ElectionT, BarrierT, LatchT, Mem
         Returns:
             The rate limiter.
         """
-        return self._make_limiter(LimiterSpec(name, rate, to_seconds(per), burst or rate, namespace))
+        limit = RateLimitRequest(rate, to_seconds(per), burst or rate)
+        return cast(LimiterT, self._adapt(AsyncRateLimiter(self._core, name, namespace, limit)))
 
     def vote(self, name: str, *, namespace: str = DEFAULT_NAMESPACE) -> VoteT:
         """Return a handle for a vote, in which named voters accept or reject a proposal.
@@ -265,25 +270,8 @@ class CoordinationFactories(ABC, Generic[LockT, ElectionT, BarrierT, LatchT, Mem
         Returns:
             A handle for proposing, voting and reading the result.
         """
-        return self._make_vote(name, namespace)
+        return cast(VoteT, self._adapt(AsyncVoteHandle(self._core, name, namespace)))
 
-    @abstractmethod
-    def _make_lock(self, spec: LockSpec, wait: float | None) -> LockT: ...
-
-    @abstractmethod
-    def _make_election(self, spec: LockSpec, wait: float | None) -> ElectionT: ...
-
-    @abstractmethod
-    def _make_barrier(self, spec: BarrierSpec, party: str, timeout: float) -> BarrierT: ...
-
-    @abstractmethod
-    def _make_latch(self, spec: BarrierSpec) -> LatchT: ...
-
-    @abstractmethod
-    def _make_membership(self, spec: LockSpec, member: str) -> MembershipT: ...
-
-    @abstractmethod
-    def _make_limiter(self, spec: LimiterSpec) -> LimiterT: ...
-
-    @abstractmethod
-    def _make_vote(self, name: str, namespace: str) -> VoteT: ...
+    def _adapt(self, primitive: AsyncResource) -> Any:
+        """Return an async primitive in the form that this client offers."""
+        return primitive

@@ -3,44 +3,28 @@
 A lock is owned by the thread or greenlet that acquired it.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from types import TracebackType
-from typing import Generic, TypeVar
+from typing import Any, Generic, TypeVar, cast
 
 from quorate.api.locks import HolderInfo, PrimitiveInfo
 from quorate.client.coordination.aio_locks import AsyncElection, AsyncLock, AsyncMembership
-from quorate.client.coordination.grants import AsyncGrant, AsyncLeadership, Grant, Leadership
+from quorate.client.coordination.grants import Grant, Leadership
 from quorate.client.coordination.holders import Holders
-from quorate.client.runner import BlockingRunner, BlockingWrapper
-from quorate.client.sessions.acquisition import Acquisition, acquire
-from quorate.client.sessions.specs import LockSpec
-from quorate.conversion.durations import Duration, to_seconds
-from quorate.errors import LeaseLostError
+from quorate.client.runner import BlockingWrapper
+from quorate.conversion.durations import Duration
 
 G = TypeVar("G", bound=Grant)
 
 
-class Lock(BlockingWrapper[AsyncLock[AsyncGrant]], Generic[G]):
+class Lock(BlockingWrapper[AsyncLock[Any]], Generic[G]):
     """A lock, semaphore or token ring. It is reusable, and several threads may share it.
 
     As a context manager, it acquires on entry and releases on exit. The exit raises `LeaseLostError` if the lock was
     lost in between, unless the block raised an error of its own.
     """
 
-    def __init__(
-        self,
-        runner: BlockingRunner,
-        spec: LockSpec,
-        wait: float | None,
-        make_grant: Callable[[Acquisition, BlockingRunner], G],
-        owner: str = "",
-    ) -> None:
-        super().__init__(runner, lambda core: AsyncLock(core, spec, wait, AsyncGrant))
-        self._spec = spec
-        self._wait = wait
-        self._make_grant = make_grant
-        self._owner = owner
-        self._entered: dict[str, list[G]] = {}
+    _grant_class: type[Grant] = Grant
 
     def acquire(self, wait: Duration | None = None) -> G:
         """Wait until the lock is held.
@@ -54,10 +38,7 @@ class Lock(BlockingWrapper[AsyncLock[AsyncGrant]], Generic[G]):
         Raises:
             ConflictError: The wait timed out (`kind` is "held") or would deadlock (`kind` is "deadlock").
         """
-        wait = to_seconds(wait)
-        owner, wait_s = self._owner or self._runner.thread_owner(), self._wait if wait is None else wait
-        acquisition = self._runner.run(lambda core: acquire(core.sessions, self._spec, owner, wait_s))
-        return self._make_grant(acquisition, self._runner)
+        return cast(G, self._grant_class(self._call(lambda lock: lock._acquire(wait)), self._runner))
 
     def info(self) -> PrimitiveInfo:
         """Return the current holders and waiters.
@@ -85,26 +66,16 @@ class Lock(BlockingWrapper[AsyncLock[AsyncGrant]], Generic[G]):
         return self._call(lambda lock: lock.force_release(reason, fence=fence, immediate=immediate))
 
     def __enter__(self) -> G:
-        grant = self.acquire()
-        self._entered.setdefault(self._runner.thread_owner(), []).append(grant)
-        return grant
+        return self._target._enter(self.acquire())
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        owner = self._runner.thread_owner()
-        grants = self._entered[owner]
-        grant = grants.pop()
-        if not grants:
-            del self._entered[owner]
-        try:
+        with self._target._leave(error) as grant:
             grant.release()
-        except LeaseLostError:
-            if error is None:
-                raise
 
     def __repr__(self) -> str:
-        return f"<{self._spec}>"
+        return repr(self._target)
 
 
 class Election(Lock[Leadership]):
@@ -112,6 +83,9 @@ class Election(Lock[Leadership]):
 
     As a context manager, it waits to become the leader on entry and resigns on exit.
     """
+
+    _grant_class = Leadership
+    _target: AsyncElection
 
     def campaign(self, wait: Duration | None = None) -> Leadership:
         """Wait until this candidate is the leader.
@@ -125,7 +99,7 @@ class Election(Lock[Leadership]):
         Raises:
             ConflictError: Another candidate was still the leader when the wait ended (`kind` is "held").
         """
-        return self.acquire(to_seconds(wait))
+        return self.acquire(wait)
 
     def leader(self) -> HolderInfo | None:
         """Return the current leader and its published value, or None if there is no leader."""
@@ -138,11 +112,14 @@ class Election(Lock[Leadership]):
             An endless iterator that yields the current leader, and then each change of the leader or its value. None
             means that there is no leader.
         """
-        return self._runner.iterate(lambda core: AsyncElection(core, self._spec, 0, AsyncLeadership).observe())
+        return self._runner.iterate(self._target.observe())
 
 
 class Membership(Lock[Leadership]):
     """A group of live processes, created by `client.membership`. As a context manager, it joins and then leaves."""
+
+    _grant_class = Leadership
+    _target: AsyncMembership
 
     def join(self, wait: Duration | None = None) -> Leadership:
         """Join the group. The membership lasts until it is released or the client's session ends.
@@ -156,7 +133,7 @@ class Membership(Lock[Leadership]):
         Raises:
             ConflictError: The group is full.
         """
-        return self.acquire(to_seconds(wait))
+        return self.acquire(wait)
 
     def members(self) -> Holders:
         """Return the current members, in the order in which they joined."""
@@ -169,4 +146,4 @@ class Membership(Lock[Leadership]):
             An endless iterator that yields the current members, and then the members after each join, departure or
             change of a published value.
         """
-        return self._runner.iterate(lambda core: AsyncMembership(core, self._spec, 0, AsyncLeadership).observe())
+        return self._runner.iterate(self._target.observe())

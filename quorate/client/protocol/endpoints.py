@@ -21,17 +21,8 @@ class EndpointPool:
         self._order = configured
         self.direct: tuple[str, ...] = ()
         """If the pool is for one shard, the endpoints that belong to it. The others have to forward its requests."""
-        self._discovery_enabled = len(configured) > 1 and not any(
-            urlsplit(url).path.startswith("/") for url in configured
-        )
-
-    @property
-    def discovery_enabled(self) -> bool:
-        """Whether to discover other members.
-
-        A client with one endpoint uses only that peer, and an endpoint with a path prefix can only be a proxy.
-        """
-        return self._discovery_enabled
+        self.discovery_enabled = len(configured) > 1 and not any(urlsplit(url).path for url in configured)
+        """Whether to discover other members. One endpoint means only that peer, and a path prefix means a proxy."""
 
     @property
     def endpoints(self) -> tuple[str, ...]:

@@ -163,10 +163,7 @@ class Failover:
             raise self._proxy_error(endpoint, response)
         self.pool.mark_healthy(endpoint)
         if response.status in {409, 412} and self._in_doubt and self._request.retry is RetrySafety.NOT_IDEMPOTENT:
-            raise OutcomeUnknownError(
-                f"an earlier attempt may have succeeded ({self._in_doubt}); the retry was rejected: "
-                f"{response.to_error()}"
-            )
+            raise self._rejected_retry_error(response)
         raise response.to_error()
 
     def closed_error(self) -> QuorateError:
@@ -178,6 +175,11 @@ class Failover:
             )
         return ConnectError("the client was closed while waiting for a response")
 
+    def _rejected_retry_error(self, response: ClientResponse) -> OutcomeUnknownError:
+        return OutcomeUnknownError(
+            f"an earlier attempt may have succeeded ({self._in_doubt}); the retry was rejected: {response.to_error()}"
+        )
+
     def _proxy_error(self, endpoint: str, response: ClientResponse) -> QuorateError:
         """Return the error for a response below 500 that no peer has sent."""
         if response.status < 400:
@@ -188,10 +190,7 @@ class Failover:
             is_read = self._request.retry is RetrySafety.READ_ONLY
             return InvalidResponseError(message) if is_read else OutcomeUnknownError(message)
         if self._in_doubt:  # unlike a peer, a proxy does not know whether the earlier attempt was applied
-            return OutcomeUnknownError(
-                f"an earlier attempt may have succeeded ({self._in_doubt}); the retry was rejected: "
-                f"{response.to_error()}"
-            )
+            return self._rejected_retry_error(response)
         return response.to_error()
 
     def _back_off(self, endpoint: str, now: float, retry_after_s: float) -> None:

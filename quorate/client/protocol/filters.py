@@ -46,8 +46,8 @@ class StreamFilters(EventFilters, total=False):
     name: str
 
 
-class TaskFilters(EventFilters, total=False):
-    """Filters for `client.tasks`, in addition to those of `EventFilters`.
+class RecordFilters(EventFilters, total=False):
+    """Filters for `client.tasks` and bulk actions, in addition to those of `EventFilters`.
 
     Attributes:
         parent: ID of the task that created the task.
@@ -59,7 +59,6 @@ class TaskFilters(EventFilters, total=False):
         submitted_after: Lower bound on the submission time.
         ended_before: Upper bound on the end time.
         ended_after: Lower bound on the end time.
-        consistency: "linearizable" (the default) or "stale".
     """
 
     parent: str
@@ -71,6 +70,15 @@ class TaskFilters(EventFilters, total=False):
     submitted_after: datetime | str
     ended_before: datetime | str
     ended_after: datetime | str
+
+
+class TaskFilters(RecordFilters, total=False):
+    """The arguments of `client.tasks`: those of `RecordFilters`, and the following.
+
+    Attributes:
+        consistency: "linearizable" (the default) or "stale".
+    """
+
     consistency: Consistency
 
 

@@ -83,22 +83,13 @@ def build_request(
     endpoint: Endpoint[Any], parameter: str | int = "", **options: Unpack[RequestOptions]
 ) -> ClientRequest:
     """Build a request for an endpoint, with `parameter` in place of the placeholder in its path."""
-    body = options.get("body", b"{}" if endpoint.requests else b"")
-    headers = options.get("headers", {})
-    return ClientRequest(
-        endpoint.method,
-        endpoint.format_path(parameter),
-        options.get("retry", endpoint.retry),
-        {name: str(value) for name, value in options.get("query", {}).items() if value is not None},
-        body if isinstance(body, bytes) else msgspec.json.encode(body),
-        options.get("content_type", JSON),
-        {**headers, "Idempotency-Key": options["key"]} if "key" in options else headers,
-        options.get("wait_s", 0.0),
-        options.get("peer_timeout_s", 0.0),
-        options.get("namespace", ""),
-        options.get("identifier", ""),
-        options.get("shard", ""),
-    )
+    body = options.pop("body", b"{}" if endpoint.requests else b"")
+    if "key" in options:
+        options["headers"] = {**options.get("headers", {}), "Idempotency-Key": options.pop("key")}
+    query = {name: str(value) for name, value in options.pop("query", {}).items() if value is not None}
+    encoded = body if isinstance(body, bytes) else msgspec.json.encode(body)
+    fields: dict[str, Any] = {"retry": endpoint.retry, **options}
+    return ClientRequest(endpoint.method, endpoint.format_path(parameter), query=query, body=encoded, **fields)
 
 
 def namespace_of(request: Mapping[str, Any]) -> str:

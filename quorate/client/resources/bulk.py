@@ -1,18 +1,20 @@
 """Apply one action to all tasks that match a filter."""
 
+from collections import Counter
 from collections.abc import Mapping
 from contextlib import aclosing
 from dataclasses import replace
 from typing import Any, Unpack
 
 from quorate.api import bulk as bulk_api
-from quorate.api.bulk import BulkAction, BulkPreviewInfo, BulkSummaryInfo
+from quorate.api.bulk import BulkAction, BulkPreviewInfo, BulkResultInfo, BulkSummaryInfo
 from quorate.api.endpoint import Endpoint, RetrySafety
 from quorate.client.core import AsyncResource
-from quorate.client.protocol.bulk import BulkFilters, BulkReport, BulkTally, build_bulk_request, decode_bulk_line
+from quorate.client.protocol.bulk import BulkFilters, BulkReport, build_bulk_request, decode_bulk_line
 from quorate.client.protocol.messages import ClientRequest, build_request
 from quorate.client.transport.http import REOPEN_PAUSE_S
 
+MAX_PROBLEMS = 100
 _PREVIEW = replace(bulk_api.APPLY, retry=RetrySafety.READ_ONLY)
 
 
@@ -99,12 +101,14 @@ class AsyncBulk(AsyncResource):
 
         The client's timeout limits the time without progress, not the duration of the whole action.
         """
-        tally = BulkTally()
+        counts, problems = Counter[str](), list[BulkResultInfo]()
         limit, cursor = int(body["limit"]), body.get("cursor")
         deadline = self._backend.now() + self._transport.timeout_s
         stopped = ""
-        while tally.matched < limit:
-            request = _build_request(bulk_api.APPLY, {**body, "limit": limit - tally.matched, "cursor": cursor or None})
+        while counts.total() < limit:
+            request = _build_request(
+                bulk_api.APPLY, {**body, "limit": limit - counts.total(), "cursor": cursor or None}
+            )
             summary: BulkSummaryInfo | None = None
             try:
                 async with aclosing(self._transport.stream_lines(request)) as batches:
@@ -113,18 +117,23 @@ class AsyncBulk(AsyncResource):
                             if isinstance(line, BulkSummaryInfo):
                                 summary = line
                                 continue
-                            tally.add(line)
+                            counts[line.outcome] += 1
+                            if line.outcome != "done" and len(problems) < MAX_PROBLEMS:
+                                problems.append(line)
                             cursor, deadline = line.cursor, self._backend.now() + self._transport.timeout_s
             except OSError as error:
                 stopped = f"connection lost: {error}"
             if summary is not None:
                 cursor, stopped = summary.cursor, summary.stopped
                 if cursor is None or stopped == "limit":
-                    return tally.report(cursor, stopped)
+                    break
             if self._backend.now() > deadline:
-                return tally.report(cursor, stopped)
+                break
             await self._backend.sleep(REOPEN_PAUSE_S)
-        return tally.report(cursor, "limit")
+        else:
+            stopped = "limit"
+        outcomes = counts["done"], counts["refused"], counts["unknown"]
+        return BulkReport(counts.total(), *outcomes, tuple(problems), cursor, stopped)
 
 
 def _build_request(endpoint: Endpoint[Any], body: Mapping[str, Any]) -> ClientRequest:

@@ -1,5 +1,6 @@
 """Read, explain, cancel and retry tasks."""
 
+from collections.abc import AsyncGenerator
 from datetime import datetime
 from typing import Unpack
 
@@ -11,9 +12,10 @@ from quorate.api.logs import AttemptLogInfo, ProgressInfo, TaskLogsInfo
 from quorate.api.tasks import CheckpointInfo, CheckpointRestoreRequest, TaskCancelRequest, TaskInfo, TimelineEventInfo
 from quorate.client.core import AsyncResource
 from quorate.client.protocol.filters import Consistency, StreamFilters, TaskFilters, build_query
-from quorate.client.protocol.logs import read_logs
 from quorate.client.protocol.sse import Event
 from quorate.client.transport.streams import AsyncStream
+
+LOG_POLL_INTERVAL_S = 0.5
 
 
 class AsyncTaskMethods(AsyncResource):
@@ -64,12 +66,36 @@ class AsyncTaskMethods(AsyncResource):
         Raises:
             NotFoundError: The task or the attempt does not exist. This is raised during iteration.
         """
+        return AsyncStream(self._read_logs(task, attempt, consistency, follow=follow))
 
-        async def fetch(query: dict[str, int | None]) -> TaskLogsInfo:
-            given = {name: str(value) for name, value in query.items() if value is not None}
-            return await self._transport.call(logs_api.LOGS, task, query={**given, "consistency": consistency})
+    async def _read_logs(
+        self, task: str, attempt: int | None, consistency: Consistency, *, follow: bool
+    ) -> AsyncGenerator[list[AttemptLogInfo], None]:
+        """Yield each line once, and each change of an attempt's status to one that has no lines."""
 
-        return AsyncStream(read_logs(fetch, self._backend.sleep, attempt, follow=follow))
+        async def fetch(**query: int | None) -> TaskLogsInfo:
+            return await self._transport.call(logs_api.LOGS, task, query={**query, "consistency": consistency})
+
+        positions: dict[int, int] = {}
+        statuses: dict[int, str] = {}
+        while True:
+            overview = await fetch(attempt=attempt, tail=0)
+            for summary in overview.attempts:
+                number, part = summary.attempt, summary
+                while part.status == "available" and positions.get(number, 0) < summary.last_line:
+                    (part,) = (await fetch(attempt=number, after_line=positions.get(number, 0))).attempts
+                    if not part.lines:
+                        break
+                    positions[number] = part.lines[-1].number
+                    yield [part]
+                if part.status == "empty" and part.running and follow:
+                    continue  # The attempt may still log something.
+                if part.status not in ("available", statuses.get(number)):
+                    yield [part]
+                statuses[number] = part.status
+            if not follow or overview.has_ended or (attempt is not None and not overview.attempts[0].running):
+                return
+            await self._backend.sleep(LOG_POLL_INTERVAL_S)
 
     async def progress(self, task: str, consistency: Consistency = "linearizable") -> ProgressInfo:
         """Get the latest progress that a running task's handler reported with `context.progress()`.

@@ -6,7 +6,6 @@ Invariants:
 """
 
 import contextlib
-from collections.abc import Iterable
 from functools import partial
 
 import msgspec
@@ -16,8 +15,14 @@ from quorate.api.endpoint import RetrySafety
 from quorate.api.locks import MAX_QUEUE_WAIT_S, ReleaseRequest
 from quorate.api.sessions import BatchItemInfo, BatchItemRequest
 from quorate.client.sessions.batcher import STATUS_HELD, STATUS_WAITING
-from quorate.client.sessions.session import KeepaliveSession, SessionPool, session_ended_error, withdraw
-from quorate.client.sessions.specs import LockSpec, Slot
+from quorate.client.sessions.session import (
+    KeepaliveSession,
+    SessionPool,
+    SessionResource,
+    session_ended_error,
+    withdraw,
+)
+from quorate.client.sessions.specs import LockSpec
 from quorate.errors import ConflictError, NotFoundError, QuorateError, RequestRejectedError, make_rejection_error
 from quorate.scheduling.policy.lease import safe_lease_s
 
@@ -31,52 +36,43 @@ GRACE_S = 1.0
 """Extra seconds to wait after a lock request's timeout, so that the cluster's own response can still arrive."""
 
 
-class Acquisition:
+class Acquisition(SessionResource):
     """A pending or granted request for a lock, semaphore, election, membership or ring."""
 
     def __init__(self, session: KeepaliveSession, spec: LockSpec, owner: str) -> None:
-        self.key = session.transport.backend.random_token(16)
-        self.session = session
+        super().__init__(session)
         self.spec = spec
         self.owner = owner
-        self.fences: dict[str, int] = {}
-        """Fencing tokens by lock name. Empty while the request waits."""
+        self.slots = spec.slots(owner, self.key)
         self.held_until = float("inf")
         """The `Backend.lease_time` at which a turn in a token ring or a revoked lock ends, despite keepalives."""
         self._hold_s = float(spec.options.get("hold", 0))
         self.poll_interval_s = self._hold_s * POLL_HOLD_FRACTION or float("inf")
+        """Maximum seconds between the polls that check whether this lock request is still waiting."""
         self._backend = session.transport.backend
         self._outcome: dict[str, int] | Exception | None = None
         self._has_outcome = self._backend.signal()
         self._deadline = 0.0
         self._sent_at = self._not_held_at = self._backend.lease_time()
         self._is_queued = False
+        self._withdraw = partial(withdraw, session, spec, owner, self.key)
         self.has_ended = False
         """Whether the acquisition was released, abandoned or lost."""
         self.was_released = False
         self.awaits_release = False
         """Whether an operator has revoked the lock, and the cluster waits for this client to release it."""
 
-    @property
-    def is_held(self) -> bool:
-        return bool(self.fences)
-
-    @property
-    def slots(self) -> Iterable[Slot]:
-        return self.spec.slots(self.owner, self.key)
-
     def end(self) -> None:
         self.has_ended, self.awaits_release = True, False
-        self.fail(session_ended_error())
+        self.settle(session_ended_error())
 
     def revoke(self) -> None:
         self.has_ended = self.awaits_release = True
         self.held_until = min(self.held_until, self.session.trusted_until)
-        self.fail(self._revoked_error())
+        self.settle(self._revoked_error())
 
     def _revoked_error(self) -> ConflictError:
-        detail = f"{self.spec} was force-released by an operator"
-        return ConflictError(409, {"type": "urn:quorate:problem:broken", "status": 409, "detail": detail})
+        return _conflict("broken", f"{self.spec} was force-released by an operator")
 
     @property
     def is_trusted(self) -> bool:
@@ -107,7 +103,9 @@ class Acquisition:
             raise revoked
 
     def _abandon(self, error: BaseException) -> None:
-        may_be_queued = self.awaits_release or not isinstance(error, RequestRejectedError) or _may_be_queued(error)
+        # After a transient error, an earlier try on another peer may have succeeded.
+        is_refused = isinstance(error, RequestRejectedError) and error.status in (400, 403, 404, 409, 413)
+        may_be_queued = self.awaits_release or not is_refused
         self.end()
         self.session.detach(self)
         if may_be_queued:
@@ -117,9 +115,11 @@ class Acquisition:
         with contextlib.suppress(TimeoutError):
             async with self._backend.timeout(max(0.0, self._deadline - self._backend.lease_time()) + GRACE_S):
                 await self._has_outcome.wait()
-        if self._outcome is None:
-            self._on_deadline()
-            await self._has_outcome.wait()
+        # If no peer has responded yet, let the transport raise its own error instead.
+        if self._outcome is None and self._is_queued:
+            self.settle(_conflict("held", f"timed out waiting for {self.spec}"))
+            self.session.run_in_background(self._withdraw)
+        await self._has_outcome.wait()
         assert self._outcome is not None
         if isinstance(self._outcome, Exception):
             raise self._outcome
@@ -144,27 +144,15 @@ class Acquisition:
         elif result.status == STATUS_WAITING:
             self._not_held_at, self._is_queued = self._sent_at, True
         elif result.status == STATUS_HELD:
-            self._settle(result.fences)
+            self.settle(result.fences)
         else:
-            self.fail(make_rejection_error(result.status, msgspec.to_builtins(result.problem) or {}))
+            self.settle(make_rejection_error(result.status, msgspec.to_builtins(result.problem) or {}))
 
-    def fail(self, error: Exception) -> None:
-        """Make the pending `acquire` call raise `error`. Do nothing if that call already has an outcome."""
-        self._settle(error)
-
-    def _settle(self, outcome: dict[str, int] | Exception) -> None:
+    def settle(self, outcome: dict[str, int] | Exception) -> None:
+        """End the pending `acquire` call with fencing tokens or an error, unless it already has an outcome."""
         if self._outcome is None:
             self._outcome = outcome
             self._has_outcome.set()
-
-    def _on_deadline(self) -> None:
-        if self._is_queued:  # If no peer has responded yet, let the transport raise its own error instead.
-            detail = f"timed out waiting for {self.spec}"
-            self.fail(ConflictError(409, {"type": "urn:quorate:problem:held", "status": 409, "detail": detail}))
-            self.session.run_in_background(self._withdraw)
-
-    async def _withdraw(self) -> None:
-        await withdraw(self.session, self.spec, self.owner, self.key)
 
     async def release(self) -> bool:
         """Release the lock, and return False if it had already been lost, for example because its lease expired.
@@ -224,9 +212,5 @@ async def acquire(sessions: SessionPool, spec: LockSpec, owner: str, wait_s: flo
             return acquisition
 
 
-def _may_be_queued(error: RequestRejectedError) -> bool:
-    """Return whether a lock request may be in the cluster's wait queue despite this error.
-
-    That is possible after a transient error, because an earlier try on another peer may have succeeded.
-    """
-    return error.status not in (400, 403, 404, 409, 413)
+def _conflict(kind: str, detail: str) -> ConflictError:
+    return ConflictError(409, {"type": f"urn:quorate:problem:{kind}", "status": 409, "detail": detail})

@@ -8,15 +8,19 @@ Invariants:
 """
 
 from itertools import islice
-from typing import Protocol
+from typing import TYPE_CHECKING
 
 from quorate.api import sessions as sessions_api
-from quorate.api.sessions import MAX_BATCH_SIZE, BatchAcquireRequest, BatchItemInfo, BatchItemRequest
+from quorate.api.sessions import MAX_BATCH_SIZE, BatchAcquireRequest, BatchItemInfo
 from quorate.client.protocol.failover import PEER_TIMEOUT_S
 from quorate.client.protocol.messages import ClientRequest, build_request
 from quorate.client.transport.backend import BackgroundTask
-from quorate.client.transport.http import LONG_POLL_S, HttpTransport
+from quorate.client.transport.http import LONG_POLL_S
 from quorate.errors import ConnectError
+
+if TYPE_CHECKING:
+    from quorate.client.sessions.acquisition import Acquisition
+    from quorate.client.sessions.session import KeepaliveSession
 
 POLL_TTL_FRACTION = 1 / 2
 """The duration of one long poll for a lock, as a fraction of the session TTL.
@@ -28,48 +32,19 @@ STATUS_HELD = 200
 STATUS_WAITING = 202
 
 
-class PendingAcquire(Protocol):
-    """A lock request that the cluster has not yet granted or rejected."""
-
-    key: str
-    poll_interval_s: float
-    """Maximum seconds between the polls that check whether this lock request is still waiting."""
-
-    @property
-    def has_ended(self) -> bool:
-        """Whether the caller has stopped waiting for the lock."""
-        ...
-
-    def build_request(self) -> BatchItemRequest:
-        """Build this lock request for sending in the next batch."""
-        ...
-
-    def on_result(self, result: BatchItemInfo) -> None: ...
-
-    def fail(self, error: Exception) -> None:
-        """Report to the waiting caller that the HTTP request that carried this lock request failed."""
-
-
-class BatcherSession(Protocol):
-    transport: HttpTransport
-    id: str
-    ttl_s: float
-    is_inherited: bool
-
-
 class AcquireBatcher:
     """Sends a session's lock requests in batches, and resends each until it is granted or fails. Not thread-safe."""
 
-    def __init__(self, session: BatcherSession) -> None:
+    def __init__(self, session: "KeepaliveSession") -> None:
         self._session = session
-        self._queued: dict[str, PendingAcquire] = {}
+        self._queued: dict[str, Acquisition] = {}
         """The lock requests to send in the next batch, by idempotency key."""
-        self._requests: dict[BackgroundTask, dict[str, PendingAcquire]] = {}
+        self._requests: dict[BackgroundTask, dict[str, Acquisition]] = {}
         """The HTTP requests in flight, each with the lock requests that it carries."""
         self._unanswered: BackgroundTask | None = None
         """The HTTP request to which the server has not yet begun to respond, if any."""
 
-    def add(self, waiter: PendingAcquire) -> None:
+    def add(self, waiter: "Acquisition") -> None:
         self._queued[waiter.key] = waiter
         self._flush()
 
@@ -112,7 +87,7 @@ class AcquireBatcher:
             self._unanswered = None
         self._flush()
 
-    def _collect_batch(self) -> dict[str, PendingAcquire]:
+    def _collect_batch(self) -> "dict[str, Acquisition]":
         """Build the next batch of lock requests, and merge smaller batches that are still waiting into it.
 
         Each waiting batch occupies one HTTP connection. Starting with the smallest, every batch that is no larger than
@@ -129,7 +104,7 @@ class AcquireBatcher:
                 waiters.clear()
         return {key: waiter for key, waiter in batch.items() if not waiter.has_ended}
 
-    def _build_request(self, waiters: dict[str, PendingAcquire]) -> ClientRequest:
+    def _build_request(self, waiters: "dict[str, Acquisition]") -> ClientRequest:
         peer_timeout_s = min(PEER_TIMEOUT_S, self._session.ttl_s * POLL_TTL_FRACTION)
         wait_s = min(LONG_POLL_S, peer_timeout_s, *[waiter.poll_interval_s for waiter in waiters.values()])
         body = BatchAcquireRequest([waiter.build_request() for waiter in waiters.values()], wait_s)
@@ -138,7 +113,7 @@ class AcquireBatcher:
         )
 
 
-def _deliver(waiters: dict[str, PendingAcquire], result: BatchItemInfo) -> None:
+def _deliver(waiters: "dict[str, Acquisition]", result: BatchItemInfo) -> None:
     waiter = waiters.get(result.key)
     if waiter is not None:
         if result.status != STATUS_WAITING:
@@ -146,8 +121,8 @@ def _deliver(waiters: dict[str, PendingAcquire], result: BatchItemInfo) -> None:
         waiter.on_result(result)
 
 
-def _fail(waiters: dict[str, PendingAcquire], error: Exception) -> None:
+def _fail(waiters: "dict[str, Acquisition]", error: Exception) -> None:
     failed = list(waiters.values())
     waiters.clear()
     for waiter in failed:
-        waiter.fail(error)
+        waiter.settle(error)

@@ -14,8 +14,8 @@ Invariants:
 import contextlib
 import math
 from collections import Counter
-from collections.abc import Callable, Coroutine, Iterable, Iterator
-from typing import Any, Protocol, Unpack, cast
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
+from typing import Any, Unpack, cast
 
 from quorate.api import locks as locks_api
 from quorate.api import sessions as sessions_api
@@ -43,22 +43,21 @@ FIRST_RESPONSE_S = 1.0
 """The longest wait for the first response, which shows whether different namespaces can share a session."""
 
 
-class SessionResource(Protocol):
-    """Something that depends on a session, such as a held lock or a pending request for one."""
+class SessionResource:
+    """Something that keeps a session in use, such as a wait at a barrier. Locks and lock requests extend it."""
 
-    key: str
-
-    @property
-    def is_held(self) -> bool: ...
-
-    @property
-    def slots(self) -> Iterable[Slot]: ...
+    def __init__(self, session: "KeepaliveSession") -> None:
+        self.key = session.transport.backend.random_token(16)
+        self.session = session
+        self.slots: Sequence[Slot] = ()
+        self.fences: dict[str, int] = {}
+        """Fencing tokens by lock name. Empty unless locks are held."""
 
     def end(self) -> None:
-        """Mark this lock or request as lost, because the session ended or an operator forced its release."""
+        """Mark a lock or request as lost, because the session ended or an operator forced its release."""
 
     def revoke(self) -> None:
-        """Mark this lock as lost, although the cluster waits for its release."""
+        """Mark a lock as lost, although the cluster waits for its release."""
 
 
 class KeepaliveSession:
@@ -137,7 +136,7 @@ class KeepaliveSession:
     def detach(self, resource: SessionResource) -> None:
         if self._resources.pop(resource.key, None) is None:
             return
-        for slots in (self._requested, self._held) if resource.is_held else (self._requested,):
+        for slots in (self._requested, self._held) if resource.fences else (self._requested,):
             for slot in resource.slots:
                 slots[slot] -= 1
                 if not slots[slot]:
@@ -276,7 +275,7 @@ class KeepaliveSession:
         released.
         """
         before = dict(self._resources)
-        held = [resource for resource in before.values() if resource.is_held]
+        held = [resource for resource in before.values() if resource.fences]
         info = await self.transport.call(sessions_api.GET, self.id)
         known = {key for entry in info.acquisitions for key in entry.keys}
         if info.acquisition_count == len(info.acquisitions):

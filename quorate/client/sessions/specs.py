@@ -60,17 +60,7 @@ class BarrierSpec(NamedTuple):
     options: Mapping[str, Any] = {}
 
 
-class LimiterSpec(NamedTuple):
-    """A limit of `rate` permits every `per` seconds, of which `burst` are available at once."""
-
-    name: str
-    rate: int
-    per: float
-    burst: int
-    namespace: str
-
-
-def _sort_names(names: Sequence[str]) -> tuple[str, ...]:
+def sort_names(names: Sequence[str]) -> tuple[str, ...]:
     """Sort lock names, because a global acquisition order prevents deadlocks."""
     if not names or not all(names):
         raise ValueError(f"name: got {names!r}, expected one or more non-empty names")
@@ -110,28 +100,14 @@ def task_owner() -> str:
     return _tasks[task]
 
 
-def party_name(owner: str, process_id: int, suffix: str) -> str:
-    """Return the default name of a barrier party.
-
-    The random `suffix` distinguishes hosts, and the process ID distinguishes forked children that share a suffix.
-    """
-    return f"{owner} {process_id}-{suffix}"
-
-
 def _make_owner(name: str) -> str:
     printable = "".join(letter if letter.isprintable() else "?" for letter in name[:MAX_OWNER_LENGTH])
     return f"{printable} #{next(_numbers)}"
 
 
 def lock_spec(names: Sequence[str], namespace: str, ttl: float, shared: bool, priority: int, delay: float) -> LockSpec:
-    return LockSpec(
-        "lock", _sort_names(names), namespace, ttl, {"shared": shared, "priority": priority, "delay": delay}
-    )
-
-
-def semaphore_spec(name: str, limit: int, permits: int, namespace: str, ttl: float, priority: int) -> LockSpec:
-    options = {"limit": limit, "permits": permits, "priority": priority}
-    return LockSpec("semaphore", _sort_names([name]), namespace, ttl, options)
+    options = {"shared": shared, "priority": priority, "delay": delay}
+    return LockSpec("lock", sort_names(names), namespace, ttl, options)
 
 
 def election_spec(
@@ -143,12 +119,8 @@ def election_spec(
     """
     if region in prefer:
         priority = min(MAX_PRIORITY, priority + len(prefer) - prefer.index(region))
-    return LockSpec("election", _sort_names([name]), namespace, ttl, {"value": value, "priority": priority})
+    return LockSpec("election", sort_names([name]), namespace, ttl, {"value": value, "priority": priority})
 
 
 def membership_spec(name: str, value: Any, namespace: str, ttl: float) -> LockSpec:
-    return LockSpec("membership", _sort_names([name]), namespace, ttl, {"value": value})
-
-
-def ring_spec(name: str, priority: int, hold: float, namespace: str, ttl: float) -> LockSpec:
-    return LockSpec("ring", _sort_names([name]), namespace, ttl, {"priority": priority, "hold": hold})
+    return LockSpec("membership", sort_names([name]), namespace, ttl, {"value": value})

@@ -34,7 +34,7 @@ MAX_CONNECTIONS = 256
 The limit applies to each shard separately, so that the requests for an unreachable shard cannot delay the others.
 """
 IDLE_CONNECTION_S = 30.0
-"""Seconds for which an idle connection is kept open.
+"""Seconds after which an idle connection is no longer reused.
 
 This is shorter than the server's idle timeout, so that no request is sent on a connection that the server is closing.
 """

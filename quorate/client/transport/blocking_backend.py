@@ -202,7 +202,8 @@ class BlockingBackend(Backend):
     async def open(self, endpoint: str, request: ClientRequest) -> ResponseStream:
         async with contextlib.nullcontext() if request.wait_s else self._request_slots[request.shard]:
             self._expire_pools()
-            if len(self._exchanges) >= MAX_CONNECTIONS or self._is_reentered():  # A full pool would log warnings.
+            # A pool warns about connections beyond its size, and its lock is not reentrant.
+            if len(self._exchanges) >= MAX_CONNECTIONS or self._is_reentered():
                 pool = self._create_pool(endpoint, self._tls, 1)
             else:
                 pool = self._pools.get(endpoint) or self._create_pool(endpoint, self._tls, MAX_CONNECTIONS)

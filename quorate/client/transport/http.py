@@ -4,9 +4,10 @@ Each request is tried on one peer after another, as `Failover` directs, so a dea
 request but does not lose it.
 """
 
+import warnings
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
 from contextlib import closing
-from typing import TypeVar, Unpack
+from typing import Protocol, TypeVar, Unpack
 
 import msgspec
 
@@ -23,11 +24,19 @@ from quorate.client.protocol.settings import ConnectionSettings
 from quorate.client.protocol.sse import START_OF_LOG, Event, EventReader
 from quorate.client.transport.backend import Backend, ResponseStream, UnreachableError
 from quorate.client.transport.routing import ShardRouter
-from quorate.client.transport.streams import AsyncStream, PageT, Paginator
-from quorate.errors import ConnectError
+from quorate.client.transport.streams import AsyncStream
+from quorate.errors import ConnectError, IncompleteListWarning
 from quorate.tls_errors import explain_rejected_client
 
+
+class HasCursor(Protocol):
+    """A page of a list response."""
+
+    cursor: str | None
+
+
 T = TypeVar("T")
+PageT = TypeVar("PageT", bound=HasCursor)
 
 MAX_RESPONSE_BYTES = 512 * 1024 * 1024
 """Upper bound on a response body, far above the size of 10,000 tasks with their results."""
@@ -66,17 +75,9 @@ class HttpTransport:
         self.timeout_s = timeout_s
         self._connect_s = connect_s
 
-    @property
-    def endpoints(self) -> tuple[str, ...]:
-        return self.router.pool.endpoints
-
     async def close(self) -> None:
         await self.router.close()
         await self.backend.close()
-        self.router.reset()
-
-    def after_fork(self) -> None:
-        self.backend.after_fork()
         self.router.reset()
 
     async def call(self, endpoint: Endpoint[T], parameter: str | int = "", **options: Unpack[RequestOptions]) -> T:
@@ -87,20 +88,25 @@ class HttpTransport:
     def paginate(
         self, endpoint: Endpoint[PageT], items: Callable[[PageT], Sequence[T]], query: Query, parameter: str = ""
     ) -> AsyncStream[T]:
-        """Iterate over the `items` of every page of a list endpoint."""
-        shard = ""
+        """Iterate over the `items` of every page of a list endpoint. No connection is held between pages."""
 
-        async def fetch(cursor: str | None) -> PageT:
-            nonlocal shard
-            response = await self.send(
-                build_request(endpoint, parameter, query={**query, "cursor": cursor}, shard=shard)
-            )
-            page = endpoint.decode(response.body)
-            if not isinstance(getattr(page, "unreachable_shards", None), dict):  # The cursor is valid in one shard.
-                shard = response.headers.get(SHARD_HEADER, "")
-            return page
+        async def pages() -> AsyncGenerator[Sequence[T], None]:
+            shard, cursor, reported = "", None, set[str]()
+            while True:
+                request = build_request(endpoint, parameter, query={**query, "cursor": cursor}, shard=shard)
+                response = await self.send(request)
+                page = endpoint.decode(response.body)
+                unreachable = getattr(page, "unreachable_shards", None)
+                if not isinstance(unreachable, dict):  # The cursor is valid in one shard.
+                    shard = response.headers.get(SHARD_HEADER, "")
+                elif unreachable.keys() - reported:
+                    reported.update(unreachable)
+                    warnings.warn(IncompleteListWarning(unreachable), stacklevel=1)
+                yield items(page)
+                if not (cursor := page.cursor):
+                    return
 
-        return AsyncStream(Paginator(fetch, items))
+        return AsyncStream(pages())
 
     async def stream_lines(self, request: ClientRequest) -> AsyncGenerator[list[bytes], None]:
         """Yield the lines of a streaming response. Raise `OSError` if the connection breaks."""

@@ -1,21 +1,10 @@
 """Iterators over paginated lists and event streams."""
 
-import warnings
 from collections import deque
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
-from typing import Generic, Protocol, TypeVar
-
-from quorate.errors import IncompleteListWarning
-
-
-class HasCursor(Protocol):
-    """A page of a list response."""
-
-    cursor: str | None
-
+from collections.abc import AsyncGenerator, AsyncIterator, Sequence
+from typing import TypeVar
 
 T = TypeVar("T")
-PageT = TypeVar("PageT", bound=HasCursor)
 
 
 class AsyncStream(AsyncIterator[T]):
@@ -25,7 +14,7 @@ class AsyncStream(AsyncIterator[T]):
         batches: The underlying batches. The blocking client reads these, which is cheaper than one call per item.
     """
 
-    def __init__(self, batches: AsyncIterator[Sequence[T]]) -> None:
+    def __init__(self, batches: AsyncGenerator[Sequence[T], None]) -> None:
         self.batches = batches
         self._buffer: deque[T] = deque()
 
@@ -36,30 +25,7 @@ class AsyncStream(AsyncIterator[T]):
 
     async def aclose(self) -> None:
         """Close the stream's connection, if it has one."""
-        if isinstance(self.batches, AsyncGenerator):
-            await self.batches.aclose()
-
-
-class Paginator(AsyncIterator[Sequence[T]], Generic[PageT, T]):
-    """Follows the cursor of a list endpoint. It holds no connection between pages and needs no cleanup."""
-
-    def __init__(self, fetch: Callable[[str | None], Awaitable[PageT]], items: Callable[[PageT], Sequence[T]]) -> None:
-        self._fetch = fetch
-        self._items = items
-        self._cursor: str | None = None
-        self._is_exhausted = False
-        self._reported_shards: set[str] = set()
-
-    async def __anext__(self) -> Sequence[T]:
-        if self._is_exhausted:
-            raise StopAsyncIteration
-        page = await self._fetch(self._cursor)
-        shards = getattr(page, "unreachable_shards", None) or {}
-        if shards.keys() - self._reported_shards:
-            self._reported_shards.update(shards)
-            warnings.warn(IncompleteListWarning(shards), stacklevel=1)
-        self._cursor, self._is_exhausted = page.cursor, not page.cursor
-        return self._items(page)
+        await self.batches.aclose()
 
 
 async def collect(stream: AsyncStream[T], limit: int | None = None) -> list[T]:

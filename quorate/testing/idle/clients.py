@@ -135,6 +135,6 @@ def _is_unchanged(session: KeepaliveSession, peer: Peer) -> bool:
 def _postpone_last_polls(resources: Collection[object], seconds: float) -> None:
     """Update the waiters of token rings, which assume that their turn began at their last unsuccessful poll."""
     for resource in resources:
-        if isinstance(resource, Acquisition) and not resource.is_held:
+        if isinstance(resource, Acquisition) and not resource.fences:
             resource._sent_at += seconds
             resource._not_held_at += seconds

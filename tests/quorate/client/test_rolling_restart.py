@@ -1,9 +1,12 @@
 """Tests for rolling restarts."""
 
-from typing import Any
+from contextlib import nullcontext
+from types import SimpleNamespace
+from typing import Any, cast
 
 import pytest
 
+from quorate import Client
 from quorate.api.cluster import ClusterInfo
 from quorate.client.rolling_restart import RestartTimeouts, RollingRestartError, rolling_restart
 from tests.quorate.responses import cluster_info, member_info
@@ -22,8 +25,15 @@ class FakeRestartCluster:
         self.done: list[str] = []
         self._broken = broken
         self._stuck = stuck
+        self.operations = self
 
-    def view(self) -> ClusterInfo:
+    def roll(self, *peers: str) -> list[tuple[str, str]]:
+        return list(rolling_restart(cast(Client, self), self.connect, peers, self.restart, SHORT))
+
+    def connect(self, http: str) -> Any:
+        return nullcontext(SimpleNamespace(cluster=lambda: self.view_of(http)))
+
+    def cluster(self) -> ClusterInfo:
         return cluster_info(
             peers=[member_info(peer, **fields) for peer, fields in self.members.items()], leader=self.leader
         )
@@ -34,13 +44,13 @@ class FakeRestartCluster:
         ready = peer != self._broken or self.members[peer]["incarnation"] == 1
         return cluster_info(peer=peer, ready=ready, role=role, commit_index=5_000, applied_index=4_990)
 
-    def drain(self, peer: str, timeout_s: float) -> None:
+    def drain(self, peer: str, timeout_s: float, reason: str) -> None:
         assert timeout_s == SHORT.drain_s
         self.done.append(f"drain {peer}")
         if peer == self.leader:
             self.leader = "a"
 
-    def resume(self, peer: str) -> None:
+    def resume(self, kind: str, peer: str) -> None:
         self.done.append(f"resume {peer}")
 
     def restart(self, peer: str, http: str) -> None:
@@ -52,7 +62,7 @@ class FakeRestartCluster:
 
 def test_peers_restart_one_at_a_time_with_leader_last() -> None:
     site = FakeRestartCluster()
-    steps = list(rolling_restart(site, [], site.restart, SHORT))
+    steps = site.roll()
     assert site.done == [f"{action} {peer}" for peer in "acb" for action in ("drain", "restart", "resume")]
     assert steps == [(peer, step) for peer in "acb" for step in ("drained", "restarting", "back")]
 
@@ -63,7 +73,7 @@ def test_peers_restart_one_at_a_time_with_leader_last() -> None:
 )
 def test_failed_restart_aborts_and_leaves_peer_drained(site: FakeRestartCluster, message: str) -> None:
     with pytest.raises(RollingRestartError, match=message) as raised:
-        list(rolling_restart(site, [], site.restart, SHORT))
+        site.roll()
     assert raised.value.drained == "a"
     assert site.done == ["drain a", "restart a"]
 
@@ -72,7 +82,7 @@ def test_restart_does_not_begin_while_a_peer_is_offline() -> None:
     site = FakeRestartCluster()
     site.members["c"]["session"] = False
     with pytest.raises(RollingRestartError, match="c is offline") as raised:
-        list(rolling_restart(site, ["a"], site.restart, SHORT))
+        site.roll("a")
     assert (raised.value.drained, site.done) == ("", [])
 
 
@@ -80,23 +90,23 @@ def test_restart_does_not_begin_if_another_peer_answers_for_a_member() -> None:
     site = FakeRestartCluster()
     site.members["c"]["http"] = site.members["b"]["http"]
     with pytest.raises(RollingRestartError, match="c cannot be checked"):
-        list(rolling_restart(site, ["a"], site.restart, SHORT))
+        site.roll("a")
     assert site.done == []
 
 
 def test_only_named_peers_restart_and_unknown_names_are_rejected() -> None:
     site = FakeRestartCluster()
-    list(rolling_restart(site, ["c"], site.restart, SHORT))
+    site.roll("c")
     assert site.done == ["drain c", "restart c", "resume c"]
     with pytest.raises(RollingRestartError, match="unknown peer 'z'; the members are a, b, c"):
-        list(rolling_restart(site, ["z"], site.restart, SHORT))
+        site.roll("z")
 
 
 def test_only_voter_is_not_drained() -> None:
     site = FakeRestartCluster()
     site.members["a"]["role"] = site.members["c"]["role"] = "nonvoter"
     with pytest.raises(RollingRestartError, match="b is the only voter") as raised:
-        list(rolling_restart(site, [], site.restart, SHORT))
+        site.roll()
     assert (raised.value.drained, site.done) == ("", [])
-    list(rolling_restart(site, ["a"], site.restart, SHORT))
+    site.roll("a")
     assert site.done == ["drain a", "restart a", "resume a"]

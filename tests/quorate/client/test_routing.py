@@ -211,7 +211,7 @@ async def test_addresses_in_the_map_follow_the_rules_of_discovery(
 async def test_address_with_the_wrong_peer_or_shard_is_not_used(network: Network, connect: Connect) -> None:
     network.aliases = {"d": "g", "e": "f"}
     core = await connect("ab")
-    assert {url("d"), url("e"), url("f")} & set(core.transport.endpoints) == {url("f")}
+    assert {url("d"), url("e"), url("f")} & set(core.transport.router.pool.endpoints) == {url("f")}
     await core.transport.send(get_key("north"))
     assert network.contacted() == "f"
 

@@ -10,14 +10,16 @@ import pytest
 from quorate.api.sessions import BatchItemInfo, BatchItemRequest
 from quorate.client.protocol.messages import ClientRequest
 from quorate.client.protocol.settings import resolve_settings
+from quorate.client.sessions.acquisition import Acquisition
 from quorate.client.sessions.batcher import AcquireBatcher
+from quorate.client.sessions.session import KeepaliveSession
 from quorate.client.transport.asyncio_backend import AsyncioBackend
 from quorate.errors import ConnectError
 
 OnLines = Callable[[list[bytes]], None]
 
 
-class FakeSession:
+class FakeSession(KeepaliveSession):
     """A session and transport whose responses the test controls."""
 
     id = "s"
@@ -53,7 +55,7 @@ class FakeSession:
         await run_pending_callbacks()
 
 
-class FakeWaiter:
+class FakeWaiter(Acquisition):
     poll_interval_s = float("inf")
 
     def __init__(self, key: str) -> None:
@@ -67,8 +69,8 @@ class FakeWaiter:
     def on_result(self, result: BatchItemInfo) -> None:
         self.results.append(result.status)
 
-    def fail(self, error: Exception) -> None:
-        self.results.append(str(error))
+    def settle(self, outcome: dict[str, int] | Exception) -> None:
+        self.results.append(str(outcome))
 
 
 async def run_pending_callbacks() -> None:

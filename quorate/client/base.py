@@ -1,0 +1,114 @@
+"""The parts that are the same in the blocking and the async clients and handles."""
+
+import weakref
+from abc import ABC, abstractmethod
+from collections.abc import Iterable, Sequence
+from typing import Any, Self, TypeVar
+
+from quorate.client.core import ClientCore, PreparedTasks
+from quorate.client.protocol.settings import resolve_settings
+from quorate.client.read_ahead import ResultSlot
+from quorate.conversion.converter import Converter
+from quorate.conversion.durations import Duration, to_seconds
+from quorate.conversion.references import HasOutput
+from quorate.conversion.requests import find_converter
+from quorate.scheduling.model.hooks import Hook
+
+R = TypeVar("R")
+
+TIMEOUT_S = 30.0
+CONNECT_TIMEOUT_S = 10.0
+MIN_DIRECT_WAIT_S = 1.0
+"""Shorter waits use a poll that continues in the background, so that a caller who repeats them eventually succeeds."""
+
+
+class ClientBase(ABC):
+    """The constructor and the properties of `Client` and `AsyncClient`."""
+
+    _core: ClientCore
+
+    def __init__(  # noqa: PLR0913 - one keyword argument for each setting
+        self,
+        endpoints: str | Sequence[str] | None = None,
+        *,
+        token: str | None = None,
+        ca: str | None = None,
+        cert: str | None = None,
+        key: str | None = None,
+        insecure_discovery: bool | None = None,
+        shard: str | None = None,
+        timeout: Duration = TIMEOUT_S,
+        connect_timeout: Duration = CONNECT_TIMEOUT_S,
+        middleware: Iterable[Hook] = (),
+    ) -> None:
+        self._settings = resolve_settings(
+            endpoints, token=token, ca=ca, cert=cert, key=key, insecure_discovery=insecure_discovery, shard=shard
+        )
+        hooks = tuple(middleware)
+        for hook in hooks:
+            if getattr(hook, "kind", None) != "submit_middleware":
+                raise TypeError(
+                    f"middleware: got {hook!r}, expected a function decorated with @quorate.submit_middleware"
+                )
+        self._start(to_seconds(timeout), to_seconds(connect_timeout))
+        self._core.middleware = hooks
+
+    @abstractmethod
+    def _start(self, timeout_s: float, connect_s: float) -> None:
+        """Create `_core` and initialize the other base classes."""
+
+    @property
+    def endpoints(self) -> tuple[str, ...]:
+        """The URLs of the configured peers, followed by those of the discovered ones."""
+        return self._core.transport.router.pool.endpoints
+
+    @property
+    def island(self) -> tuple[str, ...]:
+        """The IDs of the peers that are cut off from the majority, according to the latest response.
+
+        If the responding peer had no quorum, this lists the peers on its side of the network partition. Otherwise it is
+        empty.
+        """
+        return self._core.transport.island
+
+    def __repr__(self) -> str:
+        return f"<client of {', '.join(self.endpoints)}>"
+
+
+class HandleBase(HasOutput[R]):
+    """The state of `Handle` and `AsyncHandle` that does not depend on how they wait."""
+
+    __slots__ = ("__weakref__", "_batch", "_converter", "_pid", "_slot", "key")
+
+    def __init__(self, task: str, key: str, converter: Converter | None) -> None:
+        self.id = task
+        self.key = key
+        self._converter = converter
+        self._pid = 0
+        """The process that polls for the result."""
+        self._batch: Sequence[weakref.ref[Any]] = ()
+        self._slot: ResultSlot | None = None
+
+    @classmethod
+    def _for_batch(cls: Any, client: object, tasks: Iterable[str], prepared: PreparedTasks) -> list[Any]:
+        """Create the handles for a batch of submitted tasks.
+
+        Waiting on one handle polls for all of them in one request, because a caller usually needs all the results.
+        """
+        pairs = zip(tasks, prepared.tasks, strict=True)
+        handles = [cls(client, task, request["key"], find_converter(request)) for task, request in pairs]
+        batch = [weakref.ref(handle) for handle in handles] if len(handles) > 1 else ()
+        for handle in handles:
+            handle._batch, handle._slot = batch, prepared.slot
+        return handles
+
+    def _take_batch(self) -> list[Self]:
+        """Return this handle and, on the first call, the others of its batch that still exist."""
+        batch, self._batch = self._batch, ()
+        return [self, *(other for reference in batch if (other := reference()) is not None)]
+
+    def _can_wait_directly(self, timeout_s: float | None) -> bool:
+        return not self._batch and (timeout_s is None or timeout_s >= MIN_DIRECT_WAIT_S)
+
+    def __repr__(self) -> str:
+        return f"<handle of task {self.id}>"
