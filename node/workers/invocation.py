@@ -204,8 +204,11 @@ def _outcome_from_exception(exception: BaseException, context: Context) -> Attem
     instruction = _find_instruction(exception)
     if isinstance(instruction, Snooze):
         return Snoozed(round(instruction.seconds * 1000), sanitize(str(instruction.reason), SNOOZE_REASON_MAX))
+    trace = skip_own_frames(exception.__traceback__, __file__)
+    if trace is not None and trace.tb_frame.f_globals is call_interruptibly.__globals__:
+        trace = trace.tb_next or trace
     # An assignment would raise if the exception is a frozen dataclass.
-    BaseException.with_traceback(exception, skip_own_frames(exception.__traceback__, __file__))
+    BaseException.with_traceback(exception, trace)
     error = to_task_error(exception if instruction is None else instruction, exception)
     log_failure(context, error, exception)
     if isinstance(instruction, RetryAfter):
