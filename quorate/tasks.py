@@ -172,14 +172,15 @@ class TaskFunction(ConfiguredTask[P, R_co], HandlerDefinition):
         """Get a handle for an existing task of this handler from the default client, without contacting the cluster.
 
         Args:
-            task: Task ID. As with `Client.task`, nothing checks that the task belongs to this handler.
+            task: Task ID. If it names a task of another handler, reading, awaiting or cancelling that task raises
+                `NotFoundError`.
 
         Returns:
             A handle for reading, awaiting or cancelling the task.
         """
         from quorate.client import default
 
-        return default.find_blocking_client()[0].task(task, self)
+        return default.CheckedHandle(default.find_blocking_client()[0]._runner, task, "", self.handler.converter)
 
     @overload
     def ahandle(self: "TaskFunction[P, Coroutine[Any, Any, R]]", task: str) -> "AsyncHandle[R]": ...
@@ -189,7 +190,8 @@ class TaskFunction(ConfiguredTask[P, R_co], HandlerDefinition):
         """Like `handle`, but for async code, as in `await f.ahandle(task).cancel()`."""
         from quorate.client import default
 
-        return default.ThreadedHandle(default.find_client()[0].task(task, self))
+        runner = default.find_client()[0]._runner
+        return default.ThreadedHandle(default.CheckedHandle(runner, task, "", self.handler.converter))
 
     def __repr__(self) -> str:
         return f"<task {self.name} of {self.handler.source_location}>"

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
 
-from fastapi import FastAPI, HTTPException
+from fastapi import FastAPI, Request, Response
 
 import quorate
 
@@ -33,22 +33,15 @@ async def start_count(text: str, delay: float = 0) -> dict[str, str]:
 
 @app.get("/counts/{task_id}")
 async def get_count(task_id: str) -> dict[str, Any]:
-    task = await find_count(task_id)
+    task = await count_words.ahandle(task_id).info()
     return {"state": task.state, "words": task.result}
 
 
 @app.delete("/counts/{task_id}")
 async def cancel_count(task_id: str) -> dict[str, bool]:
-    task = await find_count(task_id)
-    return {"cancelled": await count_words.ahandle(task.id).cancel()}
+    return {"cancelled": await count_words.ahandle(task_id).cancel()}
 
 
-async def find_count(task_id: str) -> quorate.TaskInfo:
-    """Read a task. The ID comes from a visitor, so it may name any task, or none."""
-    try:
-        task = await count_words.ahandle(task_id).info()
-    except quorate.NotFoundError:
-        raise HTTPException(404) from None
-    if task.handler != count_words.name:
-        raise HTTPException(404)
-    return task
+@app.exception_handler(quorate.NotFoundError)
+async def report_unknown_task(_request: Request, _error: quorate.NotFoundError) -> Response:
+    return Response(status_code=404)

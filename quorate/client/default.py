@@ -28,7 +28,9 @@ from quorate.client.protocol.filters import Consistency
 from quorate.client.runner import BlockingRunner
 from quorate.client.sync import Client
 from quorate.client.transactions import DeferredHandle, find_transactions
+from quorate.conversion.converter import Converter
 from quorate.conversion.durations import Duration
+from quorate.errors import NotFoundError
 from quorate.scheduling.model.hooks import Hook
 
 T = TypeVar("T")
@@ -181,6 +183,29 @@ def _follow(source: Future[T]) -> "asyncio.Future[T]":
     return future
 
 
+class CheckedHandle(Handle[T]):
+    """The handle that `f.handle` returns. Its ID may come from a visitor, so it ignores the tasks of other handlers."""
+
+    __slots__ = ()
+
+    def info(self, consistency: Consistency = "linearizable") -> TaskInfo:
+        return _check_handler(super().info(consistency), self._converter)
+
+    def cancel(self, reason: str = "") -> bool:
+        self.info()
+        return super().cancel(reason)
+
+    def _wait(self, timeout: float | None) -> TaskInfo:
+        return _check_handler(super()._wait(timeout), self._converter)
+
+
+def _check_handler(info: TaskInfo, converter: Converter | None) -> TaskInfo:
+    if converter is not None and info.handler != converter.name:
+        detail = f"task {info.id!r} is not a task of the handler {converter.name!r}; use `client.task` for any task"
+        raise NotFoundError(404, {"type": "urn:quorate:problem:not_found", "field": "id", "detail": detail})
+    return info
+
+
 class ThreadedHandle(AsyncHandle[T]):
     """The async form of a blocking handle. It works on any event loop."""
 
@@ -200,7 +225,9 @@ class ThreadedHandle(AsyncHandle[T]):
         return await _call_in_thread(self._handle._runner, lambda: self._handle.cancel(reason))
 
     async def _wait(self, timeout: float | None) -> TaskInfo:  # noqa: ASYNC109
-        return self._handle._wait(timeout) if self._handle._runner.is_simulated else await super()._wait(timeout)
+        if self._handle._runner.is_simulated:
+            return self._handle._wait(timeout)
+        return _check_handler(await super()._wait(timeout), self._converter)
 
     async def _wait_directly(self) -> None:
         """Do nothing, because a poll of its own would need a thread."""

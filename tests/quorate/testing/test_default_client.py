@@ -1,5 +1,6 @@
 """Tests for `f.submit` with the `cluster` fixture."""
 
+import re
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -65,3 +66,27 @@ def test_submit_follows_a_django_transaction(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "pytest", str(checks), f"--basetemp={tmp_path}/checks"]
     ran = subprocess.run(command, capture_output=True, text=True, check=False)
     assert ran.returncode == 0, ran.stdout + ran.stderr
+
+
+async def test_handle_rejects_the_task_of_another_handler(cluster: Cluster) -> None:
+    cluster.register(double, misuse)
+    waiting, finished = double.options(held=True).submit(1), double.submit(1)
+    assert finished.result() == 2
+    for use in (misuse.handle(waiting.id).cancel, misuse.handle(waiting.id).info, misuse.handle(finished.id).result):
+        with pytest.raises(quorate.NotFoundError, match=r"d\.misuse"):
+            use()
+    for call in (misuse.ahandle(waiting.id).cancel, misuse.ahandle(finished.id).result):
+        with pytest.raises(quorate.NotFoundError, match=r"d\.misuse"):
+            await call()
+    assert waiting.state == "held"
+
+
+def test_remote_traceback_starts_at_the_handler(cluster: Cluster) -> None:
+    @quorate.task("d.divide")
+    def divide() -> float:
+        return 1 / 0
+
+    cluster.register(divide)
+    error = divide.submit().exception()
+    assert error is not None
+    assert re.findall(r'File ".*", line \d+, in (\w+)', "".join(error.__notes__)) == ["divide"]
