@@ -74,7 +74,7 @@ def explain_task(store: Store, router: ArgumentRouter, task: Task) -> TaskExplan
         sum(slots),
         peers,
         pauses.blocking_pauses(store, task),
-        (store.running_in(task.namespace), namespace.running) if namespace is not None and namespace.running else None,
+        (store.attempts_in(task.namespace), namespace.running) if namespace is not None and namespace.running else None,
         None if throttle is None else store.throttles.records.get(throttle),
         breaker if breaker is not None and breaker.state != "closed" else None,
     )

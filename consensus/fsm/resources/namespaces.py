@@ -116,4 +116,4 @@ def blocking_reason(store: Store, task: Task, _session: PeerSession | None) -> s
     namespace = store.namespaces.records.get(task.namespace)
     if namespace is None or not namespace.running:
         return ""
-    return "quota" if store.running_in(task.namespace) >= namespace.running else ""
+    return "quota" if store.attempts_in(task.namespace) >= namespace.running else ""

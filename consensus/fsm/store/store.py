@@ -164,9 +164,12 @@ class Store(Tables):
         return 0 if counts is None else counts.ready
 
     def running_in(self, namespace: str) -> int:
-        """Return the number of running and stopping attempts."""
         counts = self.namespace_counts.get(namespace)
-        return (0 if counts is None else counts.running) + self.stopping_in.get(namespace, 0)
+        return 0 if counts is None else counts.running
+
+    def attempts_in(self, namespace: str) -> int:
+        """Return the number of running and stopping attempts, which count against the namespace's quota."""
+        return self.running_in(namespace) + self.stopping_in.get(namespace, 0)
 
     @property
     def wall_ms(self) -> int:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from quorate.consensus.protocol.commands import Claim, Finish, ReportStop, SetError
+from quorate.consensus.protocol.commands import Claim, Finish, ReportStop, SetError, SetNamespace
 from quorate.scheduling.model.options import TaskOptions, Throttle
 from quorate.scheduling.model.task import Retry, TaskError
 from tests.consensus.fsm.harness import LogHarness, check_invariants, id_of, new
@@ -58,3 +58,13 @@ def test_stack_replaces_the_record_of_a_cancelled_task() -> None:
     assert record is not None
     assert (record.state, record.error) == ("cancelled", TaskError("Cancelled", "enough", traceback="stack"))
     check_invariants(log.machine)
+
+
+def test_stopping_attempt_uses_the_quota_but_is_not_counted_as_a_running_task() -> None:
+    log = two_peers()
+    log.done(SetNamespace("default", running=1))
+    log.submit(new(1), new(2))
+    log.claim(1)
+    log.cancel(1)
+    assert (log.machine.live_in("default"), log.machine.running_in("default")) == (1, 0)
+    assert not can_claim(log, 2)
