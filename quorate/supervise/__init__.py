@@ -6,7 +6,7 @@ This package does not contact the cluster. The caller supplies the lock or leade
 from quorate.supervise.lease import HeldLease, StopPolicy
 from quorate.supervise.outcomes import CommandExited, CommandNotStarted, CommandOutcome, CommandStopped
 from quorate.supervise.settings import StandbySettings, StandbySettingsError, read_settings
-from quorate.supervise.signals import Interrupted
+from quorate.supervise.signals import TerminationRequested
 from quorate.supervise.standby import Campaign, run_once, run_standby
 
 __all__ = [
@@ -16,10 +16,10 @@ __all__ = [
     "CommandOutcome",
     "CommandStopped",
     "HeldLease",
-    "Interrupted",
     "StandbySettings",
     "StandbySettingsError",
     "StopPolicy",
+    "TerminationRequested",
     "read_settings",
     "run_once",
     "run_standby",

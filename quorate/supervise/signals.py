@@ -12,7 +12,7 @@ TERMINATION_SIGNALS = frozenset(each for each in signal.Signals if each.name[3:]
 FORWARDED = TERMINATION_SIGNALS | {each for each in signal.Signals if each.name[3:] in ("USR1", "USR2", "WINCH")}
 
 
-class Interrupted(BaseException):
+class TerminationRequested(BaseException):
     """A termination signal arrived while waiting for the lease. Like `KeyboardInterrupt`, it is not an `Exception`."""
 
     def __init__(self, number: int) -> None:
@@ -57,4 +57,4 @@ class SignalForwarder:
         if self._target:
             self._target(number)
         elif number in TERMINATION_SIGNALS:
-            raise Interrupted(number)
+            raise TerminationRequested(number)

@@ -29,7 +29,7 @@ def _require_linux() -> None:
 def run_once(
     campaign: Campaign, command: Sequence[str], policy: StopPolicy, env: Mapping[str, str], report: ReportCallback
 ) -> CommandOutcome:
-    """Acquire the lease and run the command once. A termination signal during the wait raises `Interrupted`."""
+    """Acquire the lease and run the command once. A signal that ends the wait raises `TerminationRequested`."""
     _require_linux()
     with SignalForwarder() as signals:
         return run(command, campaign(), policy, signals, env, report)
@@ -41,7 +41,7 @@ def run_standby(
     """Run a service, restarting it each time the lease is lost and regained.
 
     Returns when the command exits, cannot be started, or is terminated by a signal. A termination signal during the
-    wait raises `Interrupted`.
+    wait raises `TerminationRequested`.
     """
     _require_linux()
     with SignalForwarder() as signals:

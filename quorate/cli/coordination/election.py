@@ -12,7 +12,7 @@ from quorate.cli.common.options import NAMESPACE
 from quorate.cli.coordination.holders import holder_commands
 from quorate.cli.coordination.supervision import COMMAND, GRACE, TTL, SupervisedGrant, report_exit, stop_policy, warn
 from quorate.supervise import (
-    Interrupted,
+    TerminationRequested,
     run_standby,
 )
 
@@ -59,5 +59,5 @@ def run(
             return report_exit(
                 run_standby(lambda: SupervisedGrant(campaign()), command, policy, {"QUORATE_ELECTION": name}, warn)
             )
-    except Interrupted as interrupted:
-        return interrupted.exit_code
+    except TerminationRequested as termination:
+        return termination.exit_code

@@ -9,7 +9,7 @@ from quorate.cli.common.help import examples
 from quorate.cli.common.options import NAMESPACE
 from quorate.cli.coordination.supervision import COMMAND, GRACE, TTL, SupervisedGrant, report_exit, stop_policy, warn
 from quorate.supervise import (
-    Interrupted,
+    TerminationRequested,
     run_once,
 )
 
@@ -50,5 +50,5 @@ def lock(
             return report_exit(
                 run_once(lambda: SupervisedGrant(primitive.acquire()), command, policy, {"QUORATE_LOCK": name}, warn)
             )
-    except Interrupted as interrupted:
-        return interrupted.exit_code
+    except TerminationRequested as termination:
+        return termination.exit_code

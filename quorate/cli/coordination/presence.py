@@ -8,7 +8,7 @@ from quorate.cli.common.connection import CliConnection, with_connection
 from quorate.cli.common.help import examples
 from quorate.cli.common.options import NAMESPACE
 from quorate.cli.coordination.supervision import COMMAND, GRACE, TTL, SupervisedGrant, report_exit, stop_policy, warn
-from quorate.supervise import Interrupted, run_once
+from quorate.supervise import TerminationRequested, run_once
 
 COLUMNS = ("owner", "value", "since", "fence")
 
@@ -79,5 +79,5 @@ def join(
                     lambda: SupervisedGrant(membership.join()), command, policy, {"QUORATE_MEMBERSHIP": name}, warn
                 )
             )
-    except Interrupted as interrupted:
-        return interrupted.exit_code
+    except TerminationRequested as termination:
+        return termination.exit_code

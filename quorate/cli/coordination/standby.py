@@ -14,7 +14,7 @@ from quorate.cli.common.errors import CommandError, ExitCode
 from quorate.cli.common.help import examples
 from quorate.cli.common.options import EXISTING_FILE, NAMESPACE
 from quorate.cli.coordination.supervision import GRACE, SupervisedGrant, report_exit, warn
-from quorate.supervise import Interrupted, StandbySettings, StandbySettingsError, read_settings, run_standby
+from quorate.supervise import StandbySettings, StandbySettingsError, TerminationRequested, read_settings, run_standby
 from quorate.supervise.settings import parse_settings
 
 if TYPE_CHECKING:
@@ -134,8 +134,8 @@ def _run_candidate(
             election.info()
             campaign = partial(retry_during_outage, election.campaign, warn)
             return report_exit(run_standby(lambda: SupervisedGrant(campaign()), command, policy, environment, warn))
-    except Interrupted as interrupted:
-        return interrupted.exit_code
+    except TerminationRequested as termination:
+        return termination.exit_code
 
 
 def _show_status(connection: CliConnection, settings: StandbySettings, namespace: str) -> int:

@@ -21,8 +21,8 @@ from quorate.supervise import (
     CommandNotStarted,
     CommandStopped,
     HeldLease,
-    Interrupted,
     StopPolicy,
+    TerminationRequested,
     run_once,
     run_standby,
 )
@@ -88,8 +88,8 @@ def main(directory: Path, kind: str, command: list[str]) -> int:
     run = {"once": run_once, "standby": run_standby}[kind]
     try:
         outcome = run(campaign, command, STOP_POLICY, {"QUORATE_LOCK": "door"}, report)
-    except Interrupted as interrupted:
-        return interrupted.exit_code
+    except TerminationRequested as termination:
+        return termination.exit_code
     if isinstance(outcome, CommandStopped | CommandNotStarted):
         report(outcome.reason)
     return outcome.exit_code
