@@ -40,6 +40,14 @@ def require_posix(action: str = "Running a peer") -> None:
         )
 
 
+def require_linux(action: str, alternative: str) -> None:
+    """Raise `UnsupportedPlatformError` unless the system can find and adopt all descendants of a process."""
+    import ctypes
+
+    if not (IS_POSIX and hasattr(ctypes.pythonapi, "prctl") and os.path.exists("/proc/self/stat")):
+        raise UnsupportedPlatformError(f"{action} requires Linux. Use a Linux container, or {alternative}.")
+
+
 def boottime_s() -> float:
     """Return monotonic seconds that include the time for which the host was suspended."""
     return time.monotonic() if _BOOT_CLOCK is None else time.clock_gettime(_BOOT_CLOCK)

@@ -3,11 +3,9 @@
 Invariant: all processes of the command have exited before this instance waits for the lease again.
 """
 
-import ctypes
-import os
 from collections.abc import Callable, Mapping, Sequence
 
-from quorate.platforms import IS_POSIX, UnsupportedPlatformError
+from quorate.platforms import require_linux
 from quorate.supervise.lease import HeldLease, StopPolicy
 from quorate.supervise.outcomes import CommandOutcome, CommandStopped
 from quorate.supervise.signals import SignalForwarder
@@ -16,21 +14,15 @@ from quorate.supervise.supervisor import ReportCallback, run
 Campaign = Callable[[], HeldLease]
 """A function that blocks until it has acquired the lease. If a signal interrupts it, it must withdraw its request."""
 
-
-def _require_linux() -> None:
-    """Refuse to run a command whose child processes could escape and outlive the lease."""
-    if not (IS_POSIX and hasattr(ctypes.pythonapi, "prctl") and os.path.exists("/proc/self/stat")):
-        raise UnsupportedPlatformError(
-            "Supervising a command requires Linux, because other systems cannot stop all of its processes before the "
-            "lease expires. Use a Linux container, or `client.lock()` or `quorate.standby()` in Python."
-        )
+# On other systems, the child processes of a command could escape and outlive the lease.
+_REQUIREMENT = ("Supervising a command", "use `client.lock()` or `quorate.standby()` in Python")
 
 
 def run_once(
     campaign: Campaign, command: Sequence[str], policy: StopPolicy, env: Mapping[str, str], report: ReportCallback
 ) -> CommandOutcome:
     """Acquire the lease and run the command once. A signal that ends the wait raises `TerminationRequested`."""
-    _require_linux()
+    require_linux(*_REQUIREMENT)
     with SignalForwarder() as signals:
         return run(command, campaign(), policy, signals, env, report)
 
@@ -43,7 +35,7 @@ def run_standby(
     Returns when the command exits, cannot be started, or is terminated by a signal. A termination signal during the
     wait raises `TerminationRequested`.
     """
-    _require_linux()
+    require_linux(*_REQUIREMENT)
     with SignalForwarder() as signals:
         while True:
             outcome = run(command, campaign(), policy, signals, env, report)

@@ -16,7 +16,7 @@ from quorate.cli.common.help import examples
 from quorate.cli.common.options import EXISTING_FILE, OUTPUT, resolve_output
 from quorate.cli.common.output import Output
 from quorate.cli.netsim.options import OUT
-from quorate.platforms import IS_POSIX
+from quorate.platforms import require_linux
 
 if TYPE_CHECKING:
     from quorate.netsim.live.cluster.http_client import PeerCredentials
@@ -117,9 +117,7 @@ def live(  # noqa: PLR0917  # Click passes options by name.
 
     Exits with code 7 if a guarantee was violated.
     """
-    if not os.path.exists("/proc/self/stat") or not IS_POSIX:
-        hint = "Use a Linux container, or simulate the faults with `quorate netsim run`."
-        raise CommandError("Injecting faults into real peers requires Linux.", hint, ExitCode.REJECTED)
+    require_linux("Injecting faults into real peers", "simulate the faults with `quorate netsim run`")
     if keep is not None and keep.exists():
         raise click.BadParameter(f"{str(keep)!r} already exists; choose a new directory", param_hint="--keep")
     seed = secrets.randbelow(1_000_000) if seed is None else seed
