@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Protocol, TypeVar, Un
 import msgspec
 
 from quorate.client.protocol.tasks import SharedOptions, TaskOptions
-from quorate.conversion.arguments import join_arguments
+from quorate.conversion.converter import join_arguments
 from quorate.conversion.durations import Duration, to_seconds
 from quorate.conversion.plain import ConversionError
 from quorate.conversion.references import add_dependencies

@@ -43,9 +43,8 @@ from quorate.netsim.checkers.raft.timestamps import BoundedTimestamps, ClusterTi
 from quorate.netsim.checkers.raft.voters import DiskTracker, VotersCaughtUp, VotersOverlap
 from quorate.netsim.checkers.scheduling.arguments import ArgumentsAccepted
 from quorate.netsim.checkers.scheduling.breakers import BreakersEnforced
-from quorate.netsim.checkers.scheduling.deadlines import DeadlinesEnforced
+from quorate.netsim.checkers.scheduling.deadlines import DeadlinesEnforced, ExpiryEnforced
 from quorate.netsim.checkers.scheduling.declared_schedules import DeclaredSchedules
-from quorate.netsim.checkers.scheduling.expiry import ExpiryEnforced
 from quorate.netsim.checkers.scheduling.fairness import NoStarvation
 from quorate.netsim.checkers.scheduling.ownership import NamespaceOwnership
 from quorate.netsim.checkers.scheduling.pauses import OfflinePausesEnforced, PausesEnforced

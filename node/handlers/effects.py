@@ -20,7 +20,7 @@ import msgspec
 from quorate.api.endpoint import Permission
 from quorate.consensus.protocol.commands import Acquire
 from quorate.consensus.protocol.handler_rpc import DefaultsReply, GetDefaults, GetValue, RpcRequest, RpcResponse
-from quorate.conversion.arguments import join_arguments
+from quorate.conversion.converter import join_arguments
 from quorate.conversion.plain import ConversionError, require_plain, to_plain
 from quorate.conversion.references import HasOutput
 from quorate.conversion.requests import encode_untyped_arguments, normalize_request

@@ -7,6 +7,8 @@ Invariants:
 
 import asyncio
 import contextlib
+import contextvars
+import decimal
 import inspect
 import logging
 import os
@@ -16,7 +18,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import FrozenInstanceError
 from typing import Any, NoReturn
 
-from quorate.conversion.arguments import split_arguments
+from quorate.conversion.converter import split_arguments
 from quorate.errors import TaskFailedError
 from quorate.node.handlers.context import Context, reset_current, set_current
 from quorate.node.workers.arguments import encode_result, prepare_arguments
@@ -101,6 +103,24 @@ async def invoke_async_handler(
     finally:
         finish_printed_lines(context)
         reset_current(token)
+
+
+def copy_variables(source: contextvars.Context | None = None) -> contextvars.Context:
+    """Copy the context variables of `source`, or by default those of the caller, so that an attempt has its own."""
+    variables = contextvars.copy_context() if source is None else source.copy()
+    variables.run(_copy_decimal_context)
+    return variables
+
+
+def _copy_decimal_context() -> None:
+    # Programs modify this object instead of setting the variable, so copies must not share it.
+    decimal.setcontext(decimal.getcontext().copy())
+
+
+async def capture_variables(awaitable: Awaitable[object]) -> contextvars.Context:
+    """Await an object and return the variables that it leaves, which would otherwise end with the asyncio task."""
+    await awaitable
+    return contextvars.copy_context()
 
 
 def _is_foreign_cancellation(exception: BaseException, context: Context) -> bool:

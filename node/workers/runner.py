@@ -42,7 +42,13 @@ from quorate.node.handlers.threads import track_handler_threads
 from quorate.node.task_logs.files import OFFLINE, LogId, LogWriter
 from quorate.node.workers.event_loop import HandlerLoop
 from quorate.node.workers.interruption import Interruption, awaiting_frames, find_threads, format_stack, grace_s
-from quorate.node.workers.invocation import invoke_async_handler, invoke_handler, log_failure
+from quorate.node.workers.invocation import (
+    capture_variables,
+    copy_variables,
+    invoke_async_handler,
+    invoke_handler,
+    log_failure,
+)
 from quorate.node.workers.ipc import (
     DELIVERIES_MAX,
     AttemptFinished,
@@ -65,7 +71,6 @@ from quorate.node.workers.ipc import (
 )
 from quorate.node.workers.shared_state import SharedState
 from quorate.node.workers.thread_pool import ThreadPool
-from quorate.node.workers.variables import capture_variables, copy_variables
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.hooks import Hook, OutboxDelivery
 from quorate.scheduling.model.task import Attempt, Failed, Returned, TaskError, TaskId

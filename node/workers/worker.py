@@ -29,6 +29,7 @@ from quorate.consensus.protocol.telemetry import Progress
 from quorate.node.handlers.registry import HandlerRegistry
 from quorate.node.system.host import process_cpu_s
 from quorate.node.workers import reaper
+from quorate.node.workers.invocation import copy_variables
 from quorate.node.workers.ipc import (
     FrameReader,
     FromWorker,
@@ -46,7 +47,6 @@ from quorate.node.workers.ipc import (
 from quorate.node.workers.output import capture_log_records, copy_printed_lines, install_record_factory
 from quorate.node.workers.runner import AttemptRunner
 from quorate.node.workers.shared_state import SLOTS, SharedState, create_memory_file
-from quorate.node.workers.variables import copy_variables
 from quorate.scheduling.model.task import Attempt, Failed, TaskId
 from quorate.streams import child_output
 

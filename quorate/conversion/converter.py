@@ -10,11 +10,13 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple, TypeVar
 
 from quorate.conversion.annotations import Scope, UnresolvedNameError, UnsupportedTypeError
-from quorate.conversion.arguments import POSITIONAL_KEY, split_arguments
 from quorate.conversion.codec import Codec
 from quorate.conversion.compiler import Compiler, make_unusable
 from quorate.conversion.plain import ConversionError, UntypedValueError, require_plain
 from quorate.conversion.references import is_reference
+
+POSITIONAL_KEY = "$args"
+"""Positional arguments are stored as an array, and keywords as an object. With both, this member holds the array."""
 
 Parameter = inspect.Parameter
 EncodedT = TypeVar("EncodedT", "EncodedObject", "EncodedArray")
@@ -279,3 +281,21 @@ def _compile_keywords(compiler: Compiler, annotation: Any, scope: Scope) -> dict
         inner = scope.enter_class(cls)
         codecs |= {name: compiler.compile(hint, inner, {}) for name, hint in inner.evaluate_fields(cls).items()}
     return codecs
+
+
+def join_arguments(args: Sequence[Any], kwargs: Mapping[str, Any]) -> list[Any] | dict[str, Any]:
+    """Return the stored form of a call's arguments. Raise `TypeError` if a keyword is reserved."""
+    if POSITIONAL_KEY in kwargs:
+        raise TypeError(f"the argument name {POSITIONAL_KEY!r} is reserved; use another name")
+    if args and kwargs:
+        return {POSITIONAL_KEY: list(args), **kwargs}
+    return list(args) if args else dict(kwargs)
+
+
+def split_arguments(arguments: Sequence[Any] | Mapping[str, Any]) -> tuple[Sequence[Any], Mapping[str, Any]]:
+    """Return the positional and the keyword arguments of a stored call."""
+    if not isinstance(arguments, Mapping):
+        return arguments, {}
+    if not isinstance(args := arguments.get(POSITIONAL_KEY), list):
+        return (), arguments
+    return args, {name: value for name, value in arguments.items() if name != POSITIONAL_KEY}

@@ -20,8 +20,7 @@ from quorate.netsim.world.workers import SLOTS, WorkObserver
 from quorate.netsim.world.world import AttemptCallback, World
 from quorate.node.handlers.registry import HandlerRegistry
 from quorate.node.workers.interruption import CLEANUP_S, find_threads, format_stack, grace_s, timeout_error
-from quorate.node.workers.invocation import invoke_handler
-from quorate.node.workers.variables import copy_variables
+from quorate.node.workers.invocation import copy_variables, invoke_handler
 from quorate.scheduling.model.task import Attempt, AttemptOutcome, Failed, Returned, Stopping, TaskError, TaskId
 from quorate.testing.attempt import VirtualAttempt
 

@@ -12,8 +12,8 @@ from typing import Annotated, Any
 
 import msgspec
 
-from quorate.conversion.arguments import split_arguments
 from quorate.conversion.codec import SchemaBuilder
+from quorate.conversion.converter import split_arguments
 from quorate.conversion.plain import ConversionError
 from quorate.conversion.schema import ANY, Budget, Index, Indexes, Schema, check_value
 from quorate.scheduling.model.breaker import BreakerRule

@@ -12,8 +12,7 @@ from dataclasses import dataclass, field
 from types import FrameType, ModuleType
 from typing import Any, Literal, get_args
 
-from quorate.conversion.arguments import split_arguments
-from quorate.conversion.converter import Converter
+from quorate.conversion.converter import Converter, split_arguments
 from quorate.conversion.plain import ConversionError
 from quorate.scheduling.model.breaker import BreakerRule
 from quorate.scheduling.model.islands import (

@@ -30,10 +30,10 @@ from quorate.node.http.shards.connections import (
     ConnectionPool,
     IsTrusted,
     NotSentError,
+    ResponseParser,
     ShardConnection,
 )
 from quorate.node.http.shards.credentials import KEY_HEADER, Assertion, PeerKeys
-from quorate.node.http.shards.wire import ResponseParser
 from quorate.node.system.open_files import open_file_limit
 from quorate.tls_errors import REMOTE_CLOCK_HINT
 

@@ -1,7 +1,7 @@
 """Keep-alive HTTP connections to the peers of other shards.
 
 aiohttp's client is not used, because it repeats some requests after a connection error and because it adds too much
-CPU time to each forwarded request.
+CPU time to each forwarded request. httptools parses the responses (RFC 9112).
 
 Invariants:
 - A connection is handed out only after the server's certificate has been checked, each time that it is used.
@@ -9,13 +9,15 @@ Invariants:
 """
 
 import asyncio
+import re
 import ssl
 from collections import defaultdict
 from collections.abc import Callable, Mapping
 from typing import Final, cast
 from urllib.parse import urlsplit
 
-from quorate.node.http.shards.wire import ResponseParser, encode_request
+import httptools
+
 from quorate.tls_errors import REMOTE_CLOCK_HINT, explain_validity_error_async
 
 CONNECT_TIMEOUT_S: Final = 1.0
@@ -23,6 +25,9 @@ IDLE_CONNECTION_S: Final = 30.0
 """Shorter than the server's limit, so that this side closes an idle connection first."""
 MAX_UNREAD_BYTES: Final = 256 * 1024
 """Reading pauses when this much of a response is waiting for the caller."""
+MAX_HEAD_BYTES: Final = 1024 * 1024
+_LINE_BREAK: Final = re.compile(r"[\r\n\0]")
+_INVALID_TARGET: Final = re.compile(r"[^!-~]")
 
 IsTrusted = Callable[[Mapping[str, object]], bool]
 """Returns whether a verified server certificate belongs to a peer of this cluster and is not revoked."""
@@ -30,6 +35,95 @@ IsTrusted = Callable[[Mapping[str, object]], bool]
 
 class NotSentError(Exception):
     """No connection could be established, so the request was not sent."""
+
+
+def encode_request(method: str, target: str, host: str, headers: Mapping[str, str], body: bytes) -> bytes:
+    """Return the bytes of a request. Raise `ValueError` if its path or a header cannot be sent."""
+    if _INVALID_TARGET.search(target):
+        raise ValueError(f"the request path {target!r:.200} contains a space, a control or a non-ASCII character")
+    lines = [f"{method} {target} HTTP/1.1", f"Host: {host}", "Accept-Encoding: identity"]
+    if body or method not in ("GET", "HEAD"):
+        lines.append(f"Content-Length: {len(body)}")
+    for name, value in headers.items():
+        if _LINE_BREAK.search(value):
+            raise ValueError(f"the value of the {name} header contains a line break or a null character")
+        lines.append(f"{name}: {value}")
+    return "\r\n".join(lines).encode(errors="surrogateescape") + b"\r\n\r\n" + body
+
+
+class ResponseParser:
+    """Parses the response to one request. httptools calls the `on_*` methods.
+
+    Attributes:
+        status: The status code, or 0 until the headers of the final response have arrived.
+        headers: The headers, with names in title case.
+        is_complete: Whether the whole response has arrived.
+        keep_alive: Whether the connection can carry another request after a complete response.
+    """
+
+    def __init__(self, method: str) -> None:
+        self.status = 0
+        self.headers: dict[str, str] = {}
+        self.is_complete = False
+        self.keep_alive = False
+        self._has_body = method != "HEAD"
+        self._head_bytes = 0
+        self._chunks: list[bytes] = []
+        self._parser: httptools.HttpResponseParser | None = httptools.HttpResponseParser(self)
+
+    def feed(self, data: bytes) -> None:
+        """Parse received bytes, or b"" at the end of the stream. Raise `ConnectionError` for an invalid response."""
+        assert self._parser is not None
+        if not data:
+            self._on_eof()
+            return
+        try:
+            self._parser.feed_data(data)
+        except (httptools.HttpParserError, httptools.HttpParserUpgrade) as error:
+            raise ConnectionError(f"invalid HTTP response: {error!r:.200}") from error
+        if not self.status:
+            self._head_bytes += len(data)
+            if self._head_bytes > MAX_HEAD_BYTES:
+                raise ConnectionError(f"invalid HTTP response: the headers exceed {MAX_HEAD_BYTES} bytes")
+
+    def take_body(self) -> bytes:
+        """Return the part of the body that has arrived since the last call."""
+        chunks, self._chunks = self._chunks, []
+        return b"".join(chunks)
+
+    def close(self) -> None:
+        """Release the parser, which refers to this object, without waiting for the garbage collector."""
+        self._parser = None
+
+    def _on_eof(self) -> None:
+        if not self.status:
+            raise ConnectionError("invalid or missing HTTP response: the connection was closed")
+        if "Content-Length" in self.headers or "Transfer-Encoding" in self.headers:
+            raise ConnectionError("the connection was closed before the end of the response")
+        self.is_complete, self.keep_alive = True, False
+
+    def on_message_begin(self) -> None:
+        if self.is_complete:
+            raise ValueError("the server sent a second response")
+
+    def on_header(self, name: bytes, value: bytes) -> None:
+        if not self.status:  # Trailers are ignored.
+            self.headers[name.decode("latin-1").title()] = value.decode("latin-1")
+
+    def on_headers_complete(self) -> None:
+        assert self._parser is not None
+        status = self._parser.get_status_code()
+        if status < 200:  # An interim response precedes the final one.
+            self.headers = {}
+            return
+        self.status, self.keep_alive = status, self._parser.should_keep_alive()
+        self.is_complete = not self._has_body
+
+    def on_body(self, chunk: bytes) -> None:
+        self._chunks.append(chunk)
+
+    def on_message_complete(self) -> None:
+        self.is_complete = self.status != 0
 
 
 class ShardConnection(asyncio.Protocol):

@@ -11,8 +11,7 @@ from typing import Any, ParamSpec, Protocol, TypedDict, TypeVar
 
 import msgspec
 
-from quorate.conversion.arguments import join_arguments
-from quorate.conversion.converter import Converter
+from quorate.conversion.converter import Converter, join_arguments
 from quorate.conversion.durations import Duration
 from quorate.conversion.plain import ConversionError, decode_exact
 from quorate.conversion.requests import encode_untyped_arguments, normalize_request

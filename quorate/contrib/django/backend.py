@@ -32,7 +32,7 @@ from quorate.contrib.django.api import (
     signals,
     task_backends,
 )
-from quorate.conversion.arguments import join_arguments
+from quorate.conversion.converter import join_arguments
 from quorate.conversion.durations import convert_durations
 from quorate.conversion.requests import encode_untyped_arguments
 from quorate.conversion.untyped import decode_untyped

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorate.conversion.arguments import join_arguments
+from quorate.conversion.converter import join_arguments
 from quorate.scheduling.model.declaration import accepts_arguments, declare, find_mismatch
 from quorate.scheduling.model.handler import Handler
 

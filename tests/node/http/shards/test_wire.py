@@ -1,8 +1,8 @@
-"""Tests for the HTTP framing of the blocking client and of requests between shards."""
+"""Tests for the HTTP framing of requests between shards."""
 
 import pytest
 
-from quorate.node.http.shards.wire import MAX_HEAD_BYTES, ResponseParser, encode_request
+from quorate.node.http.shards.connections import MAX_HEAD_BYTES, ResponseParser, encode_request
 
 OK = b"HTTP/1.1 200 OK\r\n"
 
