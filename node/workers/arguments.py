@@ -1,12 +1,13 @@
 """Convert an attempt's JSON arguments to the handler's types, and the handler's return value to JSON.
 
 Invariants:
-- Neither function raises. A failure is returned as a `TaskError`, which fails the attempt.
+- Neither public function raises. A failure is returned as a `TaskError`, which fails the attempt.
 - Arguments without `$result` references are not searched for them.
 """
 
 import contextlib
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -76,22 +77,19 @@ def _decode_arguments(attempt: Attempt, typed: dict[str, Any], *, exact: bool) -
     value: Any = decode(attempt.args) if attempt.args else {}
     if RESULT_MARKER in attempt.args:
         results = {str(task): decode(result) for task, result in attempt.results.items()}
-
-        def fill(reference: ResultReference) -> Any:
-            if reference.name == ALL_RESULTS:
-                return [fill(ResultReference(task, "", {"$result": task})) for task in results]
-            data = fill_results(reference.value, results)
-            # The tagged form lets a parameter without an annotation receive the result's type.
-            with contextlib.suppress(ConversionError):
-                if (part := _look_up(typed, reference)) is not None:
-                    return encode_untyped(part)
-            return data
-
-        filled = map_references(value, fill)
+        filled = fill_results(value, results, partial(_add_tags, typed))
         value = untag_container(filled) if is_reference(value) else filled
     if not isinstance(value, dict | list):
         raise BadArguments(f"args: expected a JSON object or array, got {type(value).__name__}")
     return value
+
+
+def _add_tags(typed: dict[str, Any], reference: ResultReference, data: Any) -> Any:
+    """Return a result in the tagged form, which lets a parameter without an annotation receive its type."""
+    with contextlib.suppress(ConversionError):
+        if (value := _look_up(typed, reference)) is not None:
+            return encode_untyped(value)
+    return data
 
 
 def _look_up(typed: dict[str, Any], reference: ResultReference) -> Any:

@@ -4,7 +4,7 @@ Invariant: the names by which the tasks of one request refer to each other are r
 Afterwards `after` and every `{"$result": ...}` contain only task IDs, and the accepted tasks have no dependency cycle.
 """
 
-from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterable, Mapping
 from typing import NamedTuple, TypeVar
 
 from quorate.conversion.references import unescape_key
@@ -55,14 +55,6 @@ def find_cycle(after: Mapping[K, Iterable[K]]) -> list[K]:
     return []
 
 
-def resolve(names: Sequence[str], ids_by_ref: Mapping[str, str]) -> list[str]:
-    """Convert dependency names to task IDs and remove duplicates.
-
-    `ids_by_ref` maps the names that a request gives its own tasks to their IDs. Any other name is returned as it is.
-    """
-    return list(dict.fromkeys(ids_by_ref.get(name, name) for name in names))
-
-
 def result_names(args: Json) -> list[str]:
     """Return the tasks whose results `args` refers to with `$result`, in order of appearance and without duplicates."""
     found: dict[str, None] = {}
@@ -87,8 +79,12 @@ def rewrite_results(args: Json, ids_by_ref: Mapping[str, str]) -> Json:
     return _replace_references(args, rename, MAX_DEPTH)
 
 
-def fill_results(args: Json, results: Mapping[str, Json]) -> Json:
-    """Replace each reference in the arguments with its result. `results` must be in the order of `after`.
+def fill_results(
+    args: Json, results: Mapping[str, Json], convert: Callable[["ResultReference", Json], Json] = lambda _, data: data
+) -> Json:
+    """Replace each reference in the arguments with its result, as returned by `convert`.
+
+    `results` must be in the order of `after`.
 
     Raises:
         MissingResult: A reference without a fallback names a missing task or path.
@@ -97,9 +93,9 @@ def fill_results(args: Json, results: Mapping[str, Json]) -> Json:
 
     def fill(reference: ResultReference) -> Json:
         if reference.name == ALL_RESULTS:
-            return list(results.values())
+            return [convert(ResultReference(task, "", {}), data) for task, data in results.items()]
         try:
-            return _look_up_result(reference, results)
+            return convert(reference, _look_up_result(reference, results))
         except MissingResult:
             if "or" not in reference.value:
                 raise

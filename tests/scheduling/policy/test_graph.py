@@ -10,7 +10,6 @@ from quorate.scheduling.policy.graph import (
     NestingTooDeepError,
     fill_results,
     find_cycle,
-    resolve,
     result_names,
     rewrite_results,
 )
@@ -49,10 +48,6 @@ def test_long_chain_does_not_overflow_the_stack() -> None:
     chain: dict[int, list[int]] = {n: [n + 1] for n in range(100_000)}
     assert find_cycle(chain) == []
     assert len(find_cycle(chain | {100_000: [0]})) == 100_001
-
-
-def test_dependency_references_resolve_to_task_ids_without_duplicates() -> None:
-    assert resolve(["pay", "x", "01J", "pay"], {"pay": "01J", "ship": "01K"}) == ["01J", "x"]
 
 
 ARGS: Json = {
