@@ -145,10 +145,6 @@ class DirectoryDisk:
         elif not self._in_flight:
             self._start_flush()
 
-    def pending_bytes(self) -> int:
-        """Return the number of bytes submitted but not yet reported as flushed."""
-        return self._pending_bytes
-
     def free_bytes(self) -> int:
         now = time.monotonic()
         if now >= self._free_cached_until:

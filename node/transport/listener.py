@@ -12,8 +12,6 @@ from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
 
-import structlog
-
 from quorate.consensus.protocol.messages import Hello
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.protocol.revocations import Certificate
@@ -31,8 +29,6 @@ ACCEPTS_PER_ITERATION = 8
 """Maximum connections to accept per event-loop iteration, so that a connection flood cannot starve other work."""
 BACKLOG = 1024
 OUT_OF_FILES_PAUSE_S = 0.2
-
-log = structlog.get_logger(__name__)
 
 
 class PeerListener:

@@ -7,7 +7,6 @@ from quorate.consensus.fsm.records.sort_keys import SEQ_BITS, SortedInts, seq_in
 from quorate.consensus.fsm.records.sorted_index import SortedIndex
 from quorate.scheduling.model.task import State, Task
 
-SCHEDULED = State.SCHEDULED
 RUNNING = State.RUNNING
 
 
