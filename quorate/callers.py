@@ -15,9 +15,9 @@ class EmbeddedPeer(NamedTuple):
 
 EMBEDDED_PEERS: list[EmbeddedPeer] = []
 RETURN_HOOKS: list[Callable[[], None]] = []
-"""Run in the calling thread before a blocking call of a client returns. A worker interrupts its handlers there."""
+"""A client calls these in the calling thread before a blocking call returns, so a worker can interrupt the handler."""
 TASK_FINDERS: list[Callable[[], str]] = []
-"""One function for each worker in this process, which does the work of `find_calling_task`."""
+"""Each worker in this process adds a function that returns the ID of the calling task, or an empty string."""
 
 
 def find_calling_task() -> str:

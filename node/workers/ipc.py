@@ -24,6 +24,7 @@ DELIVERIES_MAX = 10_000
 NAMESPACE_WORKERS = 4
 """The number of shared workers beyond `max_processes` that may be started to keep namespaces apart."""
 DRAINING_WORKERS = 4
+"""The lowest value of `WorkerSettings.max_draining`."""
 
 T = TypeVar("T")
 
@@ -42,8 +43,8 @@ class WorkerSettings(msgspec.Struct, frozen=True):
     staging: StagingSettings = DEFAULT_STAGING
     logging: LogSettings = DEFAULT_LOGGING
     task_logs: TaskLogSettings | None = None
-
     interrupt_in_process: bool = False
+    """Whether `Interrupted` is also raised in handlers that run in the process of an embedded peer."""
 
     @property
     def max_draining(self) -> int:

@@ -88,7 +88,7 @@ class PeerSession(msgspec.Struct, array_like=True):
 
 
 class StoppingAttempt(msgspec.Struct, array_like=True):
-    """An attempt that is no longer current, but whose handler may still be running. See `tasks.stopping`."""
+    """An attempt that is no longer current, but whose handler may still be running. See `tasks/stopping.py`."""
 
     task: TaskId
     fence: FencingToken
