@@ -15,7 +15,7 @@ class EmbeddedPeer(NamedTuple):
 
 EMBEDDED_PEERS: list[EmbeddedPeer] = []
 RETURN_HOOKS: list[Callable[[], None]] = []
-"""A client calls these in the calling thread before a blocking call returns, so a worker can interrupt the handler."""
+"""These run before a client's blocking call or a handler's `print` returns, so a worker can interrupt the handler."""
 TASK_FINDERS: list[Callable[[], str]] = []
 """Each worker in this process adds a function that returns the ID of the calling task, or an empty string."""
 

@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterable, Mapping
 from contextvars import ContextVar
 from typing import Any, TextIO
 
+from quorate.callers import RETURN_HOOKS
 from quorate.consensus.protocol.telemetry import LineLevel
 from quorate.node.handlers.context import Context, current_or_none
 from quorate.node.system.logs import structlog_listeners
@@ -127,6 +128,9 @@ class LineBuffer:
             self._unfinished[key] = rest
         for line in lines:
             self._emit(context, line)
+        # A handler that prints in a loop is rarely seen outside this call, even if it never completes a line.
+        for hook in RETURN_HOOKS:
+            hook()
 
     def finish_line(self, context: Context) -> None:
         if not self._unfinished:
