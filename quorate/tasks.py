@@ -69,7 +69,13 @@ class ConfiguredTask(Generic[P, R_co]):
 
         Returns:
             An object that submits the same handler with these options.
+
+        Raises:
+            TypeError: An option is unknown.
         """
+        if unknown := options.keys() - TaskOptions.__optional_keys__:
+            known = ", ".join(sorted(TaskOptions.__optional_keys__))
+            raise TypeError(f"a task has no option {min(unknown)!r}; the options are {known}")
         return ConfiguredTask(self.handler, self._options | options)
 
     @overload

@@ -90,3 +90,8 @@ def test_remote_traceback_starts_at_the_handler(cluster: Cluster) -> None:
     error = divide.submit().exception()
     assert error is not None
     assert re.findall(r'File ".*", line \d+, in (\w+)', "".join(error.__notes__)) == ["divide"]
+
+
+def test_unknown_option_is_rejected_before_submission() -> None:
+    with pytest.raises(TypeError, match=r"no option 'countdown'; the options are .*delay"):
+        double.options(countdown=5)  # type: ignore[call-arg]
