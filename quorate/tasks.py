@@ -88,8 +88,7 @@ class ConfiguredTask(Generic[P, R_co]):
         """Submit a task.
 
         Outside a handler, this uses the default client (see `quorate.configure`) and returns once the cluster has
-        stored the task. Inside a handler, the task is created atomically with that handler's result. Inside a Django
-        transaction, it is submitted when the transaction commits.
+        stored the task. Inside a handler, the task is created atomically with that handler's result.
 
         Args:
             *args: Positional arguments for the handler. A handle stands for the result of its task.

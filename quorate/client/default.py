@@ -27,7 +27,6 @@ from quorate.client.handle import Handle
 from quorate.client.protocol.filters import Consistency
 from quorate.client.runner import BlockingRunner
 from quorate.client.sync import Client
-from quorate.client.transactions import DeferredHandle, find_transactions
 from quorate.conversion.converter import Converter
 from quorate.conversion.durations import Duration
 from quorate.errors import NotFoundError
@@ -123,8 +122,6 @@ def find_blocking_client() -> tuple[Client, Mapping[str, str]]:
 
 def submit(request: Mapping[str, Any]) -> Handle[Any]:
     client, fields = find_blocking_client()
-    if transactions := find_transactions():
-        return DeferredHandle(client, {**fields, **request}, transactions)
     return client.submit({**fields, **request})
 
 

@@ -119,9 +119,6 @@ class Handle(HandleBase[R]):
             return False
         return True
 
-    def _start(self) -> None:
-        """Let the task run, because the caller is about to wait for it. Only a `DeferredHandle` has work to do."""
-
     def future(self) -> "Future[TaskInfo]":
         """Return a future that resolves to the task's final details.
 
@@ -150,7 +147,6 @@ def watch_all(handles: Iterable[Handle[Any]]) -> None:
     pid = os.getpid()
     try:
         for handle in filter(_needs_watch, handles):
-            handle._start()
             started.append(handle)
             future: Future[TaskInfo] = Future()
             handle._runner.prepare_future(future)

@@ -103,11 +103,12 @@ database = {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}
 settings.configure(DATABASES={"default": database}, TASKS={"default": backend})
 django.setup()
 
+from quorate.contrib.django import submit_on_commit
 from tests.examples.celery_handlers import add
 
 for outcome in ("rollback", "commit"):
     with transaction.atomic():
-        add.options(held=True, labels={"transaction": outcome}).submit(1, 2)
+        submit_on_commit(add.options(held=True, labels={"transaction": outcome}), 1, 2)
         transaction.set_rollback(outcome == "rollback")
 """
 

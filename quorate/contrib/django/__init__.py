@@ -4,9 +4,9 @@ Set `BACKEND` in the `TASKS` setting to `quorate.contrib.django.QuorateBackend`,
 `modules` in the cluster file. See docs/guide/django.md.
 """
 
-from quorate.contrib.django.backend import QuorateBackend, get_client
+from quorate.contrib.django.backend import QuorateBackend, get_client, submit_on_commit
 from quorate.contrib.django.discovery import discover
 
-__all__ = ["QuorateBackend", "discover", "get_client"]
+__all__ = ["QuorateBackend", "discover", "get_client", "submit_on_commit"]
 
 __quorate_discover__ = discover

@@ -1,17 +1,18 @@
-"""The backend for Django's Tasks API.
+"""The backend for Django's Tasks API, and submission after a transaction commits.
 
 Invariant: a task that is enqueued inside a transaction is submitted only after that transaction has committed.
 """
 
 import atexit
+import copy
 import re
 import sys
 import uuid
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import datetime
 from functools import partial
 from pathlib import PurePath
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, ParamSpec
 
 import msgspec
 from django.core import checks
@@ -20,6 +21,7 @@ from django.db import connections
 from django.utils import timezone
 
 from quorate.api.types import Identifier
+from quorate.client.protocol.tasks import RequestFactory, build_task_request
 from quorate.contrib.django import catalog, payload
 from quorate.contrib.django.api import (
     BaseTaskBackend,
@@ -44,6 +46,8 @@ from quorate.scheduling.policy.graph import map_references
 if TYPE_CHECKING:
     from quorate.api.tasks import TaskInfo
     from quorate.client.sync import Client
+
+P = ParamSpec("P")
 
 _DEFERRED_ID = re.compile(r"[0-9a-f]{32}")
 _STATUSES = {
@@ -104,12 +108,10 @@ class QuorateBackend(BaseTaskBackend):
         self.validate_task(task)
         _check_arguments(task, args, kwargs)
         result = payload.new_result(task, "", payload.copy_as_json(args), payload.copy_as_json(kwargs))
-        if self._parse_options().enqueue_on_commit and (transactions := _open_transactions()):
-            from quorate.client.transactions import call_on_commit
-
+        if self._parse_options().enqueue_on_commit and _open_transactions():
             # The cluster assigns task IDs, but the caller needs an ID before the task is submitted.
             payload.update_result(result, id=uuid.uuid4().hex)
-            call_on_commit(partial(self._submit, result), transactions)
+            _call_on_commit(partial(self._submit, result))
         else:
             self._submit(result)
         return result
@@ -205,6 +207,27 @@ def find_default_client() -> "tuple[Client, dict[str, str]] | None":
     return None if options is None else (_shared_client(options), {"namespace": options.namespace})
 
 
+def submit_on_commit(handler: RequestFactory[P], /, *args: P.args, **kwargs: P.kwargs) -> None:
+    """Submit a `@quorate.task` function when the current transaction commits, or now if there is no transaction.
+
+    Nothing is submitted if the transaction or the enclosing savepoint is rolled back. The task goes to the default
+    client, as with `handler.submit`.
+
+    Args:
+        handler: A function decorated with `@quorate.task`, or the result of its `options` method.
+        *args: Positional arguments for the handler.
+        **kwargs: Keyword arguments for the handler.
+
+    Raises:
+        TypeError: The arguments do not match the handler's signature. This is raised before the commit.
+    """
+    from quorate.client import default
+
+    request = build_task_request(handler, args, kwargs, {})
+    request["args"] = copy.deepcopy(request["args"])  # The caller may modify its objects before the commit.
+    _call_on_commit(partial(default.submit, request))
+
+
 def _options_of(alias: str | None) -> BackendOptions | None:
     for name in task_backends if alias is None else [alias]:
         if isinstance(backend := task_backends[name], QuorateBackend):
@@ -233,6 +256,22 @@ def _open_transactions() -> list[Any]:
         for connection in connections.all(initialized_only=True)
         if connection.in_atomic_block or (connection.connection is not None and not connection.autocommit)
     ]
+
+
+def _call_on_commit(function: Callable[[], object]) -> None:
+    """Call a function when the transactions that are open on any database have all committed."""
+    transactions = _open_transactions()
+    pending = {connection.alias for connection in transactions}
+
+    def on_commit(alias: str) -> None:
+        pending.discard(alias)
+        if not pending:
+            function()
+
+    if not transactions:
+        function()
+    for connection in transactions:
+        connection.on_commit(partial(on_commit, connection.alias))
 
 
 def _check_arguments(task: Task, args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:

@@ -15,7 +15,7 @@ from django.test import override_settings
 from django.utils import timezone
 
 import quorate
-from quorate.contrib.django import get_client
+from quorate.contrib.django import get_client, submit_on_commit
 from quorate.contrib.django.api import InvalidTask, TaskResultDoesNotExist, signals, task_backends
 from quorate.contrib.django.database import DATABASE_THREADS
 from tests.live.postgres import PostgresServer
@@ -280,17 +280,17 @@ def test_submit_on_commit(tasks):
     from billing.tasks.invoices import invoice
 
     with rolled_back():
-        invoice.submit(["rolled back"])
+        submit_on_commit(invoice, ["rolled back"])
     with transaction.atomic():
         with rolled_back():
-            invoice.submit(["savepoint"])
+            submit_on_commit(invoice, ["savepoint"])
         names = ["committed"]
-        invoice.options(priority=3).submit(names)
+        submit_on_commit(invoice.options(priority=3), names)
         names.clear()
         tasks.Order.objects.create(name="committed")
         with pytest.raises(TypeError):
-            invoice.submit()
-    invoice.submit(names=["no transaction"])
+            submit_on_commit(invoice)
+    submit_on_commit(invoice, names=["no transaction"])
 
     client = get_client()
     last, first = client.tasks(handler=invoice.name)

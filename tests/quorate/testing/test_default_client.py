@@ -1,10 +1,7 @@
 """Tests for `f.submit` with the `cluster` fixture."""
 
 import re
-import subprocess
-import sys
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
 import pytest
 
@@ -57,15 +54,6 @@ async def test_async_handles_wait_in_virtual_time(cluster: Cluster) -> None:
 def test_staged_handle_explains_what_it_cannot_do(cluster: Cluster) -> None:
     cluster.register(double, misuse)
     assert misuse.submit().result() == 1
-
-
-@pytest.mark.slow
-def test_submit_follows_a_django_transaction(tmp_path: Path) -> None:
-    """Django's settings are global, so the checks need their own process."""
-    checks = Path(__file__).with_name("django_checks.py")
-    command = [sys.executable, "-m", "pytest", str(checks), f"--basetemp={tmp_path}/checks"]
-    ran = subprocess.run(command, capture_output=True, text=True, check=False)
-    assert ran.returncode == 0, ran.stdout + ran.stderr
 
 
 async def test_handle_rejects_the_task_of_another_handler(cluster: Cluster) -> None:
