@@ -19,6 +19,7 @@ from quorate.node.config import ClusterConfig, load, validate
 from quorate.node.disk.lock import DirectoryInUseError, DirectoryLock
 from quorate.node.handlers.registry import Definition
 from quorate.node.server import Node
+from quorate.node.settings import local_endpoints
 from quorate.node.system.logs import configure_embedded_logging, embedded_log_queue
 from quorate.node.system.private_files import create_private_directory
 from quorate.platforms import require_posix
@@ -128,9 +129,8 @@ class Peer:
             await self._start_node()
         elif not await self._try_to_host():
             self._takeover = asyncio.create_task(self._take_over())
-        urls = (self.url, *(f"{self.config.http_scheme}://{peer.http}" for peer in self.config.peers))
         ca = None if self.config.tls is None else str(self.config.tls.ca)
-        self._default = EmbeddedPeer(asyncio.get_running_loop(), urls, ca)
+        self._default = EmbeddedPeer(asyncio.get_running_loop(), local_endpoints(self.config, self.id), ca)
         EMBEDDED_PEERS.append(self._default)
 
     async def _start_node(self) -> None:

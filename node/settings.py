@@ -228,7 +228,15 @@ def worker_settings(config: ClusterConfig, peer_id: str, host: HostResources, lo
         staging=staging_settings(config),
         logging=logging,
         task_logs=task_log_settings(config, peer_id),
+        endpoints=local_endpoints(config, peer_id),
+        ca=None if config.tls is None else str(config.tls.ca.absolute()),
     )
+
+
+def local_endpoints(config: ClusterConfig, peer_id: str) -> tuple[str, ...]:
+    """Return the URLs of the peers in the cluster file, starting with the given one."""
+    peers = sorted(config.peers, key=lambda peer: peer.id != peer_id)
+    return tuple(f"{config.http_scheme}://{peer.http}" for peer in peers)
 
 
 def task_log_settings(config: ClusterConfig, peer_id: str) -> TaskLogSettings:

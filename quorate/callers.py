@@ -6,9 +6,9 @@ from typing import NamedTuple
 
 
 class EmbeddedPeer(NamedTuple):
-    """A running `quorate.Peer`. `endpoints` starts with its own URL."""
+    """A running `quorate.Peer` or, without a loop, the peer of this worker. `endpoints` starts with its own URL."""
 
-    loop: AbstractEventLoop
+    loop: AbstractEventLoop | None
     endpoints: tuple[str, ...]
     ca: str | None
 

@@ -5,8 +5,10 @@ Invariants:
 - Code tests for the feature that it needs, never for the name of the system.
 """
 
+import contextlib
 import errno
 import os
+import threading
 import time
 from collections.abc import Callable
 from typing import Any, TypeVar
@@ -57,6 +59,20 @@ def register_at_fork(**callbacks: Callable[[], object]) -> None:
     """Call `os.register_at_fork` if processes can fork."""
     if hasattr(os, "register_at_fork"):
         os.register_at_fork(**callbacks)
+
+
+LAZY_IMPORT_LOCK = threading.RLock()
+"""Makes a fork wait for an import in another thread. The child would otherwise wait forever for that module."""
+
+
+def _release_import_lock() -> None:
+    with contextlib.suppress(RuntimeError):  # uWSGI runs only the hooks that follow a fork.
+        LAZY_IMPORT_LOCK.release()
+
+
+register_at_fork(
+    before=LAZY_IMPORT_LOCK.acquire, after_in_parent=_release_import_lock, after_in_child=_release_import_lock
+)
 
 
 def flush_file(descriptor: int, *, data_only: bool = False) -> None:

@@ -23,6 +23,7 @@ from quorate.conversion.durations import Duration, to_seconds
 from quorate.conversion.plain import ConversionError
 from quorate.conversion.references import add_dependencies
 from quorate.cron import CronOption, declare_schedules
+from quorate.platforms import LAZY_IMPORT_LOCK
 from quorate.scheduling.model.breaker import BreakerRule as Breaker
 from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.handler import (
@@ -99,12 +100,13 @@ class ConfiguredTask(Generic[P, R_co]):
 
         Raises:
             TypeError: The arguments do not match the handler's signature or annotations.
-            NoContextError: The caller is a thread or process that a handler started, and cannot stage the task.
+            NoContextError: The caller is a process that a handler forked, or a thread that has outlived its handler.
             QuorateError: The cluster is unreachable or rejected the task, as with `Client.submit`.
         """
         if (context := _find_context()) is not None:
             return cast("Handle[Any]", context.submit(self, *args, **kwargs))
-        from quorate.client import default
+        with LAZY_IMPORT_LOCK:
+            from quorate.client import default
 
         return default.submit(self.request(*args, **kwargs))
 
@@ -118,7 +120,8 @@ class ConfiguredTask(Generic[P, R_co]):
         """Like `submit`, but awaitable. The handle works on any event loop."""
         if (context := _find_context()) is not None:
             return cast("AsyncHandle[Any]", context.submit(self, *args, **kwargs))
-        from quorate.client import default
+        with LAZY_IMPORT_LOCK:
+            from quorate.client import default
 
         return await default.submit_async(self.request(*args, **kwargs))
 
@@ -183,7 +186,8 @@ class TaskFunction(ConfiguredTask[P, R_co], HandlerDefinition):
         Returns:
             A handle for reading, awaiting or cancelling the task.
         """
-        from quorate.client import default
+        with LAZY_IMPORT_LOCK:
+            from quorate.client import default
 
         return default.CheckedHandle(default.find_blocking_client()[0]._runner, task, "", self.handler.converter)
 
@@ -193,7 +197,8 @@ class TaskFunction(ConfiguredTask[P, R_co], HandlerDefinition):
     def ahandle(self, task: str) -> "AsyncHandle[R_co]": ...
     def ahandle(self, task: str) -> "AsyncHandle[Any]":
         """Like `handle`, but for async code, as in `await f.ahandle(task).cancel()`."""
-        from quorate.client import default
+        with LAZY_IMPORT_LOCK:
+            from quorate.client import default
 
         runner = default.find_client()[0]._runner
         return default.ThreadedHandle(default.CheckedHandle(runner, task, "", self.handler.converter))

@@ -691,14 +691,17 @@ class Context:
         if self._staging_pid is None:
             raise NoContextError(
                 f"the handler of task {self.task} has already returned, so nothing more can commit with its result; "
-                "wait for the threads and asyncio tasks that the handler starts"
+                "wait for the threads and asyncio tasks that the handler starts, or let them use a `quorate.Client`"
             )
         if self._staging_pid != os.getpid():
             raise NoContextError(
                 f"a process that task {self.task} forked cannot stage tasks or other effects; do that in the handler"
             )
-        if self._buffer is None:
-            self._buffer = EffectBuffer(self._attempt, self._settings, self.channel.call, self.hooks.submit_middleware)
+        if self._buffer is not None:
+            return self._buffer
+        buffer = EffectBuffer(self._attempt, self._settings, self.channel.call, self.hooks.submit_middleware)
+        # Another thread of the handler may have created its own meanwhile. This line cannot switch threads.
+        self._buffer = self._buffer or buffer  # type: ignore[redundant-expr]
         return self._buffer
 
     @overload

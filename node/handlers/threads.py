@@ -1,8 +1,8 @@
-"""Recognize the threads that work for a handler without having its context.
+"""Recognize the threads that work for a handler without having its context variables.
 
-In such a thread, `f.submit` cannot stage its task. It must fail instead of using the default client, which would create
-the task even if the attempt fails. Python does not record who started a thread, so this module wraps `Thread.start`
-and `ThreadPoolExecutor.submit`. The wrappers change nothing for callers outside a handler.
+In such a thread, `f.submit` must stage its task, because the default client would create the task even if the attempt
+fails. Python does not record who started a thread, so this module wraps `Thread.start` and `ThreadPoolExecutor.submit`.
+The wrappers change nothing for callers outside a handler.
 """
 
 import functools
@@ -13,33 +13,22 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from concurrent.futures.thread import _worker
 from typing import Any
 
-from quorate.node.handlers.context import Context, NoContextError, current_or_none
+from quorate.node.handlers.context import Context, current_or_none
 
-_handler_threads = weakref.WeakSet[threading.Thread]()
+_owners = weakref.WeakKeyDictionary[threading.Thread, Context]()
 
 
 def find_submitting_context() -> Context | None:
     """Return the context that must stage the caller's tasks, or None if the caller does not work for a handler."""
-    context = current_or_none()
-    if context is None and _works_for_handler():
-        raise NoContextError(
-            "cannot submit a task from a thread that a handler started, because the task would not be atomic with the "
-            "handler's result; start the thread with `contextvars.copy_context().run` or `asyncio.to_thread`, or "
-            "use a `quorate.Client` to submit immediately"
-        )
-    return context
+    return current_or_none() or (_owners.get(threading.current_thread()) if _owners else None)
 
 
-def _works_for_handler() -> bool:
-    return current_or_none() is not None or (bool(_handler_threads) and threading.current_thread() in _handler_threads)
-
-
-def _call_for_handler(function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-    _handler_threads.add(threading.current_thread())
+def _call_for(context: Context, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+    _owners[threading.current_thread()] = context
     try:
         return function(*args, **kwargs)
     finally:
-        _handler_threads.discard(threading.current_thread())
+        _owners.pop(threading.current_thread(), None)
 
 
 @functools.cache
@@ -48,12 +37,13 @@ def track_handler_threads() -> None:
 
     def start_and_track(thread: threading.Thread) -> None:
         # A pool's thread may later work for other callers, so each call is tracked instead.
-        if _works_for_handler() and getattr(thread, "_target", None) is not _worker:
-            _handler_threads.add(thread)
+        if (context := find_submitting_context()) is not None and getattr(thread, "_target", None) is not _worker:
+            _owners[thread] = context
         start(thread)
 
     def submit_and_track(pool: ThreadPoolExecutor, fn: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Future[Any]:
-        return submit(pool, functools.partial(_call_for_handler, fn) if _works_for_handler() else fn, *args, **kwargs)
+        context = find_submitting_context()
+        return submit(pool, fn if context is None else functools.partial(_call_for, context, fn), *args, **kwargs)
 
     threading.Thread.start = start_and_track  # type: ignore[method-assign,assignment]
     ThreadPoolExecutor.submit = submit_and_track  # type: ignore[method-assign,assignment]

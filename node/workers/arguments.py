@@ -7,7 +7,6 @@ Invariants:
 
 import contextlib
 from collections.abc import Callable
-from functools import partial
 from typing import Any
 
 import msgspec
@@ -15,16 +14,14 @@ import msgspec
 from quorate.conversion.codec import list_parts
 from quorate.conversion.plain import ConversionError, decode_exact, encode_json
 from quorate.conversion.references import is_reference
-from quorate.conversion.untyped import encode_untyped, untag_container
+from quorate.conversion.untyped import encode_or_keep, encode_untyped, untag_container
 from quorate.scheduling.model.handler import Arguments, BadArguments, Handler
 from quorate.scheduling.model.task import Attempt, TaskError
 from quorate.scheduling.policy.graph import (
-    ALL_RESULTS,
     MissingResult,
     NestingTooDeepError,
     ResultReference,
     fill_results,
-    map_references,
 )
 
 RESULT_MARKER = b"$result"
@@ -33,6 +30,8 @@ RESULT_MARKER = b"$result"
 Arguments are re-encoded at submission, so JSON escape sequences cannot hide a reference from this search.
 """
 MESSAGE_MAX = 1_000
+REPEATED_MAX_BYTES = 4 * 1024 * 1024
+"""Limit on the copies of results that repeated references create. One request could otherwise fill the memory."""
 
 HandlerFinder = Callable[[str, str], Handler | None]
 
@@ -42,13 +41,7 @@ def prepare_arguments(
 ) -> Arguments | TaskError:
     """Return the positional arguments (a list) or keyword arguments (a dict) with which to call the handler."""
     try:
-        typed = {} if find_handler is None else _decode_results(attempt, find_handler)
-        arguments = _decode_arguments(attempt, typed, exact=handler.converter.codecs.needs_exact_numbers)
-        handler.check_arguments(arguments)
-        handler.converter.decode_arguments(arguments)
-        # Built-in handlers are meant to work with the JSON form.
-        if typed and not handler.name.startswith("builtin."):
-            _check_result_types(attempt, handler, typed)
+        return _decode_arguments(attempt, handler, find_handler)
     except MissingResult as error:
         return _make_error("MissingResult", str(error))
     except (BadArguments, NestingTooDeepError, msgspec.DecodeError, RecursionError) as error:
@@ -58,6 +51,26 @@ def prepare_arguments(
     # Conversion runs user code, such as the `__hash__` method of a key.
     except Exception as error:  # noqa: BLE001
         return _make_error("BadArguments", f"{handler.name}: converting the arguments raised {error!r}")
+
+
+def _decode_arguments(attempt: Attempt, handler: Handler, find_handler: HandlerFinder | None) -> Arguments:
+    converter, references = handler.converter, None
+    decode = decode_exact if converter.codecs.needs_exact_numbers else msgspec.json.decode
+    if RESULT_MARKER in attempt.args:
+        references = _References(attempt, _decode_results(attempt, find_handler) if find_handler else {}, decode)
+        # The tagged form lets a parameter without an annotation receive the result's type.
+        arguments = references.fill(encode_untyped)
+    else:
+        arguments = decode(attempt.args) if attempt.args else {}
+    if not isinstance(arguments, dict | list):
+        raise BadArguments(f"args: expected a JSON object or array, got {type(arguments).__name__}")
+    handler.check_arguments(arguments)
+    converter.decode_arguments(arguments)
+    # Built-in handlers are meant to work with the JSON form.
+    if references and references.needs_annotations and not handler.name.startswith("builtin."):
+        references = _References(attempt, references.typed, msgspec.json.decode)
+        if type(kept := references.fill(encode_or_keep)) is type(arguments):
+            converter.restore_results(arguments, references.fill(encode_untyped), kept)
     return arguments
 
 
@@ -72,41 +85,45 @@ def _decode_results(attempt: Attempt, find_handler: HandlerFinder) -> dict[str, 
     return typed
 
 
-def _decode_arguments(attempt: Attempt, typed: dict[str, Any], *, exact: bool) -> list[Any] | dict[str, Any]:
-    decode = decode_exact if exact else msgspec.json.decode
-    value: Any = decode(attempt.args) if attempt.args else {}
-    if RESULT_MARKER in attempt.args:
-        results = {str(task): decode(result) for task, result in attempt.results.items()}
-        filled = fill_results(value, results, partial(_add_tags, typed))
-        value = untag_container(filled) if is_reference(value) else filled
-    if not isinstance(value, dict | list):
-        raise BadArguments(f"args: expected a JSON object or array, got {type(value).__name__}")
-    return value
+class _References:
+    """Replaces the references in an attempt's arguments with results. `typed` has those whose types are known."""
 
+    def __init__(self, attempt: Attempt, typed: dict[str, Any], decode: Callable[[bytes], Any]) -> None:
+        self.needs_annotations = False
+        """Whether a result was left in its JSON form, because it has a type that no tag describes."""
+        self._attempt, self.typed, self._decode = attempt, typed, decode
+        self._results = {str(task): decode(result) for task, result in attempt.results.items()}
+        self._parts: dict[tuple[str, ...], dict[str, Any]] = {}
 
-def _add_tags(typed: dict[str, Any], reference: ResultReference, data: Any) -> Any:
-    """Return a result in the tagged form, which lets a parameter without an annotation receive its type."""
-    with contextlib.suppress(ConversionError):
-        if (value := _look_up(typed, reference)) is not None:
-            return encode_untyped(value)
-    return data
+    def fill(self, encode: Callable[[Any], Any]) -> Any:
+        """Return the arguments with each typed result as `encode` returns it, and the others as they are stored."""
+        left_bytes = sum(map(len, self._attempt.results.values())) + REPEATED_MAX_BYTES
 
+        def convert(reference: ResultReference, data: Any) -> Any:
+            nonlocal left_bytes
+            if (left_bytes := left_bytes - len(encode_json(data))) < 0:
+                raise BadArguments(
+                    f"the arguments repeat more than {REPEATED_MAX_BYTES:,} bytes of results; pass each handle once"
+                )
+            try:
+                return data if (part := self._look_up(reference)) is None else encode(part)
+            except ConversionError:
+                self.needs_annotations = True
+                return data
 
-def _look_up(typed: dict[str, Any], reference: ResultReference) -> Any:
-    """Return the typed value that a reference stands for, or None if it is not known."""
-    if reference.name == ALL_RESULTS:
-        return list(typed.values())
-    value = typed.get(reference.name)
-    for step in reference.path.split(".") if reference.path else ():
-        value = {str(key): part for key, part in (list_parts(value) or {}).items()}.get(step)
-    return value
+        value = self._decode(self._attempt.args)
+        filled = fill_results(value, self._results, convert)
+        return untag_container(filled) if is_reference(value) else filled
 
-
-def _check_result_types(attempt: Attempt, handler: Handler, typed: dict[str, Any]) -> None:
-    """Raise `ConversionError` if a dependency's result, such as a dataclass, would silently arrive in its JSON form."""
-    arguments = map_references(msgspec.json.decode(attempt.args), lambda reference: _look_up(typed, reference))
-    if isinstance(arguments, dict | list):
-        handler.converter.require_annotations(arguments)
+    def _look_up(self, reference: ResultReference) -> Any:
+        """Return the typed value that a reference stands for, or None if it is not known."""
+        value, steps = self.typed.get(reference.name), reference.path.split(".") if reference.path else []
+        for n, step in enumerate(steps):
+            if (place := (reference.name, *steps[:n])) not in self._parts:
+                self._parts[place] = {str(key): part for key, part in (list_parts(value) or {}).items()}
+            if (value := self._parts[place].get(step)) is None:
+                break
+        return value
 
 
 def encode_result(value: object, handler: Handler, max_bytes: int) -> bytes | TaskError:

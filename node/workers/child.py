@@ -21,6 +21,7 @@ from types import FrameType
 
 import msgspec
 
+from quorate.callers import EMBEDDED_PEERS, EmbeddedPeer
 from quorate.node.handlers.registry import HandlerModuleError, HandlerRegistry
 from quorate.node.system.heap import start_heap_trimmer
 from quorate.node.system.logs import configure_worker_logging
@@ -163,6 +164,7 @@ def main(socket_fd: int, memory_fd: int) -> None:
     init = connection.read_init()
     sys.path[:] = init.import_path
     del sys.argv[1:]
+    EMBEDDED_PEERS.append(EmbeddedPeer(None, init.settings.endpoints, init.settings.ca))
     if import_log := os.environ.pop(IMPORT_LOG_VARIABLE, None):
         ImportLog(Path(import_log)).start_recording()
     registry, stop_signals = HandlerRegistry(), StopSignals()

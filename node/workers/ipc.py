@@ -43,6 +43,9 @@ class WorkerSettings(msgspec.Struct, frozen=True):
     staging: StagingSettings = DEFAULT_STAGING
     logging: LogSettings = DEFAULT_LOGGING
     task_logs: TaskLogSettings | None = None
+    endpoints: tuple[str, ...] = ()
+    """The URLs of the peer and the other members, for the worker's default client."""
+    ca: str | None = None
     interrupt_in_process: bool = False
     """Whether `Interrupted` is also raised in handlers that run in the process of an embedded peer."""
 

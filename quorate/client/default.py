@@ -3,7 +3,7 @@
 It is one blocking `Client`. Async callers reach it through threads, so it belongs to no event loop and has nothing to
 close when a loop ends.
 
-Invariant: this module holds no lock, so a process can fork at any moment.
+Invariant: a process can fork at any moment, because no lock stays held in the child.
 """
 
 import _thread
@@ -30,6 +30,7 @@ from quorate.client.sync import Client
 from quorate.conversion.converter import Converter
 from quorate.conversion.durations import Duration
 from quorate.errors import NotFoundError
+from quorate.platforms import LAZY_IMPORT_LOCK
 from quorate.scheduling.model.hooks import Hook
 
 T = TypeVar("T")
@@ -61,8 +62,8 @@ def configure(endpoints: str | Sequence[str] | None = None, **options: Unpack[Cl
     """Set the default client, which `f.submit` uses outside a handler. This does not contact the cluster.
 
     Without this call, the default client follows the first of these that exists: a Quorate backend in Django's `TASKS`
-    setting, `QUORATE_ENDPOINTS`, a running embedded `Peer`, and ports 8101-8103 on 127.0.0.1. The `cluster` fixture
-    takes precedence over all of them and over this call.
+    setting, `QUORATE_ENDPOINTS`, the peer of this process or worker, and ports 8101-8103 on 127.0.0.1. The `cluster`
+    fixture takes precedence over all of them and over this call.
 
     Args:
         endpoints: Peer addresses, as for `Client`.
@@ -104,7 +105,8 @@ def _find_django_client() -> tuple[Client, Mapping[str, str]] | None:
     # Django 6 sets `TASKS` by default, and an older project may use the name for something else.
     if "BACKEND" not in str(getattr(settings, "TASKS", "")):
         return None
-    backend = importlib.import_module("quorate.contrib.django.backend")  # This package does not depend on it otherwise.
+    with LAZY_IMPORT_LOCK:
+        backend = importlib.import_module("quorate.contrib.django.backend")  # Nothing else here depends on it.
     return cast("tuple[Client, Mapping[str, str]] | None", backend.find_default_client())
 
 
@@ -112,7 +114,7 @@ def find_blocking_client() -> tuple[Client, Mapping[str, str]]:
     """Like `find_client`, but raise `RuntimeError` if a blocking call would keep the peer from answering it."""
     client, fields = find_client()
     for peer in tuple(EMBEDDED_PEERS):
-        if peer.loop is asyncio._get_running_loop() and peer.endpoints[0] in client.endpoints:
+        if peer.loop and peer.loop is asyncio._get_running_loop() and peer.endpoints[0] in client.endpoints:
             raise RuntimeError(
                 "a blocking call would stop the embedded peer, which runs on this event loop; use "
                 "`await f.asubmit(...)` or `f.ahandle(id)` instead"

@@ -14,6 +14,7 @@ from quorate.conversion.codec import Codec
 from quorate.conversion.compiler import Compiler, make_unusable
 from quorate.conversion.plain import ConversionError, UntypedValueError, require_plain
 from quorate.conversion.references import is_reference
+from quorate.conversion.untyped import decode_tags
 
 POSITIONAL_KEY = "$args"
 """Positional arguments are stored as an array, and keywords as an object. With both, this member holds the array."""
@@ -160,20 +161,29 @@ class Converter:
             name, codec = self._find_positional(position)
             arguments[position] = _decode(codec, name, data)
 
-    def require_annotations(self, arguments: list[Any] | dict[str, Any]) -> None:
-        """Raise an error if the arguments contain a result that needs an annotation where the handler has none."""
+    def restore_results(self, arguments: Any, data: Any, kept: Any) -> None:
+        """Restore the types of results, such as dataclasses, that no annotation has converted from their JSON form.
+
+        Args:
+            arguments: The decoded arguments, which are changed in place.
+            data: The JSON data that they were decoded from.
+            kept: The same data, with each result as `encode_or_keep` returns it.
+        """
         codecs = self.codecs
-        args, kwargs = split_arguments(arguments)
-        items: list[tuple[int | str, Any]] = [*enumerate(args), *kwargs.items()]
-        for key, value in items:
+        for key in kept if isinstance(kept, dict) else range(len(kept)):
+            if key == POSITIONAL_KEY and isinstance(kept[key], list):
+                self.restore_results(arguments[key], data[key], kept[key])
+                continue
             name, codec = (
                 self._find_positional(key) if isinstance(key, int) else (key, codecs.named.get(key, codecs.var_keyword))
             )
             try:
-                codec.encode(value, False)
+                codec.encode(decode_tags(kept[key]), False)
             except UntypedValueError as error:
-                advice = "it is the result of another task, so annotate the parameter with that type"
-                raise ConversionError(f"{error.problem}; {advice}", name + error.path) from None
+                if arguments[key] != decode_tags(data[key]):  # The annotation has converted another part.
+                    advice = "it is the result of another task, so annotate the parameter with that type"
+                    raise ConversionError(f"{error.problem}; {advice}", name + error.path) from None
+                arguments[key] = decode_tags(kept[key])
             except ConversionError:
                 continue  # The annotation asks for another type, which `decode_arguments` has checked.
 

@@ -6,7 +6,7 @@ listed the task in `after`. In all other data, a `$result` key is escaped, and t
 
 import contextlib
 from collections.abc import Collection, Iterator, Mapping
-from typing import Any, Generic, NoReturn, TypeVar, cast
+from typing import Any, Generic, NoReturn, Self, TypeVar, cast
 
 import msgspec
 
@@ -24,6 +24,10 @@ class Placeholder:
 
     __slots__ = ("id",)
     id: str
+
+    def __deepcopy__(self, memo: object) -> Self:
+        """Let `dataclasses.asdict` and `copy.deepcopy` keep the placeholder, which may hold a client."""
+        return self
 
 
 class HasOutput(Placeholder, Generic[R]):

@@ -9,7 +9,7 @@ Invariants:
 """
 
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from quorate.conversion.codec import Codec, call_user_code
 from quorate.conversion.formats import FORMATS, parse_formatted
@@ -48,6 +48,12 @@ class AnyCodec(Codec):
         return decode_untyped(round_numbers(data) if self._has_exact_numbers() else data)
 
 
+class _Kept(NamedTuple):
+    """Stands in JSON data for a value that only an annotation can encode."""
+
+    value: Any
+
+
 def make_tagged(kind: str, data: Any) -> dict[str, Any]:
     return {TAG: kind, "value": data}
 
@@ -60,6 +66,18 @@ def encode_untyped(value: Any, references: bool = False) -> Any:
 def complete_json(value: Any, references: bool = False) -> Any:
     """Like `encode_untyped`, for a part of a request body, in which a tagged object is already in its JSON form."""
     return to_plain(value, references, _tag_unless_tagged)
+
+
+def encode_or_keep(value: Any, references: bool = False) -> Any:
+    """Like `encode_untyped`, but keep the parts that need an annotation. Only `decode_tags` accepts the result."""
+    return to_plain(value, references, _tag_or_keep)
+
+
+def _tag_or_keep(value: Any, references: bool) -> Any:
+    try:
+        return _Kept(value) if isinstance(value, set | frozenset) else _tag(value, references, encode_or_keep)
+    except ConversionError:
+        return _Kept(value)
 
 
 def _tag_unless_tagged(value: Any, references: bool) -> Any:
@@ -100,20 +118,21 @@ def encode_pairs(value: Any, encode_key: Callable[[Any], Any], encode_item: Call
 
 def decode_untyped(data: Any) -> Any:
     """Return the value that JSON data stands for, or raise `ConversionError` if it has a malformed tag."""
-    return data if type(data) in SCALARS or TAG_BYTES not in encode_json(data) else _decode(data)
+    return data if type(data) in SCALARS or TAG_BYTES not in encode_json(data) else decode_tags(data)
 
 
-def _decode(data: Any) -> Any:
+def decode_tags(data: Any) -> Any:
+    """Like `decode_untyped`, but always traverse the data."""
     if type(data) is list:
-        return convert_items(_decode, data)
+        return convert_items(decode_tags, data)
     if type(data) is not dict:
-        return data
+        return data.value if type(data) is _Kept else data
     if TAG not in data:
-        return _convert_fields(_decode, data)
+        return _convert_fields(decode_tags, data)
     kind, payload = read_tagged(data)
     if kind in FORMATS:
         return _FORMAT_CODECS[kind].decode(payload)
-    return call_user_code(kind, COLLECTIONS.get(kind, dict), convert_items(_decode, payload))
+    return call_user_code(kind, COLLECTIONS.get(kind, dict), convert_items(decode_tags, payload))
 
 
 def _convert_fields(convert: Callable[[Any], Any], data: dict[str, Any]) -> dict[str, Any]:

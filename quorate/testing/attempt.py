@@ -4,12 +4,13 @@ The handler gets the same context class as in production, but its clock, waits a
 Whenever the handler waits or checks for a change through that context, it pauses and lets the simulation run.
 """
 
+import contextlib
 from collections.abc import Callable
 from datetime import datetime
 from typing import Any, Protocol
 
 from quorate.callers import TASK_FINDERS
-from quorate.consensus.protocol.handler_rpc import RpcRequest, RpcResponse
+from quorate.consensus.protocol.handler_rpc import GetDefaults, RpcRequest, RpcResponse
 from quorate.consensus.protocol.ports import Clock
 from quorate.conversion.durations import Duration, to_seconds
 from quorate.node.handlers.context import Context, current_or_none
@@ -17,7 +18,7 @@ from quorate.node.handlers.effects import DEFAULT_STAGING, StagedHandle, TaskReq
 from quorate.node.handlers.signals import CancellationSignal, SignalNotifier
 from quorate.node.workers.interruption import Interruption, grace_s
 from quorate.scheduling.model.task import Attempt, AttemptOutcome, Failed
-from quorate.testing.lockstep import LockstepThread, PeerDied
+from quorate.testing.lockstep import LockstepThread, PeerDied, WrongThreadError
 from quorate.testing.loop import VirtualLoop
 
 
@@ -69,9 +70,14 @@ class VirtualChannel:
 
     def call(self, request: RpcRequest) -> RpcResponse:
         responses: list[RpcResponse] = []
-        self._scheduler.check_may_act()
+        try:
+            self._scheduler.check_may_act()
+        except WrongThreadError:
+            if not isinstance(request, GetDefaults):  # This is a local read, so any thread can submit tasks.
+                raise
         self._scheduler.send_request(request, responses.append)
-        self._waker.wait_until(lambda: bool(responses), None)
+        if not responses:
+            self._waker.wait_until(lambda: bool(responses), None)
         return responses[0]
 
 
@@ -164,7 +170,8 @@ class VirtualContext(Context):
         return super().now()
 
     def submit(self, handler: str | TaskRequestBuilder[...], /, *args: Any, **kwargs: Any) -> StagedHandle:
-        self._scheduler.pause(0.0)
+        with contextlib.suppress(WrongThreadError):
+            self._scheduler.pause(0.0)
         return super().submit(handler, *args, **kwargs)
 
     def put(self, key: str, value: Any, *, expect: int | None = None, namespace: str | None = None) -> None:

@@ -95,9 +95,13 @@ class LockstepThread:
         if self.is_dead:
             raise PeerDied
 
+    @property
+    def is_current(self) -> bool:
+        return threading.get_ident() == self._thread.ident
+
     def check_thread(self) -> None:
         """Raise `WrongThreadError` unless the caller is running on the handler's own thread."""
-        if threading.get_ident() != self._thread.ident:
+        if not self.is_current:
             raise WrongThreadError(
                 f"thread {threading.current_thread().name} used the context of {self._thread.name}; in a "
                 "simulated cluster, only the handler's own thread may use it"

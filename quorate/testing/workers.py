@@ -179,6 +179,9 @@ class LockstepWorkers:
 
         The request waits while the peer is frozen, and is dropped if the peer has crashed.
         """
+        if not run.thread.is_current:  # A thread of the handler cannot wait for a simulation step.
+            self._observer.call_peer(request, reply)
+            return
         is_counted = not isinstance(request, AwaitGrant)
         self.pending_requests += is_counted
 

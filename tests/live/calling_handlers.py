@@ -23,6 +23,11 @@ def mark() -> None:
     pass
 
 
+@quorate.task("calls.cancel")
+def cancel(task: str) -> bool:
+    return add.handle(task).cancel()
+
+
 def chain(fails: bool) -> str:
     last = add.options(priority=1).submit(add.submit(1, 2).output, 4)
     if fails:

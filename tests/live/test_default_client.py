@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 import quorate
+from quorate.client import default
 from tests.live import calling_handlers as handlers
 from tests.live.processes import ROOT, LiveCluster
 
@@ -36,6 +37,24 @@ with ThreadPoolExecutor(4) as threads:
 with multiprocessing.get_context("fork").Pool(2) as pool:
     assert pool.map(work, range(4)) == [1, 3, 5, 7]
 assert work(0) == 1
+"""
+FORK_DURING_FIRST_CALL = """
+import importlib.abc, signal
+os.environ["QUORATE_ENDPOINTS"] = URL
+importing = threading.Event()
+class Watcher(importlib.abc.MetaPathFinder):
+    def find_spec(self, name, path, target=None):
+        if name == sys.argv[2]:
+            importing.set()
+sys.meta_path.insert(0, Watcher())
+thread = threading.Thread(target=add.submit, args=(1, 2))
+thread.start()
+assert importing.wait(30)
+if (child := os.fork()) == 0:
+    signal.alarm(20)
+    os._exit(add.submit(1, 2).result())
+assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 3
+thread.join()
 """
 LOOPS = """
 from asgiref.sync import async_to_sync
@@ -100,8 +119,7 @@ for kind in "sa":
 @pytest.fixture(scope="module")
 def peer(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveCluster]:
     cluster = LiveCluster(tmp_path_factory.mktemp("calls"), "a", f"modules: [{handlers.__name__}]\n")
-    # A handler that fell back to the default client would reach the peer.
-    with cluster.running({"QUORATE_ENDPOINTS": cluster.url("a")}):
+    with cluster.running({}):
         yield cluster
 
 
@@ -113,6 +131,20 @@ def test_program_uses_default_client_and_exits_cleanly(peer: LiveCluster, name: 
     assert (ran.returncode, ran.stderr) == (0, "")
 
 
+@pytest.mark.parametrize("module", ["quorate.client.sync", "urllib3.util", "stringprep"])
+def test_fork_waits_for_the_imports_of_the_first_call(peer: LiveCluster, module: str) -> None:
+    command = [sys.executable, "-c", PRELUDE + FORK_DURING_FIRST_CALL, peer.url("a"), module]
+    ran = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=90, check=False)
+    assert ran.returncode == 0, ran.stderr
+
+
+def test_default_client_of_a_worker_connects_to_its_own_cluster(peer: LiveCluster) -> None:
+    with quorate.Client(peer.url("a"), timeout=60) as client:
+        held = client.options(held=True).submit(handlers.add, 1, 2)
+        assert client.submit(handlers.cancel, held.id).result(30)
+        assert held.state == "cancelled"
+
+
 @pytest.mark.parametrize("chain", [handlers.shared_chain, handlers.isolated_chain, handlers.async_chain])
 def test_submissions_of_a_handler_are_atomic_with_its_result(peer: LiveCluster, chain: Any) -> None:
     with quorate.Client(peer.url("a")) as client:
@@ -121,21 +153,22 @@ def test_submissions_of_a_handler_are_atomic_with_its_result(peer: LiveCluster, 
         assert list(client.tasks(handler=handlers.mark.name)) == []
 
 
-def check_threads(outcomes: list[str]) -> None:
-    assert ["thread that a handler started" in outcome for outcome in outcomes] == [True] * 4 + [False]
-    assert outcomes[-1] == "submitted"
+def check_threads(client: quorate.Client) -> None:
+    handle = client.submit(handlers.from_threads)
+    assert handle.result(30) == ["submitted"] * 5
+    assert len(list(client.tasks(parent=handle.id))) == 5
 
 
 def test_threads_and_forks_of_a_handler_do_not_use_the_default_client(peer: LiveCluster) -> None:
     with quorate.Client(peer.url("a")) as client:
-        check_threads(client.run(handlers.from_threads))
+        check_threads(client)
         assert "forked cannot stage" in client.run(handlers.from_fork)
 
 
 def test_embedded_peer_tells_the_threads_of_handlers_from_those_of_the_application(tmp_path: Path) -> None:
     served: list[Any] = [handlers.add, handlers.from_threads, handlers.save_context]
     with quorate.Peer(LiveCluster(tmp_path, "a").file, "a", served):
-        check_threads(handlers.from_threads.submit().result(30))
+        check_threads(default.find_client()[0])
         assert handlers.POOL.submit(handlers.try_to_submit).result() == "submitted"
         assert handlers.in_thread(handlers.try_to_submit) == "submitted"
         handlers.save_context.submit().result(30)

@@ -34,6 +34,7 @@ from quorate.client.transport.backend import (
     ResponseStream,
     Signal,
 )
+from quorate.platforms import LAZY_IMPORT_LOCK
 
 if TYPE_CHECKING:
     from urllib3 import BaseHTTPResponse, HTTPConnectionPool
@@ -90,7 +91,10 @@ class BlockingBackend(Backend):
     """Runs a client in the threads that call it."""
 
     def __init__(self, settings: ConnectionSettings) -> None:
-        from quorate.client.transport import connections  # only a program with a client needs urllib3
+        with LAZY_IMPORT_LOCK:
+            from quorate.client.transport import connections  # only a program with a client needs urllib3
+
+            "".encode("idna")  # The first connection would import this codec.
 
         self._create_pool, self._create_exchange = connections.create_pool, connections.Exchange
         self._settings = settings

@@ -3,7 +3,7 @@
 import copy
 import functools
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from decimal import Decimal
 from typing import Any
@@ -51,15 +51,44 @@ def pass_result(returned: Any, value: Any, received: Any, path: str = "") -> Any
         (Line, Line("a", Decimal(1)), Any, "price", Decimal(1)),
         (Any, {7: (0, Decimal(1))}, Any, "7.1", Decimal(1)),
         (Any, (Decimal(1),), list[Decimal], "", [Decimal(1)]),
+        (Line, Line("a", Decimal(1)), Any, "", Line("a", Decimal(1))),
+        (list[Line], [Line("a", Decimal(1))], list, "", [Line("a", Decimal(1))]),
+        (dict[str, Line], {"$quorate": Line("a", Decimal(1))}, Any, "", {"$quorate": Line("a", Decimal(1))}),
     ],
 )
 def test_result_keeps_its_type(returned: Any, value: Any, received: Any, path: str, expected: Any) -> None:
     assert pass_result(returned, value, received, path) == repr(expected)
 
 
-def test_record_result_needs_an_annotated_parameter() -> None:
-    with pytest.raises(quorate.TaskFailedError, match=r"BadArguments: consume: argument item.*annotate the parameter"):
-        pass_result(Line, Line("a", Decimal(1)), Any)
+@quorate.task("make_line")
+def make_line(name: str) -> Line:
+    return Line(name, Decimal(1))
+
+
+@quorate.task("describe")
+def describe(total: Decimal, /, *items: Any, **named: Any) -> str:
+    return repr((total, items, named))[:300]
+
+
+@pytest.fixture
+def cluster() -> Iterator[Cluster]:
+    with Cluster(peers=1) as simulated:
+        simulated.register(make_line, describe)
+        yield simulated
+
+
+@pytest.mark.usefixtures("cluster")
+def test_record_results_arrive_among_other_untyped_values() -> None:
+    line, expected = make_line.submit("a"), make_line("a")
+    described = describe.submit(Decimal(2), (line, Decimal(3)), 1.5, k={"$result": [line]})
+    assert described.result() == describe(Decimal(2), (expected, Decimal(3)), 1.5, k={"$result": [expected]})
+
+
+@pytest.mark.usefixtures("cluster")
+def test_repeated_references_cannot_exhaust_the_memory_of_a_worker() -> None:
+    line = make_line.submit("a" * 200_000)
+    assert describe.submit(Decimal(1), [line] * 10).exception() is None
+    assert "BadArguments: the arguments repeat" in str(describe.submit(Decimal(1), [line] * 1_000).exception())
 
 
 def test_result_is_passed_if_it_is_plain_or_the_parameter_has_a_type() -> None:

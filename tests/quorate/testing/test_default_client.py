@@ -1,6 +1,9 @@
 """Tests for `f.submit` with the `cluster` fixture."""
 
+import asyncio
+import copy
 import re
+import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -8,7 +11,6 @@ import pytest
 import quorate
 from quorate.client import default
 from quorate.client.aio import as_completed
-from quorate.context import NoContextError
 from quorate.testing import Cluster
 
 
@@ -23,8 +25,6 @@ def misuse() -> int:
     for use in (handle.result, handle.cancel, handle.info, lambda: handle.state, lambda: quorate.gather([handle])):
         with pytest.raises(RuntimeError, match="only after this handler returns"):
             use()
-    with ThreadPoolExecutor() as pool, pytest.raises(NoContextError):
-        pool.submit(double.submit, 2).result()
     return len(quorate.current().staged)
 
 
@@ -83,3 +83,27 @@ def test_remote_traceback_starts_at_the_handler(cluster: Cluster) -> None:
 def test_unknown_option_is_rejected_before_submission() -> None:
     with pytest.raises(TypeError, match=r"no option 'countdown'; the options are .*delay"):
         double.options(countdown=5)  # type: ignore[call-arg]
+
+
+@pytest.mark.parametrize("fails", [False, True])
+def test_threads_of_a_handler_stage_their_tasks(cluster: Cluster, fails: bool) -> None:
+    @quorate.task("d.fan_out")
+    async def fan_out() -> None:
+        with ThreadPoolExecutor(4) as pool:
+            list(pool.map(double.submit, range(8)))
+        thread = threading.Thread(target=double.options(namespace="other").submit, args=(8,))
+        thread.start()
+        thread.join()
+        await asyncio.to_thread(double.options(namespace="third").submit, 9)
+        assert not fails
+
+    cluster.register(double, fan_out)
+    error = fan_out.submit().exception()
+    assert isinstance(error, AssertionError) if fails else error is None
+    assert len(list(cluster.tasks(handler=double.name))) == (0 if fails else 10)
+
+
+def test_copy_of_an_argument_keeps_its_handles(cluster: Cluster) -> None:
+    cluster.register(double)
+    assert double.submit(**copy.deepcopy({"n": double.submit(1).output})).result() == 4
+    assert cluster.submit(double.name, **copy.deepcopy({"n": double.submit(1)})).result() == 4
