@@ -5,13 +5,12 @@ from collections.abc import AsyncIterator, Iterable
 from typing import Any, TypeVar, cast
 
 from quorate.api import tasks as tasks_api
-from quorate.api.explain import PlacementInfo
+from quorate.api.explain import PLACEMENT, PlacementInfo
 from quorate.api.tasks import TaskInfo
 from quorate.client.base import HandleBase
 from quorate.client.core import ClientCore, FutureListener
 from quorate.client.protocol.filters import Consistency
 from quorate.client.protocol.responses import task_error, task_result
-from quorate.client.resources.tasks import AsyncTaskMethods
 from quorate.conversion.converter import Converter
 from quorate.conversion.durations import Duration, to_seconds
 from quorate.errors import ConflictError, TaskCancelledError, TaskFailedError
@@ -92,7 +91,7 @@ class AsyncHandle(HandleBase[R]):
 
     async def placement(self) -> PlacementInfo:
         """Return the peers that can run the task, with their scores, and the reasons why the others cannot."""
-        return await AsyncTaskMethods(self._core).placement(self.id)
+        return await self._core.transport.call(PLACEMENT, self.id)
 
     async def cancel(self, reason: str = "") -> bool:
         """Cancel the task.
@@ -104,7 +103,9 @@ class AsyncHandle(HandleBase[R]):
             True if the task is now cancelled, or False if it had already succeeded or failed.
         """
         try:
-            await AsyncTaskMethods(self._core).cancel(self.id, reason)
+            await self._core.transport.call(
+                tasks_api.CANCEL, self.id, body=tasks_api.TaskCancelRequest(reason), key=self._core.backend.new_key()
+            )
         except ConflictError:
             return False
         return True
