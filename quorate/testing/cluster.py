@@ -45,6 +45,7 @@ from quorate.node.system.logs import configure_embedded_logging
 from quorate.node.system.zones import load_zone
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.task import TaskId
+from quorate.scheduling.placement.constraints import CAPABILITY, LABEL, REGION
 from quorate.testing.backend import ClientHost
 from quorate.testing.chaos import DEFAULT_KINDS, ChaosInjector
 from quorate.testing.client import SimulatedClient
@@ -147,14 +148,27 @@ class Cluster(SimulatedClient):
         self._advertise_handlers()
 
     def _advertise_handlers(self) -> None:
+        declared = self._registry.declarations()
+        needs = [each.options for each in declared if each.options is not None]
+        wanted = [
+            (constraint.attribute, constraint.values[0])
+            for options in needs
+            for constraint in options.where
+            if constraint.operator in ("=", "in", "<=", ">=")
+        ]
         self._world.info = PeerDescriptor(
             http="",
+            region=dict(wanted).get(REGION, ""),
+            capabilities=tuple(sorted({value for name, value in wanted if name == CAPABILITY})),
+            labels={name.removeprefix(LABEL): value for name, value in wanted if name.startswith(LABEL)},
+            # Sorting puts the largest amount of each resource last.
+            resources=dict(sorted(item for options in needs for item in options.requires.items())),
             slots=SLOTS,
             handlers=self._registry.names(),
-            declared=self._registry.declarations(),
+            declared=declared,
             versions=self._registry.manifest().versions(),
         )
-        self._servers.declarations.update((declared.name, declared) for declared in self._world.info.declared)
+        self._servers.declarations.update((each.name, each) for each in declared)
         for host in self._world.hosts.values():
             if host.peer is not None:
                 host.peer.describe(self._world.info)

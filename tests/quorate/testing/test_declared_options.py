@@ -21,7 +21,7 @@ def alarm(text: str) -> str:
 @quorate.task(
     "declared.send",
     throttle={"starts": 1, "per": MINUTE},
-    where={"capability": ["smtp"], "region": ["eu", "ch"], "label:zone": {"!=": "c"}},
+    where={"capability": ["smtp"], "region": ["eu", "ch"], "label:zone": {"!=": "c"}, "peer": "z"},
     prefer={"region": "eu"},
     requires={"cpu": 0.5, "gpu": 1},
     strategy="load",
@@ -63,7 +63,12 @@ def test_declared_options_hold_for_every_caller(cluster: Cluster, caller: str) -
     task = cluster.info(CALLERS[caller](cluster))
     assert task.throttle is not None
     assert (task.throttle.key, task.throttle.starts, task.throttle.per) == ("declared.send", 1, 60)
-    assert task.where == {"capability": ["smtp"], "region": {"in": ["eu", "ch"]}, "label:zone": {"!=": "c"}}
+    assert task.where == {
+        "capability": ["smtp"],
+        "region": {"in": ["eu", "ch"]},
+        "label:zone": {"!=": "c"},
+        "peer": "z",
+    }
     assert (task.prefer, task.requires, task.strategy) == ({"region": "eu"}, {"cpu": 0.5, "gpu": 1}, "load")
     assert (task.labels, task.total_timeout) == ({"team": "mail", "tier": "1"}, 3600)
     assert task.on_failure is not None
@@ -84,7 +89,12 @@ def test_call_adds_to_the_declared_options(cluster: Cluster) -> None:
         expires=1,
     )
     task = cluster.submit(configured).info()
-    assert task.where == {"capability": ["smtp", "tls"], "region": "ch", "label:zone": {"!=": "c", "not in": ["d"]}}
+    assert task.where == {
+        "capability": ["smtp", "tls"],
+        "region": "ch",
+        "label:zone": {"!=": "c", "not in": ["d"]},
+        "peer": "z",
+    }
     assert task.requires == {"cpu": 2, "gpu": 1, "memory": 1024}
     assert task.labels == {"team": "mail", "tier": "2", "user": "ann"}
     cluster.run(2)
@@ -149,3 +159,16 @@ def test_relative_deadline_is_the_same_when_the_request_is_repeated(cluster: Clu
 def test_schedule_rejects_a_fixed_expiry(cluster: Cluster) -> None:
     with pytest.raises(quorate.RequestRejectedError, match="fixed time"):
         cluster.schedules.set("fixed", "@daily", {"handler": "builtin.noop", "expires": cluster.wall_time})
+
+
+def test_simulated_peers_offer_what_the_handlers_declare(cluster: Cluster) -> None:
+    @quorate.task("declared.encode", requires={"gpu": 1, "memory": "2GiB"}, where={"capability": ["av1", "hdr"]})
+    def encode() -> str:
+        return "encoded"
+
+    @quorate.task("declared.store", where={"region": ["eu", "ch"], "label:disk": "ssd", "label:cores": {">=": 8}})
+    def store(video: str) -> str:
+        return video
+
+    cluster.register(encode, store)
+    assert store.submit(encode.submit().output).result() == "encoded"
