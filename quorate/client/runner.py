@@ -41,7 +41,8 @@ class BlockingRunner:
         self._backend = backend
         self._is_closed = False
         _open_cores[core] = backend
-        self._finalizer = weakref.finalize(self, _close_in_background, core, backend)
+        # A finalizer can run at any point in any thread, so it must not block. `Thread.start` would.
+        self._finalizer = weakref.finalize(self, lambda: _thread.start_new_thread(_close, (core, backend)))
         self._finalizer.atexit = False
 
     def run(self, operation: Callable[[ClientCore], Coroutine[Any, Any, T]]) -> T:
@@ -98,11 +99,6 @@ def _close(core: ClientCore, backend: BlockingBackend) -> None:
         backend.run(close())
     finally:
         _open_cores.pop(core, None)
-
-
-def _close_in_background(core: ClientCore, backend: BlockingBackend) -> None:
-    # A finalizer can run at any point in any thread, so it must not block. `Thread.start` would.
-    _thread.start_new_thread(_close, (core, backend))
 
 
 @atexit.register

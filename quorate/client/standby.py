@@ -211,7 +211,13 @@ def _hold_leadership(election: Election) -> Iterator[Leadership]:
 
 @asynccontextmanager
 async def _hold_leadership_async(election: AsyncElection, settings: StandbySettings) -> AsyncIterator[AsyncLeadership]:
-    leadership = await _retry_during_outage_async(election.campaign)
+    leadership: AsyncLeadership | None = None
+    while leadership is None:
+        try:
+            leadership = await election.campaign()
+        except TRANSIENT_ERRORS as error:
+            _log.warning("%s; retrying", error)
+            await asyncio.sleep(RETRY_DELAY_S)
     try:
         with _cancel_before_expiry(leadership, settings):
             yield leadership
@@ -248,15 +254,6 @@ def _cancel_before_expiry(grant: AsyncLeadership, settings: StandbySettings) -> 
         # A cancellation from another source must propagate.
         if has_cancelled and body.uncancel() <= cancelling and isinstance(sys.exception(), asyncio.CancelledError):
             raise LeadershipLostError(f"{grant!r} was not renewed in time, so the standby block was cancelled")
-
-
-async def _retry_during_outage_async(campaign: Callable[[], Coroutine[Any, Any, T]]) -> T:
-    while True:
-        try:
-            return await campaign()
-        except TRANSIENT_ERRORS as error:
-            _log.warning("%s; retrying", error)
-            await asyncio.sleep(RETRY_DELAY_S)
 
 
 def standby(

@@ -409,9 +409,6 @@ class _Semaphore:
         self._waiters: deque[_Task] = deque()
 
     async def __aenter__(self) -> None:
-        if self._permits and not self._waiters:
-            self._permits -= 1
-            return
         task = self._backend._current
         self._waiters.append(task)
         try:

@@ -239,7 +239,9 @@ def test_promote_and_demote_reject_unknown_member(run: Run) -> None:
 
 
 def test_failed_rolling_restart_reports_which_peer_was_left_drained(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
-    def roll(_cluster: object, _peers: object, restart: Callable[[str, str], None], _timeouts: object) -> list[object]:
+    def roll(
+        _client: object, _connect: object, _peers: object, restart: Callable[[str, str], None], _timeouts: object
+    ) -> list[object]:
         restart("b", "http://127.0.0.1:1")
         return []
 
