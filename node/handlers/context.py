@@ -7,6 +7,7 @@ not at all.
 """
 
 import asyncio
+import contextvars
 import os
 import re
 from collections.abc import Callable, Iterator, Mapping
@@ -746,6 +747,11 @@ _CURRENT: ContextVar[Context] = ContextVar("quorate_context")
 
 set_current = _CURRENT.set
 reset_current = _CURRENT.reset
+
+
+def current_in(variables: contextvars.Context) -> Context | None:
+    """Get the context of the attempt that a callback or an asyncio task with these variables works for."""
+    return variables.get(_CURRENT)
 
 
 def current_or_none() -> Context | None:

@@ -52,6 +52,10 @@ class HandlerLoop:
         """Strong references to the running tasks, which asyncio itself references only weakly."""
         self._calls: dict[Future[Any], Context] = {}
 
+    @property
+    def thread(self) -> int | None:
+        return None if self._started is None else self._started[1].ident
+
     def has_leaked_threads(self, running: Iterable[Context]) -> bool:
         """Return whether half of the executor's threads run calls of attempts that are no longer `running`.
 

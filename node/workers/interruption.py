@@ -6,9 +6,11 @@ is still pending when the handler returns. A handler that is inside Quorate's co
 
 Invariants:
 - `Interrupted` is raised at most once per attempt, and not at all if the attempt's asyncio task was cancelled first.
+  A child task that blocks the event loop gets an exception of its own, which lets the attempt's task be cancelled.
 - It is not raised inside Quorate's code, nor inside `logging`, whose locks the other attempts of the worker need.
 """
 
+import asyncio
 import contextlib
 import ctypes
 import gc
@@ -23,8 +25,9 @@ from itertools import compress, dropwhile
 from types import FrameType
 from typing import Any, TypeVar
 
-from quorate.node.handlers.context import Context
+from quorate.node.handlers.context import Context, current_in
 from quorate.node.workers.errors import TRACEBACK_MAX, sanitize
+from quorate.platforms import query_psutil
 from quorate.scheduling.model.outcomes import Interrupted
 from quorate.scheduling.model.task import Attempt, TaskError
 
@@ -116,6 +119,25 @@ def _find_stack(frame: FrameType | None) -> tuple[Context | None, list[FrameType
     return None, []
 
 
+def _find_child_stack(frame: FrameType | None) -> tuple[Context | None, list[FrameType]]:
+    """Like `_find_stack`, for an asyncio task that a handler has started, as `gather` and `wait_for` do."""
+    frames: list[FrameType] = []
+    while frame is not None:
+        if frame.f_code is asyncio.Handle._run.__code__:
+            return current_in(frame.f_locals["self"]._context), frames[::-1]
+        frames.append(frame)
+        frame = frame.f_back
+    return None, []
+
+
+def find_child_frames(context: Context, loop_thread: int | None) -> list[FrameType]:
+    """Return the frames of the attempt's child task that the event loop is running, if there is one."""
+    with _without_collection():
+        top = sys._current_frames().get(loop_thread or 0)
+    owner, frames = _find_child_stack(top)
+    return frames if owner is context and _find_stack(top)[0] is None else []
+
+
 def find_threads(context: Context, greenlet: Any = None) -> dict[int, list[FrameType]]:
     """Return the handler's frames in each thread that is running its code. Under gevent, pass its greenlet."""
     with _without_collection():
@@ -178,6 +200,7 @@ class Interruption:
         self._context = context
         self._announce = announce
         self._greenlet = greenlet
+        self._interrupted_children: set[FrameType] = set()
 
     def try_from_outside(self, *, signals_main_thread: bool) -> None:
         """Interrupt the handler if it is in the application's code. Repeat this until the attempt is interrupted."""
@@ -198,12 +221,16 @@ class Interruption:
             if notifier.is_interrupted or not _raise_if_still_in(thread, frames[-1]):
                 return
             notifier.is_interrupted = True
-        # The exception cannot arrive while the thread waits for a child process.
-        for frame in frames:
-            if _module_of(frame) == "subprocess" and isinstance(child := frame.f_locals.get("self"), subprocess.Popen):
-                with contextlib.suppress(OSError, AttributeError):  # The child may be starting or have exited.
-                    child.terminate()
-                return
+        _terminate_awaited_process(frames)
+
+    def try_child_task(self, loop_thread: int | None) -> None:
+        """Interrupt the attempt's child task that blocks the event loop, unless it has been interrupted before."""
+        frames = find_child_frames(self._context, loop_thread)
+        if loop_thread and _is_interruptible(frames) and frames[0] not in self._interrupted_children:
+            self._announce()
+            if _raise_if_still_in(loop_thread, frames[-1]):
+                self._interrupted_children.add(frames[0])
+                _terminate_awaited_process(frames)
 
     def _throw_into_greenlet(self) -> None:
         if self._take(self._greenlet.gr_frame):
@@ -240,6 +267,21 @@ class Interruption:
             # After `__enter__`, the exception would skip the matching `__exit__`.
             if frame.f_code.co_name not in ("__enter__", "__aenter__", "__del__"):
                 self.raise_in(frame.f_back)
+
+
+def _terminate_awaited_process(frames: Sequence[FrameType]) -> None:
+    """End a thread's wait for a child process, during which no exception can arrive.
+
+    The descendants are terminated too, because those of a shell would keep working and keep its pipes open.
+    """
+    waits = (frame.f_locals.get("self") for frame in frames if _module_of(frame) == "subprocess")
+    child = next((each for each in waits if isinstance(each, subprocess.Popen)), None)
+    if child is None or not getattr(child, "pid", None) or child.returncode is not None:
+        return  # The child may be starting or have exited.
+    descendants: list[Any] = query_psutil(lambda psutil: psutil.Process(child.pid).children(recursive=True), [])
+    for process in (child, *descendants):
+        with contextlib.suppress(Exception):  # The process may have exited or changed its user.
+            process.terminate()
 
 
 def _raise_if_still_in(thread: int, frame: FrameType) -> bool:

@@ -41,7 +41,14 @@ from quorate.node.handlers.signals import LeaseSignal
 from quorate.node.handlers.threads import track_handler_threads
 from quorate.node.task_logs.files import OFFLINE, LogId, LogWriter
 from quorate.node.workers.event_loop import HandlerLoop
-from quorate.node.workers.interruption import Interruption, awaiting_frames, find_threads, format_stack, grace_s
+from quorate.node.workers.interruption import (
+    Interruption,
+    awaiting_frames,
+    find_child_frames,
+    find_threads,
+    format_stack,
+    grace_s,
+)
 from quorate.node.workers.invocation import (
     capture_variables,
     copy_variables,
@@ -398,11 +405,10 @@ class AttemptRunner:
         slot, _, handler, context, channel = active
         if channel.stopped_at:
             return
-        channel.stopped_at = now = time.monotonic()
+        channel.stopped_at = time.monotonic()
         frames = next(iter(find_threads(context, channel.greenlet).values()), [])
-        is_starved = (
-            handler.is_async and not frames and self._beat_pending and now - self._loop_beat_at > BLOCKED_LOOP_S
-        )
+        frames = frames or find_child_frames(context, self._loop.thread)
+        is_starved = handler.is_async and not frames and self._is_loop_blocked
         if (task := channel.task) is not None:
             awaiting = awaiting_frames(task.get_coro())
             frames = frames if set(frames) & set(awaiting) else awaiting + frames
@@ -414,6 +420,10 @@ class AttemptRunner:
             self._stopping[slot] = active
             self._wake_monitor.set()
 
+    @property
+    def _is_loop_blocked(self) -> bool:
+        return self._beat_pending and time.monotonic() - self._loop_beat_at > BLOCKED_LOOP_S
+
     def _interrupt_overdue(self) -> None:
         now = time.monotonic()
         for slot, active in list(self._stopping.items()):
@@ -422,8 +432,11 @@ class AttemptRunner:
                 if self._stopping.get(slot) is active:
                     del self._stopping[slot]
             elif now - channel.stopped_at >= grace_s(context) and not context.notifier.is_interrupted:
-                channel.interruption = Interruption(context, partial(self._announce, active), channel.greenlet)
+                if channel.interruption is None:
+                    channel.interruption = Interruption(context, partial(self._announce, active), channel.greenlet)
                 channel.interruption.try_from_outside(signals_main_thread=self._isolated)
+                if self._is_loop_blocked:
+                    channel.interruption.try_child_task(self._loop.thread)
 
     def _announce(self, active: ActiveAttempt) -> None:
         if not active.channel.is_announced and self._active.get(active.slot) is active:

@@ -367,6 +367,7 @@ ACTIVITIES: dict[str, Callable[[], object]] = {
     "log": lambda: logging.getLogger("t").info("working"),
     "print": lambda: print(end="."),  # noqa: T201
     "command": lambda: subprocess.run(["sleep", "600"], check=False),
+    "pipeline": lambda: subprocess.run(["sh", "-c", "sleep 600 | cat"], capture_output=True, check=False),
     "backtrack": lambda: re.match(r"(a+)+$", "a" * 64 + "b"),
 }
 
@@ -386,6 +387,17 @@ def repeat(path: str, activity: str) -> None:
 @task("t.async_repeat")
 async def async_repeat(path: str, activity: str) -> None:
     repeat(path, activity)
+
+
+@task("t.gathered_repeat")
+async def gathered_repeat(path: str, activity: str) -> None:
+    """Block the event loop in two child tasks, and survive their exceptions."""
+
+    async def child() -> None:
+        repeat(path, activity)
+
+    await asyncio.gather(child(), child(), return_exceptions=True)
+    await asyncio.Event().wait()
 
 
 @task("t.threaded_repeat")

@@ -25,7 +25,9 @@ def read_cleanup(harness: PoolHarness) -> list[str]:
     ("handler", "activity"),
     [
         *[("t.repeat", activity) for activity in ("compute", "nap", "request", "log", "print", "command")],
+        ("t.repeat", "pipeline"),
         ("t.async_repeat", "nap"),
+        ("t.gathered_repeat", "nap"),
         ("t.threaded_repeat", "nap"),
     ],
 )
