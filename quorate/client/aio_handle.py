@@ -87,7 +87,7 @@ class AsyncHandle(HandleBase[R]):
         future = self._future
         if future is not None and future.done() and future.exception() is None:
             return future.result()
-        return await self._core.transport.call(tasks_api.GET, self.id, query={"consistency": consistency})
+        return await self._core.deadlock_guard.read(self.id, consistency)
 
     async def placement(self) -> PlacementInfo:
         """Return the peers that can run the task, with their scores, and the reasons why the others cannot."""

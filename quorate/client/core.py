@@ -74,7 +74,7 @@ class ClientCore:
         self.pid = os.getpid()
         self._waiters: dict[tuple[str, bool], TaskWaiter] = {}
         """The waiters by the tag of their shard and by whether they serve handlers."""
-        self.deadlock_guard = DeadlockGuard(self.transport)
+        self.deadlock_guard = DeadlockGuard(self.transport, self.backend.now)
         self._read_ahead = ReadAhead(self.transport)
         self.sessions = SessionPool(self.transport)
         self._direct_waits = 0

@@ -10,7 +10,6 @@ from concurrent.futures import CancelledError, Future
 from concurrent.futures import as_completed as futures_as_completed
 from typing import Any, TypeVar, cast
 
-from quorate.api import tasks as tasks_api
 from quorate.api.explain import PlacementInfo
 from quorate.api.tasks import TaskInfo
 from quorate.client.base import HandleBase
@@ -95,10 +94,10 @@ class Handle(HandleBase[R]):
         Raises:
             NotFoundError: The task does not exist or has expired from history.
         """
-        future, query = self._future, {"consistency": consistency}
+        future = self._future
         if future is not None and future.done() and not _needs_watch(self):
             self._info = future.result()
-        return self._info or self._runner.run(lambda core: core.transport.call(tasks_api.GET, self.id, query=query))
+        return self._info or self._runner.run(lambda core: core.deadlock_guard.read(self.id, consistency))
 
     def placement(self) -> PlacementInfo:
         """Return the peers that can run the task, with their scores, and the reasons why the others cannot."""

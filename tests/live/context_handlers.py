@@ -3,6 +3,7 @@
 import asyncio
 import builtins
 import decimal
+import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import ContextVar
@@ -56,6 +57,13 @@ def wait_in_thread(client: quorate.Client, held: bool) -> object:
         return pool.submit(client.options(held=held).submit(ECHO, 1).result).result()
 
 
+def poll(client: quorate.Client, held: bool) -> object:
+    handle = client.options(after=[client.options(held=held).submit(ECHO, 1)]).submit(ECHO, 1)
+    while not handle.done():
+        threading.Event().wait(0.1)
+    return handle.result()
+
+
 WAITS: dict[str, Callable[[quorate.Client, bool], object]] = {
     "result": lambda client, held: client.options(held=held).submit(ECHO, 1).result(),
     "run": lambda client, held: client.options(held=held).run(ECHO, 1),
@@ -66,6 +74,7 @@ WAITS: dict[str, Callable[[quorate.Client, bool], object]] = {
     ).result(),
     "executor": lambda client, held: quorate.Executor(client, {"held": held}).submit(ECHO, 1).result(),
     "group": lambda client, held: client.groups.sequential([{"handler": ECHO, "args": [1], "held": held}]).result(),
+    "poll": poll,
     "thread": wait_in_thread,
 }
 

@@ -1,5 +1,6 @@
 """Keep handlers from waiting for tasks of their own cluster, which could leave no worker to run those tasks."""
 
+from collections.abc import Callable
 from http import HTTPStatus
 
 from quorate.api import tasks as tasks_api
@@ -7,6 +8,12 @@ from quorate.callers import find_calling_task
 from quorate.client.transport.http import HttpTransport
 from quorate.errors import NotFoundError, QuorateError, RequestRejectedError
 from quorate.scheduling.model.outcomes import Fail
+from quorate.scheduling.model.task import State
+
+POLL_LIMIT_S = 2.0
+POLL_LIMIT_READS = 3
+"""A handler is polling if it has seen the same task wait for a worker or a dependency for this long and this often."""
+POLLED_MAX = 10_000
 
 
 class WaitInHandlerError(QuorateError, Fail, RuntimeError):
@@ -23,8 +30,11 @@ class WaitInHandlerError(QuorateError, Fail, RuntimeError):
 class DeadlockGuard:
     """Finds out whether a client's cluster is the one that runs the calling handler. Not thread-safe."""
 
-    def __init__(self, transport: HttpTransport) -> None:
+    def __init__(self, transport: HttpTransport, now: Callable[[], float]) -> None:
         self._transport = transport
+        self._now = now
+        self._polled: dict[tuple[str, str], tuple[float, int]] = {}
+        """For a calling task and a waiting task, the time of the first read and the number of reads."""
         self._caller = ""
         self._foreign_caller = ""
         """The latest calling task that the client's cluster does not know."""
@@ -54,3 +64,16 @@ class DeadlockGuard:
         """Raise `WaitInHandlerError` if a handler of the client's cluster is calling."""
         if self.detect_handler() and await self.is_own_cluster():
             raise WaitInHandlerError
+
+    async def read(self, task: str, consistency: str) -> tasks_api.TaskInfo:
+        """Get a task. Raise `WaitInHandlerError` if a handler of the client's cluster is polling for it to start."""
+        caller = find_calling_task()
+        info = await self._transport.call(tasks_api.GET, task, query={"consistency": consistency})
+        since, reads = self._polled.pop((caller, task), (self._now(), 0))
+        if caller and info.state in (State.READY, State.BLOCKED):
+            if len(self._polled) >= POLLED_MAX:
+                self._polled.clear()
+            self._polled[caller, task] = since, reads + 1
+            if reads + 1 >= POLL_LIMIT_READS and self._now() - since >= POLL_LIMIT_S:
+                await self.check()
+        return info
