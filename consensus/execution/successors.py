@@ -24,7 +24,7 @@ def find_successors(machine: StateMachine, task: TaskId, children: Sequence[NewT
     if machine.ready_count or not 0 < machine.dependent_count(task) + len(children) <= MAX_INSPECTED:
         return []
     record = machine.tasks.get(task)
-    if record is None or (record.options is not None and record.options.throttle is not None):
+    if record is None or record.throttle is not None:
         return []  # The end of a throttled attempt can admit a task that has waited longer.
     unblocked = [
         dependent

@@ -99,6 +99,8 @@ def render_task(task: Task, machine: StateMachine, caller: Caller) -> TaskInfo:
     )
     if task.options is not None:
         _add_options(info, task.options)
+        if task.throttle is not None:
+            info.throttle = _render_throttle(task.throttle)
         if task.options.schedule:
             info.schedule, info.occurrence = task.options.schedule, format_optional_time(task.options.occurrence_ms)
         if task.options.partition is not None:
@@ -150,8 +152,6 @@ def _add_options(info: TaskInfo, options: TaskOptions) -> None:
         info.at_deadline = options.at_deadline
     if options.total_timeout_ms:
         info.total_timeout = options.total_timeout_ms / 1000
-    if options.throttle is not None:
-        info.throttle = _render_throttle(options.throttle)
     if options.group:
         info.group, info.stage = options.group, options.stage
     if options.compensate is not None:

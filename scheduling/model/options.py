@@ -203,6 +203,8 @@ class TaskRuntime(msgspec.Struct, omit_defaults=True, gc=False):
     """The Unix time at which the task expires, or 0 if it cannot expire, as after its first attempt has started."""
     expires_at_age: Instant = 0
     """The cluster's age at which a relative limit ends. If it is set, `expires_at_ms` is only informative."""
+    throttle: Throttle | None = None
+    """The declared throttle of the current handler, if the task was not accepted with it. See `Task.throttle`."""
     snoozes: Count = 0
     escalated: bool = False
     """Whether the deadline has passed and escalated the task to the highest priority."""

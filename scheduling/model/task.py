@@ -14,7 +14,7 @@ import msgspec
 
 from quorate.conversion.durations import Duration, to_seconds
 from quorate.scheduling.model.effects import Effect, SavedCheckpoint
-from quorate.scheduling.model.options import HandlerCall, OnPartition, TaskOptions, TaskRuntime
+from quorate.scheduling.model.options import HandlerCall, OnPartition, TaskOptions, TaskRuntime, Throttle
 from quorate.scheduling.model.types import (
     TERMINAL_STATES,
     Count,
@@ -255,6 +255,13 @@ class Task(msgspec.Struct, array_like=True, gc=False):
     @property
     def can_expire(self) -> bool:
         return self.runtime is not None and self.runtime.expires_at_ms > 0
+
+    @property
+    def throttle(self) -> Throttle | None:
+        """The throttle of the current or next attempt."""
+        if self.options is None:
+            return None
+        return (None if self.runtime is None else self.runtime.throttle) or self.options.throttle
 
     @property
     def current_handler(self) -> str:

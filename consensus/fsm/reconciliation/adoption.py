@@ -94,7 +94,9 @@ def _begin(store: Store, task: Task, offline_result: OfflineResult) -> None:
     transitions.stop(store, task)
     store.timers.stop_expiry(task)
     if failures.is_in_failure_handler(task):
+        store.throttle_index.detach(task)
         failures.reset_for_retry(task)
+        store.throttle_index.attach(task)
     now = store.now
     now.fence += offline_result.attempts  # One token per attempt preserves `task.attempt <= task.fence`.
     # If the first attempt has a fencing token, it started before the network partition and is already counted.

@@ -82,13 +82,13 @@ class ThrottleIndex:
 
         The limits given in the task's options replace the throttle's limits, except while a snapshot is restored.
         """
-        key = key_of(task)
-        if key is None or task.options is None or task.options.throttle is None:
+        if (throttle := task.throttle) is None:
             return
+        key = task.namespace, throttle.key
         queue = self._queue(key)
         queue.live += 1
         if not self._loading:
-            self._set_limits(key, task.options.throttle)
+            self._set_limits(key, throttle)
             self._rebalance(key, queue)
 
     def _set_limits(self, key: ThrottleKey, limits: Throttle) -> None:
@@ -252,9 +252,9 @@ class ThrottleIndex:
 
 
 def key_of(task: Task) -> ThrottleKey | None:
-    if task.options is None or task.options.throttle is None:
+    if task.options is None or (throttle := task.throttle) is None:
         return None
-    return task.namespace, task.options.throttle.key
+    return task.namespace, throttle.key
 
 
 def _capacity(state: ThrottleState, queue: ThrottleQueue) -> int:

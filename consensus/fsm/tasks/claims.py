@@ -13,6 +13,7 @@ from quorate.consensus.fsm.tasks import transitions
 from quorate.consensus.fsm.tasks.deadlines import has_expired
 from quorate.consensus.fsm.tasks.dependencies import notify_early
 from quorate.consensus.fsm.tasks.eligibility import blocking_reason, class_blocking_reason
+from quorate.consensus.fsm.tasks.failures import is_in_failure_handler
 from quorate.consensus.fsm.tasks.fence_check import check_fence
 from quorate.consensus.protocol.commands import (
     Applied,
@@ -22,6 +23,7 @@ from quorate.consensus.protocol.commands import (
     WithdrawClaim,
     reject,
 )
+from quorate.scheduling.model.options import TaskOptions, TaskRuntime, Throttle
 from quorate.scheduling.model.task import State, Task
 
 BLOCKED = State.BLOCKED
@@ -42,6 +44,9 @@ def claim(store: Store, command: Claim) -> Applied:
         if task is None or task.state is not READY or task.started_attempts != attempts:
             fences.append("")
             continue
+        handler = store.handlers.records.get(task.handler if task.runtime is None else task.current_handler)
+        if handler is not None and handler.declared is not None and handler.declared.options is not None:
+            _adopt_throttle(store, task, handler.declared.options.throttle)
         version = command.versions.get(task_id, "")
         if session.running >= session.slots or has_expired(store, task) or _is_blocked(store, task, session, version):
             fences.append("")
@@ -52,6 +57,22 @@ def claim(store: Store, command: Claim) -> Applied:
             override_version(store, task, version)
         fences.append(str(task.fence))
     return Done(fences)
+
+
+def _adopt_throttle(store: Store, task: Task, declared: Throttle | None) -> None:
+    """Give a ready task the throttle that its current handler declares.
+
+    A task lacks it if it was accepted before the declaration, or if it is to run its failure handler.
+    """
+    if declared is None or task.throttle == declared or not (task.throttle is None or is_in_failure_handler(task)):
+        return
+    store.tasks.touch(task.id)
+    store.leave(task)
+    store.throttle_index.detach(task)
+    task.options, task.runtime = task.options or TaskOptions(), task.runtime or TaskRuntime()
+    task.runtime.throttle = declared
+    store.throttle_index.attach(task)
+    store.enter(task)
 
 
 def _is_blocked(store: Store, task: Task, session: PeerSession, version: str) -> bool:

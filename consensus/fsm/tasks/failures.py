@@ -170,7 +170,7 @@ def reset_for_retry(task: Task) -> None:
     runtime = task.runtime
     if runtime is not None:
         runtime.failing, runtime.main_failures, runtime.snoozes = False, 0, 0
-        runtime.handled = runtime.handling_error = None
+        runtime.handled = runtime.handling_error = runtime.throttle = None
         runtime.island_stamp = runtime.expires_at_ms = runtime.expires_at_age = 0
 
 

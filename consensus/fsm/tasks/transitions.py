@@ -193,7 +193,7 @@ def keep_until_stopped(store: Store, task: Task, *, needs_stack: bool) -> None:
         task.peer,
         task.incarnation,
         task.namespace,
-        None if options is None or options.throttle is None else options.throttle.key,
+        None if task.throttle is None else task.throttle.key,
         unique_key_of(task),
         {} if options is None else options.requires,
         # While the failure handler runs, the task's error describes an earlier attempt.

@@ -90,9 +90,8 @@ class ThrottlesEnforced(LedgerChecker):
 
     def read(self, entry: LedgerEntry) -> None:
         for event in entry.tasks:
-            options = event.record.options
-            if options is not None and options.throttle is not None:
-                self._on_event(entry, event, options.throttle)
+            if (throttle := event.record.throttle) is not None:
+                self._on_event(entry, event, throttle)
 
     def _on_event(self, entry: LedgerEntry, event: TaskEvent, throttle: Throttle) -> None:
         key = (event.namespace, throttle.key)

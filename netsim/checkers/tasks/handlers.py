@@ -242,8 +242,8 @@ class NoOverlap:
 
     def _on_task_event(self, event: TaskEvent) -> None:
         task, throttle = event.record, key_of(event.record)
-        if throttle is not None and task.options is not None and task.options.throttle is not None:
-            self._limits[throttle] = max(self._limits.get(throttle, 0), task.options.throttle.running or 1 << 60)
+        if throttle is not None and task.throttle is not None:
+            self._limits[throttle] = max(self._limits.get(throttle, 0), task.throttle.running or 1 << 60)
         if event.kind != "running":
             return
         running = [self._claims[fence].record for fence in self._started if fence in self._claims]

@@ -129,6 +129,37 @@ def test_throttle_applies_to_schedule_and_outbox_that_predate_the_handler(cluste
     assert min(gaps) > 29
 
 
+def test_throttle_applies_to_tasks_that_predate_the_handler(cluster: Cluster) -> None:
+    @quorate.task("declared.late", throttle={"starts": 1, "per": 30})
+    def late() -> None:
+        cluster.effect("started")
+
+    cluster.submit_many([{"handler": "declared.late", "allow_unknown_handler": True}] * 3)
+    cluster.register(late)
+    cluster.run(2 * MINUTE)
+    assert [round(second.at - first.at) for first, second in pairwise(cluster.effects("started"))] == [30, 30]
+
+
+def test_failure_handler_has_its_own_throttle_until_a_manual_retry(cluster: Cluster) -> None:
+    @quorate.task("declared.page", throttle={"starts": 1, "per": 30})
+    def page() -> None:
+        cluster.effect("paged")
+
+    @quorate.task("declared.broken", on_failure=page.request())
+    def broken() -> None:
+        cluster.effect("started")
+        raise ValueError
+
+    cluster.register(page, broken)
+    handles = [cluster.submit(broken), *(cluster.submit(broken.options(throttle={"running": 9})) for _ in range(2))]
+    cluster.run(2 * MINUTE)
+    assert [round(second.at - first.at) for first, second in pairwise(cluster.effects("paged"))] == [30, 30]
+    for handle in handles:
+        cluster.retry(handle.id)
+    cluster.run(5)
+    assert (len(cluster.effects("started")), len(cluster.effects("paged"))) == (6, 4)
+
+
 def test_result_of_expired_task_raises(cluster: Cluster) -> None:
     for expires in (MINUTE, 60, cluster.wall_time + MINUTE, cluster.wall_time - MINUTE):
         handle = cluster.options(expires=expires, held=True).submit("builtin.noop")
