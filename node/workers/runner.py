@@ -38,7 +38,7 @@ from quorate.consensus.protocol.telemetry import LineLevel, Progress
 from quorate.node.handlers.context import Context, current_or_none, set_current
 from quorate.node.handlers.registry import HandlerModuleError, HandlerRegistry
 from quorate.node.handlers.signals import LeaseSignal
-from quorate.node.handlers.threads import track_handler_threads
+from quorate.node.handlers.threads import find_submitting_context, track_handler_threads
 from quorate.node.task_logs.files import OFFLINE, LogId, LogWriter
 from quorate.node.workers.event_loop import HandlerLoop
 from quorate.node.workers.interruption import (
@@ -270,11 +270,11 @@ class AttemptRunner:
                 variable.set(value)
 
     def _find_calling_task(self) -> str:
-        if (context := current_or_none()) is not None and context.recorder is not None:
+        if (context := find_submitting_context()) is not None and context.recorder is not None:
             return context.task
         if self.startup_threads is None or threading.current_thread() in self.startup_threads:
             return ""
-        # A handler's thread does not inherit its context. Any running task identifies the cluster equally well.
+        # A greenlet, or a thread that outlived its attempt, may work for any running task. Each identifies the cluster.
         return next((active.attempt.task for active in list(self._active.values())), "")
 
     # --- Messages from the peer ---

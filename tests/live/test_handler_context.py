@@ -61,9 +61,10 @@ def test_wait_for_a_subtask_fails_without_retries(client: quorate.Client, handle
     assert handle.info().attempt == 1
 
 
-def test_wait_fails_in_an_embedded_handler_but_not_in_the_application(embedded: quorate.Client) -> None:
+@pytest.mark.parametrize("how", ["result", "thread"])
+def test_wait_fails_in_an_embedded_handler_but_not_in_the_application(embedded: quorate.Client, how: str) -> None:
     with pytest.raises(quorate.TaskFailedError, match="WaitInHandlerError"):
-        embedded.submit(handlers.waits, embedded.endpoints[0], "result", True).result(20)
+        embedded.submit(handlers.waits, embedded.endpoints[0], how, True).result(20)
 
 
 @pytest.mark.parametrize(("handler", "how"), WAITS, ids=lambda value: getattr(value, "name", value))
