@@ -43,7 +43,6 @@ STACK_HEADER = "Stack of the handler when it was asked to stop (most recent call
 _FORWARDERS = frozenset(
     {
         ("quorate.tasks", "__call__"),
-        ("quorate.node.handlers.threads", "_call_for_handler"),
         ("quorate.node.workers.invocation", "_call_async"),
         ("quorate.contrib.django.discovery", "run"),
         ("quorate.contrib.django.discovery", "run_async"),
