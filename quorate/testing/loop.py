@@ -29,11 +29,13 @@ class _PausingSelector(selectors.DefaultSelector):
         self._pause = pause
 
     def select(self, timeout: float | None = None) -> Events:
-        ready = super().select(0)
-        if not ready:
+        if not (ready := self._poll()):
             self._pause(timeout)
-            ready = super().select(0)
+            ready = self._poll()
         return ready
+
+    def _poll(self) -> Events:
+        return super().select(0) if self.get_map() else []  # Windows rejects a poll without sockets.
 
 
 class VirtualLoop(asyncio.SelectorEventLoop):
@@ -43,6 +45,11 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         super().__init__(_PausingSelector(self._pause_until_timer))
         self._clock = clock
         self._pause = pause
+
+    def _skip_self_pipe(self) -> None:
+        """Do nothing. asyncio's socket pair only wakes a loop that blocks in real time."""
+
+    _make_self_pipe = _write_to_self = _close_self_pipe = _skip_self_pipe
 
     def _pause_until_timer(self, timeout_s: float | None) -> None:
         """Pause until the first timer. asyncio limits its own timeout to a day, which would interrupt longer skips."""

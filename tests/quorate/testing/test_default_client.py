@@ -107,3 +107,9 @@ def test_copy_of_an_argument_keeps_its_handles(cluster: Cluster) -> None:
     cluster.register(double)
     assert double.submit(**copy.deepcopy({"n": double.submit(1).output})).result() == 4
     assert cluster.submit(double.name, **copy.deepcopy({"n": double.submit(1)})).result() == 4
+
+
+def test_async_handler_needs_no_socket(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr("socket.socketpair")
+    cluster.register(double)
+    assert double.submit(1).result() == 2
