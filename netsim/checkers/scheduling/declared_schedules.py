@@ -24,6 +24,7 @@ class DeclarationModel:
     """What the log allows one schedule to do. The arguments of its task identify a definition."""
 
     def __init__(self) -> None:
+        self.fired_ms: set[int] = set()
         self.declared: dict[str, bytes] = {}
         """The definition that each peer declares."""
         self.every_ms: dict[bytes, int] = {}
@@ -60,8 +61,14 @@ class DeclaredSchedules(LedgerChecker):
     def __init__(self, ledger: Ledger) -> None:
         super().__init__(ledger)
         self._models: dict[str, DeclarationModel] = {}
+        self._set_back_at = 0
 
     def read(self, entry: LedgerEntry) -> None:
+        if entry.set_back_at != self._set_back_at:
+            self._set_back_at = entry.set_back_at
+            # The leader computes every next occurrence again when the clocks are set back or return.
+            for declared in self._models.values():
+                declared.last_ms = declared.next_ms = 0
         # A task can precede or follow a change in the same entry, so it must fit the state on one of the two sides.
         runs = [event for event in entry.tasks if event.kind == "submitted" and self._model_of(event) is not None]
         before = [self._find_problem(event) for event in runs]
@@ -75,6 +82,7 @@ class DeclaredSchedules(LedgerChecker):
             assert options is not None
             if options.occurrence_ms:
                 model.last_ms = options.occurrence_ms
+                model.fired_ms.add(options.occurrence_ms)
                 every_ms = model.every_ms[event.record.args]
                 model.next_ms = model.last_ms + every_ms if every_ms and not changed else 0
 
@@ -118,6 +126,8 @@ class DeclaredSchedules(LedgerChecker):
             return ""
         if model.paused:
             return f"schedule {options.schedule} is paused"
+        if options.occurrence_ms in model.fired_ms:
+            return f"its occurrence {options.occurrence_ms} of {options.schedule} has already fired"
         if options.occurrence_ms <= model.last_ms or model.next_ms not in (0, options.occurrence_ms):
             return f"its occurrence {options.occurrence_ms} of {options.schedule} does not follow {model.last_ms}"
         return ""
