@@ -5,7 +5,7 @@ listed the task in `after`. In all other data, a `$result` key is escaped, and t
 """
 
 import contextlib
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Any, Generic, NoReturn, Self, TypeVar, cast
 
 import msgspec
@@ -104,8 +104,15 @@ def add_dependencies(request: Mapping[str, Any]) -> dict[str, Any]:
     """Return a copy of a task request whose `after` includes the handles in its arguments."""
     if not may_have_references(request.get("args")) or not (handles := list(find_handles(request["args"]))):
         return dict(request)
-    after = [getattr(name, "id", name) for name in request.get("after") or ()]
-    return {**request, "after": list(dict.fromkeys([*after, *handles]))}
+    return {**request, "after": list(dict.fromkeys([*list_dependencies(request), *handles]))}
+
+
+def list_dependencies(request: Mapping[str, Any]) -> list[Any]:
+    """Return a task request's `after` with IDs in place of handles. Raise `TypeError` if it is not a collection."""
+    after = request.get("after") or ()
+    if isinstance(after, str) or not isinstance(after, Iterable):
+        raise TypeError(f"after: got a {type(after).__name__}, expected a list of handles or task IDs")
+    return [getattr(name, "id", name) for name in after]
 
 
 def escape_data(data: Any, listed: Collection[str] = ()) -> Any:

@@ -12,7 +12,13 @@ import msgspec
 from quorate.conversion.converter import Converter, EncodedArray, EncodedObject, attach
 from quorate.conversion.durations import convert_durations, to_seconds
 from quorate.conversion.plain import ConversionError, get_tag, require_plain
-from quorate.conversion.references import add_dependencies, escape_data, find_handles, may_have_references
+from quorate.conversion.references import (
+    add_dependencies,
+    escape_data,
+    find_handles,
+    list_dependencies,
+    may_have_references,
+)
 from quorate.conversion.untyped import complete_json, encode_untyped
 
 BY_NAME_ADVICE: Final = (
@@ -40,15 +46,15 @@ def normalize_request(request: Mapping[str, Any], *, is_group_member: bool = Fal
     """
     request = _check_arguments(request, "args")
     if may_have_references(args := request.get("args")):
-        listed = {getattr(name, "id", name) for name in request.get("after") or ()} - set(find_handles(args))
+        listed = set(list_dependencies(request)) - set(find_handles(args))
         request = add_dependencies(request) | ({} if is_group_member else {"args": escape_data(args, listed)})
     if _CONVERTED_OPTIONS.isdisjoint(request):
         return request
     if isinstance(request.get("not_before"), timedelta):
         raise ConversionError("not_before: got a timedelta, expected a datetime; use `delay` for a relative time")
     changed = convert_durations(request)
-    if after := request.get("after"):
-        changed["after"] = [getattr(name, "id", name) for name in after]
+    if request.get("after"):
+        changed["after"] = list_dependencies(request)
     if "retry" in request:
         changed["retry"] = normalize_retry(request["retry"])
     if isinstance(throttle := request.get("throttle"), Mapping):

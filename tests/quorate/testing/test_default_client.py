@@ -113,3 +113,11 @@ def test_async_handler_needs_no_socket(cluster: Cluster, monkeypatch: pytest.Mon
     monkeypatch.delattr("socket.socketpair")
     cluster.register(double)
     assert double.submit(1).result() == 2
+
+
+def test_single_dependency_without_a_list_is_rejected(cluster: Cluster) -> None:
+    cluster.register(double)
+    first = double.submit(1)
+    for after in (first, first.id):
+        with pytest.raises(TypeError, match=r"after: got a \w+, expected a list"):
+            double.options(after=after).submit(2)  # type: ignore[arg-type]
