@@ -13,6 +13,7 @@ from quorate.consensus.protocol.commands import (
     Claim,
     CloseGroup,
     Finish,
+    ReportStop,
     ResumeSaga,
     RetryGroup,
     RetryTask,
@@ -115,6 +116,8 @@ def _finish_everything(log: LogHarness) -> None:
     for _ in range(200):
         log.wait(2_000)
         log.open(slots=100)
+        for attempt in list(store.stopping.records.values()):
+            log.do(ReportStop(attempt.task, attempt.fence, "", has_stopped=True))
         for task in log.machine.ready_head(("h",), 50):
             log.do(Claim("a", 1, ((task.id, task.attempt),)), "a")
         for task in list(log.machine.running_on("a")):
