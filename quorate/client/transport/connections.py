@@ -43,7 +43,7 @@ class Exchange:
 
     def __init__(self) -> None:
         self.deadline, self.thread = math.inf, 0
-        self._is_interrupted = False
+        self._is_interrupted = self._is_sent = False
         self._response: urllib3.BaseHTTPResponse | None = None
         self._socket: socket.socket | None = None
         self._file: io.RawIOBase | None = None
@@ -68,7 +68,7 @@ class Exchange:
             )
         except HTTPError as error:
             cause = _to_os_error(error)
-            if self._file is not None:
+            if self._is_sent:
                 raise cause from None
             if isinstance(cause, TimeoutError):
                 raise UnreachableError(f"no connection within {timeout.connect_timeout:.2g} s") from error
@@ -95,8 +95,8 @@ class Exchange:
 
     def attach(self, connected: socket.socket) -> float:
         """Record the socket on which the request is about to be sent, and return the time that is left."""
-        file, self._socket = connected.makefile("rb", buffering=0), connected
-        timeout_s, self._file = self._remaining_s(), file
+        self._file, self._socket = connected.makefile("rb", buffering=0), connected
+        timeout_s, self._is_sent = self._remaining_s(), True
         return timeout_s
 
     def release(self) -> bool:

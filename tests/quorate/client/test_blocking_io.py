@@ -23,6 +23,7 @@ from quorate.client.protocol.messages import ClientRequest
 from quorate.client.protocol.settings import resolve_settings
 from quorate.client.transport import blocking_backend
 from quorate.client.transport.backend import IDLE_CONNECTION_S, ResponseStream
+from quorate.client.transport.connections import Exchange
 from tests.polling import eventually
 from tests.quorate.fake_cluster import FakeCluster
 
@@ -399,3 +400,13 @@ def test_gather_works_if_no_thread_can_be_started(monkeypatch: pytest.MonkeyPatc
     monkeypatch.setattr("_thread.start_new_thread", refuse)
     assert backend.run(backend.gather([operation, operation])) == ["done", "done"]
     assert not backend._background
+
+
+def test_exchange_that_is_interrupted_while_connecting_closes_its_socket() -> None:
+    exchange = Exchange()
+    exchange.interrupt()
+    with socket.socket() as connected, pytest.raises(ConnectionAbortedError) as raised:
+        exchange.attach(connected)
+    exchange.close()
+    assert raised.tb is not None  # The traceback must not be what keeps the descriptor open.
+    assert connected.fileno() == -1
