@@ -188,7 +188,9 @@ def test_join_token_can_come_from_the_environment_and_is_removed_from_it(
 def test_restart_command_does_not_inherit_the_token(
     peers: dict[str, Listener], monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    def restart_once(_cluster: object, _peers: object, restart: rolling_restart.Restart, _timeouts: object) -> Any:
+    def restart_once(
+        _client: object, _connect: object, _peers: object, restart: rolling_restart.Restart, _: object
+    ) -> Any:
         restart("a", peers["a"].url)
         return []
 
