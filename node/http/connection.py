@@ -101,6 +101,8 @@ class HttpConnection(web.RequestHandler):
     def force_close(self) -> None:
         """Close the connection. If the client does not read the remaining response data in time, discard that data."""
         transport = self.transport
+        if transport is not None and transport.is_closing():
+            self.transport = None  # A second `close` would leave asyncio's TLS transport unusable.
         super().force_close()
         # A lost connection has nothing to send, and querying a lost TLS transport raises an error.
         if transport is not None and not self._lost and transport.get_write_buffer_size():

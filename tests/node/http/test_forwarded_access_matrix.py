@@ -171,3 +171,16 @@ async def test_matrix_detects_an_owner_that_skips_its_check(
     skip_object_check(monkeypatch)
     with pytest.raises(AssertionError, match="200"):
         await check_endpoint(probe, "group")
+
+
+async def test_connection_that_is_already_closing_can_be_closed_at_shutdown(probe: ForwardingProbe) -> None:
+    async with probe.site.http.get("/livez") as response:
+        await response.read()
+    server = probe.site.server._server
+    assert server is not None
+    assert server.connections
+    for connection in server.connections:
+        assert connection.transport is not None
+        connection.transport.close()  # As aiohttp does after the last response of a connection.
+        connection.force_close()
+        assert connection.transport is None
