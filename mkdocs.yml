@@ -72,8 +72,7 @@ nav:
           - guide/django.md
           - guide/fastapi.md
       - Workflows:
-          - guide/groups.md
-          - guide/sagas.md
+          - guide/workflows.md
           - guide/atomic-effects.md
           - guide/checkpoints.md
       - Coordination:

@@ -295,7 +295,7 @@ class Peer:
     # --- client requests
 
     def new_id(self) -> TaskId:
-        """Generate a task or group ID."""
+        """Generate a task ID."""
         return self.replica.new_id()
 
     def submit(self, tasks: Sequence[NewTask], deadline: float, reply: Reply) -> None:

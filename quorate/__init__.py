@@ -41,7 +41,6 @@ if TYPE_CHECKING:
     from quorate.api.barriers import BarrierInfo, GenerationInfo
     from quorate.api.breakers import BreakerInfo
     from quorate.api.cluster import ClusterInfo
-    from quorate.api.groups import GroupInfo
     from quorate.api.kv import KeyValueInfo
     from quorate.api.locks import HolderInfo, PrimitiveInfo
     from quorate.api.logs import AttemptLogInfo, LogLineInfo, ProgressInfo
@@ -53,15 +52,12 @@ if TYPE_CHECKING:
     from quorate.api.votes import VoteInfo
     from quorate.client.aio import AsyncClient
     from quorate.client.aio_handle import AsyncHandle
-    from quorate.client.blocking import GroupHandle
     from quorate.client.coordination.grants import AsyncGrant, AsyncLeadership, Grant, Leadership
     from quorate.client.coordination.holders import owner_of
     from quorate.client.default import configure
     from quorate.client.executor import Executor
     from quorate.client.handle import Handle, as_completed, gather
-    from quorate.client.protocol.groups import GroupFailedError, step
     from quorate.client.protocol.sse import Event
-    from quorate.client.resources.groups import AsyncGroupHandle
     from quorate.client.standby import standby
     from quorate.client.sync import Client
     from quorate.context import Context, current
@@ -70,7 +66,6 @@ if TYPE_CHECKING:
 __all__ = [
     "AsyncClient",
     "AsyncGrant",
-    "AsyncGroupHandle",
     "AsyncHandle",
     "AsyncLeadership",
     "AttemptLogInfo",
@@ -90,9 +85,6 @@ __all__ = [
     "Fail",
     "GenerationInfo",
     "Grant",
-    "GroupFailedError",
-    "GroupHandle",
-    "GroupInfo",
     "Handle",
     "HolderInfo",
     "IncompleteListWarning",
@@ -137,7 +129,6 @@ __all__ = [
     "owner_of",
     "register_type",
     "standby",
-    "step",
     "submit_middleware",
     "task",
 ]
@@ -145,7 +136,6 @@ __all__ = [
 _LAZY_EXPORTS = {
     "AsyncClient": "quorate.client.aio",
     "AsyncGrant": "quorate.client.coordination.grants",
-    "AsyncGroupHandle": "quorate.client.resources.groups",
     "AsyncHandle": "quorate.client.aio_handle",
     "AsyncLeadership": "quorate.client.coordination.grants",
     "BarrierInfo": "quorate.api.barriers",
@@ -161,9 +151,6 @@ _LAZY_EXPORTS = {
     "Executor": "quorate.client.executor",
     "GenerationInfo": "quorate.api.barriers",
     "Grant": "quorate.client.coordination.grants",
-    "GroupFailedError": "quorate.client.protocol.groups",
-    "GroupHandle": "quorate.client.blocking",
-    "GroupInfo": "quorate.api.groups",
     "Handle": "quorate.client.handle",
     "HolderInfo": "quorate.api.locks",
     "KeyValueInfo": "quorate.api.kv",
@@ -183,7 +170,6 @@ _LAZY_EXPORTS = {
     "gather": "quorate.client.handle",
     "owner_of": "quorate.client.coordination.holders",
     "standby": "quorate.client.standby",
-    "step": "quorate.client.protocol.groups",
 }
 
 

@@ -126,7 +126,7 @@ class ConfiguredTask(Generic[P, R_co]):
         return await default.submit_async(self.request(*args, **kwargs))
 
     def request(self, /, *args: P.args, **kwargs: P.kwargs) -> dict[str, Any]:
-        """Build a task request for a batch, group or schedule, without submitting it.
+        """Build a task request for a batch or schedule, without submitting it.
 
         Args:
             *args: Positional arguments for the handler.
@@ -139,10 +139,6 @@ class ConfiguredTask(Generic[P, R_co]):
             TypeError: The arguments do not match the handler's signature or annotations.
         """
         return self._build_request(_args_field(self.handler, args, kwargs))
-
-    def template(self) -> dict[str, Any]:
-        """Return a task request without arguments. A pipeline or map-reduce group adds an input item to it."""
-        return self._build_request(self.handler.converter.encode_arguments([]))
 
     def _build_request(self, args: object) -> dict[str, Any]:
         return add_dependencies({**_declared_fields(self.handler), **self._options, "args": args})

@@ -80,9 +80,7 @@ def can_run_offline(task: NewTask) -> bool:
         return False
     if options.expires_in_ms or options.expires_at_ms:
         return False
-    return not (
-        options.requires or options.where or options.throttle is not None or options.group or options.unique_key
-    )
+    return not (options.requires or options.where or options.throttle is not None or options.unique_key)
 
 
 def build_attempt(machine: StateMachine, task: Task, fence: int, now: float) -> Attempt:
@@ -105,8 +103,6 @@ def build_attempt(machine: StateMachine, task: Task, fence: int, now: float) -> 
         seq=task.seq,
         priority=sort_priority(task),
         failure=_failure_handled_by(task),
-        group=machine.groups.group_for_children(task),
-        mode=machine.groups.mode_of(task),
         config="" if options is None else options.config.partition("@")[0],
         checkpoint_interval_ms=0 if options is None else options.checkpoint_interval_ms,
         schedule="" if options is None else options.schedule,

@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from quorate.consensus.protocol.commands import Done, Outcome, Refused, TakeItem
+from quorate.consensus.protocol.commands import Done, Outcome, Refused
 from quorate.consensus.protocol.handler_rpc import (
     GRANT_POLL_S,
     RPC_TIMEOUT_S,
@@ -61,10 +61,6 @@ class HandlerRpcService:
             reply(self._get_defaults(request))
             return
 
-        if isinstance(request, TakeItem) and self._is_idle(request):
-            reply(Done(["", "wait"]))  # The work queue has no item to complete or hand out.
-            return
-
         def on_outcome(outcome: Outcome, _index: int) -> None:
             reply(outcome)
 
@@ -96,9 +92,6 @@ class HandlerRpcService:
 
     def wake_at(self) -> float:
         return self._polls[0].until if self._polls else float("inf")
-
-    def _is_idle(self, request: TakeItem) -> bool:
-        return not request.done and self._replica.machine.groups.work_queue_is_idle(request.task)
 
     def _get_defaults(self, request: GetDefaults) -> DefaultsReply:
         machine = self._replica.machine

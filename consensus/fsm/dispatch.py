@@ -22,11 +22,9 @@ from quorate.consensus.fsm.tasks import (
     checkpoints,
     claims,
     declared_schedules,
-    groups,
     leases,
     schedules,
     submit,
-    work_queues,
 )
 from quorate.consensus.fsm.tasks.actions import purge, set_priority
 from quorate.consensus.fsm.tasks.stopping import report_stop
@@ -63,7 +61,6 @@ from quorate.consensus.protocol.commands import (
     SetLimits,
     SetSchedule,
     Submit,
-    SubmitGroup,
     TransferNamespace,
     UpdateSession,
     WithdrawClaim,
@@ -111,8 +108,6 @@ def _namespaces_created_in(command: Command) -> tuple[str, ...]:
     match command:
         case Acquire() | CreateLatch() | OpenVote() | ReservePermits() | SetSchedule():
             return (command.namespace,)
-        case SubmitGroup():
-            return (command.group.namespace,)
         case SetNamespace():
             return (command.name,)
         case Pause(kind="namespace" | "queue"):
@@ -168,8 +163,6 @@ APPLY: dict[type, Callable[[Store, Any], Applied]] = {
     Pause: pause,
     Resume: resume,
     SetPriority: set_priority,
-    **groups.APPLY,
-    **work_queues.APPLY,
     **configs.APPLY,
     **locks.APPLY,
     **limiters.APPLY,

@@ -34,8 +34,6 @@ from quorate.consensus.fsm.tasks.checkpoint_retention import expire_one_checkpoi
 from quorate.consensus.fsm.tasks.deadlines import enforce_one_deadline, enforce_one_total_timeout, expire_one_task
 from quorate.consensus.fsm.tasks.dependencies import notify_one
 from quorate.consensus.fsm.tasks.failures import time_out
-from quorate.consensus.fsm.tasks.groups import advance_one, next_purge
-from quorate.consensus.fsm.tasks.groups import purge_one as purge_one_group
 from quorate.consensus.fsm.tasks.schedules import release_one
 from quorate.consensus.fsm.tasks.tombstones import expire_one as expire_one_tombstone
 from quorate.consensus.fsm.tasks.tombstones import idle_expiry, next_expiry
@@ -186,7 +184,6 @@ JOBS: tuple[HousekeepingJob, ...] = (
     HousekeepingJob("timers.deadlines.head", _due_by_wall_clock, enforce_one_deadline),
     HousekeepingJob("notify_queue", _due_now, notify_one),
     HousekeepingJob("schedule_index.releasable.head", _due_now, release_one),
-    HousekeepingJob("group_index.due.head", _due_now, advance_one),
     HousekeepingJob("conflict_index.due.head", _due_now, advance_one_conflict),
     HousekeepingJob("lock_index.orphans.head", _due_now, remove_one_orphan),
     HousekeepingJob("lock_index.timeouts.head", _due_from_tuple, time_out_one_ticket),
@@ -207,7 +204,6 @@ JOBS: tuple[HousekeepingJob, ...] = (
         idle_due=_due_from(idle_expiry),
     ),
     HousekeepingJob("checkpoint_index.ended.head", _due_from_tuple, expire_one_checkpoint, is_cleanup=True),
-    HousekeepingJob("group_index.ended.head", _due_from(next_purge), purge_one_group, is_cleanup=True),
     HousekeepingJob("breaker_index.timers.head", _due_from_tuple, advance_one_breaker),
     HousekeepingJob("lock_index.break_expiry.head", _due_from_tuple, expire_one_break, is_cleanup=True),
     HousekeepingJob("idempotency_index.by_age", _due_from(next_record_expiry), expire_one_record, is_cleanup=True),

@@ -1,4 +1,4 @@
-"""Idempotency keys for commands. Task and group submissions store their keys in their own records.
+"""Idempotency keys for commands. Task submissions store their keys in their own records.
 
 A submission that returns an existing task because of its unique key creates no task, so its key is stored here.
 

@@ -23,7 +23,6 @@ from quorate.consensus.fsm.queries.explain import (
     explain_task,
     peer_eligibility,
 )
-from quorate.consensus.fsm.queries.groups import GroupQueries
 from quorate.consensus.fsm.queries.queues import QueueQueries
 from quorate.consensus.fsm.queries.reconciliation import ReconciliationQueries
 from quorate.consensus.fsm.queries.routing import ArgumentRouter
@@ -108,7 +107,6 @@ class StateMachine:
         self.router = ArgumentRouter(self._store)
         self.kv = kv.KvQueries(self._store)
         self.queues = QueueQueries(self._store)
-        self.groups = GroupQueries(self._store)
         self.coordination = CoordinationQueries(self._store)
         self.reconciliation = ReconciliationQueries(self._store)
         self.shards = ShardQueries(self._store)

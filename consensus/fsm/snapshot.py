@@ -26,7 +26,6 @@ from quorate.consensus.fsm.records.breakers import Breaker
 from quorate.consensus.fsm.records.checkpoints import TaskCheckpoints
 from quorate.consensus.fsm.records.conflicts import ConflictRecord, ReconciliationRecord
 from quorate.consensus.fsm.records.core import IdempotencyRecord, StoppingAttempt, Tombstone
-from quorate.consensus.fsm.records.groups import GroupMember, GroupRecord, WorkItem
 from quorate.consensus.fsm.records.kv import KvRecord
 from quorate.consensus.fsm.records.locks import LimiterRecord, LockTicket, Primitive
 from quorate.consensus.fsm.records.peer_failures import PeerFailure
@@ -200,7 +199,6 @@ class StoreLoader:
         store.sort_queues()
         store.throttle_index.end_loading()
         store.ready.end_loading()
-        store.group_index.finish_restore(store.groups.records, store.members.records)
         return store
 
     def _open(self, header: StateHeader) -> None:
@@ -233,9 +231,6 @@ _INDEXERS: dict[type, Callable[[Store, Any], None]] = {
     KvRecord: index_value,
     Breaker: lambda store, record: store.breaker_index.add(record),
     TaskCheckpoints: lambda store, record: store.checkpoint_index.add(record),
-    GroupRecord: lambda store, record: store.group_index.attach(record),
-    GroupMember: Store.attach_member,
-    WorkItem: Store.attach_item,
     Primitive: lambda store, record: store.lock_index.add_primitive(record),
     LockTicket: restore_ticket,
     IdempotencyRecord: Store.attach_idempotency_record,

@@ -1,1 +1,1 @@
-"""Client writes: task and group submissions, manual retries and session keepalives."""
+"""Client writes: task submissions, manual retries and session keepalives."""

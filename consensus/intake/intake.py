@@ -3,7 +3,6 @@
 from collections.abc import Sequence
 
 from quorate.consensus.execution.execution import Execution
-from quorate.consensus.intake.groups import GroupSubmitter
 from quorate.consensus.intake.keepalive import KeepaliveBatcher
 from quorate.consensus.intake.tasks import TaskSubmitter
 from quorate.consensus.protocol.commands import CloseClientSession, Command, Release, Withdraw
@@ -26,7 +25,6 @@ class Intake:
         self._replica = replica
         self._annotator = execution.annotator
         self.submitter = TaskSubmitter(replica, execution.attempts)
-        self.groups = GroupSubmitter(replica, execution.attempts, execution.annotator, self.submitter)
         self.keepalives = KeepaliveBatcher(replica)
 
     def submit(self, tasks: Sequence[NewTask], deadline: float, reply: Reply) -> None:

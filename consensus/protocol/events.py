@@ -57,18 +57,6 @@ class PeerFailureEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
     stamp: int
 
 
-class GroupEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A task group changed phase, for example because it was submitted, began compensating or ended."""
-
-    kind: str
-    group: TaskId
-    namespace: str
-    name: str
-    phase: str
-    outcome: str
-    stamp: int
-
-
 class BreakerEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A `handler` or `peer` circuit breaker changed state. `kind` is `opened`, `half_open`, `closed` or `reset`."""
 
@@ -184,7 +172,6 @@ Event = (
     | PeerFailureEvent
     | BreakerEvent
     | RolloutEvent
-    | GroupEvent
     | OccurrenceEvent
     | ValueEvent
 )

@@ -12,7 +12,6 @@ from quorate.consensus.protocol.commands import (
     RejectCheckpoint,
     Release,
     SaveCheckpoint,
-    TakeItem,
     Unknown,
     Withdraw,
 )
@@ -65,7 +64,5 @@ class DefaultsReply(msgspec.Struct, frozen=True, array_like=True, tag="defaults"
     configured: TaskConfigRecord | None
 
 
-RpcRequest = (
-    GetValue | SaveCheckpoint | RejectCheckpoint | TakeItem | GetDefaults | Acquire | AwaitGrant | Release | Withdraw
-)
+RpcRequest = GetValue | SaveCheckpoint | RejectCheckpoint | GetDefaults | Acquire | AwaitGrant | Release | Withdraw
 RpcResponse = ValueReply | DefaultsReply | Done | Refused | Unknown

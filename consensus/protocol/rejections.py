@@ -13,7 +13,6 @@ from typing import Final
 MESSAGES: Final[Mapping[str, str]] = {
     "acknowledged": "this operation is a late duplicate; the peer that proposed it no longer awaits its result",
     "already_ended.checkpoint": "cannot restore a checkpoint of task {task}, which has already succeeded",
-    "already_ended.group": "group {group} has already ended with outcome {outcome}",
     "already_ended.task": "task {task} has already ended with state {state}",
     "already_started": "task {task} was not cancelled because it has already started; its state is {state}",
     "already_held": "this owner already holds or waits for {name!r}; remove it from the request",
@@ -40,18 +39,9 @@ MESSAGES: Final[Mapping[str, str]] = {
     "declared_in_code": (
         "schedule {schedule} is declared in the code of peer {peer}; change it in the code, or pause it instead"
     ),
-    "duplicate_id.group": "group {group} already exists",
     "duplicate_id.task": "task {task} already exists",
     "exists": "a different vote named {name!r} already exists (state: {state}); use another name",
     "gap": "cannot resume uploading task results at position {first}: the cluster has only the first {received}",
-    "group_cancelling": "group {group} is being cancelled; retry it after it has ended",
-    "group_closed": "group {group} is closed; to add tasks later, create a group with `open: true`",
-    "group_closed.items": "group {group} is closed and accepts no more items",
-    "group_purged": (
-        "the group with idempotency key {key!r} has ended and was purged (first task: {task}); use a new key to run it "
-        "again"
-    ),
-    "group_purged.member": "cannot retry task {task} because its group {group} is being purged; submit a new task",
     "held": "{kind} {name!r} is held by {holders}",
     "held.delayed": "{kind} {name!r} is not available yet because of a lock delay or earlier waiters",
     "impossible.key_reused": (
@@ -67,20 +57,11 @@ MESSAGES: Final[Mapping[str, str]] = {
     "impossible.purged": "cannot use the minority partition's result because the task was purged",
     "impossible.replace": "the minority partition's result cannot replace the cluster's result: {cause}",
     "in_progress": "task {task} is already resolving this conflict; cancel it to choose another resolution",
-    "in_saga.group": "a saga cannot be retried; submit a new one",
-    "in_saga.task": "task {task} belongs to saga {group} and cannot be retried individually",
     "inactive_config": "config {name!r} is not active; activate it or use another",
     "join_token_exhausted": "the join token has reached its use limit; create a new one",
     "join_token_exists": "a join token named {name!r} already exists",
     "join_token_expired": "the join token has expired; create a new one",
     "key_reused": "the idempotency key was already used for a different request; use a new key",
-    "key_reused.group": (
-        "idempotency key {key!r} was already used for group {group} with a different body; use a new key"
-    ),
-    "key_reused.purged_group": (
-        "idempotency key {key!r} was already used for a purged group (first task: {task}) with a different body; use a "
-        "new key"
-    ),
     "key_reused.retry": "cannot retry the task because its idempotency key {key!r} now belongs to another task",
     "key_reused.task": "idempotency key {key!r} was already used for task {task} with a different body; use a new key",
     "limit_mismatch": "{kind} {name!r} is in use with a limit of {actual}, not {requested}",
@@ -90,15 +71,6 @@ MESSAGES: Final[Mapping[str, str]] = {
     "malformed.duplicate_names": "each lock name may appear only once",
     "malformed.duplicate_voters": "each voter may appear only once",
     "malformed.effects_without_result": "a handler's staged side effects can be committed only if its attempt succeeds",
-    "malformed.group_digest": (
-        "if a group has an idempotency key, its first task must have the group's request hash and namespace"
-    ),
-    "malformed.group_id": "a group ID must be a ULID",
-    "malformed.group_items": "only a worker_pool group can have work items",
-    "malformed.group_keys": "members of a group cannot have their own idempotency keys or unique keys",
-    "malformed.group_reference": "every task of a group must reference that group",
-    "malformed.group_size": "a group must have 1 to {limit} tasks",
-    "malformed.group_throttle": "members of a group with max_parallel cannot have their own throttle",
     "malformed.history_record": "the supplied history record is not a valid record of task {task}",
     "malformed.hold_limit": "a lock with a hold time limit cannot be acquired together with other locks",
     "malformed.namespace_name": "the namespace name must not be empty",
@@ -122,8 +94,6 @@ MESSAGES: Final[Mapping[str, str]] = {
     "namespace_not_empty": ("cannot move namespace {namespace!r}, because it holds {kind}"),
     "no_session.client": "session {session} does not exist or has expired; open a new session",
     "no_session.peer": "peer {peer} has no open session for its process with restart counter {incarnation}",
-    "no_work_queue.group": "group {group} has mode {mode}; only a worker_pool group has a work queue",
-    "no_work_queue.task": "task {task} has no work queue because it is not a member of a worker pool",
     "not_a_number": "cannot increment {key!r} because its value is not an integer",
     "not_ended": "task {task} has not ended; only a failed task can be retried",
     "not_failed": "task {task} has state {state}; only a failed task can be retried",
@@ -131,7 +101,6 @@ MESSAGES: Final[Mapping[str, str]] = {
     "not_found.breaker": "no circuit breaker is configured for {kind} {name!r}",
     "not_found.config": "config {name!r} does not exist",
     "not_found.conflict": "conflict {conflict} does not exist or has expired",
-    "not_found.group": "group {group} does not exist",
     "not_found.purged": "task {task} was purged",
     "not_found.rollout": "rollout {name!r} does not exist",
     "not_found.schedule": "schedule {name!r} does not exist in namespace {namespace!r}",
@@ -146,7 +115,6 @@ MESSAGES: Final[Mapping[str, str]] = {
         "party {party!r} has not entered barrier {name!r}; only a barrier with style `double` can be left after it "
         "passes"
     ),
-    "not_parked": "group {group} does not need intervention; its phase is {phase}",
     "not_paused": "{target} is not paused",
     "not_sharded": ("this cluster has no shards"),
     "occupied": "double barrier {name!r} is in use: {count} parties have not left yet",
@@ -177,7 +145,6 @@ MESSAGES: Final[Mapping[str, str]] = {
     "stale_lookup": "task history changed during the request; retry the request",
     "superseded": "peer {peer} has restarted since it sent this request (restart counter {incarnation}, now {current})",
     "too_early": "the occurrence at {fires_ms} is not due yet; the time is {now_ms} (Unix ms)",
-    "too_large.item": "a work item exceeds the limit of {limit} bytes; store large data externally",
     "too_many_arrivals": "the limit of {limit} barrier arrivals is reached; retry later",
     "too_many_barriers": "the limit of {limit} barriers and latches is reached; retry later",
     "too_many_bytes": (
@@ -197,20 +164,11 @@ MESSAGES: Final[Mapping[str, str]] = {
     "too_many_episodes": (
         "results from {limit} network partitions are still being reconciled, which is the limit; resolve open conflicts"
     ),
-    "too_many_groups": (
-        "the limit of {limit} unfinished groups is reached; close open groups and resolve sagas that need intervention"
-    ),
-    "too_many_groups.members": "unfinished groups would exceed the limit of {limit} members; close open groups",
     "too_many_handlers": "the peer's handlers would exceed the cluster's limit of {limit} handler names",
     "too_many_held": "an attempt can use at most {limit} locks and barriers at once",
-    "too_many_items": (
-        "the work queue would exceed its limit of {limit} items ({queued} are queued); retry when workers have taken "
-        "some"
-    ),
     "too_many_join_tokens": "the limit of {limit} join tokens is reached; revoke unused tokens",
     "too_many_limiters": "the limit of {limit} active rate limiters is reached; retry later",
     "too_many_locks": "the limit of {locks} locks or {tickets} holders and waiters is reached; retry later",
-    "too_many_members": "a group can have at most {limit} members",
     "too_many_namespaces": "the limit of {limit} configured namespaces is reached; reset unused ones to their defaults",
     "too_many_namespaces.shards": "the cluster has had too many shards (limit: {limit})",
     "too_many_namespaces.transfers": ("cannot record the owners of more than {limit} namespaces"),
@@ -241,7 +199,6 @@ MESSAGES: Final[Mapping[str, str]] = {
     "unknown_checkpoint": "task {task} has no checkpoint {number} (available: [{available}])",
     "unknown_config": "config {name!r} does not exist; create it with `quorate config set`",
     "unknown_dependency": "dependency {task} does not exist",
-    "unknown_group": "group {group} does not exist",
     "unknown_join_token": (
         "the join token is unknown or was revoked; create one with `quorate member join-token create`"
     ),

@@ -1,7 +1,7 @@
 """Group commit: operations that reach the leader during one disk flush share the next log entry.
 
 Applying an entry blocks the event loop of every peer, so entries are limited by work as well as by size. One unit of
-work is one operation, or one task or work item that an operation creates, claims or ends.
+work is one operation, or one task that an operation creates, claims or ends.
 
 Invariants:
 
@@ -15,14 +15,12 @@ from collections import deque
 from typing import NamedTuple
 
 from quorate.consensus.protocol.commands import (
-    AddItems,
     Claim,
     Command,
     CommitResults,
     Finish,
     StageTasks,
     Submit,
-    SubmitGroup,
 )
 from quorate.consensus.protocol.ports import PeerId
 
@@ -45,10 +43,6 @@ def count_work(command: Command) -> int:
         return sum([len(op.tasks) if type(op) is StageTasks else 1 for op in command.ops]) + 1
     if type(command) is CommitResults:
         return len(command.results) or 1
-    if type(command) is SubmitGroup:
-        return len(command.tasks) + len(command.items) + 1
-    if type(command) is AddItems:
-        return len(command.items) + 1
     return 1
 
 

@@ -11,7 +11,6 @@ import msgspec
 
 from quorate.consensus.protocol.commands import FinishedDependency, Refused
 from quorate.consensus.replica.replica import Replica
-from quorate.scheduling.model.group import NewGroup, first_task_key
 from quorate.scheduling.model.shards import ShardMap
 from quorate.scheduling.model.task import NewTask, Task, TaskId
 
@@ -117,11 +116,6 @@ def find_finished(replica: Replica, task: TaskId, new: NewTask | None) -> Task |
     if task in replica.machine.tasks:
         return None
     return replica.find(task) or (None if new is None else _find_by_key(replica, new))
-
-
-def find_group_by_key(replica: Replica, group: NewGroup) -> Task | None:
-    """Find an earlier group that used this group's idempotency key, and return its first task if that has finished."""
-    return _find_by_key(replica, NewTask(group.id, "", b"", group.namespace, key=first_task_key(group.key)))
 
 
 def _find_by_keys(replica: Replica, tasks: Sequence[NewTask]) -> dict[TaskId, Task | None]:

@@ -221,7 +221,7 @@ def _strip(item: IndexedEvent) -> IndexedEvent:
         return item
     record = replace(event.record, args=b"null", result=None, timeline=b"", after=(), retry=None, runtime=None)
     if record.options is not None:
-        record.options = TaskOptions(group=record.options.group, schedule=record.options.schedule)
+        record.options = TaskOptions(schedule=record.options.schedule)
     if record.error is not None:
         record.error = TaskError(record.error.type, "")
     return IndexedEvent(index, n, replace(event, record=record))

@@ -148,7 +148,7 @@ class Replica:
         self.on_frame_rejected(sender, reason[:MAX_REASON_LENGTH])
 
     def new_id(self) -> TaskId:
-        """Generate a task or group ID."""
+        """Generate a task ID."""
         return ulid.with_tag(ulid.make(self.ports.clock.wall_ms(), self.ports.entropy.getrandbits(80)), self._shard_tag)
 
     @property

@@ -26,17 +26,14 @@ def out_of_range(client: quorate.Client) -> str:
 
 
 def run(client: quorate.Client) -> dict[str, Any]:
-    client.configs.set("nightly", max_parallel=4, timeout=600, retries=3, failure_tolerance=20)
+    client.configs.set("nightly", max_parallel=4, timeout=600, retries=3)
     before = client.options(config="nightly").submit(total, "monday").info()
-    client.configs.set("nightly", max_parallel=4, timeout=900, retries=3, failure_tolerance=20)
+    client.configs.set("nightly", max_parallel=4, timeout=900, retries=3)
     after = client.options(config="nightly").submit(total, "tuesday").info()
     own = client.options(config="nightly", timeout=5).submit(total, "wednesday").info()
-    group = client.groups.parallel([total.request("thursday"), total.request("friday")], config="nightly")
     return {
         "timeouts": (before.timeout, after.timeout, own.timeout),
         "retries": after.retry and after.retry.max,
-        "group": group.result(timeout=30),
-        "tolerated": group.info().failure_tolerance,
         "refused": out_of_range(client),
     }
 

@@ -64,7 +64,6 @@ from quorate.netsim.checkers.tasks.claims import ClaimedInTime
 from quorate.netsim.checkers.tasks.dependencies import DependencyOrder
 from quorate.netsim.checkers.tasks.effects import AtomicEffects
 from quorate.netsim.checkers.tasks.failure_handlers import FailureHandledOnce
-from quorate.netsim.checkers.tasks.groups import GroupConcurrency, GroupCountsChecker, GroupOutcomeChecker, GroupsFinish
 from quorate.netsim.checkers.tasks.handlers import (
     HandlersStopped,
     HandlersWarned,
@@ -81,12 +80,10 @@ from quorate.netsim.checkers.tasks.responses import OneResponse
 from quorate.netsim.checkers.tasks.results import OneResult
 from quorate.netsim.checkers.tasks.retention import RetentionBounded
 from quorate.netsim.checkers.tasks.retries import RetriesEnforced
-from quorate.netsim.checkers.tasks.sagas import SagaCompensation
 from quorate.netsim.checkers.tasks.streams import EveryEventOnce, WaitResults
 from quorate.netsim.checkers.tasks.submissions import NoDuplicates, RejectedNeverApplied, TaskDurability
 from quorate.netsim.checkers.tasks.unique_keys import DelaysEnforced, UniqueWhilePending
 from quorate.netsim.checkers.tasks.waiters import WaitersWoken
-from quorate.netsim.checkers.tasks.work_queues import WorkItemsOnce
 from quorate.netsim.world.world import World
 
 
@@ -109,11 +106,6 @@ def all_checkers(world: World, record: ClientRecord) -> list[Checker]:
         NoOverlap(world, event_log),
         HandlersWarned(),
         LeaseSafety(world, event_log),
-        SagaCompensation(event_log),
-        GroupCountsChecker(world, event_log),
-        GroupOutcomeChecker(world, event_log),
-        GroupConcurrency(world, event_log),
-        WorkItemsOnce(world, event_log),
         NoDuplicates(event_log, record),
         TaskDurability(world, progress, event_log, record),
         RejectedNeverApplied(event_log, record),
@@ -131,7 +123,6 @@ def all_checkers(world: World, record: ClientRecord) -> list[Checker]:
         NamespaceOwnership(event_log, record),
         ReplicasConverge(world),
         TasksFinish(world),
-        GroupsFinish(world),
         HistoriesEqual(world),
         RetentionBounded(world),
         EveryEventOnce(world, event_log, record),
@@ -234,16 +225,10 @@ def application_checkers(world: World) -> list[Checker]:
         DependencyOrder(event_log),
         ValidStart(world, progress, event_log),
         LeaseSafety(world, event_log),
-        SagaCompensation(event_log),
-        GroupCountsChecker(world, event_log),
-        GroupOutcomeChecker(world, event_log),
-        GroupConcurrency(world, event_log),
-        WorkItemsOnce(world, event_log),
         WaitersWoken(progress, event_log),
         ClaimedInTime(world),
         NoFalseAlarm(),
         ReplicasConverge(world),
-        GroupsFinish(world),
         HistoriesEqual(world),
         ledger,
         BoundedTimestamps(world),

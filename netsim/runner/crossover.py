@@ -1,7 +1,7 @@
 """Combine scenario profiles, so that the workload of one runs under the faults of another.
 
 A profile defines the ranges from which random scenarios are generated. Combining profiles finds bugs in interactions
-that no single profile covers, such as a saga during a membership change.
+that no single profile covers, such as a rollout during a membership change.
 
 Invariant: the combination includes every fault kind and workload of its source profiles (its parents). If the parents
 disagree on a setting, the first parent's value is used.

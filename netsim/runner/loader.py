@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 
 from quorate.netsim.runner.validation import PARAMS_TYPES, ScenarioProblem, find_problems, join_names
-from quorate.netsim.scenario.operations import GroupStepParams, HandlerScript, TaskOptionsSpec
+from quorate.netsim.scenario.operations import HandlerScript, TaskOptionsSpec
 from quorate.netsim.scenario.scenario import (
     Conditions,
     Fault,
@@ -46,7 +46,6 @@ _STRUCT_BY_KEY: dict[str, type[msgspec.Struct]] = {
     "operations": Operation,
     "options": TaskOptionsSpec,
     "script": HandlerScript,
-    "steps": GroupStepParams,
     "breaker": BreakerRule,
 }
 """Maps each YAML key of a scenario file to the struct type of its value."""

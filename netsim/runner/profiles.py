@@ -319,14 +319,6 @@ PROFILES = {
             snapshot_entries=(60, 400),
         ),
         Profile(
-            name="sagas",
-            faults=COMMON_FAULTS,
-            rate=(5.0, 10.0),
-            controls={"sagas": 2.0, "groups": 1.5, "dynamic_groups": 1.0, "pools": 0.5, "group_actions": 2.5},
-            snapshot_entries=FREQUENT_SNAPSHOTS,
-            keep_entries=(5, 30),
-        ),
-        Profile(
             name="site_clocks",
             faults={**COMMON_FAULTS, "clock_jump_all": 4.0, "clock_jump": 0.5, "kill_all": 1.0},
             always=("clock_jump_all",),
@@ -432,7 +424,6 @@ PROFILES = {
                 "clock_jump": 0.4,
                 "clock_rate": 0.4,
             },
-            controls={"sagas": 0.3, "groups": 0.4, "dynamic_groups": 0.2, "pools": 0.2, "group_actions": 0.5},
             peers=(3, 5),
             fault_interval_s=(0.2, 1.0),
             snapshot_entries=(30, 400),

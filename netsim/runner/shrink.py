@@ -14,7 +14,7 @@ from typing import TypeVar
 import msgspec
 from msgspec.structs import replace
 
-from quorate.netsim.scenario.operations import GroupParams, HandlerScript, OperationParams, TaskOptionsSpec
+from quorate.netsim.scenario.operations import HandlerScript, OperationParams, TaskOptionsSpec
 from quorate.netsim.scenario.scenario import PEER_NAMES, Conditions, Fault, Flow, Load, Scenario, TaskFlow
 
 T = TypeVar("T")
@@ -240,16 +240,12 @@ def _simpler_operations(best: Scenario) -> Iterator[Scenario]:
 def _simpler_params(params: OperationParams | None) -> Iterator[OperationParams | None]:
     """Yield simpler versions of an operation's parameters.
 
-    The versions are: no parameters at all (None), copies with fields reset to their defaults and, for a task group,
-    copies with one task removed.
+    The versions are no parameters at all (None) and copies with fields reset to their defaults.
     """
     if params is None:
         return
     yield None
     yield from _toward_default(params, type(params)())
-    if isinstance(params, GroupParams) and len(params.steps) > 1:
-        for n in range(len(params.steps)):
-            yield replace(params, steps=(*params.steps[:n], *params.steps[n + 1 :]))
 
 
 def _default_conditions(best: Scenario) -> Iterator[Scenario]:

@@ -9,7 +9,6 @@ from typing import Annotated, Literal
 import msgspec
 from msgspec import Meta
 
-from quorate.scheduling.model.group import Mode
 from quorate.scheduling.model.options import DeadlineAction, OnConflict, OnPartition
 from quorate.scheduling.model.schedules import CatchUp, Overlap
 
@@ -99,37 +98,6 @@ class NamespaceParams(StrictSpec, frozen=True, tag="namespace"):
     live: NonNegative = 0
     running: NonNegative = 0
     rate: NonNegative = 0
-
-
-class GroupStepParams(StrictSpec, frozen=True):
-    """One task of a group.
-
-    Attributes:
-        compensation_failures: Number of compensation attempts that fail, or -1 for no compensation.
-        children: Number of tasks that this task adds to the group when it succeeds.
-    """
-
-    run_s: Seconds = 0.01
-    failures: NonNegative = 0
-    compensation_failures: Annotated[int, Meta(ge=-1, le=10_000)] = -1
-    children: NonNegative = 0
-
-
-class GroupParams(StrictSpec, frozen=True, tag="group"):
-    """A task group.
-
-    Attributes:
-        steps: Depending on the mode: the tasks, the pipeline stages, the map, combine and reduce steps, or the workers.
-        items: Number of input items, for modes that have them.
-        open: Whether the group accepts more work until it is closed.
-    """
-
-    mode: Mode = "parallel"
-    steps: tuple[GroupStepParams, ...] = (GroupStepParams(),)
-    items: NonNegative = 0
-    concurrency: NonNegative = 0
-    tolerance_percent: Percent = 0
-    open: bool = False
 
 
 class KvParams(StrictSpec, frozen=True, tag="kv"):
@@ -291,7 +259,7 @@ class DeployParams(StrictSpec, frozen=True, tag="deploy"):
 
 
 OperationParams = (
-    ScheduleParams | NamespaceParams | GroupParams | KvParams | PriorityParams | RolloutParams
+    ScheduleParams | NamespaceParams | KvParams | PriorityParams | RolloutParams
     | LockParams | BarrierParams | LatchParams | VoteParams | RateLimitParams | CounterParams | OutboxParams
     | UniqueParams | DeployParams
 )  # fmt: skip

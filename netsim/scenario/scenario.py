@@ -174,7 +174,6 @@ CONTROL_OPERATIONS = (
     "set_schedule", "delete_schedule", "pause_schedule", "resume_schedule", "trigger", "deploy",
     "submit_unique",
     "set_namespace", "pause", "resume", "prioritize",
-    "group", "cancel_group", "retry_group", "close_group", "add_items", "resume_saga", "resolve_saga",
     "kv_put", "kv_get", "purge",
     "roll_out", "promote", "roll_back",
     *SHARD_OPERATIONS,

@@ -23,8 +23,6 @@ PROFILE_STREAMS = {
 }
 GENERATOR_STREAMS = {
     "outbox": "letters",
-    "dynamic_groups": "families",
-    "group_actions": "persons",
     "kv": "values",
     "purges": "forgetting",
     "double_barriers": "doors",
@@ -38,7 +36,6 @@ OPERATION_STREAMS = {
     "pause_schedule": "pause_recurring",
     "resume_schedule": "resume_recurring",
     "set_namespace": "tenant",
-    "add_items": "fill_bag",
     "kv_put": "keep",
     "kv_get": "recall",
     "purge": "forget",

@@ -134,7 +134,7 @@ class SimClients:
     def _send(self, operation: Operation, tries: int, rng: SeededEntropy) -> None:
         key, do = operation.key, operation.do
         if do not in _SENDERS:
-            self._delegate(operation, tries, rng)
+            self._delegate(operation, rng)
             return
         if do == "submit":
             self._sent_keys.add(key)
@@ -157,7 +157,7 @@ class SimClients:
         self._world.wake(host.id)
         _SENDERS[do](self, request, peer, deadline)
 
-    def _delegate(self, operation: Operation, tries: int, rng: SeededEntropy) -> None:
+    def _delegate(self, operation: Operation, rng: SeededEntropy) -> None:
         """Pass an operation to the specialized client that implements it."""
         do = operation.do
         if do == "subscribe":
@@ -169,7 +169,7 @@ class SimClients:
         elif do in OUTBOX_OPERATIONS:
             self._outbox.submit(operation, rng)
         elif do in CONTROL_OPERATIONS:
-            self._controls.send(operation, tries, rng)
+            self._controls.send(operation, rng)
         else:
             assert do == "wait", f"unknown operation {do!r}"
             if operation.key in self.accepted:

@@ -1,10 +1,9 @@
-"""A simulated client for schedules, namespaces, pauses, priorities, groups, rollouts, key-value entries and purges.
+"""A simulated client for schedules, namespaces, pauses, priorities, rollouts, key-value entries and purges.
 
-The client records only what it observes. It retries only group submissions, so any other unanswered request may or may
-not have been applied.
+The client records only what it observes. It does not retry, so an unanswered request may or may not have been applied.
 
 When the workload stops, the client acts as an operator so that every task can finish. It removes all pauses, schedules
-and quotas, closes open groups, and resolves sagas that are stuck on a failed compensation.
+and quotas.
 """
 
 from collections.abc import Callable
@@ -15,7 +14,6 @@ import msgspec
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import (
     ChangeValue,
-    CloseGroup,
     Command,
     DeleteSchedule,
     Done,
@@ -27,7 +25,6 @@ from quorate.consensus.protocol.commands import (
     PurgeTasks,
     Refused,
     Resume,
-    ResumeSaga,
     ResumeSchedule,
     SetNamespace,
     SetPriority,
@@ -44,7 +41,6 @@ from quorate.netsim.checkers.core.client_record import (
 )
 from quorate.netsim.scenario.operations import (
     DeployParams,
-    GroupParams,
     KvParams,
     NamespaceParams,
     PriorityParams,
@@ -53,7 +49,6 @@ from quorate.netsim.scenario.operations import (
 )
 from quorate.netsim.scenario.scenario import SHARD_OPERATIONS, Operation
 from quorate.netsim.workload.dags import RETRY, TIMEOUT_MS
-from quorate.netsim.workload.groups import build_group, group_command
 from quorate.netsim.workload.shards import ShardClient
 from quorate.netsim.workload.slow_clients import pick_live_host
 from quorate.netsim.workload.unique_keys import UniqueKeyClient
@@ -81,7 +76,6 @@ DELETE_SCHEDULES_AFTER_S = 6.0
 
 It is long enough for the cluster to have processed every overdue scheduled run.
 """
-GROUP_TRIES = 20
 
 
 class ControlClient:
@@ -98,7 +92,6 @@ class ControlClient:
         self._accepted = accepted
         self._resubmit = resubmit
         self._deadline_s = world.conditions.deadline_s
-        self._groups: dict[str, TaskId] = {}
         self._known: dict[tuple[str, str], tuple[int, int | None]] = {}
         """The last version and value read or written, by (peer, key)."""
         self._unique = UniqueKeyClient(world, record)
@@ -106,13 +99,8 @@ class ControlClient:
         self._kv_requests = 0
         self._used = self._done = False
         """`_used` is true once this client has sent an operation, and `_done` once its final cleanup has finished."""
-        self.waiting_for: set[str] = set()
-        """Idempotency keys of the submitted task groups.
 
-        The simulation continues until the cluster accepts them all.
-        """
-
-    def send(self, operation: Operation, tries: int, rng: SeededEntropy) -> None:
+    def send(self, operation: Operation, rng: SeededEntropy) -> None:
         self._used = True
         if operation.do == "submit_unique":
             self._unique.submit(operation, rng)
@@ -122,26 +110,17 @@ class ControlClient:
             params = operation.params if isinstance(operation.params, DeployParams) else DeployParams()
             self._deploy(params.peer, operation.key, params.version)
         else:
-            self._send_request(operation, tries, rng)
+            self._send_request(operation, rng)
 
-    def _send_request(self, operation: Operation, tries: int, rng: SeededEntropy) -> None:
-        host = pick_live_host(self._world, "any" if tries else operation.via, rng)
-        if operation.do == "group":
-            self.waiting_for.add(operation.key)
-            if operation.key in self._groups:
-                return
+    def _send_request(self, operation: Operation, rng: SeededEntropy) -> None:
+        host = pick_live_host(self._world, operation.via, rng)
         if host is None or host.peer is None:
-            self._resend_later(operation, tries, rng)
             return
         peer, deadline = host.peer, host.peer.now() + self._deadline_s
         request = self._record.add_request(host.id, host.boot_id, operation.do, operation.key, deadline)
         self._world.trace.record(self._world.now, "control", host.id, do=operation.do, key=operation.key)
         self._world.wake(host.id)
-        if operation.do == "group":
-            self._submit_group(operation, request, peer, deadline, tries, rng)
-        elif operation.do == "retry_group":
-            self._retry_group(operation, request, peer, deadline)
-        elif operation.do in ("kv_put", "kv_get"):
+        if operation.do in ("kv_put", "kv_get"):
             self._send_kv(operation, request, peer, deadline)
         elif operation.do == "purge":
             self._purge(operation, request, peer, deadline)
@@ -193,11 +172,8 @@ class ControlClient:
             case "prioritize":
                 priority_params = params if isinstance(params, PriorityParams) else PriorityParams()
                 return SetPriority(task, priority_params.priority) if task is not None else None
-            case "roll_out" | "promote" | "roll_back":
-                return _rollout(operation)
             case _:
-                group = self._groups.get(key)
-                return group_command(group, operation.do) if group is not None else None
+                return _rollout(operation)
 
     # --- Schedules declared in code
 
@@ -217,43 +193,6 @@ class ControlClient:
         for host in self._world.hosts.values():
             for schedule in () if host.deployed is None else host.deployed.schedules:
                 self._deploy(host.id, schedule.name, 0)
-
-    # --- Groups
-
-    def _submit_group(
-        self,
-        operation: Operation,
-        request: ObservedRequest,
-        peer: Peer,
-        deadline: float,
-        tries: int,
-        rng: SeededEntropy,
-    ) -> None:
-        params = operation.params if isinstance(operation.params, GroupParams) else GroupParams()
-        group, tasks, items = build_group(params, operation.key, peer.new_id)
-
-        def on_response(outcome: Outcome, index: int) -> None:
-            self._record.add_response(request, outcome, index)
-            if isinstance(outcome, Done):
-                self._groups[operation.key] = TaskId(outcome.value[0])
-            else:
-                self._resend_later(operation, tries, rng)
-
-        peer.intake.groups.submit(group, tasks, items, deadline, on_response)
-        self._world.after(self._deadline_s + 2.0, self._resend_later, operation, tries, rng)
-
-    def _retry_group(self, operation: Operation, request: ObservedRequest, peer: Peer, deadline: float) -> None:
-        group = self._groups.get(operation.key)
-        if group is None:
-            self._record.requests.remove(request)
-            return
-        peer.intake.groups.retry(
-            group, deadline, lambda outcome, index: self._record.add_response(request, outcome, index)
-        )
-
-    def _resend_later(self, operation: Operation, tries: int, rng: SeededEntropy) -> None:
-        if operation.do == "group" and operation.key not in self._groups and tries < GROUP_TRIES:
-            self._world.after(0.3 + rng.random() * 0.3, self.send, operation, tries + 1, rng)
 
     # --- Key-value store
 
@@ -338,13 +277,7 @@ class ControlClient:
                 self._world.wake(leader.id)
 
     def outstanding(self) -> str:
-        if self.waiting_for - self._groups.keys():
-            return f"{len(self.waiting_for - self._groups.keys())} groups have not been accepted"
-        return (
-            "the cleanup of pauses, quotas, schedules and groups has not finished"
-            if self._used and not self._done
-            else ""
-        )
+        return "the cleanup of pauses, quotas and schedules has not finished" if self._used and not self._done else ""
 
     def _clean_up(self, schedules_at: float, clean_checks: int) -> None:
         leader = self._world.leader()
@@ -372,9 +305,6 @@ class ControlClient:
             for namespace in state.namespaces.values()
             if namespace.live or namespace.running or namespace.rate
         ]
-        groups = list(state.groups.newest(1 << 60))
-        commands += [ResumeSaga(group.id, True) for group in groups if group.phase == "parked"]
-        commands += [CloseGroup(group.id) for group in groups if group.open and group.phase == "running"]
         if schedules:
             commands += [
                 DeleteSchedule(schedule.namespace, schedule.name) for schedule in state.schedules.in_namespace("")

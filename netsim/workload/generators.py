@@ -10,8 +10,6 @@ from msgspec.structs import replace
 
 from quorate.netsim.scenario.operations import (
     DeployParams,
-    GroupParams,
-    GroupStepParams,
     HandlerScript,
     KvParams,
     NamespaceParams,
@@ -28,7 +26,6 @@ from quorate.netsim.workload.coordination_generators import COORDINATION_GENERAT
 from quorate.netsim.workload.dags import NAMESPACES
 from quorate.netsim.world.clock import SeededEntropy
 from quorate.netsim.world.workers import HANDLER
-from quorate.scheduling.model.group import Mode
 from quorate.scheduling.model.options import DeadlineAction, OnConflict, OnPartition
 from quorate.scheduling.model.schedules import CatchUp, Overlap
 
@@ -39,7 +36,6 @@ DEADLINE_S = (0.05, 3.0)
 EXPIRES_S = (0.005, 0.6)
 TOTAL_S = (0.2, 3.0)
 PAUSED = ("cluster ", "namespace tenant-1", "queue default/urgent", "handler sim.work", "peer a")
-MODES: tuple[Mode, ...] = ("sequential", "parallel", "pipelined", "map_reduce", "worker_pool")
 OVERLAPS: tuple[Overlap, ...] = ("allow", "skip", "queue", "replace")
 CATCH_UPS: tuple[CatchUp, ...] = ("all", "last", "none")
 AT_DEADLINE: tuple[DeadlineAction, ...] = ("cancel", "cancel", "escalate", "nothing")
@@ -201,80 +197,6 @@ def _priorities(rng: SeededEntropy, at: Time, _count: int, _conditions: Conditio
     yield Operation(at=at, do="prioritize", key=f"k{1 + int(at * 10)}", params=PriorityParams(priority=rng.below(100)))
 
 
-def _sagas(rng: SeededEntropy, at: Time, count: int, _conditions: Conditions) -> Iterator[Operation]:
-    steps = [_step(rng, compensation_failures=_compensation_failures(rng)) for _ in range(1 + rng.below(4))]
-    if rng.with_probability(0.6):
-        steps.append(GroupStepParams(run_s=0.05, failures=9, compensation_failures=0))
-    yield Operation(at=at, do="group", key=f"saga{count}", params=GroupParams(mode="saga", steps=tuple(steps)))
-    if rng.with_probability(0.25):
-        yield Operation(at=round(at + rng.between(0.1, 2.0), 4), do="cancel_group", key=f"saga{count}")
-
-
-def _compensation_failures(rng: SeededEntropy) -> int:
-    if rng.with_probability(0.2):
-        return -1
-    return rng.below(6) if rng.with_probability(0.3) else 0
-
-
-def _step(rng: SeededEntropy, compensation_failures: int = -1) -> GroupStepParams:
-    failures = rng.below(3) if rng.with_probability(0.3) else 0
-    return GroupStepParams(
-        run_s=round(rng.between(0.01, 0.5), 3), failures=failures, compensation_failures=compensation_failures
-    )
-
-
-def _groups(rng: SeededEntropy, at: Time, count: int, _conditions: Conditions) -> Iterator[Operation]:
-    params = GroupParams(
-        mode=MODES[rng.below(len(MODES))],
-        steps=tuple(_step(rng) for _ in range(1 + rng.below(4))),
-        items=1 + rng.below(8),
-        concurrency=rng.below(3),
-        tolerance_percent=30 * rng.below(3),
-    )
-    if rng.with_probability(0.3):
-        params = replace(params, steps=(*params.steps, GroupStepParams(failures=9)))
-    yield Operation(at=at, do="group", key=f"group{count}", params=params)
-    if rng.with_probability(0.2):
-        yield Operation(at=round(at + rng.between(0.05, 2.0), 4), do="cancel_group", key=f"group{count}")
-
-
-def _dynamic_groups(rng: SeededEntropy, at: Time, count: int, _conditions: Conditions) -> Iterator[Operation]:
-    """Generate a group whose members add further tasks to it."""
-    modes: tuple[Mode, ...] = ("saga", "parallel", "sequential")
-    steps = [
-        replace(_step(rng, compensation_failures=_compensation_failures(rng)), children=rng.below(3)) for _ in range(3)
-    ]
-    params = GroupParams(mode=modes[rng.below(len(modes))], steps=tuple(steps), concurrency=rng.below(4))
-    yield Operation(at=at, do="group", key=f"family{count}", params=params)
-    if rng.with_probability(0.4):
-        yield Operation(at=round(at + rng.between(0.05, 1.5), 4), do="cancel_group", key=f"family{count}")
-
-
-def _pools(rng: SeededEntropy, at: Time, count: int, _conditions: Conditions) -> Iterator[Operation]:
-    """Generate a group of worker tasks that consume a shared work queue, and add items to it while they run."""
-    key = f"pool{count}"
-    workers = tuple(GroupStepParams(run_s=round(rng.between(0.02, 0.3), 3)) for _ in range(1 + rng.below(3)))
-    params = GroupParams(mode="worker_pool", steps=workers, items=rng.below(5), open=True)
-    yield Operation(at=at, do="group", key=key, params=params)
-    for _ in range(rng.below(5)):
-        yield Operation(at=round(at + rng.between(0.1, 2.0), 4), do="add_items", key=key)
-    if rng.with_probability(0.7):
-        yield Operation(at=round(at + rng.between(0.5, 2.5), 4), do="close_group", key=key)
-
-
-GROUP_ACTIONS = ("retry_group", "resume_saga", "resolve_saga", "resume_saga", "cancel_group")
-
-
-def _group_actions(rng: SeededEntropy, at: Time, _count: int, _conditions: Conditions) -> Iterator[Operation]:
-    """Generate operator actions on groups, including actions that are invalid in the group's current phase."""
-    verb = GROUP_ACTIONS[rng.below(len(GROUP_ACTIONS))]
-    if verb == "retry_group":
-        for n in range(int(2 * at)):
-            yield Operation(at=at, do=verb, key=f"group{n}")
-        return
-    yield Operation(at=at, do=verb, key=f"saga{rng.below(1 + int(2 * at))}")
-
-
 def _kv(rng: SeededEntropy, at: Time, count: int, _conditions: Conditions) -> Iterator[Operation]:
     key = f"v{rng.below(4)}"
     if rng.with_probability(0.35):
@@ -349,11 +271,6 @@ GENERATORS: dict[str, OperationGenerator] = {
     "tenants": _tenants,
     "pauses": _pauses,
     "priorities": _priorities,
-    "sagas": _sagas,
-    "groups": _groups,
-    "pools": _pools,
-    "dynamic_groups": _dynamic_groups,
-    "group_actions": _group_actions,
     "kv": _kv,
     "purges": _purges,
     "rollouts": _rollouts,

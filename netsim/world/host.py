@@ -7,7 +7,6 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from quorate.consensus.peer import Peer
-from quorate.consensus.protocol.commands import TakeItem
 from quorate.consensus.protocol.handler_rpc import RpcRequest, RpcResponse
 from quorate.consensus.protocol.levels import NEWEST
 from quorate.consensus.protocol.ports import PeerId, Ports, WorkerPort, Zones, only_utc
@@ -16,7 +15,7 @@ from quorate.netsim.world.disk import SimDisk
 from quorate.netsim.world.failpoints import Killed, SimFailpoints
 from quorate.netsim.world.history import SimHistory
 from quorate.netsim.world.network import NetworkPort
-from quorate.netsim.world.workers import FinishedAttempt, ProcessedItem, StartedAttempt
+from quorate.netsim.world.workers import FinishedAttempt, StartedAttempt
 from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.task import Attempt, AttemptOutcome, Stopping, TaskId
 
@@ -169,12 +168,7 @@ class SimProcess:
     def call_peer(self, request: RpcRequest, reply: Callable[[RpcResponse], None]) -> None:
         if self._host.work is not self.work:
             return
-        if isinstance(request, TakeItem) and request.done:
-            self._world.processed_items.append(ProcessedItem(request.task, request.fence, request.done))
         self._world.deliver_input(self._host, lambda peer: peer.execution.handler_rpc.handle(request, reply))
-
-    def on_item_acknowledged(self, attempt: Attempt, item: int) -> None:
-        self._world.acknowledged_items.append(ProcessedItem(attempt.task, attempt.fence, item))
 
 
 class TracedFailpoints(SimFailpoints):

@@ -9,13 +9,11 @@ from typing import NamedTuple, Protocol
 
 import msgspec
 
-from quorate.consensus.execution.attempts import TRANSIENT_REJECTIONS
-from quorate.consensus.protocol.commands import Done, Refused, SaveCheckpoint, TakeItem, Unknown
+from quorate.consensus.protocol.commands import SaveCheckpoint
 from quorate.consensus.protocol.handler_rpc import RpcRequest, RpcResponse
 from quorate.consensus.protocol.ports import Entropy
 from quorate.netsim.world.disk import CallLater
 from quorate.scheduling.model.effects import Checkpoint, CustomEvent, PutValue, checksum_of
-from quorate.scheduling.model.options import Compensation, TaskOptions
 from quorate.scheduling.model.task import (
     Attempt,
     AttemptOutcome,
@@ -40,8 +38,6 @@ MERGE_S = 0.2
 SLOW_STOP_S = 1.5
 SNOOZE_MS = 150
 WORKER_LOST = "the simulated worker was lost"
-QUEUE_POLL_S = 0.1
-"""Interval at which a worker polls an empty work queue."""
 
 
 class StartedAttempt(NamedTuple):
@@ -79,7 +75,6 @@ class HandlerBehavior(msgspec.Struct, frozen=True, omit_defaults=True):
         saves: Number of checkpoints that each attempt saves.
         stages: Number of child tasks to commit together with the result.
         invalid: Whether to also stage a task that the cluster will reject.
-        worker: Whether the handler consumes its group's work queue.
         loses_worker: Whether each attempt is lost with its worker until the task runs isolated.
         target: The namespace of the staged tasks and key, if it is not the task's own.
         generations: Number of further generations, in which the child tasks stage tasks in the same way.
@@ -91,18 +86,9 @@ class HandlerBehavior(msgspec.Struct, frozen=True, omit_defaults=True):
     saves: int = 0
     stages: int = 0
     invalid: bool = False
-    worker: bool = False
     loses_worker: bool = False
     target: str = ""
     generations: int = 0
-
-
-class ProcessedItem(NamedTuple):
-    """A work queue item and the attempt that processed it."""
-
-    task: TaskId
-    fence: int
-    item: int
 
 
 def result_of(fence: int) -> bytes:
@@ -146,7 +132,7 @@ def success_with_effects(attempt: Attempt, behavior: HandlerBehavior) -> Succeed
     if behavior.generations:
         args = _ENCODER.encode(HandlerBehavior(0.01, 0, stages=behavior.stages, generations=behavior.generations - 1))
     tasks = [
-        NewTask(child, HANDLER, args, namespace=namespace, options=_child_options(attempt, child))
+        NewTask(child, HANDLER, args, namespace=namespace)
         for child in [derive(attempt.task, n) for n in range(behavior.stages)]
     ]
     if behavior.invalid:
@@ -155,14 +141,6 @@ def success_with_effects(attempt: Attempt, behavior: HandlerBehavior) -> Succeed
     # A checker expects `value_key` to exist at the end, whereas the keys in a target namespace are deleted again.
     put = PutValue(namespace, attempt.task if behavior.target else value_key(attempt.task), result_of(attempt.fence))
     return Succeeded(result_of(attempt.fence), tuple(tasks), effects=(put, CustomEvent(CUSTOM_EVENT)))
-
-
-def _child_options(attempt: Attempt, child: TaskId) -> TaskOptions | None:
-    """Return options that add a child task to its parent's group, with a compensation if the group is a saga."""
-    if not attempt.group:
-        return None
-    compensation = Compensation(HANDLER, _QUICK, (child,)) if attempt.mode == "saga" else None
-    return TaskOptions(group=attempt.group, stage="child", ref=child, compensate=compensation)
 
 
 class WorkObserver(Protocol):
@@ -174,8 +152,6 @@ class WorkObserver(Protocol):
 
     def call_peer(self, request: RpcRequest, reply: Callable[[RpcResponse], None]) -> None:
         """Send a request from a running attempt to its peer."""
-
-    def on_item_acknowledged(self, attempt: Attempt, item: int) -> None: ...
 
 
 class SimWorkers:
@@ -217,9 +193,6 @@ class SimWorkers:
         self._schedule(run_s, self._end, attempt, self._entropy.random() < self.failure_rate)
 
     def _run_script(self, attempt: Attempt, behavior: HandlerBehavior) -> None:
-        if behavior.worker:
-            self._take(attempt, behavior, 0)
-            return
         for n in range(behavior.saves):
             self._schedule(behavior.run_s * (n + 1) / (behavior.saves + 1), self._save, attempt, n)
         if behavior.loses_worker and not attempt.isolated and attempt.fence:
@@ -236,30 +209,6 @@ class SimWorkers:
             state = checkpoint_of(attempt.fence, nth)
             request = SaveCheckpoint(attempt.task, attempt.fence, Checkpoint(state, checksum_of(state)))
             self._observer.call_peer(request, _ignore_reply)
-
-    def _take(self, attempt: Attempt, behavior: HandlerBehavior, done: int) -> None:
-        """Mark the work queue item `done` as processed, if one is given, and request the next item from the peer."""
-        if (attempt.task, attempt.fence) not in self.running:
-            return
-
-        def on_response(response: RpcResponse) -> None:
-            if not isinstance(response, Done):
-                if isinstance(response, Unknown) or (
-                    isinstance(response, Refused) and response.reason in TRANSIENT_REJECTIONS
-                ):
-                    self._schedule(behavior.run_s, self._take, attempt, behavior, done)
-                return  # Any other rejection means that the attempt's fence is stale.
-            if done:
-                self._observer.on_item_acknowledged(attempt, done)
-            number, item = response.value
-            if number:
-                self._schedule(behavior.run_s, self._take, attempt, behavior, int(number))
-            elif item == "closed":
-                self._schedule(0.0, self._end, attempt, False)
-            else:
-                self._schedule(QUEUE_POLL_S, self._take, attempt, behavior, 0)
-
-        self._observer.call_peer(TakeItem(attempt.task, attempt.fence, done), on_response)
 
     def _finish(self, attempt: Attempt, label: str, outcome: AttemptOutcome) -> None:
         if self.running.pop((attempt.task, attempt.fence), None) is not None:

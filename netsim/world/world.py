@@ -31,7 +31,7 @@ from quorate.netsim.world.lifecycle import OPERATOR_POLL_S, ProcessLifecycle
 from quorate.netsim.world.network import SimNetwork
 from quorate.netsim.world.timeline import periodic
 from quorate.netsim.world.versions import create_peer
-from quorate.netsim.world.workers import FinishedAttempt, ProcessedItem, SimWorkers, StartedAttempt, WorkObserver
+from quorate.netsim.world.workers import FinishedAttempt, SimWorkers, StartedAttempt, WorkObserver
 from quorate.scheduling.model.task import AttemptOutcome, Stopping, TaskId
 
 MIN_STEP_INTERVAL_S = 1e-6
@@ -76,10 +76,6 @@ class World(ProcessLifecycle, FaultInjector):
         """
         self.offline_successes: set[TaskId] = set()
         """Tasks that had a successful attempt in a minority partition."""
-        self.processed_items: list[ProcessedItem] = []
-        """Work queue items that a handler reported as processed."""
-        self.acknowledged_items: list[ProcessedItem] = []
-        """Work queue items whose completion the cluster acknowledged."""
         self.acknowledged_revocations: list[tuple[str, int, str]] = []
         """The bootstrap ID, log index and ID of each revocation that the cluster acknowledged."""
         self.intrusions: list[str] = []

@@ -10,7 +10,6 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
-from quorate.api.groups import AddTasksRequest, GroupRequest
 from quorate.api.schedules import ScheduleRequest
 from quorate.api.tasks import ReadyRequest, RetryRequest, TaskBatchRequest, TaskCancelRequest, TaskRequest, WaitRequest
 from quorate.conversion.plain import NumberOutOfRangeError, parse_exact_number
@@ -43,7 +42,7 @@ _task_list_decoder: Final = msgspec.json.Decoder(_TaskList)
 
 @cache
 def _decoder(request_type: type[msgspec.Struct]) -> msgspec.json.Decoder[Any]:
-    has_arguments = request_type in (TaskRequest, TaskBatchRequest, GroupRequest, AddTasksRequest, ScheduleRequest)
+    has_arguments = request_type in (TaskRequest, TaskBatchRequest, ScheduleRequest)
     return msgspec.json.Decoder(request_type, float_hook=parse_exact_number if has_arguments else None)
 
 

@@ -36,12 +36,6 @@ def require_config(name: str, configs: Mapping[str, TaskConfigRecord], field: st
     return record
 
 
-def find_active_config(reference: str, configs: Mapping[str, TaskConfigRecord]) -> TaskConfigRecord | None:
-    """Return the current version of the config that `name@version` refers to, or None if it is missing or inactive."""
-    record = configs.get(reference.partition("@")[0])
-    return record if record is not None and record.config.active else None
-
-
 def apply_config(request: TaskRequest, record: TaskConfigRecord) -> TaskRequest:
     """Return the request with its omitted options taken from a task config."""
     config = record.config

@@ -17,7 +17,7 @@ import msgspec
 from msgspec import UNSET
 
 from quorate.api.task_options import InvalidOptionError, parse_options
-from quorate.api.tasks import FailureHandlerRequest, PartitionRequest, TaskRequest
+from quorate.api.tasks import CompensationRequest, FailureHandlerRequest, PartitionRequest, TaskRequest
 from quorate.conversion.plain import ConversionError
 from quorate.conversion.untyped import TAG_BYTES, check_tags
 from quorate.node.admission.decode import MAX_DEPTH, check_depth
@@ -49,7 +49,7 @@ from quorate.scheduling.model.task import NewTask, TaskId
 from quorate.scheduling.model.types import MAX_MS
 from quorate.scheduling.model.ulid import is_task_id
 from quorate.scheduling.placement.strategies import GEOGRAPHIC
-from quorate.scheduling.policy.graph import find_cycle, result_names
+from quorate.scheduling.policy.graph import find_cycle
 
 RESULT: Final = "$result"
 RESULT_BYTES: Final = RESULT.encode()
@@ -245,16 +245,12 @@ def _build_partition_options(
     request: TaskRequest, task: TaskId, context: SubmissionContext, effective: EffectiveOptions
 ) -> PartitionOptions | None:
     """Resolve how the task behaves in a minority partition. Return None for the default behaviour."""
-    if request.compensate is not None:
-        detail = "only a saga step (POST /v1/groups) can have `compensate`; did you mean `partition.compensate`?"
-        raise invalid_field("compensate", detail)
     if request.partition is None and not effective.partition_rules:
         return None
     given = request.partition or PartitionRequest()
     rule = PartitionRule(given.on_partition, given.island, given.on_conflict, given.merge)
     try:
-        undone = msgspec.structs.replace(request, compensate=given.compensate)
-        compensation = build_compensation(undone, task, context, {request.ref or "self": task})
+        compensation = _build_compensation(request, given.compensate, task, context)
         options = resolve_partition_options(
             rule, effective.partition_rules, compensation, idempotent=effective.idempotent
         )
@@ -345,28 +341,21 @@ def _resolve_dependencies(names: Sequence[str], refs: Mapping[str, TaskId]) -> t
     return tuple(after)
 
 
-def build_compensation(
-    request: TaskRequest, task: TaskId, context: SubmissionContext, refs: Mapping[str, TaskId]
+def _build_compensation(
+    request: TaskRequest, compensation: CompensationRequest | None, task: TaskId, context: SubmissionContext
 ) -> Compensation | None:
-    """Build the handler call that undoes the task, if it has one.
-
-    `refs` lists the saga steps whose results the call may take as arguments, including the step that it undoes.
-    """
-    compensation = request.compensate
+    """Build the handler call that undoes the task, if it has one. Its arguments can refer to the task's result."""
     if compensation is None:
         return None
+    refs = {request.ref or "self": task}
     raw_args = request.args if compensation.args is None else compensation.args
     args = _encode_args(
         _default_results_to_null(raw_args, MAX_DEPTH), "compensate.args", frozenset(refs), refs, context.args_bytes
     )
-    names = result_names(msgspec.json.decode(args)) if RESULT_BYTES in args else []
-    # A compensation always receives the result of its own step in `ctx.results`.
-    needs = tuple(dict.fromkeys([task, *map(TaskId, names)]))
     timeout_ms = context.attempt_timeout_ms if compensation.timeout is None else round(compensation.timeout * 1000)
     return Compensation(
         compensation.handler,
         args,
-        needs,
         compensation.retries,
         timeout_ms,
         "default" if request.queue is UNSET else request.queue,
@@ -376,7 +365,7 @@ def build_compensation(
 def _default_results_to_null(value: Any, depth: int) -> Any:
     """Make the `$result` references in a compensation's arguments default to null.
 
-    A saga step that was interrupted has no result, but its compensation must still be able to run.
+    A run that was interrupted has no result, but its compensation must still be able to run.
     """
     if depth == 0:
         return value  # `_encode_args` will reject this value as too deeply nested.
@@ -504,6 +493,5 @@ def _compute_digest(request: TaskRequest, not_before_ms: int, deadline_ms: int) 
         request.unique_key,
         request.expires.timestamp() if isinstance(request.expires, datetime) else request.expires,
         request.partition,
-        request.compensate,
     )
     return hashlib.sha256(_canonical(contents)).digest()[:16]

@@ -10,7 +10,7 @@ import asyncio
 import contextvars
 import os
 import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from contextvars import ContextVar
 from datetime import UTC, datetime
 from numbers import Real
@@ -39,7 +39,6 @@ from quorate.node.handlers.effects import (
 from quorate.node.handlers.locks import AttemptLock, HeldLock, LockOptions, SemaphoreOptions, build_attempt_acquire
 from quorate.node.handlers.rpc import NullChannel, OperationTimeoutError, RpcChannel, expect_success, expect_value
 from quorate.node.handlers.signals import CancellationSignal, Deadline, SignalNotifier
-from quorate.node.handlers.work_queue import iter_work_items
 from quorate.node.system.clock import BOOT_CLOCK, THREAD_CLOCK
 from quorate.node.system.logs import get_structured_logger
 from quorate.scheduling.model.barrier import BarrierStyle, OnDeath
@@ -408,7 +407,7 @@ class Context:
     @overload
     def submit(self, handler: str, /, *args: Any, **kwargs: Any) -> StagedHandle: ...
     def submit(self, handler: str | TaskRequestBuilder[...], /, *args: Any, **kwargs: Any) -> StagedHandle:
-        """Stage a new task. If the current task belongs to a group, the new task joins it.
+        """Stage a new task.
 
         Args:
             handler: A handler name or a `@quorate.task` function, optionally with options, as in
@@ -624,20 +623,6 @@ class Context:
         self._saved_at = self._clock.monotonic()
         return int(number)
 
-    def work_items(self) -> Iterator[Any]:
-        """Iterate over the shared work queue of this task's worker-pool group.
-
-        An item is acknowledged when the next one is requested or the handler returns. If the attempt ends in any other
-        way, another worker receives the item.
-
-        Returns:
-            An iterator that ends when the queue is closed and empty, or when the handler should stop.
-
-        Raises:
-            OperationFailedError: The task does not belong to a worker-pool group.
-        """
-        return iter_work_items(self)
-
     @property
     def checkpoint_due(self) -> bool:
         """Whether `checkpoint_interval` has elapsed since the last checkpoint or the start of the attempt."""
@@ -705,26 +690,8 @@ class Context:
         self._buffer = self._buffer or buffer  # type: ignore[redundant-expr]
         return self._buffer
 
-    @overload
-    def submit_detached(self, handler: TaskRequestBuilder[P], /, *args: P.args, **kwargs: P.kwargs) -> StagedHandle: ...
-    @overload
-    def submit_detached(self, handler: str, /, *args: Any, **kwargs: Any) -> StagedHandle: ...
-    def submit_detached(self, handler: str | TaskRequestBuilder[...], /, *args: Any, **kwargs: Any) -> StagedHandle:
-        """Stage a new task that does not join the current task's group.
-
-        Args:
-            handler: A handler name or a `@quorate.task` function, as in `submit`.
-            *args: Positional arguments for the handler.
-            **kwargs: Keyword arguments for the handler.
-
-        Returns:
-            A handle with the new task's ID.
-
-        Raises:
-            ConversionError: The arguments do not match the decorated function's signature or annotations.
-            InvalidEffectError: The task is invalid, too large or not permitted.
-        """
-        return StagedHandle(self._effect_buffer().add_detached(handler, args, kwargs))
+    submit_detached = submit
+    """Stage a new task, as `submit` does."""
 
     @property
     def staged(self) -> tuple[NewTask, ...]:

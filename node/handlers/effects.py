@@ -56,7 +56,6 @@ KEY_PATTERN = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.:-]{0,199}", re.ASCII)
 KEY_DESCRIPTION = "1 to 200 letters, digits, `_`, `.`, `:` and `-`, beginning with a letter, digit or `_`"
 IDENTIFIER_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}", re.ASCII)
 IDENTIFIER_DESCRIPTION = "1 to 63 letters, digits, `.`, `_` and `-`, beginning with a letter or digit"
-_FOREIGN_MEMBER = "a task in another namespace cannot join the group of the submitting task; use `submit_detached`"
 
 NO_DEFAULTS = DefaultsReply(None, None, None)
 """Empty task defaults, used when a handler submits a task and its peer does not answer the request for defaults.
@@ -160,18 +159,7 @@ class EffectBuffer:
         self._sequence = itertools.count(0 if attempt.failure is None else attempt.attempt << 32)
 
     def add(self, handler: str | TaskRequestBuilder[...], args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskId:
-        """Buffer a new task and return its ID. If the running task belongs to a group, the new task joins it."""
-        return self._add(handler, args, kwargs, self._attempt.group)
-
-    def add_detached(
-        self, handler: str | TaskRequestBuilder[...], args: Sequence[Any], kwargs: Mapping[str, Any]
-    ) -> TaskId:
-        """Buffer a new task that belongs to no group, and return its ID."""
-        return self._add(handler, args, kwargs, "")
-
-    def _add(
-        self, handler: str | TaskRequestBuilder[...], args: Sequence[Any], kwargs: Mapping[str, Any], group: str
-    ) -> TaskId:
+        """Buffer a new task and return its ID."""
         if isinstance(handler, str):
             arguments = join_arguments(args, kwargs)
             try:
@@ -181,13 +169,13 @@ class EffectBuffer:
         else:
             request = handler.request(*args, **kwargs)
         if not self._middleware:
-            return self._add_request(request, group)
+            return self._add_request(request)
         with apply_submit_middleware(self._middleware, [request]) as (modified,):
-            return self._add_request(modified, group)
+            return self._add_request(modified)
 
-    def _add_request(self, request: dict[str, Any], group: str) -> TaskId:
+    def _add_request(self, request: dict[str, Any]) -> TaskId:
         self._check_count("tasks")
-        task = self._build_task(_encode_request(request, self._attempt.namespace), group)
+        task = self._build_task(_encode_request(request, self._attempt.namespace))
         self._reserve_bytes("tasks", len(msgspec.msgpack.encode(task)))
         self.tasks.append(task)
         self._task_ids[task.id] = task.id
@@ -264,22 +252,18 @@ class EffectBuffer:
             )
         self._size_bytes += size
 
-    def _build_task(self, body: bytes, group: str) -> NewTask:
+    def _build_task(self, body: bytes) -> NewTask:
         # Imported lazily to keep worker startup fast.
         from quorate.api.tasks import TaskRequest
         from quorate.node.admission.decode import decode
-        from quorate.node.admission.defaults import TaskDefaults, apply_config
+        from quorate.node.admission.defaults import TaskDefaults
         from quorate.node.admission.errors import ProblemError
-        from quorate.node.admission.groups import build_child_task
         from quorate.node.admission.tasks import SubmissionContext, admit_task
 
-        attempt, settings = self._attempt, self._settings
+        settings = self._settings
         try:
             request = decode(body, TaskRequest)
-            group_config = attempt.config if group else ""
-            defaults = self._get_defaults(
-                GetDefaults(request.handler, request.namespace, request.config or group_config)
-            )
+            defaults = self._get_defaults(GetDefaults(request.handler, request.namespace, request.config or ""))
             submitter = SubmissionContext(
                 self._caller,
                 self.trace,
@@ -298,14 +282,7 @@ class EffectBuffer:
                         "`handle.id` instead"
                     ),
                 )
-            if not group:
-                return admit_task(request, "", submitter, self._task_ids, self._next_id)
-            if request.namespace != attempt.namespace:
-                raise InvalidEffectError("namespace", _FOREIGN_MEMBER)
-            if request.config is None and defaults.configured is not None and defaults.configured.config.active:
-                # Do not pin the config version: a concurrent update must not invalidate the result.
-                request = apply_config(request, defaults.configured)
-            return build_child_task(TaskId(group), attempt.mode, request, submitter, self._task_ids, self._next_id)
+            return admit_task(request, "", submitter, self._task_ids, self._next_id)
         except ProblemError as problem:
             raise InvalidEffectError(problem.field, problem.detail) from None
 
@@ -379,16 +356,6 @@ def verify_child_effects(
                         f"{task.principal!r}, expected {attempt.principal!r}"
                     ),
                 )
-            if task.options is not None and task.options.group not in ("", attempt.group):
-                raise InvalidEffectError(
-                    "group",
-                    (
-                        "a task submitted by a handler can join only the group of the submitting task: got "
-                        f"{task.options.group!r}, expected {attempt.group!r} or none"
-                    ),
-                )
-            if task.options is not None and task.options.group and task.namespace != attempt.namespace:
-                raise InvalidEffectError("namespace", _FOREIGN_MEMBER)
             caller.check_submission(
                 task.namespace,
                 existing_dependencies=not staged.issuperset(task.after),

@@ -43,7 +43,6 @@ CREATE TABLE ended (
     ended_ms INTEGER NOT NULL,
     ended_age INTEGER NOT NULL,
     submitted_ms INTEGER NOT NULL,
-    "group" TEXT NOT NULL,
     schedule TEXT NOT NULL,
     parent TEXT NOT NULL,
     root TEXT NOT NULL,
@@ -60,7 +59,6 @@ CREATE INDEX ended_by_state ON ended (state, seq, namespace, queue, handler) WHE
 CREATE INDEX ended_by_handler ON ended (handler, seq, state, namespace, queue);
 CREATE INDEX ended_by_queue ON ended (queue, seq, state, namespace) WHERE queue <> 'default';
 CREATE INDEX ended_by_namespace ON ended (namespace, seq, state, queue) WHERE namespace <> 'default';
-CREATE INDEX ended_by_group ON ended ("group", seq) WHERE "group" <> '';
 CREATE INDEX ended_by_schedule ON ended (schedule, seq) WHERE schedule <> '';
 CREATE INDEX ended_by_parent ON ended (parent, seq, state) WHERE parent <> '';
 CREATE INDEX ended_by_root ON ended (root, seq, state) WHERE root <> '';

@@ -42,7 +42,6 @@ def _choose_index(task_filter: TaskFilter) -> str:
     candidates = (
         ("ended_by_parent", task_filter.parent is not None),
         ("ended_by_root", task_filter.root is not None),
-        ("ended_by_group", task_filter.group is not None),
         ("ended_by_schedule", task_filter.schedule is not None),
         ("ended_by_error", task_filter.error is not None),
         ("ended_by_state", task_filter.state not in (None, State.SUCCEEDED)),
@@ -65,7 +64,6 @@ def _conditions(
         ("state", None if task_filter.state is None else task_filter.state.value, "succeeded"),
         ("handler", task_filter.handler, None),
         ("reason", task_filter.reason, None),
-        ('"group"', task_filter.group, ""),
         ("schedule", task_filter.schedule, ""),
         ("parent", task_filter.parent, ""),
         ("root", task_filter.root, ""),

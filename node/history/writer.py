@@ -27,12 +27,12 @@ SPARE_PAGES = 64
 SPARE_DIVISOR = 32
 """Free pages are retained for reuse until they exceed both `SPARE_PAGES` and 1/32 of the file."""
 
-_COLUMNS = 20
+_COLUMNS = 19
 _ROWS_PER_CALL = (512, 64, 8, 1)
 _ROW = f"({', '.join('?' * _COLUMNS)})"
 _INSERT = """
 INSERT INTO ended (
-    end_seq, id, seq, namespace, queue, handler, state, key, ended_ms, ended_age, submitted_ms, "group", schedule,
+    end_seq, id, seq, namespace, queue, handler, state, key, ended_ms, ended_age, submitted_ms, schedule,
     parent, root, error, reason, labelled, checksum, record
 ) VALUES """
 _NEWER_WINS = """
@@ -195,7 +195,6 @@ def _to_columns(row: Task) -> tuple[ColumnValue, ...]:
         row.ended_stamp >> 16,
         row.ended_age,
         row.submitted_stamp >> 16,
-        "" if options is None else options.group,
         "" if options is None else options.schedule,
         "" if lineage is None else lineage.parent,
         "" if lineage is None else lineage.root,

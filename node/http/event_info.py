@@ -9,7 +9,6 @@ from quorate.api.events import (
     BarrierEventInfo,
     BreakerEventInfo,
     ClientSessionEventInfo,
-    GroupEventInfo,
     KeyValueEventInfo,
     LockEventInfo,
     OccurrenceEventInfo,
@@ -23,7 +22,6 @@ from quorate.consensus.protocol.events import (
     BreakerEvent,
     ClientSessionEvent,
     Event,
-    GroupEvent,
     LockEvent,
     OccurrenceEvent,
     PeerFailureEvent,
@@ -64,18 +62,6 @@ def _occurrence_event(event: OccurrenceEvent) -> OccurrenceEventInfo:
     occurrence = format_time(event.occurrence_ms) if event.occurrence_ms else None
     return OccurrenceEventInfo(
         event.kind, event.namespace, event.schedule, occurrence, event.count, format_hlc(event.stamp)
-    )
-
-
-def _group_event(event: GroupEvent) -> GroupEventInfo:
-    return GroupEventInfo(
-        event.kind,
-        event.group,
-        event.namespace,
-        event.name,
-        event.phase,
-        event.outcome or None,
-        format_hlc(event.stamp),
     )
 
 
@@ -138,7 +124,6 @@ def _value_event(event: ValueEvent) -> KeyValueEventInfo:
 
 _RENDERERS: Final[dict[type, tuple[bytes, Callable[[Any], msgspec.Struct]]]] = {
     TaskEvent: (b"task", _task_event),
-    GroupEvent: (b"group", _group_event),
     BreakerEvent: (b"breaker", _breaker_event),
     RolloutEvent: (b"rollout", _rollout_event),
     OccurrenceEvent: (b"occurrence", _occurrence_event),

@@ -16,15 +16,12 @@ from quorate.consensus.fsm.resources.join_tokens import REVOKED_DIGEST
 from quorate.consensus.islands.outbox import RemoteSubmission
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import Command, Done, Outcome, RevokeJoinToken, Unknown
-from quorate.consensus.protocol.events import GroupEvent
 from quorate.consensus.protocol.members import ConfChange
 from quorate.consensus.protocol.revocations import Revocation, RevocationChange
-from quorate.consensus.replica.reactor import IndexedEvent
 from quorate.consensus.replica.replica import DISK_HUNG
 from quorate.consensus.replica.waiters import WaitResult
 from quorate.node.admission.errors import ProblemError, no_quorum, problem_from_outcome
 from quorate.node.http.ports import Wake
-from quorate.scheduling.model.group import NewGroup
 from quorate.scheduling.model.task import NewTask, Task, TaskId
 
 T = TypeVar("T")
@@ -33,7 +30,6 @@ GRACE_S: Final = 1.0
 REPLAY_POLL_S: Final = 0.02
 
 _TIMED_OUT: Final[tuple[Outcome, int]] = (Unknown("this peer did not process the request before the timeout"), 0)
-_WAKE_PHASES = frozenset({"ended", "parked"})
 
 
 class PeerGateway:
@@ -173,22 +169,6 @@ class PeerGateway:
     async def retry(self, task: TaskId, timeout_s: float, key: str = "") -> int:
         deadline = self._peer.now() + timeout_s
         return await self._await_index(lambda reply: self._peer.retry(task, deadline, reply, key), timeout_s)
-
-    async def submit_group(
-        self, group: NewGroup, tasks: Sequence[NewTask], items: Sequence[bytes], timeout_s: float
-    ) -> tuple[TaskId, int]:
-        """Submit a group. Return its ID and the log index."""
-        deadline = self._peer.now() + timeout_s
-        outcome, index = await self._await_outcome(
-            lambda reply: self._peer.intake.groups.submit(group, tasks, items, deadline, reply), timeout_s
-        )
-        if not isinstance(outcome, Done):
-            raise problem_from_outcome(outcome)
-        return TaskId(outcome.value[0]), index
-
-    async def retry_group(self, group: TaskId, timeout_s: float) -> int:
-        deadline = self._peer.now() + timeout_s
-        return await self._await_index(lambda reply: self._peer.intake.groups.retry(group, deadline, reply), timeout_s)
 
     async def transfer_leadership(self, to: str, timeout_s: float) -> tuple[str, int]:
         """Transfer leadership to the peer `to`, or to the healthiest voter if `to` is empty.
@@ -376,47 +356,3 @@ class WaiterPool:
             finally:
                 timer.cancel()
                 unsubscribe()
-
-
-class GroupWaiters:
-    """Lets requests wait for task groups to finish, using one event subscription for all of them.
-
-    Invariant: callers read the group's state again after waiting. If this peer catches up from a snapshot and therefore
-    misses the group's event, the response is late but still correct.
-    """
-
-    def __init__(self, peer: Peer, shutdown: ShutdownSignal, loop: asyncio.AbstractEventLoop) -> None:
-        self._peer = peer
-        self._shutdown = shutdown
-        self._loop = loop
-        self._waiting: dict[TaskId, list[asyncio.Future[None]]] = {}
-        self._subscribed = False
-
-    async def wait(self, group: TaskId, wait_s: float) -> None:
-        """Wait until the group finishes or needs intervention, or for at most `wait_s` seconds."""
-        record = self._peer.machine.groups.get(group)
-        if record is None or record.phase in _WAKE_PHASES or wait_s <= 0:
-            return
-        if not self._subscribed:
-            self._peer.subscribe(None, self._on_events)
-            self._subscribed = True
-        ended: asyncio.Future[None] = self._loop.create_future()
-        self._waiting.setdefault(group, []).append(ended)
-        timer = self._loop.call_later(wait_s, _resolve, ended, None)
-        try:
-            with self._shutdown.subscribe(lambda: _resolve(ended, None)):
-                await ended
-        finally:
-            timer.cancel()
-            waiting = self._waiting[group]
-            waiting.remove(ended)
-            if not waiting:
-                del self._waiting[group]
-
-    def _on_events(self, events: Sequence[IndexedEvent]) -> None:
-        if not self._waiting:
-            return
-        for _, _, event in events:
-            if isinstance(event, GroupEvent) and event.phase in _WAKE_PHASES:
-                for ended in self._waiting.get(event.group, ()):
-                    _resolve(ended, None)

@@ -40,7 +40,6 @@ from quorate.node.http.response import PROBLEM_JSON
 from quorate.node.http.route import ROUTES, route
 from quorate.node.http.service import HttpService
 from quorate.scheduling.model.effects import PREVIOUS_VERSIONS_MAX
-from quorate.scheduling.model.group import GroupVerdict, Mode
 from quorate.scheduling.model.task import State
 
 VERSION: Final = "3.1.0"
@@ -61,7 +60,6 @@ _QUERY: Final[dict[str, dict[str, Any]]] = {
         "description": "Phase of the reconciliation.",
     },
     "label": {"type": "string", "description": "Required labels, as comma-separated name=value pairs."},
-    "group": {**msgspec.json.schema(UlidString), "description": "Group ID."},
     "schedule": {**msgspec.json.schema(ScheduleName), "description": "Schedule, as namespace/name."},
     "parent": {**msgspec.json.schema(UlidString), "description": "Match only the children of this task."},
     "root": {**msgspec.json.schema(UlidString), "description": "Match only tasks that have this task as their root."},
@@ -94,8 +92,6 @@ _QUERY: Final[dict[str, dict[str, Any]]] = {
         "format": "date-time",
         "description": "Match only tasks that finished after this time.",
     },
-    "health": {"type": "string", "enum": list(get_args(GroupVerdict)), "description": "Health of the group."},
-    "mode": {"type": "string", "enum": list(get_args(Mode)), "description": "Mode of the group."},
     "all_namespaces": {
         "type": "boolean",
         "default": False,
@@ -325,7 +321,6 @@ _PATH: Final[dict[str, dict[str, Any]]] = {
 }
 _PATH_OVERRIDES: Final[dict[str, dict[str, Any]]] = {
     "/v1/tasks/": {**msgspec.json.schema(UlidString), "description": "Task ID."},
-    "/v1/groups/": _QUERY["group"],
     "/v1/sessions/": {**msgspec.json.schema(SessionId), "description": "Session ID."},
     "/v1/namespaces/": _QUERY["namespace"],
     "/v1/schedules/": {**msgspec.json.schema(Identifier), "description": "Schedule name."},

@@ -48,7 +48,7 @@ CRITICAL_OPERATIONS: Final = frozenset(
         *("session_renew", "lock_renew", "semaphore_renew", "election_renew", "membership_renew", "ring_renew"),
         # Operations that free resources
         *("session_close", "lock_release", "semaphore_release", "election_resign", "membership_leave", "ring_pass"),
-        *("cancel", "group_cancel"),
+        "cancel",
         # Administration
         *("pause", "resume", "peer_pause", "peer_resume", "peer_drain", "schedule_pause"),
     }
@@ -56,7 +56,7 @@ CRITICAL_OPERATIONS: Final = frozenset(
 """The names of the endpoints that must work during overload. Endpoints that need `admin` are also critical."""
 SCAN_OPERATIONS: Final = frozenset(
     {
-        *("why", "placement", "group_graph", "group_outline", "timeline", "checkpoints", "bulk", "wait"),
+        *("why", "placement", "timeline", "checkpoints", "bulk", "wait"),
         *("statistics", "failure_summary", "health"),
     }
 )

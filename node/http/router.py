@@ -19,7 +19,6 @@ from quorate.node.http.overview import routes as overview
 from quorate.node.http.resources import (
     breakers,
     configs,
-    groups,
     kv,
     namespaces,
     pauses,
@@ -52,7 +51,6 @@ HANDLER_MODULES: Final = (
     votes,
     breakers,
     configs,
-    groups,
     kv,
     namespaces,
     outbox,

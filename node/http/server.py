@@ -40,7 +40,7 @@ from quorate.node.http.cluster.task_metrics import OccurrenceMetrics, TaskMetric
 from quorate.node.http.connection import HttpConnection
 from quorate.node.http.connection_limits import TOO_MANY_FILES, ConnectionLimiter, ConnectionSlot
 from quorate.node.http.event_frames import EventFrames
-from quorate.node.http.gateway import GroupWaiters, PeerGateway, ShutdownSignal, WaiterPool
+from quorate.node.http.gateway import PeerGateway, ShutdownSignal, WaiterPool
 from quorate.node.http.listener import HttpListener
 from quorate.node.http.monitoring.monitor import Monitor
 from quorate.node.http.monitoring.timeline import ClusterTimeline
@@ -126,7 +126,6 @@ def create_server(  # noqa: PLR0913 - one parameter for each dependency
         monitor=Monitor(peer, admission, host_status),
         gateway=gateway,
         waiters=WaiterPool(peer, settings.limits.waiters, shutdown, loop),
-        group_waiters=GroupWaiters(peer, shutdown, loop),
         responses=ResponseBuilder(
             peer.id, lambda: peer.islands.island.members, lambda: peer.admin.membership.version, shards.response_headers
         ),

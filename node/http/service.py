@@ -16,8 +16,7 @@ from quorate.consensus.status import ReadinessCheck
 from quorate.node.admission.defaults import TaskDefaults
 from quorate.node.admission.errors import ProblemError, no_such_task, problem_from_outcome
 from quorate.node.http.event_frames import EventFrames
-from quorate.node.http.gateway import GroupWaiters, PeerGateway, ShutdownSignal, WaiterPool
-from quorate.node.http.group_outline import GroupOutlines
+from quorate.node.http.gateway import PeerGateway, ShutdownSignal, WaiterPool
 from quorate.node.http.monitoring.monitor import Monitor
 from quorate.node.http.monitoring.timeline import ClusterTimeline
 from quorate.node.http.overload import AdmissionControl
@@ -45,7 +44,6 @@ class HttpService:
     monitor: Monitor
     gateway: PeerGateway
     waiters: WaiterPool
-    group_waiters: GroupWaiters
     responses: ResponseBuilder
     registry: CollectorRegistry
     extra_checks: Callable[[], Mapping[str, ReadinessCheck]]
@@ -57,7 +55,6 @@ class HttpService:
     shards: Sharding
     telemetry: TelemetryExchange | None = None
     """Fetches task logs and progress. A simulated peer has none."""
-    group_outlines: GroupOutlines = field(default_factory=GroupOutlines)
     shard_probes: dict[str, asyncio.Task[ShardStatusInfo]] = field(default_factory=dict)
     """The latest request for the status of each other shard."""
     ndjson_streams: int = 0

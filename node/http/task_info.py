@@ -24,7 +24,6 @@ from quorate.consensus.fsm import StateMachine
 from quorate.consensus.protocol.rejections import expand_message
 from quorate.node.http.serialization import NULL, OMITTED, format_hlc, format_optional_hlc, format_optional_time
 from quorate.node.security.authorization import Caller
-from quorate.scheduling.model.group import user_key
 from quorate.scheduling.model.lifecycle import EVENT_DESCRIPTIONS
 from quorate.scheduling.model.options import PartitionOptions, RecoveryPlan, TaskOptions, Throttle
 from quorate.scheduling.model.task import TERMINAL_STATES, State, Task, TaskError, TimelineEvent, decode_timeline
@@ -78,7 +77,7 @@ def render_task(task: Task, machine: StateMachine, caller: Caller) -> TaskInfo:
         task.namespace,
         task.queue,
         task.priority,
-        user_key(task.key) or None,
+        task.key or None,
         task.after,
         "run" if task.run_after_failure else "fail",
         format_optional_time(task.not_before_ms),
@@ -152,10 +151,6 @@ def _add_options(info: TaskInfo, options: TaskOptions) -> None:
         info.at_deadline = options.at_deadline
     if options.total_timeout_ms:
         info.total_timeout = options.total_timeout_ms / 1000
-    if options.group:
-        info.group, info.stage = options.group, options.stage
-    if options.compensate is not None:
-        info.compensate = HandlerCallInfo(options.compensate.handler, msgspec.Raw(options.compensate.args))
     if options.config:
         info.config = options.config
 

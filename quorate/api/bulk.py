@@ -34,7 +34,6 @@ class TaskFilterRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True,
         state: State of the task.
         handler: Name of the registered handler.
         labels: Labels that the task must have.
-        group: Group ID.
         schedule: Schedule that created the task, as `namespace/name`.
         parent: Selects only the children of this task.
         root: Selects only tasks that have this task as their root.
@@ -53,7 +52,6 @@ class TaskFilterRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True,
     state: State | None = None
     handler: HandlerName | None = None
     labels: Annotated[dict[Identifier, LabelValue], Meta(max_length=MAX_FILTER_LABELS)] = {}
-    group: UlidString | None = None
     schedule: ScheduleName | None = None
     parent: UlidString | None = None
     root: UlidString | None = None

@@ -1,4 +1,4 @@
-"""Schemas and endpoints for task configs: named, versioned sets of defaults for tasks and groups."""
+"""Schemas and endpoints for task configs: named, versioned sets of defaults for tasks and workflows."""
 
 from datetime import datetime
 from typing import Annotated, Final
@@ -7,16 +7,16 @@ import msgspec
 from msgspec import Meta
 
 from quorate.api.endpoint import TIMEOUT_HEADERS, Endpoint, RetrySafety
-from quorate.api.groups import Parallel, Percent
 from quorate.api.tasks import StrategyName
 from quorate.api.types import MAX_TIMEOUT_S
-from quorate.scheduling.model.configs import RETRIES_MAX, TIMEOUT_MIN_S
-from quorate.scheduling.model.group import Mode
+from quorate.scheduling.model.configs import RETRIES_MAX, TIMEOUT_MIN_S, Mode
 
 Timeout = Annotated[
     float,
     Meta(ge=TIMEOUT_MIN_S, le=MAX_TIMEOUT_S, description=f"seconds per attempt, {TIMEOUT_MIN_S} to {MAX_TIMEOUT_S}"),
 ]
+Percent = Annotated[int, Meta(ge=0, le=100, description="an integer from 0 to 100")]
+Parallel = Annotated[int, Meta(ge=1, le=100, description="an integer from 1 to 100")]
 Retries = Annotated[int, Meta(ge=0, le=RETRIES_MAX, description=f"an integer from 0 to {RETRIES_MAX}")]
 Interval = Annotated[
     float, Meta(ge=1, le=MAX_TIMEOUT_S, description=f"seconds between checkpoints, 1 to {MAX_TIMEOUT_S}")
@@ -24,16 +24,15 @@ Interval = Annotated[
 
 
 class ConfigRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Defaults for the tasks and groups that use this config. Values in a submission take precedence.
+    """Defaults for the tasks and workflows that use this config. Values in a submission take precedence.
 
     Attributes:
         strategy: Placement strategy.
-        mode: Execution mode, such as `parallel`, that task groups with this config must have. Groups with another mode
-            are rejected.
-        max_parallel: Concurrency limit for each group, or for all standalone tasks that use the config.
+        mode: Execution mode, such as `parallel`. Of the ready-made workflows, only that one can use the config.
+        max_parallel: Concurrency limit for each ready-made workflow, or for all other tasks that use the config.
         timeout: Timeout of each attempt, in seconds.
         retries: Maximum number of retries.
-        failure_tolerance: Percentage of a group's tasks that may fail.
+        failure_tolerance: Percentage of the tasks of a ready-made workflow that may fail.
         checkpoint_interval: Seconds between checkpoints.
         active: If false, submissions that use the config are rejected.
     """
@@ -55,12 +54,11 @@ class ConfigInfo(msgspec.Struct):
         name: Config name.
         version: Increases with every change, even if the config is deleted and created again.
         strategy: Placement strategy.
-        mode: Execution mode, such as `parallel`, that task groups with this config must have. Groups with another mode
-            are rejected.
-        max_parallel: Concurrency limit for each group, or for all standalone tasks that use the config.
+        mode: Execution mode, such as `parallel`. Of the ready-made workflows, only that one can use the config.
+        max_parallel: Concurrency limit for each ready-made workflow, or for all other tasks that use the config.
         timeout: Timeout of each attempt, in seconds.
         retries: Maximum number of retries.
-        failure_tolerance: Percentage of a group's tasks that may fail.
+        failure_tolerance: Percentage of the tasks of a ready-made workflow that may fail.
         checkpoint_interval: Seconds between checkpoints.
         active: If false, submissions that use the config are rejected.
         changed_at: Time of the last change.

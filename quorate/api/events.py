@@ -79,28 +79,6 @@ class PeerFailureEventInfo(msgspec.Struct):
     at: datetime
 
 
-class GroupEventInfo(msgspec.Struct):
-    """A `group` event: a group entered a new phase.
-
-    Attributes:
-        kind: What happened to the group.
-        group: Group ID.
-        namespace: Namespace name.
-        name: Group name.
-        phase: `running`, `cancelling`, `compensating`, `parked` (waiting for an operator) or `ended`.
-        outcome: `done`, `failed`, `cancelled` or `compensated`. Null until the outcome is known.
-        at: When the event occurred.
-    """
-
-    kind: str
-    group: str
-    namespace: str
-    name: str
-    phase: str
-    outcome: str | None
-    at: datetime
-
-
 class BreakerEventInfo(msgspec.Struct):
     """A `breaker` event: a circuit breaker changed state.
 
@@ -265,7 +243,6 @@ class GapInfo(msgspec.Struct):
 _OTHER_EVENTS: Final = (
     PeerSessionEventInfo,
     PeerFailureEventInfo,
-    GroupEventInfo,
     BreakerEventInfo,
     RolloutEventInfo,
     OccurrenceEventInfo,

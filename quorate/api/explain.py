@@ -76,22 +76,6 @@ class RetryProgressInfo(msgspec.Struct):
     snoozes: int
 
 
-class TaskGroupInfo(msgspec.Struct):
-    """The group that a task belongs to, and the task's stage in it.
-
-    Attributes:
-        id: Group ID.
-        mode: Execution mode of the group.
-        phase: `running`, `cancelling`, `compensating`, `parked` (waiting for an operator) or `ended`.
-        stage: Role of the task in its group, such as `map` or `reduce`.
-    """
-
-    id: str
-    mode: str
-    phase: str
-    stage: str
-
-
 class QueuePositionInfo(msgspec.Struct):
     """The position of a ready task in its queue.
 
@@ -178,7 +162,6 @@ class ExplanationInfo(msgspec.Struct):
         run: The running attempt.
         retry: Failures and retries so far.
         plan: What the cluster decided to do about the latest failure, such as retrying.
-        group: The task's group.
     """
 
     id: str
@@ -194,7 +177,6 @@ class ExplanationInfo(msgspec.Struct):
     run: RunningAttemptInfo | None = None
     retry: RetryProgressInfo | None = None
     plan: RecoveryPlanInfo | None = None
-    group: TaskGroupInfo | None = None
 
 
 class RecommendedPeerInfo(msgspec.Struct):

@@ -139,7 +139,7 @@ class HealthProblemInfo(msgspec.Struct):
     """A condition that needs an operator's attention.
 
     Attributes:
-        kind: Type of the problem, such as `no_quorum` or `stuck_saga`.
+        kind: Type of the problem, such as `no_quorum` or `needs_intervention`.
         severity: `critical` if this peer cannot serve requests normally, and otherwise `warning`.
         title: Short description of the type.
         detail: What is affected. The wording may change.

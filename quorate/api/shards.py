@@ -172,7 +172,7 @@ class MergedListInfo(msgspec.Struct, kw_only=True):
         unreachable_shards: The shards whose items are missing from this page and all later ones, or are outdated in a
             stale read without a quorum. Only a page that covers all shards has this field.
         positions: The position of each item, from which a peer builds the cursor of a merged page. Only a page of
-            tasks or groups that covers a single shard has this field.
+            tasks that covers a single shard has this field.
     """
 
     unreachable_shards: dict[str, ShardState] | msgspec.UnsetType = msgspec.UNSET

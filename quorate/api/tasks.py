@@ -40,7 +40,7 @@ MAX_DELAY_S: Final = 3_650 * 24 * 3600
 MAX_THROTTLE_STARTS: Final = 1_000
 MAX_THROTTLE_PERIOD_S: Final = 7 * 24 * 3600
 MAX_FILTER_LABELS: Final = 16
-EVENT_FILTERS: Final = ("namespace", "queue", "state", "handler", "label", "group", "schedule")
+EVENT_FILTERS: Final = ("namespace", "queue", "state", "handler", "label", "schedule")
 """Query parameters that filter both the task list and the event stream."""
 TASK_FILTERS: Final = (
     *EVENT_FILTERS,
@@ -127,12 +127,12 @@ class FailureHandlerRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=T
 
 
 class CompensationRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """The handler that undoes a saga step, or a task that ran on the minority side of a network partition.
+    """The handler that undoes a task that ran on the minority side of a network partition.
 
     Attributes:
         handler: Name of the registered handler.
-        args: Arguments of the handler. Defaults to the step's arguments. `$result` may refer to any step of the saga
-            and yields null if that step has no result.
+        args: Arguments of the handler. Defaults to the task's arguments. `$result` may refer to the run that is undone
+            and yields null if that run has no result.
         retries: Number of retries before an operator has to intervene.
         timeout: Timeout of each attempt, in seconds.
     """
@@ -220,7 +220,6 @@ class TaskRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
         on_failure: Handler to run after the final failure.
         labels: User-defined labels for filtering.
         on_dependency_failure: Whether the task fails or still runs when a dependency fails or is cancelled.
-        compensate: Handler that undoes the task if its saga fails.
         partition: How the task behaves in a network partition.
         requires: Resources that each attempt reserves on its peer. Peers are never overcommitted.
         where: Placement constraints. The task runs only on peers that satisfy all of them.
@@ -256,7 +255,6 @@ class TaskRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
     on_failure: FailureHandlerRequest | None = None
     labels: Labels = {}
     on_dependency_failure: Literal["fail", "run"] = "fail"
-    compensate: CompensationRequest | None = None
     partition: PartitionRequest | None = None
     requires: Requires = {}
     where: Where = {}
@@ -300,17 +298,7 @@ class ReadyRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     not_before: Timestamp | None = None
 
 
-class CancelRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Options for cancelling a group.
-
-    Attributes:
-        reason: Free-text reason, recorded for operators.
-    """
-
-    reason: Reason = ""
-
-
-class TaskCancelRequest(CancelRequest, frozen=True):
+class TaskCancelRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Options for cancelling a task.
 
     Attributes:
@@ -318,6 +306,7 @@ class TaskCancelRequest(CancelRequest, frozen=True):
         if_unstarted: Whether to respond with 409, and leave the task alone, if one of its attempts has started.
     """
 
+    reason: Reason = ""
     if_unstarted: bool = False
 
 
@@ -501,9 +490,6 @@ class TaskInfo(msgspec.Struct):
         schedule: Schedule that created the task, as `namespace/name`.
         occurrence: Scheduled time of the task. Null if it was triggered manually.
         throttle: Concurrency and rate limits shared with other tasks.
-        group: ID of the task's group.
-        stage: Role of the task in its group, such as `map` or `reduce`.
-        compensate: Handler that undoes the task if its saga fails.
         partition: How the task behaves in a network partition. Omitted if every option has its default value.
         config: The task config that was applied, as `name@version`.
         version: Handler version that a rollout selected for the latest attempt.
@@ -553,9 +539,6 @@ class TaskInfo(msgspec.Struct):
     schedule: str | None = None
     occurrence: datetime | None = None
     throttle: ThrottleInfo | None = None
-    group: str = ""
-    stage: str = ""
-    compensate: HandlerCallInfo | None = None
     partition: PartitionInfo | None = None
     config: str = ""
     version: str = ""

@@ -19,7 +19,6 @@ SECTIONS = {
         "tasks.submit",
         "tasks.task",
         "tasks.logs",
-        "tasks.group",
         "resources.schedule",
         "resources.config",
         "resources.rollout",

@@ -76,12 +76,8 @@ for _name in (*_OTHER.split(), "contains", *_BINARY.split(), *(f"r{name}" for na
 
 
 def is_reference(value: object) -> bool:
-    """Return whether a value is a dictionary in the form of a reference to the results of other tasks."""
-    if type(value) is not dict:
-        return False
-    if "$result" in value:
-        return type(value["$result"]) is str and value.keys() <= {"$result", "path", "or"}
-    return type(name := value.get("$results")) is str and name == "after" and len(value) == 1
+    """Return whether a value is a dictionary in the form of a reference to the result of another task."""
+    return type(value) is dict and type(value.get("$result")) is str and value.keys() <= {"$result", "path", "or"}
 
 
 def may_have_references(data: object) -> bool:
@@ -131,4 +127,4 @@ def unescape_key(key: str) -> str:
 
 
 def _is_reserved(key: str) -> bool:
-    return key.startswith("$") and key.lstrip("$") in ("result", "results")
+    return key.startswith("$") and key.lstrip("$") == "result"

@@ -25,7 +25,7 @@ BY_NAME_ADVICE: Final = (
     "submit the decorated function instead of its name so that its annotations apply, or pass the JSON form"
 )
 _CONVERTED_OPTIONS: Final = frozenset(
-    {"after", "retry", "throttle", "on_failure", "compensate", "partition"}
+    {"after", "retry", "throttle", "on_failure", "partition"}
     | {"timeout", "total_timeout", "delay", "not_before", "expires", "deadline"}
 )
 
@@ -36,10 +36,8 @@ def find_converter(request: Mapping[str, Any]) -> Converter | None:
     return converter if converter is not None and converter.name == request.get("handler") else None
 
 
-def normalize_request(request: Mapping[str, Any], *, is_group_member: bool = False) -> Mapping[str, Any]:
+def normalize_request(request: Mapping[str, Any]) -> Mapping[str, Any]:
     """Convert the arguments, handles, durations, retry policy and nested requests of a task request.
-
-    The arguments of a group's member are not escaped, because they can refer to other members without `after`.
 
     Raises:
         ConversionError: An argument that no annotation has converted is unsupported, or `not_before` is a duration.
@@ -47,7 +45,7 @@ def normalize_request(request: Mapping[str, Any], *, is_group_member: bool = Fal
     request = _check_arguments(request, "args")
     if may_have_references(args := request.get("args")):
         listed = set(list_dependencies(request)) - set(find_handles(args))
-        request = add_dependencies(request) | ({} if is_group_member else {"args": escape_data(args, listed)})
+        request = add_dependencies(request) | {"args": escape_data(args, listed)}
     if _CONVERTED_OPTIONS.isdisjoint(request):
         return request
     if isinstance(request.get("not_before"), timedelta):
@@ -65,8 +63,6 @@ def normalize_request(request: Mapping[str, Any], *, is_group_member: bool = Fal
         changed["on_failure"] = escape_data(dict(_check_arguments(call, "on_failure.args")))
         if any(find_handles(changed["on_failure"])):
             raise ConversionError("on_failure: a failure handler cannot receive a handle; pass its `id` instead")
-    if isinstance(compensation := request.get("compensate"), Mapping):
-        changed["compensate"] = _check_arguments(build_compensation(compensation), "compensate.args")
     if "partition" in request:
         changed["partition"] = _normalize_partition(request["partition"])
     return changed

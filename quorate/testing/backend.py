@@ -12,7 +12,6 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager, context
 from typing import Any, Final
 
 from quorate.api import cluster as cluster_api
-from quorate.api import groups as groups_api
 from quorate.api import join_tokens as join_tokens_api
 from quorate.api.endpoint import Endpoint
 from quorate.api.locks import MAX_QUEUE_WAIT_S
@@ -209,8 +208,6 @@ class TransportBackend(CallerBackend):
         """Return whether a request is an event stream, or a long poll that the client sends again when it times out."""
         if request.headers.get("Accept") == "text/event-stream":
             return True
-        if _is_request_to(groups_api.GET, request) and not self._host.activity.has_deadline():
-            return False  # `groups.get(wait=...)` sends a single long poll, whose timeout is the caller's.
         return request.wait_s > 0
 
 

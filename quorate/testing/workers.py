@@ -10,8 +10,6 @@ Invariants:
 import contextvars
 from collections.abc import Callable
 
-from quorate.consensus.protocol import commands
-from quorate.consensus.protocol.commands import TakeItem
 from quorate.consensus.protocol.handler_rpc import AwaitGrant, RpcRequest, RpcResponse
 from quorate.consensus.protocol.ports import Entropy
 from quorate.netsim.world.clock import ContinuousClock
@@ -187,8 +185,6 @@ class LockstepWorkers:
 
         def on_response(response: RpcResponse) -> None:
             self.pending_requests -= is_counted
-            if isinstance(request, TakeItem) and request.done and isinstance(response, commands.Done):
-                self._observer.on_item_acknowledged(run.attempt, request.done)
             reply(response)
             run.wake()
 

@@ -1,1 +1,1 @@
-"""The data model: tasks, options, states, handlers, groups, staged side effects, IDs and timestamps."""
+"""The data model: tasks, options, states, handlers, staged side effects, IDs and timestamps."""

@@ -1,4 +1,4 @@
-"""Task configs: named sets of defaults for tasks and groups.
+"""Task configs: named sets of defaults for tasks and workflows.
 
 Invariant: the peer that receives a submission copies the config's values into the task and records the config as
 `name@version`. The state machine rejects an outdated version, so every task submitted after a config change gets the
@@ -10,13 +10,17 @@ from typing import Annotated, Literal
 
 import msgspec
 
-from quorate.scheduling.model.group import MaxParallel, Mode, Percent
 from quorate.scheduling.model.options import Throttle
 from quorate.scheduling.model.task import NewTask, Retry, TaskOptions
 from quorate.scheduling.model.types import Count, HlcTimestamp, Ms
 
 CONFIGS_MAX = 1_000
 NAME_CHARS_MAX = 63
+Mode = Literal["sequential", "parallel", "pipelined", "map_reduce", "worker_pool"]
+Percent = Annotated[int, msgspec.Meta(ge=0, le=100)]
+MaxParallel = Annotated[int, msgspec.Meta(ge=0, le=100)]
+"""Maximum number of tasks that run concurrently. 0 means unlimited."""
+
 
 TIMEOUT_MIN_S = 60
 RETRIES_MAX = 10
@@ -32,7 +36,7 @@ class TaskConfig(msgspec.Struct, frozen=True, array_like=True, omit_defaults=Tru
     strategy: str = ""
     mode: Mode | None = None
     max_parallel: MaxParallel = 0
-    """Concurrency limit for the members of a group, or for all ungrouped tasks that use this config."""
+    """Concurrency limit for all tasks that use this config."""
     timeout_ms: Ms = 0
     retries: Annotated[int, msgspec.Meta(ge=0, le=RETRIES_MAX)] | None = None
     tolerance_percent: Percent | None = None
@@ -60,7 +64,7 @@ def attach_config(task: NewTask, record: TaskConfigRecord) -> NewTask:
     options = task.options or TaskOptions()
     config = record.config
     throttle = options.throttle
-    if throttle is None and config.max_parallel and not options.group:
+    if throttle is None and config.max_parallel:
         throttle = Throttle(f"config:{record.name}", config.max_parallel)
     options = msgspec.structs.replace(
         options,

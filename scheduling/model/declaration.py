@@ -215,7 +215,7 @@ def find_mismatch(
 
     `budget` limits the work of checking types, and can be shared by the tasks of one request.
     """
-    if isinstance(args, Mapping) and ("$result" in args or "$results" in args):
+    if isinstance(args, Mapping) and "$result" in args:
         return None  # The arguments are another task's result, which is not known yet.
     positions, keywords = split_arguments(args)
     mismatch = _find_binding_mismatch(signature, len(positions), keywords)

@@ -88,7 +88,7 @@ TRANSITIONS: dict[State | None, dict[str, tuple[State, ...]]] = {
     },
     CANCELLED: {
         "reconciled": (RUNNING,),
-        "retried": (SCHEDULED, BLOCKED, READY),  # A cancelled task can be retried only with its group.
+        "retried": (SCHEDULED, BLOCKED, READY),
     },
 }
 """Maps the current state (None for a new task) and a timeline event to the possible next states."""
@@ -117,7 +117,7 @@ EVENT_DESCRIPTIONS: dict[str, str] = {
     "withdrawn": "the chosen peer could not start the task, so the next attempt has the same number",
     "quarantined": "too many peers failed while running the task",
     "cancelled": "cancelled",
-    "retried": "a client retried the task or its group",
+    "retried": "a client retried the task",
 }
 
 

@@ -9,7 +9,7 @@ from typing import Annotated, Literal
 
 import msgspec
 
-from quorate.scheduling.model.types import Count, HlcTimestamp, Instant, Ms, Priority, TaskError, TaskId
+from quorate.scheduling.model.types import Count, HlcTimestamp, Instant, Ms, Priority, TaskError
 
 Amount = Annotated[int, msgspec.Meta(ge=0, le=1 << 56)]
 """A resource amount in thousandths of a unit: `{"cpu": 1500}` is 1.5 CPUs. The unit of memory is the byte."""
@@ -28,11 +28,10 @@ class HandlerCall(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_f
 
 
 class Compensation(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
-    """The task that undoes a saga step. `needs` lists the steps whose results its arguments refer to."""
+    """The task that undoes a run in a minority partition."""
 
     handler: str
     args: bytes
-    needs: tuple[TaskId, ...] = ()
     retries: Annotated[int, msgspec.Meta(ge=0, le=1_000)] = 20
     timeout_ms: Ms = 300_000
     queue: str = "default"
@@ -121,19 +120,6 @@ class TaskOptions(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknow
     """The region of the peer that received the submission. It is set only if the placement strategy needs it."""
     throttle: Throttle | None = None
     on_failure: HandlerCall | None = None
-    compensate: Compensation | None = None
-    """The compensation of a saga step."""
-    after_any: tuple[TaskId, ...] = ()
-    """The dependencies in `after` that only need to finish, with any outcome."""
-    group: str = ""
-    """ID of the task's group."""
-    stage: str = ""
-    """The task's role in its group.
-
-    One of `step`, `task`, `stage`, `map`, `combine`, `reduce`, `worker`, `child` and `compensation`.
-    """
-    ref: str = ""
-    """The task's name within its group."""
     config: str = ""
     """The task config that was applied, as `name@version`."""
     checkpoint_interval_ms: Ms = 0

@@ -1,7 +1,7 @@
 """The assignment of namespaces to shards, and the tags by which an ID names its shard.
 
 A shard is one Raft group of a cluster. Its tag is derived from its name, so any peer or client can tell from an ID
-where the task, group or session is stored, without asking a shard.
+where the task or session is stored, without asking a shard.
 
 Invariant: the IDs of the default shard have no tag. They therefore stay valid when an unsharded cluster becomes the
 default shard of a sharded one.
@@ -42,7 +42,7 @@ class ShardMap(msgspec.Struct, frozen=True):
         return "" if name == self.default else derive_tag(name)
 
     def shard_of_id(self, identifier: str) -> str | None:
-        """Return the shard of a task, group or session ID, or None if this map has no shard with the ID's tag."""
+        """Return the shard of a task or session ID, or None if this map has no shard with the ID's tag."""
         tag = tag_of(identifier)
         return _names_by_tag(self.names).get(tag) if tag else self.default
 
@@ -55,7 +55,7 @@ def derive_tag(name: str) -> str:
 
 
 def tag_of(identifier: str) -> str:
-    """Return the shard tag of a task, group or session ID, or "" if it belongs to the default shard."""
+    """Return the shard tag of a task or session ID, or "" if it belongs to the default shard."""
     _, separator, suffix = identifier.rpartition("-")
     if separator:  # A session ID that is derived from a name ends in the tag.
         return suffix if len(suffix) == ulid.TAG_LENGTH and not suffix.strip(ulid.ALPHABET) else ""

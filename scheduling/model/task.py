@@ -291,12 +291,9 @@ def lineage_below(parent: Task) -> Lineage:
 
 
 def total_args_bytes(task: "Task | NewTask") -> int:
-    """Return the combined size of the arguments of a task, its failure handler and its compensation."""
-    options = task.options
-    if options is None:
-        return len(task.args)
-    calls = (options.on_failure, options.compensate)
-    return len(task.args) + sum([len(call.args) for call in calls if call is not None])
+    """Return the combined size of the arguments of a task and its failure handler."""
+    on_failure = None if task.options is None else task.options.on_failure
+    return len(task.args) + (0 if on_failure is None else len(on_failure.args))
 
 
 def live_bytes_of(task: "Task | NewTask") -> int:
@@ -365,10 +362,6 @@ class Attempt(msgspec.Struct, frozen=True):
     """Checkpoints from which the attempt can resume, in order of preference."""
     failure: TaskError | None = None
     """The task's error if this attempt runs its failure handler, and otherwise None."""
-    group: str = ""
-    """If the handler submits further tasks, they join the group with this ID. Empty for no group."""
-    mode: str = ""
-    """The mode of the task group named in `group`, such as `saga`."""
     config: str = ""
     """Name of the task config that the task was submitted with, if any."""
     checkpoint_interval_ms: Ms = 0

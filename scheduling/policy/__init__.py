@@ -1,1 +1,1 @@
-"""Rules for retries, recovery, priority, dependencies, group modes, votes, deadlocks and leases."""
+"""Rules for retries, recovery, priority, dependencies, votes, deadlocks and leases."""

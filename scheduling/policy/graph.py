@@ -55,25 +55,10 @@ def find_cycle(after: Mapping[K, Iterable[K]]) -> list[K]:
     return []
 
 
-def result_names(args: Json) -> list[str]:
-    """Return the tasks whose results `args` refers to with `$result`, in order of appearance and without duplicates."""
-    found: dict[str, None] = {}
-
-    def collect(reference: ResultReference) -> Json:
-        found[reference.name] = None
-        return None
-
-    _replace_references(args, collect, MAX_DEPTH)
-    found.pop(ALL_RESULTS, None)
-    return list(found)
-
-
 def rewrite_results(args: Json, ids_by_ref: Mapping[str, str]) -> Json:
     """Return `args` with each `$result` placeholder pointing to a task ID instead of a name local to the request."""
 
     def rename(reference: ResultReference) -> Json:
-        if reference.name == ALL_RESULTS:
-            return reference.value
         return {**reference.value, "$result": ids_by_ref.get(reference.name, reference.name)}
 
     return _replace_references(args, rename, MAX_DEPTH)
@@ -84,16 +69,12 @@ def fill_results(
 ) -> Json:
     """Replace each reference in the arguments with its result, as returned by `convert`.
 
-    `results` must be in the order of `after`.
-
     Raises:
         MissingResult: A reference without a fallback names a missing task or path.
         NestingTooDeepError: The arguments are nested too deeply.
     """
 
     def fill(reference: ResultReference) -> Json:
-        if reference.name == ALL_RESULTS:
-            return [convert(ResultReference(task, "", {}), data) for task, data in results.items()]
         try:
             return convert(reference, _look_up_result(reference, results))
         except MissingResult:
@@ -136,8 +117,7 @@ def _follow_path(value: Json, name: str, path: str) -> Json:
 class ResultReference(NamedTuple):
     """A placeholder for the result of a dependency.
 
-    In `{"$result": name, "path": "a.b", "or": fallback}`, `path` and `or` are optional. `{"$results": "after"}` stands
-    for the results of all successful dependencies, in order.
+    In `{"$result": name, "path": "a.b", "or": fallback}`, `path` and `or` are optional.
     """
 
     name: str
@@ -145,13 +125,7 @@ class ResultReference(NamedTuple):
     value: dict[str, Json]
 
 
-ALL_RESULTS = "$results"
-"""The name of the reference that expands to the results of all dependencies."""
-
-
 def _parse_reference(value: dict[str, Json]) -> ResultReference | None:
-    if value == {"$results": "after"}:
-        return ResultReference(ALL_RESULTS, "", value)
     name, path = value.get("$result"), value.get("path", "")
     if isinstance(name, str) and isinstance(path, str) and len(value) == 1 + ("path" in value) + ("or" in value):
         return ResultReference(name, path, value)

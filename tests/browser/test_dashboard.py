@@ -251,9 +251,7 @@ def create_hostile_objects(cluster: SecuredCluster) -> list[str]:
     echoed = cluster.submit("a", "builtin.echo", args={HOSTILE: [HOSTILE]})
     cancelled = cluster.submit("a", "builtin.noop", held=True, unique_key=plain)
     send("POST", f"/v1/tasks/{cancelled}/cancel", {"reason": HOSTILE})
-    members = [{"handler": "shop.misbehave", **fields}]
-    group = send("POST", "/v1/groups", {"mode": "parallel", "labels": fields["labels"], "tasks": members})["id"]
-    send("PUT", "/v1/schedules/hostile", {"rule": "0 0 1 1 *", "task": members[0]})
+    send("PUT", "/v1/schedules/hostile", {"rule": "0 0 1 1 *", "task": {"handler": "shop.misbehave", **fields}})
     send("POST", "/v1/pauses", {"kind": "queue", "name": "default/hostile", "reason": HOSTILE})
     waiting = cluster.submit("a", "builtin.noop", queue="hostile")
     session = send("POST", "/v1/sessions", {"ttl": 300, "label": plain})["id"]
@@ -262,7 +260,7 @@ def create_hostile_objects(cluster: SecuredCluster) -> list[str]:
     cluster.wait_for_tasks("a", [failed, echoed, parent])
     text = quote(HOSTILE)
     details = [f"task?id={task}" for task in (failed, echoed, cancelled, waiting, parent)]
-    return [*details, f"group?id={group}", f"tasks?search={text}&{text}={text}", f"tasks?handler={text}&reason={text}"]
+    return [*details, f"tasks?search={text}&{text}={text}", f"tasks?handler={text}&reason={text}"]
 
 
 def test_every_page_is_safe_and_accessible_with_hostile_text_in_both_themes_and_on_a_phone(

@@ -73,7 +73,6 @@ WAITS: dict[str, Callable[[quorate.Client, bool], object]] = {
         quorate.as_completed([client.options(held=held).submit(ECHO, 1)])
     ).result(),
     "executor": lambda client, held: quorate.Executor(client, {"held": held}).submit(ECHO, 1).result(),
-    "group": lambda client, held: client.groups.sequential([{"handler": ECHO, "args": [1], "held": held}]).result(),
     "poll": poll,
     "thread": wait_in_thread,
 }

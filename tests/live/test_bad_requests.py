@@ -62,7 +62,6 @@ INVALID_REQUESTS = [
     InvalidRequest(
         "a wrong content type", b"handler=builtin.noop", 415, "Content-Type", "application/x-www-form-urlencoded"
     ),
-    InvalidRequest("compensation outside a saga", task_body(compensate={"handler": "builtin.noop"}), 400, "compensate"),
     InvalidRequest("an unknown query parameter", task_body(), 400, "colour", path=f"{TASKS}?colour=red"),
     InvalidRequest("a wait without number", task_body(), 400, "Prefer", headers=b"Prefer: wait=soon\r\n"),
     InvalidRequest("a timeout below zero", task_body(), 400, "Quorate-Timeout", headers=b"Quorate-Timeout: -1\r\n"),

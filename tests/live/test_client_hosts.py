@@ -115,7 +115,7 @@ assert client.run("builtin.echo", 1) == [1]
     )
 
 
-def test_task_and_group_failures_cross_a_process_pool(run_program: RunProgram) -> None:
+def test_task_failure_crosses_a_process_pool(run_program: RunProgram) -> None:
     run_program(
         CREATE
         + """
@@ -123,11 +123,8 @@ import multiprocessing
 from concurrent.futures import ProcessPoolExecutor
 def task():
     client.run("builtin.fail", message="declined")
-def group():
-    client.groups.parallel([{"handler": "builtin.fail"}]).result()
 with ProcessPoolExecutor(1, multiprocessing.get_context("fork")) as pool:
     assert pool.submit(task).exception(20).message == "declined"
-    assert pool.submit(group).exception(20).group.health == "failed"
 """
     )
 

@@ -105,8 +105,6 @@ def test_unique_key_and_delay_work_on_every_submission_path(live: LiveCluster, c
         *client.outbox.put(task).committed_ids,
     ]
     assert returned == [first.id] * 6
-    with pytest.raises(quorate.RequestRejectedError, match="unique key"):
-        client.groups.parallel([task])
     with pytest.raises(quorate.RequestRejectedError, match="unique_key"):
         client.schedules.set("unique", "@daily", task)
 

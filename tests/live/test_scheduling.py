@@ -1,4 +1,4 @@
-"""Kill peers while sagas, a schedule, throttled tasks and a checkpointed task are running.
+"""Kill peers while a chain of dependent tasks, a schedule, throttled tasks and a checkpointed task are running.
 
 Each task must commit at most one result, and each scheduled run must create at most one task.
 """
@@ -30,17 +30,9 @@ def note(kind, **more):
     os.close(file)
 
 @quorate.task("mine.book")
-def book(saga, step):
+def book(step):
     time.sleep(0.4)
-    note("booked", saga=saga, step=step)
-
-@quorate.task("mine.unbook")
-def unbook(saga, step):
-    note("unbooked", saga=saga, step=step)
-
-@quorate.task("mine.refuse")
-def refuse():
-    raise quorate.Fail("sold out", code="SOLD_OUT")
+    note("booked", step=step)
 
 @quorate.task("mine.tick")
 def tick():
@@ -105,36 +97,12 @@ def effects(cluster: LiveCluster, *kinds: str) -> list[Any]:
     return [line for line in lines if line["kind"] in kinds]
 
 
-def submit_saga(cluster: LiveCluster, name: str, *last: object) -> str:
-    """Submit a saga and return its ID.
-
-    The saga has `STEPS` steps that can be undone, followed by any steps given in `last`.
-    """
-    steps: list[object] = []
+def submit_chain(cluster: LiveCluster) -> list[str]:
+    """Submit `STEPS` tasks, each of which depends on the previous one."""
+    chain: list[str] = []
     for step in range(STEPS):
-        args = {"saga": name, "step": step}
-        compensation = {"handler": "mine.unbook", "args": args}
-        steps.append({"handler": "mine.book", "args": args, "ref": f"s{step}", "compensate": compensation})
-    status, response = cluster.request(
-        "a", "POST", "/v1/groups", {"mode": "saga", "steps": [*steps, *last], "key": name}
-    )
-    assert status == 201, response
-    return str(response["id"])
-
-
-def wait_for_outcome(cluster: LiveCluster, group: str) -> str:
-    seen: dict[str, Any] = {}
-
-    def has_ended() -> bool:
-        for peer in cluster.ids:
-            status, response = cluster.request(peer, "GET", f"/v1/groups/{group}", timeout_s=5.0)
-            if status == 200 and response["outcome"]:
-                seen.update(response)
-                return True
-        return False
-
-    eventually(has_ended, 30.0, f"the saga {group} has ended")
-    return str(seen["outcome"])
+        chain.append(cluster.submit("a", "mine.book", args={"step": step}, after=chain[-1:]))
+    return chain
 
 
 @pytest.mark.slow  # Kills two peers and waits for their sessions to expire.
@@ -146,7 +114,7 @@ def test_scheduling_guarantees_hold_when_peers_are_killed(peers: LiveCluster) ->
     long = peers.submit("b", "mine.long", args={"steps": LONG_STEPS})
     throttle = {"key": "k", "running": MAX_CONCURRENT}
     throttled = [peers.submit("c", "mine.throttled", throttle=throttle, key=f"throttled-{n}") for n in range(THROTTLED)]
-    succeeding, failing = submit_saga(peers, "good"), submit_saga(peers, "bad", {"handler": "mine.refuse"})
+    chain = submit_chain(peers)
     eventually(
         lambda: all(effects(peers, kind) for kind in ("booked", "tick", "long")), 15.0, "everything is under way"
     )
@@ -162,21 +130,14 @@ def test_scheduling_guarantees_hold_when_peers_are_killed(peers: LiveCluster) ->
     killer.kill(second)
 
     survivor = next(peer for peer in others if peer != second)
-    ends = peers.wait_for_tasks(survivor, [long, *throttled])
+    ends = peers.wait_for_tasks(survivor, [long, *chain, *throttled])
     assert {response["state"] for response in ends.values()} == {"succeeded"}, ends
-    assert (wait_for_outcome(peers, succeeding), wait_for_outcome(peers, failing)) == ("done", "compensated")
     assert ends[long]["attempt"] > 1
     assert ends[long]["result"] > 0, "the task did not resume from a checkpoint"
-    assert_sagas_balanced(peers)
+    booked = [effect["step"] for effect in effects(peers, "booked")]
+    assert (set(booked), booked) == (set(range(STEPS)), sorted(booked))
     assert_one_task_per_occurrence(peers, survivor)
     assert_throttle_respected(peers, killer)
-
-
-def assert_sagas_balanced(cluster: LiveCluster) -> None:
-    done = {(effect["saga"], effect["step"]) for effect in effects(cluster, "booked")}
-    compensated = {(effect["saga"], effect["step"]) for effect in effects(cluster, "unbooked")}
-    assert done == {(name, step) for name in ("good", "bad") for step in range(STEPS)}
-    assert compensated == {("bad", step) for step in range(STEPS)}
 
 
 def assert_one_task_per_occurrence(cluster: LiveCluster, peer: str) -> None:

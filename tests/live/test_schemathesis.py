@@ -32,7 +32,6 @@ CHECKS = (
 )
 
 TASK = {"handler": "builtin.noop"}
-POOL = {"mode": "worker_pool", "worker": TASK, "open": True}
 BODIES: dict[str, Any] = {
     **coordination_bodies(),
     "submit": TASK,
@@ -43,9 +42,6 @@ BODIES: dict[str, Any] = {
     "namespace_set": {"weight": 2},
     "pause": {"kind": "handler", "name": "x"},
     "breaker_reset": {"kind": "handler", "name": "x"},
-    "group_submit": POOL,
-    "group_add": {"tasks": [TASK]},
-    "group_items": {"items": [1]},
     "config_put": {"retries": 1},
     "rollout_set": {"new": "2"},
     "conflict_resolve": {"keep": "cluster"},
@@ -71,7 +67,6 @@ CREATED_BY = {
     "/v1/barriers/": "barrier_arrive",
     "/v1/latches/": "latch_wait",
     "/v1/namespaces/": "namespace_set",
-    "/v1/groups/": "group_submit",
     "/v1/sessions/": "session_open",
     "/v1/cluster/join-tokens/": "join_token_create",
     "/v1/cluster/peers/": "peer_add",
@@ -81,7 +76,7 @@ DISRUPTIVE_PATHS = ("/v1/namespaces", "/v1/pauses", "/v1/cluster/", "/v1/peers/"
 """These operations can close a namespace, pause the cluster or drain the peer, so they run last, in this order."""
 UNREACHABLE = {
     *("outbox_entry", "outbox_delete", "reconciliation", "conflict", "conflict_resolve"),
-    *("authorities", "breaker_reset", "restore", "group_resolve", "revocation_exchange"),
+    *("authorities", "breaker_reset", "restore", "revocation_exchange"),
 }
 """Operations that can succeed only after a partition, with TLS or shards, or with handlers that this peer lacks."""
 
@@ -161,11 +156,6 @@ class Fuzzer:
         elif name == "barrier_leave":
             parameter += "-passed"
             self._create("barrier_arrive", parameter, {**BODIES["barrier_arrive"], "parties": 1})
-        elif name == "group_retry":
-            parameter = self._create("group_submit", "", {"mode": "parallel", "tasks": [{"handler": "builtin.fail"}]})[
-                "id"
-            ]
-            self._cluster.request("a", "GET", f"/v1/groups/{parameter}?wait=10")
         elif name == "resume":
             self._create("pause", "")
         return ("1" if "{number}" in self.operations[name].path else parameter), body

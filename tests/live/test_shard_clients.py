@@ -73,8 +73,6 @@ def test_client_goes_direct_unless_it_has_one_endpoint(
         assert client.task(north.submit("builtin.echo", n=2).id).result(30) == {"n": 2}
         assert list(north.map("builtin.echo", range(3))) == [[0], [1], [2]]
         assert Executor(client, {"namespace": "north"}).submit("builtin.echo", n=3).result(30) == {"n": 3}
-        group = client.groups.parallel([{"handler": "builtin.noop"}], namespace="north")
-        assert len(group.members()) == 1
         client.kv.put("key", peers, namespace="north")
         client.bulk.preview("cancel", namespace="north")
         client.pause("queue", "north/unused")

@@ -25,7 +25,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("shard_views")]
 
 NAMESPACES = ("default", "north", "south")
 PRINCIPALS = "principals: {root: {}, tenant: {namespaces: [north]}}\n"
-PAGES = ("overview", "tasks", "groups", "queues", "schedules", "locks", "breakers", "cluster", "reconciliation")
+PAGES = ("overview", "tasks", "queues", "schedules", "locks", "breakers", "cluster", "reconciliation")
 
 
 @pytest.fixture(scope="module")
@@ -113,7 +113,7 @@ def test_tenant_sees_nothing_of_other_namespaces(cluster: SecureCluster) -> None
     assert [(s["name"], s["namespaces"], s["tasks"]) for s in shards] == [("north", ["north"], {}), ("office", [], {})]
     listed = get(cluster, "a", "/v1/namespaces", credential="tenant")["namespaces"]
     assert [namespace["name"] for namespace in listed] == ["north"]
-    for path in ("/v1/tasks", "/v1/groups", "/v1/queues", "/v1/schedules"):
+    for path in ("/v1/tasks", "/v1/queues", "/v1/schedules"):
         assert cluster.send("a", "GET", path, credential="tenant").status_code == 403
     cluster.send("a", "GET", "/ui/overview")  # The dashboard remembers the namespaces that it shows to an operator.
     for name in ("overview", "tasks", "queues", "locks"):
@@ -147,16 +147,11 @@ def test_merged_page_respects_the_byte_limit(cluster: SecureCluster) -> None:
 
 
 def test_other_listings_are_merged(cluster: SecureCluster) -> None:
-    groups = []
     for name in ("x", "y"):
         for namespace in NAMESPACES:
-            body = {"mode": "parallel", "namespace": namespace, "tasks": [{"handler": "builtin.noop"}]}
-            groups.append(cluster.send("a", "POST", "/v1/groups", body).raise_for_status().json()["id"])
             schedule = {"rule": "0 0 1 1 *", "task": {"handler": "builtin.noop"}}
             cluster.send("a", "PUT", f"/v1/schedules/{name}?namespace={namespace}", schedule).raise_for_status()
     hold(cluster, "outlet", "other")
-    assert ids(read_pages(cluster, "/v1/groups?limit=2"), "groups") == groups[::-1]
-    assert len(ids(read_pages(cluster, f"/v1/tasks?limit=1&group={groups[1]}"))) == 1
     for field in ("schedules", "queues", "namespaces"):
         paged, whole = [
             [(item.get("namespace", ""), item["name"]) for page in read_pages(cluster, path) for item in page[field]]
@@ -228,8 +223,6 @@ def test_dashboard_shows_and_changes_other_shards(cluster: SecureCluster) -> Non
     tasks = [hold(cluster, namespace, "pages") for namespace in NAMESPACES * 2]
     hold(cluster, "unassigned", "other")
     cluster.send("a", "POST", "/v1/locks/till/acquire?namespace=south", {"owner": "ann", "ttl": 300})
-    body = {"mode": "parallel", "namespace": "south", "tasks": [{"handler": "builtin.noop", "held": True}]}
-    group = cluster.send("a", "POST", "/v1/groups", body).raise_for_status().json()["id"]
     with cluster.client("b", "root") as client:
         for name in PAGES:
             for query in ("", "?shard=south", "?namespace=default"):
@@ -239,10 +232,6 @@ def test_dashboard_shows_and_changes_other_shards(cluster: SecureCluster) -> Non
         assert ["till" in client.get(url).text for url in ("/ui/locks", "/ui/locks?shard=south")] == [False, True]
         post_form(client, client.get(f"/ui/task?id={tasks[2]}&namespace=default").text, "change-task")
         assert cluster.wait_for_task("c", tasks[2])["state"] == "succeeded"
-        assert (
-            "The group was cancelled"
-            in post_form(client, client.get(f"/ui/group?id={group}").text, "change-group").text
-        )
         listing = client.get("/ui/tasks?queue=pages").text
         assert re.findall(r'<tr id="task-(\w+)"', listing) == tasks[::-1]
         url = re.findall(r'action="(confirm-tasks[^"]*)"', listing)[0]

@@ -200,8 +200,7 @@ def test_id_of_a_shard_that_the_peer_does_not_know_is_not_reported_as_missing(cl
 
 
 def test_malformed_id_that_resembles_a_shard_tag_is_not_found(cluster: ShardedCluster) -> None:
-    for path in ("/v1/tasks/order-1234", "/v1/groups/order-1234"):
-        assert_problem(cluster.send("b", "GET", path), 404, "not_found")
+    assert_problem(cluster.send("b", "GET", "/v1/tasks/order-1234"), 404, "not_found")
 
 
 @pytest.mark.parametrize(

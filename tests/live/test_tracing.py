@@ -135,7 +135,6 @@ def test_every_kind_of_submission_continues_the_trace(traced: TracedCluster) -> 
         async with quorate.AsyncClient([traced.url("a")]) as other:
             await other.submit(leaf)
             await other.submit_many([leaf.request(1)])
-            await other.groups.parallel([leaf.request(1)])
 
     with traced.request_span() as trace_id:
         client.submit_many([leaf.request(1), leaf.request(2)])
@@ -143,9 +142,8 @@ def test_every_kind_of_submission_continues_the_trace(traced: TracedCluster) -> 
         client.map(leaf, [1])
         client.run(leaf)
         client.outbox.put(leaf.request(1))
-        client.groups.sequential([leaf.request(1), leaf.request(2)])
         asyncio.run(submit_async())
-    traced.receiver.wait_for(trace_id, ["request", *submission("traced.leaf") * 12])
+    traced.receiver.wait_for(trace_id, ["request", *submission("traced.leaf") * 9])
 
 
 def test_repeated_submission_in_another_trace_is_not_a_key_conflict(traced: TracedCluster) -> None:
@@ -153,29 +151,23 @@ def test_repeated_submission_in_another_trace_is_not_a_key_conflict(traced: Trac
     for _ in range(2):
         with traced.request_span():
             task = traced.client.submit({"handler": "builtin.noop", "key": "repeated"})
-            group = traced.client.groups.parallel([{"handler": "builtin.noop"}], key="repeated-group")
-        ids.append((task.id, group.id))
+        ids.append(task.id)
     assert ids[0] == ids[1]
 
 
-def test_trace_covers_failure_handler_and_compensation(traced: TracedCluster) -> None:
+def test_trace_covers_failure_handler(traced: TracedCluster) -> None:
     with traced.request_span() as trace_id:
         traced.client.submit(handlers.reject.options(on_failure=handlers.leaf.request(1)))
-        traced.client.groups.saga(
-            [quorate.step({"handler": "builtin.noop"}, compensate=handlers.leaf.request(1)), handlers.reject.request()]
-        )
     traced.receiver.wait_for(
         trace_id,
         [
             "request",
-            *submission("traced.reject") * 2,
+            *submission("traced.reject"),
             *attempts("request > send traced.reject", "traced.leaf"),
-            *submission("builtin.noop"),
-            *attempts("request > send builtin.noop", "traced.leaf"),
         ],
     )
     phases = [span.attributes["quorate.phase"] for span in traced.receiver.find(trace_id, "process traced.leaf")]
-    assert sorted(phases) == ["failure", "main"]
+    assert phases == ["failure"]
 
 
 def test_rejection_and_timeout_are_errors_but_snooze_is_not(traced: TracedCluster) -> None:

@@ -15,7 +15,6 @@ from quorate.cli.app import main
 from tests.live.processes import LiveCluster
 from tests.live.typed_handlers import (
     Order,
-    add,
     archive,
     due,
     link,
@@ -99,7 +98,6 @@ async def test_every_async_call_returns_the_annotated_type(live: LiveCluster) ->
         assert await (await client.submit(total, PRICE)).result(20) == PRICE * 2
         assert await client.run(load, "o-1") == load("o-1")
         assert [result async for result in client.map(total, [PRICE])] == [PRICE * 2]
-        assert await (await client.groups.parallel([load.request("o-1")])).result(20) == [load("o-1")]
 
 
 def test_result_reference_is_converted(client: quorate.Client) -> None:
@@ -110,29 +108,10 @@ def test_result_reference_is_converted(client: quorate.Client) -> None:
         client.options(after=[order]).run(weekday, price)
 
 
-def test_groups_convert_items_and_results(client: quorate.Client) -> None:
-    previous: Any = {"$result": "previous"}
-    assert client.groups.sequential([total.request(PRICE), total.request(previous)]).result(20) == PRICE * 4
-    assert client.groups.map_reduce([PRICE, PRICE], map=total, reduce=add).result(20) == PRICE * 4
-    assert client.groups.pipelined([PRICE], [total, total]).result(20) == [PRICE * 4]
-    group = client.groups.parallel([total.request(PRICE)], open=True)
-    group.add([load.request("o-1")])
-    group.close()
-    assert group.result(20) == [PRICE * 2, load("o-1")]
-    with pytest.raises(quorate.ConversionError, match=r"items\[1\]: .*argument price"):
-        client.groups.map_reduce([PRICE, 1.5], map=total, reduce=add)
-    with pytest.raises(quorate.RequestRejectedError, match=r"items\[1\]\.args\.price"):
-        client.groups.map_reduce(["1", "x"], map=total.name, reduce=add.name)
-
-
-def test_compensation_and_failure_handler_receive_converted_arguments(client: quorate.Client) -> None:
+def test_failure_handler_receives_converted_arguments(client: quorate.Client) -> None:
     failed = client.submit(reject.options(on_failure=weekday.request(MONDAY)))
     assert failed.exception(20) is not None
     assert failed.info().failure_result == "Monday"
-    saga = client.groups.saga([quorate.step(load.request("o-1"), compensate=weekday.request(MONDAY)), reject.request()])
-    saga.wait(20)
-    undone = [member.id for member in saga.members() if member.stage == "compensation"]
-    assert [client.task(task).info().result for task in undone] == ["Monday"]
 
 
 def test_schedule_outbox_and_staged_task_receive_converted_arguments(client: quorate.Client) -> None:

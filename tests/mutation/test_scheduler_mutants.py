@@ -11,14 +11,12 @@ import pytest
 from quorate.consensus.execution.planner import CapacityLedger
 from quorate.consensus.fsm.resources import pauses, priority
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.intake import groups
 from quorate.consensus.leader.cron import CronScheduler
 from quorate.scheduling.model.task import Task
 from tests.consensus.execution import test_capacity_reservation
 from tests.consensus.fsm.resources import test_quotas_throttles_pauses
 from tests.consensus.fsm.store import test_ready_queue
-from tests.mutation.mutants.replication import always
-from tests.netsim.integration import test_group_keys, test_schedules
+from tests.netsim.integration import test_schedules
 
 
 def unbounded_run_time(patch: pytest.MonkeyPatch) -> None:
@@ -46,11 +44,6 @@ def resume_schedule_from_now(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(CronScheduler, "_next_after_last", next_from_now)
 
 
-def ignore_group_keys_in_history(patch: pytest.MonkeyPatch) -> None:
-    """Do not check a new task group's idempotency key against the records of finished tasks."""
-    patch.setattr(groups, "find_group_by_key", always(None))
-
-
 def reserve_capacity_on_every_peer(patch: pytest.MonkeyPatch) -> None:
     """Reserve capacity for a large task on every peer, which blocks all small tasks."""
     keep = CapacityLedger.reserve
@@ -61,11 +54,6 @@ def reserve_capacity_on_every_peer(patch: pytest.MonkeyPatch) -> None:
         return []
 
     patch.setattr(CapacityLedger, "reserve", everywhere)
-
-
-def check_group_key_reuse() -> None:
-    with pytest.MonkeyPatch.context() as patch:
-        test_group_keys.test_idempotency_key_of_expired_group_is_unusable_until_its_first_task_is_purged(patch)
 
 
 class Mutant(NamedTuple):
@@ -85,7 +73,6 @@ MUTANTS = [
     Mutant(
         resume_schedule_from_now, test_schedules.test_stalled_schedule_catches_up_once_new_leader_knows_its_time_zone
     ),
-    Mutant(ignore_group_keys_in_history, check_group_key_reuse),
     Mutant(
         reserve_capacity_on_every_peer,
         test_capacity_reservation.test_exactly_one_peer_reserves_capacity_for_starved_task,

@@ -11,12 +11,12 @@ import pytest
 
 from quorate.consensus.protocol.rejections import MESSAGES
 from quorate.netsim.checkers.scheduling import deadlines
-from quorate.netsim.checkers.tasks import attempts, retries, sagas
+from quorate.netsim.checkers.tasks import attempts, retries
 from quorate.netsim.workload.clients import PERMANENT_REJECTIONS
 from quorate.netsim.workload.coordination.requester import TRANSIENT_REJECTIONS
 
 ROOT = Path(__file__).parents[2]
-MATCHED_FIELDS = {"kind", "phase", "outcome", "reason", "detail", "stage", "state", "primitive", "rule", "mode"}
+MATCHED_FIELDS = {"kind", "phase", "outcome", "reason", "detail", "state", "primitive", "rule", "mode"}
 
 
 def nodes_in(*packages: str) -> Iterator[ast.AST]:
@@ -40,8 +40,6 @@ def test_error_codes_listed_in_simulator_exist_in_production_code(production_nam
         *TRANSIENT_REJECTIONS,
         *attempts.LOST,
         *retries.EXTERNAL_ERRORS,
-        *sagas.INDETERMINATE_ERRORS,
-        *sagas.INDETERMINATE_EVENTS,
         deadlines.TOTAL_TIMEOUT,
     }
     assert listed - production_names == set()

@@ -30,7 +30,6 @@ class TaskFilter(msgspec.Struct, frozen=True):
     state: State | None = None
     handler: str | None = None
     labels: tuple[tuple[str, str], ...] = ()
-    group: str | None = None
     schedule: str | None = None
     """Schedule name, as `namespace/name`."""
     parent: TaskId | None = None
@@ -70,7 +69,6 @@ class TaskFilter(msgspec.Struct, frozen=True):
         """Whether the filter uses only the fields that every task event has: namespace, queue, state and handler."""
         return not (
             self.labels
-            or self.group is not None
             or self.schedule is not None
             or self.parent is not None
             or self.root is not None
@@ -89,7 +87,6 @@ class TaskFilter(msgspec.Struct, frozen=True):
         parent, root = (None, None) if task.lineage is None else task.lineage.visible_in(self.lineage_scope)
         return (
             all(labels.get(name) == value for name, value in self.labels)
-            and (self.group is None or (options is not None and options.group == self.group))
             and (self.schedule is None or (options is not None and options.schedule == self.schedule))
             and self.parent in (None, parent)
             and self.root in (None, root)

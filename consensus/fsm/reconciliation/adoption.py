@@ -1,7 +1,7 @@
 """Record a task attempt that ran in a minority partition as a regular attempt in the replicated state.
 
 Invariant: a single log entry both starts the attempt, with a new fencing token, and ends it with the uploaded outcome.
-Retries, dependent tasks, groups and staged side effects therefore behave as for any other attempt. If another peer is
+Retries, dependent tasks and staged side effects therefore behave as for any other attempt. If another peer is
 still running the task, that peer's fencing token becomes stale.
 """
 
@@ -9,12 +9,11 @@ import msgspec
 
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import attempts, effects, failures, transitions
-from quorate.consensus.fsm.tasks.group_members import validate_members
-from quorate.consensus.fsm.tasks.submit import NO_GROUP, SubmissionPlan, apply_submission, revive_task
+from quorate.consensus.fsm.tasks.submit import SubmissionPlan, apply_submission, revive_task
 from quorate.consensus.protocol.commands import Finish, Refused, SetError, SetResult, StageTasks
 from quorate.consensus.protocol.commands.reconciliation import OfflineResult
 from quorate.scheduling.model.hlc import format_rfc3339, wall_ms_of
-from quorate.scheduling.model.task import NewTask, State, Task, TaskError, TaskOptions, TaskRuntime
+from quorate.scheduling.model.task import NewTask, State, Task, TaskError, TaskRuntime
 
 RUNNING = State.RUNNING
 
@@ -32,23 +31,12 @@ def outcome_of(offline_result: OfflineResult) -> SetResult | SetError | None:
 
 def admit(store: Store, new: NewTask) -> Task:
     """Accept a task that was submitted and run in a minority partition. Such a task has no dependencies."""
-    if new.options is not None and (new.options.group or new.options.throttle is not None):
-        new = _without_rejected_options(store, new, new.options)
+    if new.options is not None and new.options.throttle and store.throttle_index.check_capacity((new,)) is not None:
+        # The task has already run, so it is too late to reject it.
+        new = msgspec.structs.replace(new, options=msgspec.structs.replace(new.options, throttle=None))
     held = msgspec.structs.replace(new, held=True)  # Keep the task out of the ready queue.
     apply_submission(store, SubmissionPlan(ids=[new.id], new={new.id: held}))
     return store.tasks.records[new.id]
-
-
-def _without_rejected_options(store: Store, new: NewTask, options: TaskOptions) -> NewTask:
-    """Return the task without its group or throttle option if that option would get it rejected.
-
-    The task has already run in a minority partition, so it is too late to reject it.
-    """
-    if options.group and validate_members(store, (new,), NO_GROUP) is not None:
-        options = msgspec.structs.replace(options, group="", stage="", ref="", compensate=None)
-    if options.throttle is not None and store.throttle_index.check_capacity((new,)) is not None:
-        options = msgspec.structs.replace(options, throttle=None)
-    return msgspec.structs.replace(new, options=options)
 
 
 def adopt(store: Store, task: Task, offline_result: OfflineResult) -> None:

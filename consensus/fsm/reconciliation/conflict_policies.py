@@ -18,12 +18,13 @@ from quorate.consensus.fsm.records.core import unpack_task
 from quorate.consensus.fsm.store.purged import is_purged
 from quorate.consensus.fsm.store.quotes import summarize
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.fsm.tasks.group_members import AMBIGUOUS_ERRORS, validate_member_retry
 from quorate.consensus.protocol.commands import Refused, SetResult, reject
 from quorate.consensus.protocol.commands.reconciliation import OfflineResult
 from quorate.scheduling.model.options import OnConflict
 from quorate.scheduling.model.task import TERMINAL_STATES, State, Task
 
+AMBIGUOUS_ERRORS = frozenset({"TimeoutError", "TotalTimeout", "StagedRefused", "ProcessDied"})
+"""Errors that interrupt a handler from outside, so that it is unknown which of its side effects occurred."""
 FAILED, CANCELLED = State.FAILED, State.CANCELLED
 
 
@@ -127,8 +128,7 @@ def check_replaceable(store: Store, conflict: ConflictRecord, offline_result: Of
         return reject("impossible.purged")
     if conflict.cause == "key_reused":
         return reject("impossible.key_reused")
-    rejection = validate_member_retry(store, task) if task.state in TERMINAL_STATES else None
-    rejection = rejection or adoption.check_effects(store, offline_result)
+    rejection = adoption.check_effects(store, offline_result)
     return None if rejection is None else reject("impossible.replace", cause=summarize(rejection))
 
 

@@ -47,8 +47,6 @@ class StateCounters(msgspec.Struct, array_like=True, gc=False):
     Ended tasks are eventually removed from the replicated state and remain only in each peer's history. This is the
     highest log index at which a removed task ended, so a search made at a lower index may have missed that task.
     """
-    groups: Count = 0
-    """Number of groups accepted."""
     version: KvVersion = 0
     """The most recently issued key-value version."""
     tickets: Count = 0

@@ -1,6 +1,6 @@
 """Named task configs.
 
-Invariant: a task or group that references a config is accepted only if the config is active and the referenced version
+Invariant: a task that references a config is accepted only if the config is active and the referenced version
 is current.
 """
 

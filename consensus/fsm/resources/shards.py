@@ -86,8 +86,6 @@ def find_data(store: Store, namespace: str) -> str:
         "limiters": (owner for owner, _ in store.limiters.records),
         "barriers": (generation.namespace for generation in store.generations.records.values()),
         "votes": (vote.namespace for vote in store.votes.records.values()),
-        # An ended group cannot be deleted on request. Its tasks prevent the transfer until they are purged.
-        "groups": (group.namespace for group in store.groups.records.values() if group.phase != "ended"),
         "conflicts": (conflict.namespace for conflict in store.conflicts.records.values()),
         "pauses": (name.partition("/")[0] for name in pauses),
         "tasks": (

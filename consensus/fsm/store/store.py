@@ -18,7 +18,6 @@ from quorate.consensus.fsm.records.breakers import BreakerIndex
 from quorate.consensus.fsm.records.checkpoints import CheckpointIndex
 from quorate.consensus.fsm.records.conflicts import ConflictIndex
 from quorate.consensus.fsm.records.core import IdempotencyRecord, NotifyState, StateCounters, StoppingAttempt, Tombstone
-from quorate.consensus.fsm.records.groups import GroupMember, WorkItem
 from quorate.consensus.fsm.records.kv import KvIndex
 from quorate.consensus.fsm.records.locks import LockIndex, LockTicket
 from quorate.consensus.fsm.records.peer_failures import PeerFailure
@@ -27,7 +26,6 @@ from quorate.consensus.fsm.records.sort_keys import SortedInts
 from quorate.consensus.fsm.records.sorted_index import SortedIndex, UniqueSortedIndex
 from quorate.consensus.fsm.records.votes import VoteIndex, VoteRecord
 from quorate.consensus.fsm.store.capacity import ResourceUsage
-from quorate.consensus.fsm.store.group_index import GroupIndex
 from quorate.consensus.fsm.store.idempotency_index import IdempotencyIndex
 from quorate.consensus.fsm.store.ready_queue import ReadyQueue
 from quorate.consensus.fsm.store.tables import Tables
@@ -116,7 +114,6 @@ class Store(Tables):
         """(task ID, `end_seq`) of ended tasks whose dependents are not all notified yet, oldest first."""
         self.value_index = KvIndex()
         self.checkpoint_index = CheckpointIndex()
-        self.group_index = GroupIndex()
         self.lock_index = LockIndex()
         self.barrier_index = BarrierIndex()
         self.vote_index = VoteIndex()
@@ -208,8 +205,6 @@ class Store(Tables):
                 insort(self.unique_keys.setdefault(unique_key, []), task.seq)
             if task.options.schedule:
                 self.schedule_index.begin(task, task.options.schedule, self.schedules.records)
-            if task.options.group:
-                self.group_index.begin(TaskId(task.options.group), task.seq)
         if task.lineage is not None:
             self.children.setdefault(task.lineage.parent, SortedIndex()).add(task.seq)
             self.descendants.setdefault(task.lineage.root, SortedIndex()).add(task.seq)
@@ -249,8 +244,6 @@ class Store(Tables):
                     del self.unique_keys[unique_key]
             if task.options.schedule:
                 self.schedule_index.end(task, task.options.schedule, self.schedules.records)
-            if task.options.group:
-                self.group_index.end(TaskId(task.options.group), task.seq)
         if task.lineage is not None:
             _remove_seq(self.children, task.lineage.parent, task.seq)
             _remove_seq(self.descendants, task.lineage.root, task.seq)
@@ -268,8 +261,6 @@ class Store(Tables):
         name = state + task.queue
         counts = self.namespace_counts[task.namespace]
         counts.by_queue[name] = counts.by_queue.get(name, 0) + 1
-        if task.options is not None and task.options.group:
-            self.group_index.enter(TaskId(task.options.group), state)
         if state is READY:
             counts.ready += 1
             if task.options is None and not self.stopping_counts:
@@ -293,8 +284,6 @@ class Store(Tables):
         """Remove a task from the indexes for its current state. Call this before changing the state."""
         state = task.state
         name = state + task.queue
-        if task.options is not None and task.options.group:
-            self.group_index.leave(TaskId(task.options.group), state)
         counts = self.namespace_counts[task.namespace]
         left = counts.by_queue[name] - 1
         if left:
@@ -380,14 +369,6 @@ class Store(Tables):
         throttle_key = key_of(task)
         if throttle_key is not None:
             self.throttle_index.leave_running(throttle_key)
-
-    def attach_item(self, item: WorkItem) -> None:
-        self.live_bytes += len(item.value)
-        self.group_index.add_item(item)
-
-    def attach_member(self, member: GroupMember) -> None:
-        self.live_bytes += member.saga_bytes
-        self.group_index.attach_member(member)
 
     def attach_failure(self, failure: PeerFailure) -> None:
         self.recovering.update(dict.fromkeys(failure.open, failure.number))

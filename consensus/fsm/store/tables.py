@@ -29,7 +29,6 @@ from quorate.consensus.fsm.records.core import (
     Tombstone,
     unpack_task,
 )
-from quorate.consensus.fsm.records.groups import GroupMember, GroupRecord, WorkItem
 from quorate.consensus.fsm.records.join_tokens import JoinTokenRecord
 from quorate.consensus.fsm.records.kv import KvRecord, ValueKey
 from quorate.consensus.fsm.records.locks import Address, ClientSession, LimiterRecord, LockTicket, Primitive
@@ -245,11 +244,6 @@ class Tables:
         self.checkpoints = StateTable[TaskId, TaskCheckpoints](
             "checkpoints", TaskCheckpoints, lambda record: record.task
         )
-        self.groups = StateTable[TaskId, GroupRecord]("groups", GroupRecord, lambda record: record.id)
-        self.members = StateTable[TaskId, GroupMember]("members", GroupMember, lambda record: record.task)
-        self.items = StateTable[tuple[TaskId, int], WorkItem](
-            "items", WorkItem, lambda record: (record.group, record.number)
-        )
         self.configs = StateTable[str, TaskConfigRecord]("configs", TaskConfigRecord, lambda record: record.name)
         self.breakers = StateTable[BreakerKey, Breaker]("breakers", Breaker, lambda record: record.key)
         self.shares = StateTable[ShareKey, VirtualTime](
@@ -311,10 +305,7 @@ class Tables:
             self.purged,
             self.values,
             self.checkpoints,
-            self.groups,
-            self.members,
             self.configs,
-            self.items,
             self.breakers,
             self.shares,
             self.namespaces,

@@ -1,1 +1,1 @@
-"""The task lifecycle: submission, claims, outcomes, failures, dependencies, groups and schedules."""
+"""The task lifecycle: submission, claims, outcomes, failures, dependencies and schedules."""

@@ -78,9 +78,7 @@ def _notify(store: Store, task: Task, ended: Tombstone) -> None:
 
 def fails_dependent(task: Task, ended: Tombstone) -> bool:
     """Return whether the outcome of the dependency `ended` makes `task` fail."""
-    if ended.state is SUCCEEDED or task.run_after_failure:
-        return False
-    return task.options is None or ended.id not in task.options.after_any
+    return ended.state is not SUCCEEDED and not task.run_after_failure
 
 
 def fail_dependent(store: Store, task: Task, ended: Tombstone) -> None:

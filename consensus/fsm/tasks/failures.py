@@ -11,7 +11,6 @@ Invariants:
 from quorate.consensus.fsm.resources import breakers, rollouts
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import transitions
-from quorate.consensus.fsm.tasks.group_members import record_member_failure
 from quorate.consensus.fsm.tasks.recovery_plans import add_plan, close_plan
 from quorate.consensus.protocol.commands import PlannedRecovery, Requeue, SnoozeAttempt
 from quorate.scheduling.model.outcomes import SNOOZES_MAX
@@ -47,8 +46,6 @@ def fail_attempt(
     `planned` is the decision of a recovery strategy. If it is None, the default policy decides.
     """
     failures = task.failures + 1
-    if task.options is not None and task.options.group:
-        record_member_failure(store, task, error)
     if planned is None:
         if retry_ms is not None and (
             is_in_failure_handler(task) or (task.retry is not None and failures <= task.retry.max)

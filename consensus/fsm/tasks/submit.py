@@ -21,13 +21,6 @@ from quorate.consensus.fsm.tasks.checkpoint_retention import cancel_retention
 from quorate.consensus.fsm.tasks.deadlines import start_expiry, start_total_timeout
 from quorate.consensus.fsm.tasks.dependencies import fail_dependent, fails_dependent, retract_notifications
 from quorate.consensus.fsm.tasks.failures import reset_for_retry
-from quorate.consensus.fsm.tasks.group_members import (
-    activate_member,
-    join,
-    revive_member,
-    validate_member_retry,
-    validate_members,
-)
 from quorate.consensus.fsm.tasks.transitions import enqueue, submit_held
 from quorate.consensus.protocol.commands import Applied, Done, FinishedDependency, Refused, RetryTask, Submit, reject
 from quorate.scheduling.model.declaration import apply_declaration
@@ -49,7 +42,7 @@ from quorate.scheduling.policy.graph import find_cycle
 NOTIFIED = NotifyState.COMPLETE
 FAILED = State.FAILED
 CANCELLED = State.CANCELLED
-NO_GROUP = NO_TASK = TaskId("")
+NO_TASK = TaskId("")
 
 MAX_EVENT_COUNT = 1 << 32
 """A task record in a command is rejected as corrupt if it claims to have this many timeline events or more."""
@@ -86,14 +79,12 @@ def plan_submission(
     tasks: tuple[NewTask, ...],
     lookup_index: int,
     found: tuple[FinishedDependency, ...],
-    opening: TaskId = NO_GROUP,
     *,
     ending: TaskId = NO_TASK,
 ) -> SubmissionPlan | Refused:
     """Validate new tasks without changing the state.
 
-    `opening` is the group that the request creates, if any. `ending` is the task whose result is committed together
-    with the new tasks, if any. Its unique key counts as free.
+    `ending` is the task whose result is committed together with the new tasks, if any. Its unique key counts as free.
     """
     plan = SubmissionPlan()
     stale = lookup_index < store.now.lookup_floor
@@ -102,7 +93,6 @@ def plan_submission(
         or _deduplicate(store, plan, tasks, stale, ending)
         or _resolve_dependencies(store, plan, {finished.id: finished for finished in found}, stale)
         or _check_limits(store, plan)
-        or (plan.with_options and validate_members(store, plan.with_options, opening))
         or (plan.with_options and validate_task_configs(store, plan.with_options))
         or plan
     )
@@ -257,8 +247,6 @@ def apply_submission(store: Store, plan: SubmissionPlan, lineage: Lineage | None
         task.lineage = lineage
         if task.options is not None:
             start_expiry(store, task, new.waited_ms)
-            if task.options.group:
-                join(store, task)
         failed_dependency = _begin(store, task, new.held, "submitted")
         if failed_dependency is not None:
             failing.append((task, failed_dependency))
@@ -335,8 +323,6 @@ def _begin(store: Store, task: Task, held: bool, kind: str) -> Tombstone | None:
         submit_held(store, task)
     else:
         enqueue(store, task, kind)
-    if task.options is not None and task.options.group:
-        activate_member(store, task)
     return failed_dependency
 
 
@@ -356,11 +342,6 @@ def retry(store: Store, command: RetryTask) -> Applied:
     return _retry(store, command, (FAILED,))
 
 
-def retry_in_group(store: Store, command: RetryTask) -> Applied:
-    """Retry a failed or cancelled task as part of retrying its group."""
-    return _retry(store, command, (FAILED, CANCELLED))
-
-
 def _retry(store: Store, command: RetryTask, allowed: tuple[State, ...]) -> Applied:
     if command.task in store.tasks.records:
         return reject("not_ended", task=command.task)
@@ -372,7 +353,6 @@ def _retry(store: Store, command: RetryTask, allowed: tuple[State, ...]) -> Appl
         return reject("not_failed", task=task.id, state=task.state)
     return (
         check_owned(store, (task.namespace,))
-        or validate_member_retry(store, task)
         or _check_unique_key(store, task)
         or _readmit(store, command, task, tombstone)
     )
@@ -450,8 +430,6 @@ def revive_task(store: Store, task: Task, tombstone: Tombstone | None) -> None:
         store.tombstones.drop(tombstone.id)
         store.detach_tombstone(tombstone)
     cancel_retention(store, task.id)
-    if task.options is not None and task.options.group:
-        revive_member(store, task)
     if is_retained(store, task.end_seq):
         # Delete the old outcome from the task history, so that a peer that misses the retry cannot report it.
         mark_purged(store, task.end_seq)

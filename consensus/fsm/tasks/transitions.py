@@ -19,11 +19,9 @@ from quorate.consensus.fsm.store.retention import add_to_history, payload_bytes
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.tables import encode
 from quorate.consensus.fsm.tasks.checkpoint_retention import describe_resume_point, start_retention
-from quorate.consensus.fsm.tasks.group_members import end_member, record_failover
 from quorate.consensus.fsm.tasks.peer_failures import record_recovery
 from quorate.consensus.fsm.tasks.recovery_plans import close_plan
 from quorate.consensus.fsm.tasks.tombstones import TOMBSTONE_MS, drop_if_unused
-from quorate.consensus.fsm.tasks.work_queues import finish_item, requeue_item
 from quorate.consensus.protocol.events import TaskEvent
 from quorate.scheduling.model.lifecycle import RETRYING
 from quorate.scheduling.model.task import (
@@ -206,15 +204,13 @@ def keep_until_stopped(store: Store, task: Task, *, needs_stack: bool) -> None:
 def stop(store: Store, task: Task) -> None:
     """Prepare a task for a state change by removing it from the indexes of its current state.
 
-    If it is running, also release its worker slot, its work queue item and, unless the attempt is stopping, its locks.
+    If it is running, also release its worker slot and, unless the attempt is stopping, its locks.
     `task.peer` is not cleared.
     """
     store.tasks.touch(task.id)
     store.leave(task)
     if task.state is RUNNING:
         adjust_running(store, task.peer, -1)
-        if task.id in store.group_index.taken:
-            requeue_item(store, task)
         if store.breaker_index.tripped:
             end_probe(store, task)
         if (store.lock_index.by_lease or store.value_index.by_lease) and task.id not in store.stopping.records:
@@ -230,16 +226,12 @@ def requeue(store: Store, task: Task, kind: str, detail: str) -> None:
     task.state = READY
     store.enter(task)
     record_event(store, task, kind, detail)
-    if kind == "requeued" and task.options is not None and task.options.group:
-        record_failover(store, task)
     task.peer, task.incarnation = "", 0
 
 
 def requeue_later(store: Store, task: Task, delay_ms: int, detail: str) -> None:
     """Schedule a new attempt after `delay_ms` for a task whose peer was lost."""
     _schedule_attempt(store, task, delay_ms, "requeued", detail)
-    if task.options is not None and task.options.group:
-        record_failover(store, task)
 
 
 def quarantine(store: Store, task: Task, detail: str) -> None:
@@ -290,8 +282,6 @@ def start_failure_handler(store: Store, task: Task, detail: str) -> None:
 
 def succeed(store: Store, task: Task, result: bytes) -> None:
     record_run_time(store, task)
-    if task.id in store.group_index.taken:
-        finish_item(store, task)
     stop(store, task)
     task.result, task.error = result, None
     _end(store, task, SUCCEEDED, "")
@@ -333,8 +323,6 @@ def _end(store: Store, task: Task, state: State, detail: str) -> None:
     store.attach_tombstone(tombstone)
     store.rows.append(task)
     add_to_history(store, task, tombstone.payload_bytes)
-    if task.options is not None and task.options.group:
-        end_member(store, task)
     if task.after:
         store.stale_priorities.update(dict.fromkeys(task.after))
         for dependency in task.after:

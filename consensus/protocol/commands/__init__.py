@@ -25,7 +25,6 @@ from quorate.consensus.protocol.commands.coordination import (
     Withdraw,
 )
 from quorate.consensus.protocol.commands.entry import LogEntry, Op
-from quorate.consensus.protocol.commands.groups import CancelGroup, CloseGroup, ResumeSaga, RetryGroup, SubmitGroup
 from quorate.consensus.protocol.commands.idempotency import IdempotentCommand
 from quorate.consensus.protocol.commands.join_tokens import CreateJoinToken, Join, RevokeJoinToken
 from quorate.consensus.protocol.commands.kv import ChangeValue, RejectCheckpoint, RestoreCheckpoint, SaveCheckpoint
@@ -87,7 +86,6 @@ from quorate.consensus.protocol.commands.tasks import (
     WithdrawClaim,
 )
 from quorate.consensus.protocol.commands.votes import CastVote, CloseVote, OpenVote
-from quorate.consensus.protocol.commands.work_queues import AddItems, TakeItem
 
 Command = (
     OpenSession | UpdateSession | CloseSession | Submit | Claim | WithdrawClaim | Finish | MakeReady | Cancel
@@ -95,8 +93,7 @@ Command = (
     | SetSchedule | DeleteSchedule | PauseSchedule | ResumeSchedule | FireSchedule | TriggerSchedule
     | ExpireDeclarations
     | PurgeTasks | ChangeValue | SaveCheckpoint | RejectCheckpoint | RestoreCheckpoint
-    | PutConfig | DeleteConfig | AddItems | TakeItem
-    | SubmitGroup | CancelGroup | CloseGroup | RetryGroup | ResumeSaga
+    | PutConfig | DeleteConfig
     | ResetBreaker
     | SetNamespace | Pause | Resume | SetPriority
     | OpenClientSession | CloseClientSession
@@ -115,16 +112,13 @@ __all__ = [
     "MAX_SLOTS",
     "Acquire",
     "ActivateShard",
-    "AddItems",
     "Applied",
     "Arrive",
     "Cancel",
-    "CancelGroup",
     "CastVote",
     "ChangeValue",
     "Claim",
     "CloseClientSession",
-    "CloseGroup",
     "CloseSession",
     "CloseVote",
     "Command",
@@ -180,9 +174,7 @@ __all__ = [
     "ResolveConflict",
     "RestoreCheckpoint",
     "Resume",
-    "ResumeSaga",
     "ResumeSchedule",
-    "RetryGroup",
     "RetryTask",
     "RevokeJoinToken",
     "SaveCheckpoint",
@@ -199,8 +191,6 @@ __all__ = [
     "SnoozeAttempt",
     "StageTasks",
     "Submit",
-    "SubmitGroup",
-    "TakeItem",
     "TransferNamespace",
     "TriggerSchedule",
     "Unknown",

@@ -12,7 +12,6 @@ from quorate.consensus.protocol.events import (
     BarrierEvent,
     ClientSessionEvent,
     Event,
-    GroupEvent,
     LockEvent,
     OccurrenceEvent,
     PeerFailureEvent,
@@ -38,8 +37,6 @@ def summarize_event(event: Event) -> EventSummary:
         return event.kind, event.task, event.fence, event.peer
     if isinstance(event, SessionEvent | PeerFailureEvent):
         return event.kind, event.peer, event.incarnation, ""
-    if isinstance(event, GroupEvent):
-        return event.kind, event.group, 0, event.outcome or event.phase
     if isinstance(event, OccurrenceEvent):
         return event.kind, event.schedule, event.occurrence_ms, event.namespace
     if isinstance(event, LockEvent):

@@ -13,7 +13,6 @@ from quorate.consensus.protocol.commands import SetNamespace
 from quorate.consensus.protocol.events import TaskEvent
 from quorate.netsim.checkers.core.ledger import Ledger, LedgerChecker, LedgerEntry
 from quorate.netsim.scenario.violation import Violation
-from quorate.scheduling.model.group import COMPENSATION_STAGE
 from quorate.scheduling.model.options import Throttle
 from quorate.scheduling.model.task import TERMINAL_STATES, State, TaskId
 
@@ -46,14 +45,7 @@ class QuotasEnforced(LedgerChecker):
         namespace = event.namespace
         if event.kind in ("submitted", "retried"):
             self._live[namespace] += 1
-            options = event.record.options
-            is_compensation = options is not None and options.stage == COMPENSATION_STAGE
-            if (
-                quota is not None
-                and event.kind == "submitted"
-                and not is_compensation
-                and self._live[namespace] > quota[0]
-            ):
+            if quota is not None and event.kind == "submitted" and self._live[namespace] > quota[0]:
                 raise Violation(
                     self.name,
                     (

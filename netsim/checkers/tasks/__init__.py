@@ -1,1 +1,1 @@
-"""Checkers for the task lifecycle, from submission to result, including groups and sagas."""
+"""Checkers for the task lifecycle, from submission to result."""

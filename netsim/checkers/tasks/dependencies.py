@@ -49,8 +49,8 @@ class DependencyOrder:
                 if event.state is State.SUCCEEDED:
                     self._succeeded.add(event.task)
             elif event.kind == "running" and event.record.after and not self._is_exempt(event.task):
-                dependencies = self._submitted.intersection(event.record.after)
-                unsatisfied = [task for task in sorted(dependencies) if task not in self._satisfied(event.record, task)]
+                satisfied = self._ended if event.record.run_after_failure else self._succeeded
+                unsatisfied = sorted(self._submitted.intersection(event.record.after) - satisfied)
                 if unsatisfied:
                     raise Violation(
                         self.name,
@@ -62,17 +62,6 @@ class DependencyOrder:
 
     def _is_exempt(self, task: TaskId) -> bool:
         return task in self._released or task in self._failing
-
-    def _satisfied(self, waiting: Task, task: TaskId) -> set[TaskId]:
-        """Return the set that must contain the dependency `task` before the task `waiting` may start.
-
-        This is the set of all finished tasks if `waiting` tolerates a failure of that dependency. Otherwise it is the
-        set of successful tasks.
-        """
-        tolerates_failure = waiting.run_after_failure or (
-            waiting.options is not None and task in waiting.options.after_any
-        )
-        return self._ended if tolerates_failure else self._succeeded
 
     def _on_manual_retry(self, task: TaskId) -> None:
         waiting = self._dependents.get(task, ())

@@ -2,7 +2,7 @@
 
 from typing import Any, Final, NamedTuple
 
-from quorate.api import breakers, cluster, groups, locks, queues, reconciliation, schedules, tasks
+from quorate.api import breakers, cluster, locks, queues, reconciliation, schedules, tasks
 from quorate.api.endpoint import Endpoint
 
 
@@ -19,9 +19,6 @@ MENU: Final = {
     "Work": [
         MenuEntry("overview", "Overview", cluster.STATUS, "M1.5 8.5h3l2-5.5 3 10 2-4.5h3"),
         MenuEntry("tasks", "Tasks", tasks.LIST, "M5.5 4h9M5.5 8h9M5.5 12h9M2 4h.5M2 8h.5M2 12h.5"),
-        MenuEntry(
-            "groups", "Groups", groups.LIST, "M1.5 6h4v4h-4zM10.5 2h4v4h-4zM10.5 10h4v4h-4zM5.5 8H8M10.5 4H8v8h2.5"
-        ),
         MenuEntry("queues", "Queues", queues.LIST, "M8 2l6 3-6 3-6-3zM2 8l6 3 6-3M2 11l6 3 6-3"),
         MenuEntry("schedules", "Schedules", schedules.LIST, "M14 8A6 6 0 1 1 2 8a6 6 0 0 1 12 0zM8 4.5V8l2.5 1.5"),
     ],

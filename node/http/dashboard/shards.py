@@ -15,11 +15,11 @@ from quorate.node.http.fanout.status import fetch_status
 from quorate.node.http.service import HttpService
 from quorate.scheduling.model.shards import ShardMap
 
-MERGED_PAGES: Final = frozenset({"tasks", "groups", "queues", "schedules"})
+MERGED_PAGES: Final = frozenset({"tasks", "queues", "schedules"})
 """The pages that list the items of all shards unless the visitor selects one."""
 _SHARD_TABLE_PAGES: Final = frozenset({"overview", "cluster"})
 _BULK_ACTIONS: Final = frozenset({"confirm-tasks", "change-tasks"})
-_ROUTED_BY_ID: Final = frozenset({"task", "change-task", "group", "change-group"})
+_ROUTED_BY_ID: Final = frozenset({"task", "change-task"})
 
 
 class ShardPages:
@@ -68,7 +68,7 @@ def _select_shard(name: str, request: PageRequest, shard_map: ShardMap) -> str:
         # The error page for a foreign namespace must not reveal its shard.
         allowed = request.caller.permissions.namespaces
         return shard_map.shard_of(namespace) if allowed is None or namespace in allowed else request.cluster.shard
-    if related := request.query.get("group") or request.query.get("parent") or request.query.get("root"):
+    if related := request.query.get("parent") or request.query.get("root"):
         return shard_map.shard_of_id(related) or ""
     shard = request.query.get("shard", "" if name in MERGED_PAGES | _BULK_ACTIONS else request.cluster.shard)
     if shard and shard not in shard_map.names:

@@ -1,6 +1,6 @@
 """Merges the pages of all shards into one listing.
 
-Tasks and groups are listed newest first, and the cursor holds a position in each shard. The other listings are sorted
+Tasks are listed newest first, and the cursor holds a position in each shard. The other listings are sorted
 by name, so the last name is the position in all shards.
 
 Invariants:
@@ -28,7 +28,6 @@ from aiohttp import web
 from quorate.api.endpoint import Endpoint
 from quorate.api.shards import ShardState
 from quorate.api.tasks import TaskCountsInfo
-from quorate.consensus.fsm.records.groups import GroupRecord
 from quorate.node.admission.errors import ProblemError
 from quorate.node.http.consistency import STALE, check_consistency
 from quorate.node.http.fanout.status import fetch_status, select_shards, spans_shards
@@ -101,7 +100,7 @@ def merge_shards(
     return lambda handler: partial(handle, _Listing(endpoint, field, position_cursor, handler))
 
 
-def list_positions(service: HttpService, request: HttpRequest, page: Sequence[Task | GroupRecord]) -> list[int]:
+def list_positions(service: HttpService, request: HttpRequest, page: Sequence[Task]) -> list[int]:
     """Return the `positions` field of a page, which is omitted unless the page may be merged with others."""
     return [item.seq for item in page] if service.shards.enabled and "namespace" not in request.query else OMITTED
 

@@ -24,7 +24,7 @@ from quorate.scheduling.model.task import State
 
 PROBE_TIMEOUT_S: Final = 1.8
 MAX_NAMESPACES: Final = 200
-_SHARD_FILTERS: Final = ("namespace", "group", "schedule", "parent", "root")
+_SHARD_FILTERS: Final = ("namespace", "schedule", "parent", "root")
 """The filters that match the items of only one shard."""
 
 

@@ -143,8 +143,6 @@ def _check_interventions(machine: StateMachine, namespace: str | None) -> Iterat
     names = machine.live_namespaces if namespace is None else [namespace]
     if parked := sum(map(machine.parked_in, names)):
         yield "needs_intervention", f"The cluster is holding {_count(parked, 'task')} after errors or peer failures."
-    if sagas := [group.id for group in machine.groups.parked() if namespace in (None, group.namespace)]:
-        yield "stuck_saga", f"A compensation has failed in {_count(len(sagas), 'saga')}: {_join(sagas)}."
     if conflicts := sum(namespace in (None, item.namespace) for item in machine.reconciliation.open_conflicts()):
         yield "conflicts_open", f"Network partitions have left {_count(conflicts, 'conflict')} between task results."
 

@@ -225,16 +225,6 @@ RUNBOOKS: Final = {
             Step("Fix the cause and make the task ready, or cancel it.", "quorate task ready ID"),
         ],
     ),
-    "stuck_saga": Runbook(
-        "Sagas are stuck",
-        "warning",
-        "stalled-tasks.md",
-        [
-            Step("Read the error of the failed compensation.", "quorate group show ID"),
-            Step("Fix the cause and run the compensation again.", "quorate group retry ID"),
-            Step("Alternatively, reverse the step manually and continue.", "quorate group resolve ID"),
-        ],
-    ),
     "outbox_undelivered": Runbook(
         "Outbox entries are undelivered",
         "warning",

@@ -1,1 +1,1 @@
-"""HTTP handlers for groups, schedules, the key-value store and the other resources that support tasks."""
+"""HTTP handlers for schedules, the key-value store and the other resources that support tasks."""

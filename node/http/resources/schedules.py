@@ -62,7 +62,6 @@ FORBIDDEN_TEMPLATE_FIELDS: Final = (
     "not_before",
     "delay",
     "deadline",
-    "compensate",
 )
 PLACEHOLDER_DEADLINE: Final = datetime(2000, 1, 1, tzinfo=UTC)
 """A dummy deadline for validating a schedule's task template, because `at_deadline` requires a deadline.

@@ -109,7 +109,7 @@ async def _choose_shard(service: HttpService, endpoint: Endpoint[Any], request: 
 
 
 def _select_shard(service: HttpService, endpoint: Endpoint[Any], request: HttpRequest, peer_id: str) -> str:
-    """Return the shard of a request that names no namespace, task, group or session."""
+    """Return the shard of a request that names no namespace, task or session."""
     shards = service.shards
     if peer_id:
         for shard, peers in shards.settings.peers.items():

@@ -14,10 +14,10 @@ from quorate.node.http.request import HttpRequest
 from quorate.scheduling.model.ulid import is_task_id
 
 DEFAULT_NAMESPACE: Final = "default"
-ID_PATHS: Final = ("/v1/tasks/{id}", "/v1/groups/{id}", "/v1/sessions/{id}")
+ID_PATHS: Final = ("/v1/tasks/{id}", "/v1/sessions/{id}")
 PEER_PATHS: Final = ("/v1/peers/{id}", "/v1/cluster/peers/{id}")
 UNFILTERED_OPERATIONS: Final = frozenset(
-    {"conflicts", "events", "failure_summary", "groups", "health", "list", "queues", "schedules", "statistics"}
+    {"conflicts", "events", "failure_summary", "health", "list", "queues", "schedules", "statistics"}
 )
 """The operations that cover all namespaces unless the query names one. The others default to `DEFAULT_NAMESPACE`."""
 
@@ -25,13 +25,12 @@ UNFILTERED_OPERATIONS: Final = frozenset(
 class Subjects(NamedTuple):
     namespaces: tuple[str, ...] = ()
     ids: tuple[str, ...] = ()
-    """IDs of tasks, groups or sessions."""
+    """IDs of tasks or sessions."""
     peer: str = ""
 
 
 class _Filter(msgspec.Struct):
     namespace: str | None = None
-    group: str | None = None
     schedule: str | None = None
     parent: str | None = None
     root: str | None = None
@@ -63,7 +62,7 @@ _DECODE_ERRORS: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError
 
 
 async def find_subjects(endpoint: Endpoint[Any], request: HttpRequest) -> Subjects | None:
-    """Return what the request refers to, or None if its body or its task or group ID is malformed."""
+    """Return what the request refers to, or None if its body or its task ID is malformed."""
     query = request.query
     if endpoint.path.startswith(ID_PATHS):
         is_valid = endpoint.path.startswith("/v1/sessions") or is_task_id(request.path_param)
@@ -75,10 +74,8 @@ async def find_subjects(endpoint: Endpoint[Any], request: HttpRequest) -> Subjec
     if endpoint.name == "resume":
         return _paused(query.get("kind", ""), query.get("name", ""))
     if endpoint.name in UNFILTERED_OPERATIONS or query.get("all_namespaces", "false") != "false":
-        group = query.get("group") or query.get("task")
-        return _filtered(
-            _Filter(query.get("namespace"), group, query.get("schedule"), query.get("parent"), query.get("root"))
-        )
+        related = query.get("task") or query.get("parent")
+        return _filtered(_Filter(query.get("namespace"), query.get("schedule"), related, query.get("root")))
     try:
         return await _find_in_body(endpoint, request)
     except _DECODE_ERRORS:
@@ -93,11 +90,9 @@ async def _find_in_body(endpoint: Endpoint[Any], request: HttpRequest) -> Subjec
         has_session = any("session" in kind.__struct_fields__ for kind in endpoint.requests)
         session = _decode_body(await request.body()).session if has_session else request.query.get("session")
         return Subjects((request.query.get("namespace", DEFAULT_NAMESPACE),), (session,) if session else ())
-    if endpoint.name not in ("bulk", "group_submit", "pause", "wait"):
+    if endpoint.name not in ("bulk", "pause", "wait"):
         return Subjects()
     body = _decode_body(await request.body())
-    if endpoint.name == "group_submit":
-        return Subjects((body.namespace,))
     if endpoint.name == "wait":
         return Subjects(ids=tuple(body.ids))
     return _filtered(body.filter) if endpoint.name == "bulk" else _paused(body.kind, body.name)
@@ -106,7 +101,7 @@ async def _find_in_body(endpoint: Endpoint[Any], request: HttpRequest) -> Subjec
 def _filtered(task_filter: _Filter) -> Subjects:
     namespace = task_filter.namespace or (task_filter.schedule or "").partition("/")[0]
     # A handler can submit tasks only to its own shard, so a task is in the shard of its parent and its root.
-    related = task_filter.group or task_filter.parent or task_filter.root
+    related = task_filter.parent or task_filter.root
     return Subjects((namespace,)) if namespace else Subjects(ids=(related,) if related else ())
 
 

@@ -63,7 +63,7 @@ class Sharding:
         return self.map.tag_of_shard(self.local)
 
     def shard_of_id(self, identifier: str) -> str:
-        """Return the shard of a task, group or session. The object may exist even if this peer knows no such shard."""
+        """Return the shard of a task or session. The object may exist even if this peer knows no such shard."""
         return self.map.shard_of_id(identifier) or UNKNOWN_SHARD
 
     def problems(self) -> list[str]:

@@ -13,7 +13,6 @@ from quorate.api.explain import (
     ExplanationInfo,
     RetryProgressInfo,
     RunningAttemptInfo,
-    TaskGroupInfo,
 )
 from quorate.consensus.fsm import StateMachine
 from quorate.consensus.protocol.rejections import expand_message
@@ -23,14 +22,14 @@ from quorate.node.http.task_info import current_reason, has_ended, read_timeline
 from quorate.node.http.tasks.explain_ready import explain_ready
 from quorate.node.security.authorization import Caller
 from quorate.scheduling.model.hlc import wall_ms_of
-from quorate.scheduling.model.task import Ms, State, Task, TaskError, TaskId
+from quorate.scheduling.model.task import Ms, State, Task, TaskError
 
 MAX_LISTED_DEPENDENCIES: Final = 20
 
 
 def explain_task(task: Task, machine: StateMachine, now: ClusterNow, caller: Caller) -> ExplanationInfo:
     info = ExplanationInfo(task.id, task.state, current_reason(task, machine), "")
-    info.plan, info.group = next(reversed(render_recovery(task)), None), _render_group(task, machine)
+    info.plan = next(reversed(render_recovery(task)), None)
     info.retry = _render_retry_progress(task) if not has_ended(task) else None
     explain = partial(_explain_blocked, caller) if task.state is State.BLOCKED else _EXPLAINERS[task.state]
     sentences = [*explain(task, machine, now, info), *_explain_time_limits(task, now)]
@@ -206,15 +205,6 @@ def _render_retry_progress(task: Task) -> RetryProgressInfo | None:
     return RetryProgressInfo(
         task.failures, task.failures, max_retries, error.type, expand_message(error.message), snoozes
     )
-
-
-def _render_group(task: Task, machine: StateMachine) -> TaskGroupInfo | None:
-    if task.options is None or not task.options.group:
-        return None
-    group = machine.groups.get(TaskId(task.options.group))
-    if group is None:
-        return None
-    return TaskGroupInfo(group.id, group.mode, group.phase, task.options.stage)
 
 
 def _error_suffix(error: TaskError | None) -> str:

@@ -61,9 +61,8 @@ def _validate_task(service: HttpService, position: int, task: TaskRequest, budge
     if task.on_failure is not None:
         calls.append(("on_failure.", task.on_failure.handler, task.on_failure.args))
     merge, undo = (None, None) if task.partition is None else (task.partition.merge, task.partition.compensate)
-    for prefix, call in (("compensate.", task.compensate), ("partition.compensate.", undo)):
-        if call is not None:
-            calls.append((prefix, call.handler, task.args if call.args is None else call.args))
+    if undo is not None:
+        calls.append(("partition.compensate.", undo.handler, task.args if undo.args is None else undo.args))
     for prefix, handler, args in calls:
         if not task.allow_unknown_handler and _is_unknown(service, handler):
             yield InvalidTask(position, f"{prefix}handler", unknown_handler_message(handler))

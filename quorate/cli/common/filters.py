@@ -56,7 +56,6 @@ STREAM_FILTERS = (
         callback=parse_labels,
         help="Select only tasks with this label. Repeatable.",
     ),
-    click.option("--group", metavar="ID", help="Select only tasks in this group."),
     click.option("--schedule", metavar="NAMESPACE/NAME", help="Select only tasks created by this schedule."),
 )
 FILTERS = (

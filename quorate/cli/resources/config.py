@@ -30,13 +30,15 @@ def config() -> None:
 @config.command("set", epilog=examples("config set nightly --max-parallel 4 --retries 3"))
 @click.argument("name")
 @click.option("--strategy", help="Strategy for choosing the peer that runs each task.")
-@click.option("--mode", help="Accept only task groups that have this execution mode.")
+@click.option("--mode", help="Accept only the ready-made workflow that has this execution mode.")
 @click.option("--max-parallel", type=int, help="Maximum number of tasks that run at a time (1 to 100).")
 @click.option(
     "--attempt-timeout", "timeout_", type=float, metavar="SECONDS", help="Time limit per attempt (at least 60)."
 )
 @click.option("--retries", type=int, help="Maximum number of retries after handler errors (0 to 10).")
-@click.option("--failure-tolerance", type=int, metavar="PERCENT", help="Percentage of a group's tasks that may fail.")
+@click.option(
+    "--failure-tolerance", type=int, metavar="PERCENT", help="Percentage of a workflow's tasks that may fail."
+)
 @click.option("--checkpoint-interval", type=float, metavar="SECONDS", help="Time between checkpoints.")
 @click.option("--inactive", is_flag=True, help="Reject submissions that use this config.")
 @with_connection

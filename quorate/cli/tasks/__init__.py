@@ -1,1 +1,1 @@
-"""Commands that submit, inspect and control tasks and groups."""
+"""Commands that submit, inspect and control tasks."""

@@ -21,7 +21,6 @@ class EventFilters(TypedDict, total=False):
         state: Task state.
         handler: Handler name.
         labels: Labels that the task must have. Values cannot contain commas.
-        group: Group ID.
         schedule: Schedule that created the task.
     """
 
@@ -30,7 +29,6 @@ class EventFilters(TypedDict, total=False):
     state: State | str
     handler: str
     labels: Mapping[str, str]
-    group: str
     schedule: str
 
 

@@ -13,7 +13,7 @@ from quorate.client.protocol.filters import DEFAULT_NAMESPACE
 from quorate.errors import RequestRejectedError, make_rejection_error
 
 Query = Mapping[str, str | int | None]
-_SUBJECT_PATH = re.compile(r"/v1/(?:namespaces/([^/]+)|(?:tasks|groups|sessions)/(?!wait$|bulk$)([^/]+))")
+_SUBJECT_PATH = re.compile(r"/v1/(?:namespaces/([^/]+)|(?:tasks|sessions)/(?!wait$|bulk$)([^/]+))")
 
 
 class ClientRequest(NamedTuple):
@@ -37,11 +37,11 @@ class ClientRequest(NamedTuple):
         return f"<ClientRequest {self.method} {self.path}>"
 
     def find_subject(self) -> tuple[str, str]:
-        """Return the namespace and the task, group or session ID that determine the shard. Both may be empty."""
+        """Return the namespace and the task or session ID that determine the shard. Both may be empty."""
         if match := _SUBJECT_PATH.match(self.path):
             return match[1] or "", match[2] or ""
         namespace = self.namespace or self.query.get("namespace", "")
-        return namespace, "" if namespace else self.identifier or self.query.get("group", "")
+        return namespace, "" if namespace else self.identifier or self.query.get("parent", "")
 
     @property
     def target(self) -> str:
@@ -62,7 +62,7 @@ class RequestOptions(TypedDict, total=False):
         wait_s: Time for which the peer may deliberately delay its response (a long poll).
         peer_timeout_s: Seconds to wait beyond `wait_s` before trying the next peer, or 0 for the default.
         namespace: The namespace in the body, by which the client chooses a shard.
-        identifier: A task or group ID in the body, by which the client chooses a shard.
+        identifier: A task ID in the body, by which the client chooses a shard.
         shard: The shard for a request without a namespace or ID, instead of the one in the client's settings.
     """
 
@@ -93,7 +93,7 @@ def build_request(
 
 
 def namespace_of(request: Mapping[str, Any]) -> str:
-    """Return the namespace of a task or group request."""
+    """Return the namespace of a task request."""
     return str(request.get("namespace") or DEFAULT_NAMESPACE)
 
 

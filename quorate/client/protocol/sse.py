@@ -22,7 +22,7 @@ class Event(msgspec.Struct, frozen=True):
 
     Attributes:
         id: Position in the log as `index.n`, which is the same on all peers. Pass it as `after` to resume.
-        kind: Event type, such as "task", "group" or "lock". A "gap" means that events were missed.
+        kind: Event type, such as "task", "session" or "lock". A "gap" means that events were missed.
         data: The JSON payload. `quorate.api.events` describes its fields for each type.
     """
 

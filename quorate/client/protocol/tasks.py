@@ -88,7 +88,6 @@ class TaskOptions(SharedOptions, total=False):
         held: Keep the task from running until `client.ready` is called.
         after: Handles or IDs of the tasks that must finish first. Handles among the arguments are added to it.
         on_dependency_failure: Action to take if a task in `after` does not succeed.
-        compensate: Handler that undoes a step that a handler adds to its saga.
         config: Name of a task config that supplies defaults.
         allow_unknown_handler: Accept the task even if no peer has registered its handler.
     """
@@ -104,7 +103,6 @@ class TaskOptions(SharedOptions, total=False):
     held: bool
     after: Sequence[HasId | str]
     on_dependency_failure: str
-    compensate: Mapping[str, Any]
     config: str
     allow_unknown_handler: bool
 
@@ -154,12 +152,12 @@ def get_converter(handler: object) -> Converter | None:
     return handler.handler.converter
 
 
-def encode_tasks(tasks: Iterable[Mapping[str, Any]], *, is_group: bool = False) -> list[bytes]:
+def encode_tasks(tasks: Iterable[Mapping[str, Any]]) -> list[bytes]:
     """Encode each task as JSON. A `TypeError` or `ValueError` identifies the task that cannot be encoded."""
     lines = []
     for n, task in enumerate(tasks):
         try:
-            lines.append(_encode(normalize_request(task, is_group_member=is_group)))
+            lines.append(_encode(normalize_request(task)))
         except ConversionError as error:
             raise ConversionError(f"task {n} ({task.get('handler')}) cannot be sent as JSON: {error}") from None
         except (TypeError, ValueError, OverflowError, RecursionError) as error:
@@ -201,5 +199,5 @@ def resolve_refs(body: bytes, ids: Mapping[str, str]) -> bytes:
 
 
 def ensure_key(request: Mapping[str, Any], make_key: Callable[[], str]) -> Mapping[str, Any]:
-    """Add a generated idempotency key to a task or group request that has none."""
+    """Add a generated idempotency key to a task request that has none."""
     return request if request.get("key") else {**request, "key": make_key()}

@@ -139,5 +139,5 @@ class AsyncBulk(AsyncResource):
 def _build_request(endpoint: Endpoint[Any], body: Mapping[str, Any]) -> ClientRequest:
     selector = body["filter"]
     return build_request(
-        endpoint, body=body, namespace=selector.get("namespace", ""), identifier=selector.get("group", "")
+        endpoint, body=body, namespace=selector.get("namespace", ""), identifier=selector.get("parent", "")
     )

@@ -1,4 +1,4 @@
-"""Manage task configs: named sets of defaults for tasks and groups."""
+"""Manage task configs: named sets of defaults for tasks and workflows."""
 
 from collections.abc import Sequence
 from typing import TypedDict, Unpack
@@ -14,11 +14,11 @@ class ConfigFields(TypedDict, total=False):
 
     Attributes:
         strategy: Placement strategy.
-        mode: Execution mode, such as `parallel`, that task groups with this config must have.
-        max_parallel: Concurrency limit for each group, or for all standalone tasks that use the config.
+        mode: Execution mode, such as `parallel`. Of the ready-made workflows, only that one can use the config.
+        max_parallel: Concurrency limit for each ready-made workflow, or for all other tasks that use the config.
         timeout: Seconds allowed per attempt.
         retries: Maximum number of retries.
-        failure_tolerance: Percentage of a group's tasks that may fail.
+        failure_tolerance: Percentage of the tasks of a ready-made workflow that may fail.
         checkpoint_interval: Seconds between checkpoints.
         active: If false, submissions that use the config are rejected.
     """

@@ -4,7 +4,6 @@ from quorate.client.resources.bulk import AsyncBulk
 from quorate.client.resources.cluster import AsyncClusterMethods, AsyncOperations
 from quorate.client.resources.configs import AsyncConfigs
 from quorate.client.resources.coordination import AsyncCoordinationLists
-from quorate.client.resources.groups import AsyncGroups
 from quorate.client.resources.kv import AsyncKeyValues
 from quorate.client.resources.namespaces import AsyncNamespaces
 from quorate.client.resources.outbox import AsyncOutboxEntries
@@ -26,11 +25,6 @@ class AsyncResources(AsyncTaskMethods, AsyncClusterMethods, AsyncCoordinationLis
     def configs(self) -> AsyncConfigs:
         """Task configs, which are named sets of default options."""
         return AsyncConfigs(self._core)
-
-    @property
-    def groups(self) -> AsyncGroups:
-        """Task groups: sequences, parallel sets, pipelines, map-reduce, worker pools and sagas."""
-        return AsyncGroups(self._core)
 
     @property
     def kv(self) -> AsyncKeyValues:

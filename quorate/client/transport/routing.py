@@ -65,7 +65,7 @@ class ShardRouter:
             await discovery.close()
 
     def shard_of(self, namespace: str = "", identifier: str = "") -> str:
-        """Return the shard of a task, group or session ID, or else of a namespace. Return "" if it is unknown."""
+        """Return the shard of a task or session ID, or else of a namespace. Return "" if it is unknown."""
         if self._map is None:
             return ""
         return self._map.shard_of_id(identifier) or "" if identifier else self._map.shard_of(namespace)

@@ -52,9 +52,6 @@ class ClientActivity:
             task.add_done_callback(self._deadlines.pop)
         self._deadlines[task] = deadline
 
-    def has_deadline(self) -> bool:
-        return asyncio.current_task() in self._deadlines
-
     @contextmanager
     def track_request(self, request: PendingRequest | None) -> Iterator[None]:
         """Track the wait for a response. None stands for a keepalive or another request that no caller awaits."""

@@ -277,7 +277,6 @@ def check_invariants(machine: StateMachine) -> None:
     assert dump_index(restored.vote_index) == dump_index(store.vote_index)
     assert dump_index(restored.conflict_index) == dump_index(store.conflict_index)
     assert restored.parked == store.parked
-    assert restored.group_index.parked == store.group_index.parked
     assert restored.recovering == store.recovering
     for queue in ("tombstone_expiry", "notify_queue"):
         assert queued_tombstones(rebuilt, queue) == queued_tombstones(machine, queue), queue

@@ -1,10 +1,10 @@
 """Tests that the caller of every proposal learns that it was applied, was rejected, or has an unknown outcome."""
 
-from quorate.consensus.protocol.commands import AddItems, Cancel, Done, Outcome, Refused, Unknown
+from quorate.consensus.protocol.commands import Cancel, Done, Outcome, Refused, Submit, Unknown
 from quorate.consensus.protocol.levels import NEWEST
 from quorate.consensus.replica.batch import ENTRY_WORK
 from quorate.consensus.replica.proposer import MAX_OP_BYTES, RESEND_S, PendingOp, Proposer
-from quorate.scheduling.model.task import TaskId
+from quorate.scheduling.model.task import NewTask, TaskId
 
 
 class Outcomes:
@@ -149,7 +149,7 @@ def test_delay_between_resends_of_unanswered_operation_grows() -> None:
 
 def propose_bulk_and_send(proposer: Proposer, sends: int) -> Outcomes:
     outcomes = Outcomes()
-    proposer.propose(AddItems(TaskId("g"), (b"0",) * ENTRY_WORK), 10.0, outcomes)
+    proposer.propose(Submit((NewTask(TaskId("t"), "h", b"{}"),) * (ENTRY_WORK + 1)), 10.0, outcomes)
     for term in range(sends):
         proposer.set_leader("b", term)
         proposer.mark_sent(proposer.unsent(0.0)[0], 0.0)

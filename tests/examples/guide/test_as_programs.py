@@ -22,11 +22,10 @@ def test_guide_cluster_file_defines_one_peer_whose_data_directory_is_git_ignored
 @pytest.mark.slow
 def test_example_runs_with_embedded_peer(tmp_path: Path) -> None:
     file = LiveCluster(tmp_path, "a").file
-    run = [sys.executable, "-m", "examples.guide.groups", str(file), "a"]
+    run = [sys.executable, "-m", "examples.guide.configs", str(file), "a"]
     output = subprocess.run(run, cwd=ROOT, capture_output=True, text=True, timeout=60, check=True).stdout
     printed = [line for line in output.splitlines() if not line.startswith("20")]  # Log lines start with the year.
-    expected = ["sequential: 11", "pipeline: [11, 12]", "map and reduce: 15", "worker pool: 145", "saga: compensated"]
-    assert printed == [*expected, "open group size: 5"]
+    assert printed[:2] == ["timeouts: (600, 900, 5)", "retries: 3"]
 
 
 def test_every_example_is_documented() -> None:

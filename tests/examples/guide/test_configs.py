@@ -21,8 +21,6 @@ def test_config_change_applies_to_later_submissions(client: quorate.Client) -> N
     assert configs.run(client) == {
         "timeouts": (600, 900, 5),
         "retries": 3,
-        "group": ["the total of thursday", "the total of friday"],
-        "tolerated": 20,
         "refused": "retries: expected `int` <= 10 (an integer from 0 to 10)",
     }
 

@@ -41,7 +41,6 @@ from tests.mutation.mutants import (
     disks,
     effects,
     events,
-    groups,
     handlers,
     images,
     in_flight,
@@ -137,13 +136,6 @@ SUBSCRIBERS = Scenario(
     load=Load(rate=30.0),
     operations=tuple(Operation(at=1.0 + n / 10, do="subscribe", via="abc"[n % 3]) for n in range(6)),
     faults=repeat_fault("partition", "follower", (3.0,), 1.0),
-)
-GROUPED = Scenario(
-    name="a peer crashes while running groups",
-    seed=6,
-    seconds=7.0,
-    load=Load(rate=5.0, controls={"sagas": 2.0, "groups": 2.0, "pools": 0.5, "group_actions": 1.0}),
-    faults=repeat_fault("kill", "follower", (3.0,), 1.0),
 )
 TASK_OPTIONS = Scenario(
     name="task options on heterogeneous peers",
@@ -275,7 +267,6 @@ SCENARIOS = (
     SHORT_DEADLINES,
     LAGGING_FOLLOWER,
     SUBSCRIBERS,
-    GROUPED,
     TASK_OPTIONS,
     THROTTLED,
     FLOODED,
@@ -381,13 +372,6 @@ INJECTED_BUGS = [
     InjectedBug("cluster_time_follows", scheduler.follow_clock_jumps_at_once, YEAR_AHEAD),
     InjectedBug("monotonic_time", scheduler.rewind_cluster_time_on_election, LEADER_DIES),
     InjectedBug("histories_equal", bugs.skew_history_timestamps, QUIET),
-    InjectedBug("saga_compensation", groups.compensate_in_forward_order, GROUPED),
-    InjectedBug("saga_compensation", groups.compensate_unstarted_steps, GROUPED),
-    InjectedBug("group_counts", groups.count_the_cancelled_as_failed, GROUPED),
-    InjectedBug("group_outcome", groups.ignore_failure_tolerance, GROUPED),
-    InjectedBug("group_concurrency", groups.max_parallel_off_by_one, GROUPED),
-    InjectedBug("groups_finish", groups.never_end_a_group, GROUPED),
-    InjectedBug("work_items_once", groups.count_an_item_twice, GROUPED),
     InjectedBug("rollbacks_detected", images.ignore_unknown_runs, IMAGES),
     InjectedBug("rollbacks_detected", images.ignore_flushed_positions, IMAGES),
     InjectedBug("clones_rejected", images.admit_the_newest_process, IMAGES),

@@ -6,7 +6,6 @@ from quorate.consensus.protocol.commands import Command, Pause, SetPriority, Set
 from quorate.consensus.replica.settings import PeerSettings
 from quorate.netsim.world.world import World
 from quorate.scheduling.cron.schedule import ScheduleSpec
-from quorate.scheduling.model.group import NewGroup
 from quorate.scheduling.model.options import Constraint
 from quorate.scheduling.model.task import NewTask, State, TaskId, TaskOptions
 from quorate.scheduling.policy.priority import PriorityInputs, PriorityPolicy
@@ -88,17 +87,12 @@ def test_different_or_failing_priority_policies_do_not_cause_divergence() -> Non
     assert len({machine.state_hash for machine in machines}) == 1
 
 
-def test_priority_policy_applies_to_group_members_and_scheduled_tasks() -> None:
+def test_priority_policy_applies_to_scheduled_tasks() -> None:
     world = MixedPolicyWorld(1, 1)
     world.start("a")
     assert world.run_until(lambda: has_session(world, "a"), 15.0)
     propose(world, Pause("cluster", reason="keep tasks queued"))
-    peer, reply = running(world, "a"), ReplyRecorder()
-    group = peer.new_id()
-    member = NewTask(peer.new_id(), "sim.work", b"{}", options=TaskOptions(group=group, stage="step"))
-    peer.intake.groups.submit(NewGroup(group, "sequential"), (member,), (), peer.now() + 10.0, reply)
-    world.wake("a")
-    assert wait_for_reply(world, reply, 11.0)
+    peer = running(world, "a")
     spec = ScheduleSpec("every 1s", "UTC", NewTask(TaskId(""), "sim.work", b"{}"), overlap="allow")
     first_ms = world.hosts["a"].clock.wall_ms() // 1000 * 1000 + 1000
     propose(world, SetSchedule("default", "beat", spec, first_ms))

@@ -144,7 +144,6 @@ def test_handler_cannot_wait_for_child_task_that_is_not_yet_committed(context: C
         ({"key": "k" * 257}, "key"),
         ({"retry": {"max": -1}}, "retry.max"),
         ({"labels": {str(n): "" for n in range(65)}}, "labels"),
-        ({"compensate": {"handler": "x"}}, "compensate"),
     ],
 )
 def test_submit_rejects_invalid_option(context: Context, options: dict[str, Any], field: str) -> None:

@@ -1,6 +1,5 @@
 """When a handler submits a task by handler name, the new task gets the same defaults as one submitted over HTTP."""
 
-import msgspec
 import pytest
 
 import quorate
@@ -8,7 +7,6 @@ from quorate.consensus.protocol.handler_rpc import DefaultsReply, GetDefaults, R
 from quorate.context import InvalidEffectError
 from quorate.node.handlers.context import Context
 from quorate.node.handlers.effects import StagingSettings
-from quorate.scheduling.model import ulid
 from quorate.scheduling.model.configs import TaskConfig, TaskConfigRecord
 from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.task import Attempt, NewTask, Retry
@@ -58,12 +56,6 @@ def test_defaults_come_from_handler_then_namespace_then_cluster() -> None:
 def test_explicit_options_override_defaults() -> None:
     (task,) = stage_tasks(DefaultsChannel(DECLARED, None), "h", queue="fast", timeout=1.0)
     assert (task.queue, task.timeout_ms) == ("fast", 1_000)
-
-
-def test_child_task_inherits_default_options_of_its_group_but_stores_no_config_reference() -> None:
-    member = msgspec.structs.replace(make_attempt("t.add"), group=ulid.make(5, 5), mode="parallel", config="gentle")
-    (task,) = stage_tasks(DefaultsChannel(None, None, GENTLE), "h", attempt=member)
-    assert (task.timeout_ms, task.retry, task.options and task.options.config) == (2_000, Retry(1), "")
 
 
 def test_explicitly_named_task_config_must_exist_and_its_version_is_recorded() -> None:

@@ -26,9 +26,7 @@ NAMES = st.sampled_from(["a", "b", "default"])
 """Namespaces and queues. The partial indexes leave out `default`."""
 FINAL_STATES = st.sampled_from([State.SUCCEEDED, State.FAILED, State.CANCELLED])
 MAYBE_LABELS = st.none() | st.dictionaries(st.sampled_from(["x", "y"]), WORDS, max_size=2)
-MAYBE_OPTIONS = st.none() | st.builds(
-    TaskOptions, group=st.sampled_from(["", "a", "b"]), schedule=st.sampled_from(["", "a"])
-)
+MAYBE_OPTIONS = st.none() | st.builds(TaskOptions, schedule=st.sampled_from(["", "a"]))
 MAYBE_ERROR = st.none() | st.builds(TaskError, WORDS, st.just("it broke"))
 
 
@@ -62,7 +60,6 @@ FILTERS = st.builds(
     state=st.none() | FINAL_STATES,
     handler=st.none() | WORDS,
     labels=st.lists(st.tuples(st.sampled_from(["x", "y"]), WORDS), max_size=2).map(tuple),
-    group=st.none() | WORDS,
     schedule=st.none() | WORDS,
     parent=st.none() | WORDS,
     root=st.none() | WORDS,
@@ -87,7 +84,6 @@ def reference_matches(task_filter: TaskFilter, task: Task) -> bool:
         "state": task.state,
         "handler": task.handler,
         "reason": task.reason,
-        "group": task.options.group if task.options else "",
         "schedule": task.options.schedule if task.options else "",
         "parent": task.lineage and task.lineage.parent,
         "root": task.lineage and task.lineage.root,
@@ -154,7 +150,6 @@ def test_id_filter_selects_exactly_those_tasks(tasks: list[Task], chosen: set[in
         (TaskFilter(handler="a", search="text"), "ended_by_handler (handler=? AND "),
         (TaskFilter(queue="a"), "ended_by_queue (queue=? AND "),
         (TaskFilter(namespace="a", queue="default"), "ended_by_namespace (namespace=? AND "),
-        (TaskFilter(group="a", state=State.FAILED), "ended_by_group (group=? AND "),
         (TaskFilter(schedule="a"), "ended_by_schedule (schedule=? AND "),
         (TaskFilter(parent=TaskId("a"), state=State.FAILED), "ended_by_parent (parent=? AND "),
         (TaskFilter(root=TaskId("a"), namespace="a"), "ended_by_root (root=? AND "),

@@ -54,13 +54,6 @@ class Scene:
         owner = CALLER if self.namespace == OWN else OTHER
         return str((await self.send("POST", "/v1/sessions", {"ttl": 60}, owner))["id"])
 
-    async def group(self, mode: str = "parallel", **fields: object) -> str:
-        body = {"mode": mode, "namespace": self.namespace, **(fields or {"tasks": [self.task_request], "open": True})}
-        return str((await self.send("POST", "/v1/groups", body))["id"])
-
-    async def members(self, group: str) -> list[TaskId]:
-        return [member["id"] for member in (await self.send("GET", f"/v1/groups/{group}/tasks"))["tasks"]]
-
 
 Case = Callable[[Scene], Awaitable[Call]]
 Step = Callable[[Scene], Awaitable[object]]
@@ -99,7 +92,7 @@ def listing(create: Step) -> Case:
     return named(None, create)
 
 
-# --- Tasks and groups
+# --- Tasks
 
 
 async def held_task(scene: Scene) -> str:
@@ -131,26 +124,6 @@ async def task_with_checkpoint(scene: Scene) -> str:
 
 async def wait_for_task(scene: Scene) -> Call:
     return Call(body={"ids": [await ended_task(scene)], "wait": 0})
-
-
-async def worker_pool(scene: Scene) -> str:
-    return await scene.group("worker_pool", worker=scene.task_request, open=True)
-
-
-async def failed_group(scene: Scene) -> str:
-    group = await scene.group(tasks=[scene.task_request])
-    scene.site.peer.fail(*await scene.members(group))
-    return group
-
-
-async def stuck_saga(scene: Scene) -> str:
-    step = {"handler": "shop.charge", "compensate": {"handler": "shop.ship", "retries": 0}}
-    saga = await scene.group("saga", steps=[step, {"handler": "shop.ship"}])
-    first, second = await scene.members(saga)
-    scene.site.peer.succeed(first, SECRET)
-    scene.site.peer.fail(second)
-    scene.site.peer.fail((await scene.members(saga))[-1])
-    return saga
 
 
 async def conflict(scene: Scene) -> str:
@@ -227,7 +200,7 @@ CASES: dict[str, Case] = {
     **dict.fromkeys(["list", "events"], listing(ended_task)),
     **dict.fromkeys(["ready", "cancel"], by_id(held_task)),
     **dict.fromkeys(["statistics", "failure_summary"], listing(failed_task)),
-    "health": listing(stuck_saga),
+    "health": listing(conflict),
     "submit": plain(lambda scene: Call(body=scene.task_request)),
     "retry": by_id(failed_task),
     "checkpoints": by_id(task_with_checkpoint),
@@ -235,15 +208,7 @@ CASES: dict[str, Case] = {
     "wait": wait_for_task,
     "bulk": cancel_in_bulk,
     **dict.fromkeys(["outbox", "outbox_entry", "outbox_delete"], by_id(outbox_entry)),
-    **dict.fromkeys(["group", "group_members", "group_graph", "group_cancel", "group_close"], by_id(Scene.group)),
-    "group_outline": by_id(Scene.group),
-    "groups": listing(Scene.group),
     "queues": listing(held_task),
-    "group_submit": plain(lambda scene: Call(body={"mode": "parallel", "tasks": [scene.task_request], **scene.query})),
-    "group_add": by_id(Scene.group, {"tasks": [{"handler": "shop.ship"}]}),
-    "group_items": by_id(worker_pool, {"items": [1]}),
-    "group_retry": by_id(failed_group),
-    "group_resolve": by_id(stuck_saga),
     "conflicts": listing(conflict),
     "conflict": by_id(conflict),
     "conflict_resolve": by_id(conflict, {"keep": "cluster"}),

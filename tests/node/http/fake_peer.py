@@ -33,13 +33,11 @@ from quorate.consensus.protocol.commands import (
     RaiseLevel,
     Reconcile,
     Refused,
-    RetryGroup,
     RetryTask,
     SetError,
     SetResult,
     StageTasks,
     Submit,
-    SubmitGroup,
     Unknown,
 )
 from quorate.consensus.protocol.failpoints import NO_FAILPOINTS
@@ -59,7 +57,6 @@ from quorate.consensus.storage import backup_format
 from quorate.consensus.storage.snapshot import SnapshotHeader, SnapshotWriter
 from quorate.node.system.zones import load_zone
 from quorate.scheduling.model import ulid
-from quorate.scheduling.model.group import NewGroup, attach_group_key
 from quorate.scheduling.model.task import TERMINAL_STATES, NewTask, Task, TaskError, TaskId
 from quorate.scheduling.placement.candidate import PeerLoad
 from tests.consensus.fsm.expiry import FakeLeases
@@ -71,29 +68,6 @@ SESSION_MS = 3_600_000
 HANDLERS = ("shop.charge", "shop.ship", "builtin.noop", "builtin.echo")
 
 Reply = Callable[[Outcome, int], None]
-
-
-class FakeGroups:
-    """A fake of the component that submits and retries task groups.
-
-    Unlike the real component, it does not look up idempotency keys in the database of finished tasks.
-    """
-
-    def __init__(self, peer: "FakePeer") -> None:
-        self._peer = peer
-
-    def submit(
-        self, group: NewGroup, tasks: Sequence[NewTask], items: Sequence[bytes], deadline: float, reply: Reply
-    ) -> None:
-        command = SubmitGroup(group, attach_group_key(group, tasks), self._peer.machine.index, (), tuple(items))
-        self._peer.propose(command, deadline, reply)
-
-    def retry(self, group: TaskId, deadline: float, reply: Reply) -> None:
-        index = self._peer.machine.index
-        retry_command = tuple(
-            RetryTask(task, b"", index) for task in self._peer.machine.groups.unsuccessful(group, 1_000)
-        )
-        self._peer.propose(RetryGroup(group, retry_command), deadline, reply)
 
 
 class FakeKeepalives:
@@ -318,7 +292,6 @@ class FakePeer:
         self.cluster_time = ClusterTime(lambda: self.machine, self.now, 2_000)
         self.renewals = ClientRenewals(lambda: self.machine)
         self.peer_loads: dict[str, PeerLoad] = {}
-        self.groups = FakeGroups(self)
         self.waiters = CoordinationWaiters(lambda: self.machine, NO_FAILPOINTS.hit)
         self.propose_reserved = self.propose
         self.membership = FakeMembership()
@@ -334,7 +307,7 @@ class FakePeer:
         self.transfers = FakeTransfers()
         self.upgrades = FakeUpgrader(self)
         self.backups = FakeBackupManager(self)
-        self.intake = SimpleNamespace(groups=self.groups, keepalives=KeepaliveBatcher(self.replica))
+        self.intake = SimpleNamespace(keepalives=KeepaliveBatcher(self.replica))
         self.leadership = SimpleNamespace(transfers=self.transfers)
         self.admin = SimpleNamespace(membership=self.membership, upgrades=self.upgrades, backups=self.backups)
         self.islands = SimpleNamespace(outbox=self.outbox, island=self.island, uploader=self.uploader)

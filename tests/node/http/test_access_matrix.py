@@ -201,7 +201,7 @@ def skip_object_check(patch: pytest.MonkeyPatch) -> None:
 async def test_matrix_detects_a_handler_that_skips_its_check(probe: Probe, monkeypatch: pytest.MonkeyPatch) -> None:
     skip_object_check(monkeypatch)
     with pytest.raises(AssertionError, match="200"):
-        await check_endpoint(probe, "group")
+        await check_endpoint(probe, "conflict")
 
 
 async def test_each_item_of_a_batch_acquisition_is_authorized(probe: Probe) -> None:

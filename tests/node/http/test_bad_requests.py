@@ -168,7 +168,6 @@ BAD: list[BadRequest] = [
         "on_failure.args.x.$result",
         on_failure={"handler": "shop.ship", "args": {"x": {"$result": SOME_ID}}},
     ),
-    _task("compensate outside a saga", "compensate", compensate={"handler": "shop.ship"}),
     _task("island run with a non-idempotent handler", "partition.island", partition={"island": "run"}),
     _task("partition option outside its object", "island", island="run"),
     _task("on_conflict compensate alone", "partition.compensate", partition={"on_conflict": "compensate"}),

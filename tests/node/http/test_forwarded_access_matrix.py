@@ -170,7 +170,7 @@ async def test_matrix_detects_an_owner_that_skips_its_check(
 ) -> None:
     skip_object_check(monkeypatch)
     with pytest.raises(AssertionError, match="200"):
-        await check_endpoint(probe, "group")
+        await check_endpoint(probe, "conflict")
 
 
 async def test_connection_that_is_already_closing_can_be_closed_at_shutdown(probe: ForwardingProbe) -> None:

@@ -93,10 +93,6 @@ async def test_every_operation_returns_documented_status_and_content_type(site: 
     bodies |= {"peer_add": {"id": "d"}, "join": {"token": join_token["token"], **joining_peer}}
     bodies["revoke"] = {"certificates": ["5f3a"]}
     bodies["breaker_reset"] = {"kind": "handler", "name": "x"}
-    worker = {"handler": "shop.ship"}
-    pool = {"mode": "worker_pool", "worker": worker, "open": True}
-    _, group = await site.post("/v1/groups", pool)
-    bodies |= {"group_submit": pool, "group_add": {"tasks": [worker]}, "group_items": {"items": [1]}}
     bodies |= {"config_put": {"retries": 1}, "rollout_set": {"new": "2"}, "conflict_resolve": {"keep": "cluster"}}
     await site.http.put("/v1/configs/x", json={})
     bodies["bulk"] = {"action": "purge", "all": True}
@@ -106,15 +102,14 @@ async def test_every_operation_returns_documented_status_and_content_type(site: 
         method, path = endpoint.method, endpoint.path
         operation = document["paths"][path][method.lower()]
         body = bodies.get(operation["operationId"])
-        resource_id = group["id"] if path.startswith("/v1/groups") else task
         for dropped in ("schedule", "rollout"):  # Recreate the resource, because one operation deletes it.
             if path.startswith(f"/v1/{dropped}s"):
                 await site.http.put(f"/v1/{dropped}s/x", json=bodies[f"{dropped}_set"])
-        url = path.replace("{id}", resource_id).replace("{name}", "x").replace("{key}", "x").replace("{number}", "1")
+        url = path.replace("{id}", task).replace("{name}", "x").replace("{key}", "x").replace("{number}", "1")
         async with site.http.request(method, url, json=body) as response:
             allowed = {status for status in operation["responses"] if status.startswith("2")}
-            if operation["operationId"] in ("retry", "group_resolve"):
-                assert response.status == 409, "there is no failure to retry or resolve"
+            if operation["operationId"] == "retry":
+                assert response.status == 409, "there is no failure to retry"
             elif operation["operationId"].endswith(("_force_release", "_proclaim")):
                 assert response.status == 409, "it was released just before"
             elif operation["operationId"] in MISSING_RESOURCE_OPERATIONS:
@@ -132,8 +127,8 @@ async def test_every_operation_returns_documented_status_and_content_type(site: 
                 endpoint.decode(await response.read())
 
 
-ELSEWHERE = {"compensate", "config"}
-"""Task fields that this module skips because the tests of groups and task configs cover them."""
+ELSEWHERE = {"config"}
+"""Task fields that this module skips because the tests of task configs cover them."""
 
 
 async def test_task_schema_matches_server_validation(site: Site) -> None:

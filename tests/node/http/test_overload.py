@@ -42,10 +42,6 @@ def rejections(site: Site, cause: str) -> float | None:
     [
         ("/v1/tasks", BULK),
         ("/v1/tasks?accept=local", BULK),
-        ("/v1/groups", {"mode": "parallel", **BULK}),
-        ("/v1/groups", {"mode": "pipelined", "stages": [NOOP] * 50, "items": [0] * 50}),
-        ("/v1/groups/01JA0000000000000000000000/tasks", BULK),
-        ("/v1/groups/01JA0000000000000000000000/items", {"items": [0] * 2_100}),
     ],
 )
 async def test_bulk_submission_is_rejected_while_another_is_not_applied(

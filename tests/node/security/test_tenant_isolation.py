@@ -72,18 +72,6 @@ def chain() -> None:
     context.submit(identity, context.submit(identity, 1))
 
 
-@quorate.task(name="tenants.spawn")
-def spawn(namespace: str) -> str:
-    return quorate.current().submit(identity.options(namespace=namespace)).id
-
-
-@quorate.task(name="tenants.undoable")
-def undoable() -> None:
-    context = quorate.current()
-    step = context.submit(identity.options(compensate={"handler": "tenants.whoami", "args": {}}))
-    context.submit(leak.options(after=[step.id]))
-
-
 class Reply(NamedTuple):
     status: int
     text: str
@@ -134,7 +122,7 @@ def tenants(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Tenants]:
     directory: Path = tmp_path_factory.mktemp("tenants")
     cluster = LiveCluster(directory, "a", PRINCIPALS)
     secrets = {name: tokens.create(directory / "tokens.yaml", name) for name in NAMES}
-    with quorate.Peer(cluster.file, "a", [secret, leak, identity, whoami, follow, chain, spawn, undoable]):
+    with quorate.Peer(cluster.file, "a", [secret, leak, identity, whoami, follow, chain]):
         eventually(lambda: cluster.is_ready("a"), 30, "the peer is ready")
         yield Tenants(cluster.http_port["a"], secrets)
 
@@ -156,19 +144,6 @@ def submit_stream(tenants: Tenants, principal: str, task: Json) -> Reply:
     return Reply(reply.json["status"], reply.text)
 
 
-def submit_group(mode: str, field: str, **fields: object) -> Callable[[Tenants, str, Json], Reply]:
-    def submit(tenants: Tenants, principal: str, task: Json) -> Reply:
-        members = task if field == "worker" else [task]
-        return tenants.post(principal, "/v1/groups", {"mode": mode, "namespace": "shop", field: members, **fields})
-
-    return submit
-
-
-def add_to_group(tenants: Tenants, principal: str, task: Json) -> Reply:
-    body = {"mode": "parallel", "namespace": "shop", "open": True, "tasks": [{"handler": "builtin.noop"}]}
-    return tenants.post(principal, f"/v1/groups/{tenants.create('root', '/v1/groups', body)}/tasks", {"tasks": [task]})
-
-
 def submit_with_config(tenants: Tenants, principal: str, task: Json) -> Reply:
     assert tenants.request("root", "PUT", "/v1/configs/quick", {"timeout": 60}).status == 200
     return tenants.post(principal, "/v1/tasks", {**task, "config": "quick"})
@@ -180,10 +155,6 @@ SUBMISSION_PATHS: dict[str, Callable[[Tenants, str, Json], Reply]] = {
     "ndjson": submit_stream,
     "local": lambda tenants, principal, task: tenants.post(principal, "/v1/tasks?accept=local", task),
     "config": submit_with_config,
-    "group": submit_group("parallel", "tasks"),
-    "saga": submit_group("saga", "steps"),
-    "worker_pool": submit_group("worker_pool", "worker", items=[1]),
-    "added_to_group": add_to_group,
 }
 
 
@@ -238,7 +209,6 @@ def test_waiting_for_a_result_needs_the_read_permission(tenants: Tenants) -> Non
     for path, body in [
         ("/v1/tasks", task),
         ("/v1/tasks", {"tasks": [task]}),
-        ("/v1/groups", {"mode": "parallel", "tasks": [task]}),
     ]:
         reply = tenants.post("producer", path, body, Prefer="wait=10")
         assert (reply.status, reply.json.get("field")) == (403, "Prefer"), reply
@@ -254,21 +224,10 @@ def test_repeated_submission_shows_no_outcome_without_the_read_permission(tenant
         assert (reply.status, created in reply.text, SECRET in reply.text) == (201, True, False), reply
 
 
-def test_repeated_group_shows_no_errors_without_the_read_permission(tenants: Tenants) -> None:
-    body = {"mode": "sequential", "key": "leaking-group", "steps": [{"handler": "tenants.leak"}]}
-    group = tenants.create("producer", "/v1/groups", body)
-    assert SECRET in tenants.get("root", f"/v1/groups/{group}?wait=20").text
-    reply = tenants.post("producer", "/v1/groups", body)
-    assert (reply.json["id"], SECRET in reply.text) == (group, False)
-
-
 def test_key_of_another_principal_is_not_replayed_without_the_read_permission(tenants: Tenants) -> None:
     task = {"handler": "tenants.secret", "namespace": "shop", "key": "roots-key", "ref": "first"}
     tenants.create("root", "/v1/tasks", task)
     assert tenants.post("producer", "/v1/tasks", {"tasks": [task, reader_of("first")]}).status == 422
-    group = {"mode": "parallel", "key": "roots-group", "tasks": [{"handler": "tenants.secret"}]}
-    tenants.create("root", "/v1/groups", group)
-    assert tenants.post("producer", "/v1/groups", group).status == 422
 
 
 def test_operate_permission_alone_reveals_no_task_data(tenants: Tenants) -> None:
@@ -302,23 +261,6 @@ def test_cluster_status_counts_only_readable_tasks(tenants: Tenants) -> None:
         tenants.create("root", "/v1/tasks", {"handler": "builtin.noop", "namespace": namespace, "held": True})
     status = tenants.get("quiet", "/v1/cluster").json
     assert (status["live_tasks"], status["tasks"]) == (1, {})
-
-
-def test_child_in_another_namespace_does_not_join_the_group(tenants: Tenants) -> None:
-    body = {"mode": "parallel", "namespace": "shop", "tasks": [{"handler": "tenants.spawn", "args": ["bank"]}]}
-    group = tenants.create("root", "/v1/groups", body)
-    reply = tenants.get("shop", f"/v1/groups/{group}?wait=20")
-    assert reply.json["members"] == 1
-    assert "submit_detached" in reply.json["cause"]
-
-
-def test_compensation_runs_as_the_principal_of_its_step(tenants: Tenants) -> None:
-    body = {"mode": "saga", "namespace": "shop", "open": True, "steps": [{"handler": "builtin.noop"}]}
-    saga = tenants.create("root", "/v1/groups", body)
-    assert tenants.post("shop", f"/v1/groups/{saga}/tasks", {"tasks": [{"handler": "tenants.undoable"}]}).status == 201
-    assert tenants.get("shop", f"/v1/groups/{saga}?wait=20").json["outcome"] == "compensated"
-    (compensation,) = tenants.get("shop", f"/v1/tasks?namespace=shop&group={saga}&handler=tenants.whoami").json["tasks"]
-    assert compensation["result"] == "shop"
 
 
 def test_deadlock_report_names_nothing_in_another_namespace(tenants: Tenants) -> None:

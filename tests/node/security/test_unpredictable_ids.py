@@ -90,14 +90,6 @@ def test_child_id_is_the_same_in_every_attempt_but_does_not_follow_from_the_pare
     assert first == second != ulid.derive(TaskId(task), 0)
 
 
-def test_compensation_id_does_not_follow_from_the_group_id(clusters: tuple[LiveCluster, LiveCluster]) -> None:
-    steps = [{"handler": "builtin.noop", "compensate": {"handler": "builtin.noop"}}, {"handler": "builtin.fail"}]
-    _, saga = clusters[0].request("a", "POST", "/v1/groups", {"mode": "saga", "steps": steps})
-    assert clusters[0].request("a", "GET", f"/v1/groups/{saga['id']}?wait=10")[1]["outcome"] == "compensated"
-    compensation = clusters[0].request("a", "GET", f"/v1/groups/{saga['id']}/tasks")[1]["tasks"][-1]
-    assert compensation["id"] != ulid.derive(saga["id"], compensation["number"])
-
-
 def test_session_id_does_not_follow_from_the_principal_and_owner(clusters: tuple[LiveCluster, LiveCluster]) -> None:
     def session_of(cluster: LiveCluster, lock: str) -> Any:
         return cluster.request("a", "POST", f"/v1/locks/{lock}/acquire", {"owner": "me", "ttl": 60})[1]["session"]

@@ -139,12 +139,6 @@ def effects_isolated() -> list[Any]:
     return []
 
 
-@task("t.work_queue_isolated", isolation="process")
-def work_queue_isolated() -> list[Any]:
-    """Return all items of the work queue."""
-    return list(current().work_items())
-
-
 @task("t.cheat_isolated", isolation="process")
 def cheat_isolated() -> None:
     """Act as a malicious handler: skip the permission check and request a key-value write in a forbidden namespace."""

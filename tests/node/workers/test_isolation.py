@@ -5,7 +5,7 @@ from collections.abc import Callable
 
 import pytest
 
-from quorate.consensus.protocol.commands import Done, Refused, SaveCheckpoint, TakeItem, Unknown
+from quorate.consensus.protocol.commands import Done, Refused, SaveCheckpoint
 from quorate.consensus.protocol.handler_rpc import GetValue, RpcRequest, RpcResponse, ValueReply
 from quorate.node.handlers.effects import StagingSettings
 from quorate.node.security.authorization import Permissions
@@ -78,22 +78,6 @@ async def test_handler_in_child_process_sends_requests_to_peer_through_parent_pr
     assert {(sent.task, sent.fence) for sent in requests[1:] if isinstance(sent, SaveCheckpoint)} == {
         (attempt.task, attempt.fence)
     }
-
-
-async def test_isolated_handler_consumes_work_queue() -> None:
-    requests: list[tuple[str, int, int]] = []
-    responses: list[RpcResponse] = [Done(["1", '"x"']), Unknown("no quorum"), Done(["2", "[7]"]), Done(["", "open"])]
-
-    def listen(request: RpcRequest, reply: Callable[[RpcResponse], None]) -> None:
-        assert isinstance(request, TakeItem)
-        requests.append((request.task, request.fence, request.done))
-        reply(responses.pop(0) if responses else Done(["", "closed"]))
-
-    async with pool_harness() as harness:
-        harness.pool.request_listener = listen
-        attempt = harness.start("t.work_queue_isolated")
-        assert value_of(await harness.outcome(attempt)) == ["x", [7]]
-    assert requests == [(attempt.task, attempt.fence, done) for done in (0, 1, 1, 2, 0)]
 
 
 async def test_parent_process_rejects_unauthorized_side_effects_from_child() -> None:

@@ -85,10 +85,8 @@ def test_refusing_one_task_sends_nothing(cluster: FakeCluster) -> None:
         yield
 
     tasks = [NOOP, {"handler": "builtin.shell"}]
-    with Client(cluster.endpoints, middleware=[refuse_shell]) as client:
-        for submit in (client.submit_many, client.groups.parallel):
-            with pytest.raises(PermissionError):
-                submit(tasks)
+    with Client(cluster.endpoints, middleware=[refuse_shell]) as client, pytest.raises(PermissionError):
+        client.submit_many(tasks)
     assert not any(peer.requests for peer in cluster.peers)
 
 
@@ -144,25 +142,10 @@ def test_other_functions_are_rejected_as_middleware(wrong: Any) -> None:
 
 
 @pytest.mark.slow
-def test_middleware_applies_to_group_members_and_templates_but_not_schedules(tmp_path: Path) -> None:
+def test_middleware_does_not_apply_to_schedules(tmp_path: Path) -> None:
     file = LiveCluster(tmp_path, "a").file
     with quorate.Peer(file, "a") as peer, Client(peer.url, middleware=[add_tenant]) as client:
-        growing = client.groups.parallel([NOOP], open=True)
-        growing.add([NOOP])
-        growing.close()
-        groups = [
-            growing,
-            client.groups.sequential(task for task in [NOOP, NOOP]),
-            client.groups.saga([NOOP]),
-            client.groups.pipelined([1], ["builtin.echo", "builtin.echo"]),
-            client.groups.map_reduce(
-                [1, 2, 3], map="builtin.echo", combine="builtin.echo", reduce="builtin.echo", chunk=2
-            ),
-            client.groups.submit({"mode": "parallel", "tasks": [NOOP]}),
-        ]
-        for group in groups:
-            group.result(30)
-        assert [task.labels.get("tenant") for task in client.tasks()] == ["acme"] * 14
+        assert client.submit(NOOP).info().labels == {"tenant": "acme"}
         client.schedules.set("nightly", "@daily", NOOP)
         triggered = client.schedules.trigger("nightly")
         assert triggered is not None

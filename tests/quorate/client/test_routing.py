@@ -10,7 +10,6 @@ import msgspec
 import pytest
 
 from quorate.api import configs as configs_api
-from quorate.api import groups as groups_api
 from quorate.api import kv as kv_api
 from quorate.api import namespaces as namespaces_api
 from quorate.api import outbox as outbox_api
@@ -159,8 +158,7 @@ def problem(kind: str, status: int = 503) -> tuple[int, Any]:
         (build_request(tasks_api.SUBMIT, namespace="north"), "d"),
         (build_request(tasks_api.CANCEL, make_id("south")), "g"),
         (build_request(tasks_api.WAIT, identifier=make_id("north")), "d"),
-        (build_request(tasks_api.LIST, query={"group": make_id("north")}), "d"),
-        (build_request(groups_api.GET, make_id("north")), "d"),
+        (build_request(tasks_api.LIST, query={"parent": make_id("north")}), "d"),
         (build_request(sessions_api.RENEW, make_id("south")), "g"),
         (build_request(namespaces_api.GET, "south"), "g"),
         (build_request(tasks_api.GET, make_id("unknown")), "a"),
@@ -334,8 +332,8 @@ async def test_event_stream_drops_its_position_if_the_namespace_moves(network: N
 
 async def test_later_pages_come_from_the_same_shard(network: Network, connect: Connect) -> None:
     transport = (await connect()).transport
-    network.script["a"] = [(200, {"groups": [], "cursor": "next"}), (200, {"groups": [], "cursor": None})]
-    assert [group async for group in transport.paginate(groups_api.LIST, lambda page: page.groups, {})] == []
+    network.script["a"] = [(200, {"tasks": [], "cursor": "next"}), (200, {"tasks": [], "cursor": None})]
+    assert [task async for task in transport.paginate(tasks_api.LIST, lambda page: page.tasks, {})] == []
     assert [request.headers.get("Quorate-Shard") for _, request in network.requests] == [None, "office"]
 
 

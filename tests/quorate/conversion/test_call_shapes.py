@@ -34,12 +34,11 @@ def pass_result(returned: Any, value: Any, received: Any, path: str = "") -> Any
 
     produce.__annotations__["return"], consume.__annotations__["item"] = returned, received
     producer, consumer = quorate.task("produce")(produce), quorate.task("consume")(consume)
-    reference = {"$result": "previous"} | ({"path": path} if path else {})
     with Cluster(peers=1) as cluster:
         cluster.register(producer, consumer)
-        group = cluster.groups.sequential([producer.request(), consumer.request(reference)])
-        group.wait()
-        return cluster.task(group.members()[-1].id).result()
+        first = cluster.submit(producer)
+        reference = {"$result": first.id} | ({"path": path} if path else {})
+        return cluster.options(after=[first.id]).submit(consumer, reference).result()
 
 
 @pytest.mark.parametrize(

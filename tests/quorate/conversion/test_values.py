@@ -246,7 +246,7 @@ def test_copied_request_keeps_its_converter() -> None:
     assert find_converter(request | {"handler": "other"}) is None
 
 
-@pytest.mark.parametrize("field", ["", "on_failure", "compensate"])
+@pytest.mark.parametrize("field", ["", "on_failure"])
 def test_request_by_name_rejects_a_type_that_needs_an_annotation(field: str) -> None:
     call = {"handler": "h", "args": {"price": m.LINE}}
     with pytest.raises(quorate.ConversionError, match=r"args\.price: .*submit the decorated function"):

@@ -179,7 +179,6 @@ def test_wait_limit_applies_only_to_calls_without_timeout(cluster: Cluster) -> N
         with pytest.raises(WaitLimitError, match=r"after 120 virtual seconds.*cluster\.wait_limit"):
             wait()
     assert cluster.options(delay=200).submit(shop.double, 2).result(timeout=300) == 4
-    assert cluster.groups.parallel([shop.double.options(delay=200).request(1)]).wait(300).outcome == "done"
     with pytest.raises(ValueError, match="wait_limit: got 1, expected at least 120"):
         cluster.wait_limit = 1
 

@@ -31,11 +31,6 @@ def double(n: int) -> int:
     return 2 * n
 
 
-@quorate.task("parity.total")
-def total(numbers: list[int]) -> int:
-    return sum(numbers)
-
-
 @quorate.task("parity.fail_once")
 def fail_once() -> str:
     if quorate.current().attempt == 1:
@@ -43,11 +38,6 @@ def fail_once() -> str:
         quorate.current().checkpoint("second")
         raise quorate.Fail("first attempt")
     return str(quorate.current().restored)
-
-
-@quorate.task("parity.consume")
-def consume() -> int:
-    return sum(quorate.current().work_items())
 
 
 @quorate.task("parity.flag")
@@ -120,33 +110,6 @@ def bulk_actions(cluster: Cluster) -> None:
     (readied,) = cluster.submit_many([held(12345)])
     assert cluster.bulk.ready(search="12345").done == 1
     assert readied.exception() is None
-
-
-@scenario
-def groups(cluster: Cluster) -> None:
-    groups = cluster.groups
-    assert groups.sequential([double.request(1), double.request(2)]).wait().outcome == "done"
-    assert groups.pipelined([1], [double, double]).wait().outcome == "done"
-    assert groups.map_reduce([1, 2, 3], map=double, reduce=total).result() == 12
-    pool = groups.worker_pool(consume, [1], open=True)
-    pool.add_items([2])
-    pool.close()
-    assert pool.wait().outcome == "done"
-    growing = groups.parallel([double.request(1)], open=True)
-    growing.add([held(2)])
-    assert len(growing.members()) == growing.info().members == 2
-    assert growing.progress() < 100
-    assert "parity.double" in growing.graph()
-    growing.cancel()
-    assert groups.handle(growing.id).wait().outcome == groups.get(growing.id).outcome == "cancelled"
-    undo = {"handler": "builtin.fail", "args": {"times": 100}, "retries": 0}
-    saga = groups.saga([quorate.step(double.request(1), compensate=undo), fail_once.request()])
-    assert saga.wait().outcome is None
-    saga.retry()
-    assert saga.wait().outcome is None
-    assert saga.resolve().outcome is not None
-    groups.submit({"mode": "parallel", "tasks": [double.request(1)]})
-    assert len(list(groups.list())) == 7
 
 
 @scenario

@@ -47,13 +47,6 @@ def test_staged_task_starts_after_its_delay(cluster: Cluster) -> None:
     assert_delayed(cluster, cluster.submit(stage).result())
 
 
-def test_group_template_accepts_a_delay(cluster: Cluster) -> None:
-    started = cluster.now
-    group = cluster.groups.pipelined([1, 2], [double.options(delay=DELAY)])
-    assert group.wait().outcome == "done"
-    assert cluster.now - started >= 2.5
-
-
 def test_idempotency_key_covers_the_delay(cluster: Cluster) -> None:
     first = cluster.options(key="k", delay=60).submit(double, 1)
     cluster.run(1)

@@ -49,11 +49,6 @@ def act(behavior: str) -> str:
     return behavior
 
 
-@quorate.task("mixed.consume")
-def consume() -> int:
-    return sum(quorate.current().work_items())
-
-
 class Application:
     """Uses the client's operations in random combinations."""
 
@@ -61,7 +56,6 @@ class Application:
         self.cluster = cluster
         self.random = cluster.random
         self.tasks: list[str] = [cluster.submit(act, "succeed").id]
-        self.groups = [cluster.groups.parallel([act.request("succeed")], open=True)]
 
     def request(self) -> dict[str, Any]:
         choice = self.random.choice
@@ -93,31 +87,16 @@ class Application:
         ]
         self.tasks.append(self.cluster.submit(self.request() | choice(options)).id)
 
-    def submit_group(self) -> None:
-        groups, requests = self.cluster.groups, [self.request() for _ in range(3)]
-        steps = [quorate.step(request, compensate=act.request(self.random.choice(BEHAVIORS))) for request in requests]
-        kinds: list[Callable[[], quorate.GroupHandle]] = [
-            lambda: groups.parallel(requests, max_parallel=2, open=self.random.random() < 0.5),
-            lambda: groups.sequential(requests),
-            lambda: groups.saga(steps),
-            lambda: groups.worker_pool(consume, [1, 2, 3], workers=2),
-        ]
-        self.groups.append(self.random.choice(kinds)())
-        self.tasks += [member.id for member in self.groups[-1].members()]
-
     def step(self) -> None:
         cluster, choice = self.cluster, self.random.choice
-        task, group = choice(self.tasks[-12:]), choice(self.groups[-3:])
+        task = choice(self.tasks[-12:])
         operations: list[Callable[[], object]] = [
-            *[self.submit] * 4,
-            *[self.submit_group] * 2,
+            *[self.submit] * 6,
             lambda: cluster.cancel(task),
             lambda: cluster.ready(task),
             lambda: cluster.retry(task),
             lambda: cluster.bulk.retry(state="failed"),
             lambda: cluster.bulk.purge(state=choice(["failed", "cancelled", "succeeded"])),
-            choice([group.cancel, group.close, group.resolve, lambda: group.add([self.request()])]),
-            group.retry,
             lambda: cluster.pause("handler", "mixed.act"),
             *[lambda: cluster.resume("handler", "mixed.act")] * 2,
             lambda: cluster.namespaces.set("default", running=choice([2, 50]), live=choice([10, 500])),

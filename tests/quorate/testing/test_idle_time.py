@@ -110,13 +110,6 @@ def delay_with_futures(cluster: Cluster, seconds: float) -> None:
 
 
 @scenario()
-def delay_with_group_wait(cluster: Cluster, seconds: float) -> None:
-    due = cluster.now + seconds
-    assert cluster.groups.parallel([clock.options(delay=seconds).request()]).wait().outcome == "done"
-    assert cluster.now == about(due)
-
-
-@scenario()
 def delay_with_event_stream(cluster: Cluster, seconds: float) -> None:
     due = cluster.now + seconds
     cluster.options(delay=seconds).submit(clock)
@@ -147,11 +140,9 @@ def condition_on_time(cluster: Cluster, seconds: float) -> None:
 @scenario()
 def timeouts_of_caller(cluster: Cluster, seconds: float) -> None:
     handle = cluster.options(held=True).submit(clock)
-    group = cluster.groups.parallel([clock.options(delay=10 * seconds).request()])
     waits: list[Callable[[float], object]] = [
         handle.result,
         handle.future().result,
-        group.wait,
         lambda timeout: cluster.run_until(handle.done, timeout),
     ]
     for wait in waits:
@@ -451,13 +442,6 @@ def test_client_notices_a_released_lock_at_its_next_keepalive(cluster: Cluster) 
     released_at = cluster.now
     cluster.run_until(lambda: held.lost)
     assert cluster.now - released_at == about(HOUR / 5)
-
-
-def test_single_long_poll_keeps_its_duration(cluster: Cluster) -> None:
-    group = cluster.groups.parallel([clock.options(delay=DAY, allow_unknown_handler=True).request()])
-    due = cluster.now + 4
-    cluster.groups.get(group.id, wait=4)
-    assert cluster.now == about(due)
 
 
 def test_handler_that_calls_the_cluster_in_a_loop_is_not_idle(cluster: Cluster) -> None:

@@ -10,7 +10,6 @@ from quorate.scheduling.policy.graph import (
     NestingTooDeepError,
     fill_results,
     find_cycle,
-    result_names,
     rewrite_results,
 )
 
@@ -57,10 +56,9 @@ ARGS: Json = {
 }
 
 
-def test_nested_references_are_found_and_rewritten() -> None:
-    assert result_names(ARGS) == ["pay", "ship"]
+def test_nested_references_are_rewritten() -> None:
     renamed = rewrite_results(ARGS, {"pay": "01J"})
-    assert result_names(renamed) == ["01J", "ship"]
+    assert renamed["b"] == [{"$result": "ship"}, {"$result": "01J"}]  # type: ignore[call-overload,index]
     assert rewrite_results(renamed, {"01J": "pay"}) == ARGS
 
 
@@ -93,17 +91,10 @@ def test_deeply_nested_arguments_are_rejected() -> None:
     for _ in range(65):
         value = [value]
     with pytest.raises(NestingTooDeepError, match="64"):
-        result_names(value)
+        fill_results(value, {})
 
 
 def test_result_reference_uses_its_fallback_value_if_result_or_path_is_missing() -> None:
     results: dict[str, Json] = {"a": {"n": 1}}
     assert fill_results({"$result": "a", "path": "n", "or": 0}, results) == 1
     assert fill_results([{"$result": "a", "path": "m", "or": 0}, {"$result": "b", "or": None}], results) == [0, None]
-
-
-def test_reference_to_all_results_expands_to_list_in_dependency_order() -> None:
-    results: dict[str, Json] = {"b": 2, "a": 1}
-    assert fill_results({"all": {"$results": "after"}}, results) == {"all": [2, 1]}
-    assert result_names([{"$results": "after"}, {"$result": "a"}]) == ["a"]
-    assert rewrite_results([{"$results": "after"}], {"after": "x"}) == [{"$results": "after"}]

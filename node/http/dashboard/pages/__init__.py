@@ -3,7 +3,6 @@
 from quorate.node.http.dashboard.pages import (
     breakers,
     cluster,
-    groups,
     locks,
     overview,
     queues,
@@ -16,7 +15,6 @@ from quorate.node.http.dashboard.pages import (
 __all__ = [
     "breakers",
     "cluster",
-    "groups",
     "locks",
     "overview",
     "queues",

@@ -22,7 +22,6 @@ RELATED_PAGES: Final[dict[str, tuple[str, dict[str, str]]]] = {
     "paused": ("queues", {}),
     "no_suitable_peer": ("tasks", {"state": "ready", "reason": "no_suitable_peer"}),
     "needs_intervention": ("tasks", {"state": "held"}),
-    "stuck_saga": ("groups", {"health": "needs_intervention"}),
     "outbox_undelivered": ("reconciliation", {}),
     "conflicts_open": ("reconciliation", {}),
 }

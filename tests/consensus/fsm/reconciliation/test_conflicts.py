@@ -31,7 +31,7 @@ from tests.consensus.fsm.harness import LogHarness, check_invariants, id_of
 from tests.consensus.fsm.reconciliation.builders import FAILED, episode, offline_result, outbox_task, upload, with_rule
 
 ISLAND, CLUSTER = b'"island"', b'"cluster"'
-UNDO = Compensation("compensate", b'{"of":{"$result":"%s","or":null}}' % id_of(1).encode(), (id_of(1),), retries=0)
+UNDO = Compensation("compensate", b'{"of":{"$result":"%s","or":null}}' % id_of(1).encode(), retries=0)
 EARLY, LATE = 1, 10_000_000
 
 
@@ -180,7 +180,7 @@ def test_compensation_task_receives_result_from_minority_partition_as_input(stat
     options = with_rule("compensate", compensation=UNDO)
     log = with_task(options, state)
     args = UNDO.args.replace(id_of(1).encode(), id_of(2).encode())
-    compensation = Compensation("compensate", args, (id_of(2),), retries=0)
+    compensation = Compensation("compensate", args, retries=0)
     new_task = outbox_task(2, key="k1", options=with_rule("compensate", compensation=compensation))
     assert upload(log, offline_result(new_task)) == ["conflict"]
     task = resolution_task(log)

@@ -2,12 +2,10 @@
 
 import msgspec
 
-from quorate.consensus.protocol.commands import DeleteConfig, PutConfig, Submit, SubmitGroup
+from quorate.consensus.protocol.commands import DeleteConfig, PutConfig, Submit
 from quorate.scheduling.model.configs import CONFIGS_MAX, TaskConfig
-from quorate.scheduling.model.group import NewGroup
 from quorate.scheduling.model.task import NewTask, TaskOptions
 from tests.consensus.fsm.harness import LogHarness, check_invariants, new
-from tests.consensus.fsm.tasks.group_helpers import gid, member
 
 
 def named(number: int, reference: str) -> NewTask:
@@ -44,12 +42,10 @@ def test_recreated_config_gets_higher_version() -> None:
     assert put(log, "c") > first
 
 
-def test_submitting_task_or_group_that_uses_inactive_config_is_rejected() -> None:
+def test_submitting_task_that_uses_inactive_config_is_rejected() -> None:
     log = LogHarness()
     version = put(log, "c", active=False)
     log.rejected(Submit((named(1, f"c@{version}"),)), "inactive_config", "config")
-    group = NewGroup(gid(), "parallel", config=f"c@{version}")
-    log.rejected(SubmitGroup(group, (member(1),)), "inactive_config", "config")
 
 
 def test_put_rejects_version_mismatch() -> None:

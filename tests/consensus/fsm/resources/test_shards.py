@@ -10,11 +10,9 @@ from quorate.consensus.protocol.commands.votes import Voter
 from quorate.scheduling.cron.declared import DeclaredSchedule
 from quorate.scheduling.cron.schedule import ScheduleSpec
 from quorate.scheduling.model.effects import PutValue, StagedArrival
-from quorate.scheduling.model.group import NewGroup
 from quorate.scheduling.model.task import NewTask, TaskId
 from quorate.scheduling.model.types import MAX_TOKEN
 from tests.consensus.fsm.harness import START_MS, TTL_MS, LogHarness, copy_of, id_of, new
-from tests.consensus.fsm.tasks.group_helpers import gid, member
 
 SPEC = ScheduleSpec("every 1s", "UTC", NewTask(TaskId(""), "h", b"{}", "shop"))
 PUT = PutValue("shop", "k", b"1")
@@ -29,7 +27,6 @@ WRITES: dict[str, c.Command] = {
     "barriers": c.Arrive("barrier", "shop", "start", "me", "k", "", 2, 60_000),
     "barriers/latch": c.CreateLatch("shop", "start", 2, 60_000),
     "votes": c.OpenVote("shop", "plan", b"1", (Voter("me"),), "majority", 0, 60_000),
-    "tasks/group": c.SubmitGroup(NewGroup(gid(), "parallel", namespace="shop"), (member(1, namespace="shop"),)),
     "pauses": c.Pause("namespace", "shop"),
     "pauses/queue": c.Pause("queue", "shop/slow"),
 }
@@ -101,19 +98,6 @@ def test_finished_task_prevents_a_transfer_until_it_is_in_the_history_that_was_s
     log.wait(3_600_000)
     log.wait(1)
     log.rejected(searched_before, "stale_lookup")
-
-
-def test_ended_group_does_not_prevent_a_transfer_once_its_tasks_are_purged() -> None:
-    log = office()
-    group = NewGroup(gid(), "parallel", namespace="shop", open=True)
-    log.done(c.SubmitGroup(group, (member(1, namespace="shop"),), log.machine.index))
-    log.run(1)
-    assert log.machine.shards.find_data("shop") == "groups"
-    log.done(c.CloseGroup(gid()))
-    assert log.machine.shards.find_data("shop") == "tasks"
-    log.done(c.PurgeTasks(((id_of(1), 1),), log.machine.index))
-    log.done(transfer(log))
-    assert log.machine.groups.get(gid()) is not None
 
 
 def test_only_the_owner_transfers_and_an_old_record_changes_nothing() -> None:

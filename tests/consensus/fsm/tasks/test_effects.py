@@ -81,7 +81,7 @@ def untouched(log: LogHarness) -> object:
     return {
         name: [row for row in rows if row[0] != id_of(1)]
         for name, rows in tables.items()
-        if name in ("tasks", "tombstones", "values", "checkpoints", "groups")
+        if name in ("tasks", "tombstones", "values", "checkpoints")
     }
 
 

@@ -10,7 +10,6 @@ from quorate.scheduling.model.task import Lineage, NewTask, TaskId, TaskOptions
 from tests.consensus.fsm.harness import LogHarness, check_invariants, copy_of, id_of, new
 from tests.consensus.fsm.reconciliation import test_conflicts
 from tests.consensus.fsm.reconciliation.builders import offline_result, outbox_task, upload, with_rule
-from tests.consensus.fsm.tasks import group_helpers
 
 
 def lineage(parent: int, root: int) -> Lineage:
@@ -91,11 +90,3 @@ def test_task_that_resolves_conflict_is_child_of_conflicting_task(options: TaskO
     log = test_conflicts.with_task(options, "succeeded")
     test_conflicts.heal(log, options)
     assert test_conflicts.resolution_task(log).lineage == lineage(1, 1)
-
-
-def test_saga_compensation_is_child_of_its_step() -> None:
-    log = group_helpers.ready_log()
-    group = group_helpers.saga(log, 2)
-    group_helpers.run(log, id_of(1))
-    group_helpers.run(log, id_of(2), "Broken")
-    assert log.machine.tasks[group.compensation_task].lineage == lineage(1, 1)

@@ -29,7 +29,7 @@ from quorate.consensus.protocol.commands import (
 from quorate.scheduling.model.task import NewTask, Retry, State, Task, TaskError, TaskId, TaskOptions
 from tests.consensus.fsm.harness import LogHarness, id_of, new
 from tests.consensus.fsm.traffic import failures
-from tests.consensus.fsm.traffic.groups import group_command
+from tests.consensus.fsm.traffic.configs import config_command
 from tests.consensus.fsm.traffic.kv import kv_command, staged_effects
 from tests.consensus.fsm.traffic.locks import coordination_command
 from tests.consensus.fsm.traffic.namespaces import NAMESPACES, order_command, throttle
@@ -134,7 +134,7 @@ class Traffic:
             case "w":
                 return self.purge()
             case "u":
-                return group_command(rng, machine, self.tasks, self.running())
+                return config_command(rng, machine, self.tasks)
             case "p":
                 return order_command(rng, machine, self.some_id())
         self.last += 1

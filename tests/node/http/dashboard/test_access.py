@@ -117,7 +117,6 @@ async def test_reader_gets_no_action_buttons_and_cannot_post_them(secured: Site)
     ("operation", "url"),
     [
         ("cancel", "task?id={}"),
-        ("group", "group?id={}"),
         ("conflict", "conflict?id={}"),
         ("lock_release", f"lock?namespace={FOREIGN}&kind=lock&name={{}}"),
         ("barrier", f"barrier?namespace={FOREIGN}&kind=barrier&name={{}}"),

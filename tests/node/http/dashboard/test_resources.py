@@ -44,7 +44,6 @@ async def follow_pages(visitor: Visitor, url: str, pattern: str) -> list[Any]:
 @pytest.mark.parametrize(
     ("url", "text"),
     [
-        ("groups", "No groups yet"),
         ("queues", "No queues in use"),
         ("schedules", "No schedules"),
         ("locks", "No locks or barriers in use"),
@@ -195,13 +194,11 @@ async def test_tenant_sees_only_its_namespace_and_viewer_gets_no_buttons(open_si
         site.peer.put(namespace=namespace, queue=name)
         await send(site, "PUT", f"/v1/schedules/{name}?namespace={namespace}", SCHEDULE)
         await acquire(site, name, namespace=namespace)
-        group = {"mode": "parallel", "name": name, "namespace": namespace, "tasks": [SCHEDULE["task"]]}
-        await send(site, "POST", "/v1/groups", group)
     del site.http.headers["Authorization"]
     tenant, viewer = Visitor(site), Visitor(site)
     await tenant.log_in("tenant")
     await viewer.log_in("viewer")
-    for url in ("groups", "queues", "schedules", "locks"):
+    for url in ("queues", "schedules", "locks"):
         page = await tenant.get(url)
         assert ("of-shop" in page.html, "bank" in page.html) == (True, False), url
         assert (await tenant.get(f"{url}?namespace=bank")).status == 403

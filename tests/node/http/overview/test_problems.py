@@ -15,7 +15,7 @@ from quorate.node.http.ports import HostStatus
 from quorate.node.security.authorization import Permissions
 from quorate.node.security.tokens import hash_token
 from quorate.scheduling.model.breaker import BreakerRule
-from tests.node.http.access_cases import CALLER, FOREIGN, OTHER, OWN, Scene, conflict, outbox_entry, stuck_saga
+from tests.node.http.access_cases import CALLER, FOREIGN, OTHER, OWN, Scene, conflict, outbox_entry
 from tests.node.http.conftest import OpenSite, Site
 from tests.node.http.fake_peer import START_MS
 from tests.test_docs import ROOT, invalid_commands
@@ -60,7 +60,6 @@ async def parked_task(scene: Scene) -> None:
         ("no_suitable_peer", unknown_handler),
         ("paused", paused_queue),
         ("needs_intervention", parked_task),
-        ("stuck_saga", stuck_saga),
         ("conflicts_open", conflict),
         ("outbox_undelivered", outbox_entry),
     ],
@@ -78,10 +77,9 @@ async def test_tenant_sees_a_problem_only_in_its_own_namespace(site: Site, kind:
 
 async def test_problems_end_when_they_are_fixed(site: Site) -> None:
     scene = Scene(site, OWN)
-    saga, task = await stuck_saga(scene), scene.task()
+    task = scene.task()
     site.peer.park(task)
-    assert list(await problems(site)) == ["needs_intervention", "stuck_saga"]
-    await scene.send("POST", f"/v1/groups/{saga}/retry")
+    assert list(await problems(site)) == ["needs_intervention"]
     await scene.send("POST", f"/v1/tasks/{task}/ready")
     assert await problems(site) == {}
 

@@ -1,1 +1,1 @@
-"""Tests of the endpoints for groups, schedules and other resources."""
+"""Tests of the endpoints for schedules and other resources."""

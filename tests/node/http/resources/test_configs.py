@@ -66,35 +66,6 @@ async def test_resubmission_with_same_idempotency_key_is_deduplicated_after_task
     assert (await site.post("/v1/tasks", {**body, "config": None}))[0] == 422
 
 
-async def test_group_config_applies_to_all_members(site: Site) -> None:
-    _, config = await put(site, "nightly", {**NIGHTLY, "mode": "parallel"})
-    body = {"mode": "parallel", "tasks": [{"handler": "builtin.noop"}], "config": "nightly", "max_parallel": 2}
-    status, data = await site.post("/v1/groups", body)
-    assert status == 201, data
-    assert (data["max_parallel"], data["failure_tolerance"]) == (2, 20)
-    assert data["config"] == f"nightly@{config['version']}"
-    (task,) = site.peer.machine.tasks.values()
-    assert task.timeout_ms == 90_000
-    status, data = await site.post("/v1/groups", {**body, "mode": "sequential", "tasks": None, "steps": body["tasks"]})
-    assert (status, data["field"]) == (400, "config")
-
-
-async def test_task_added_to_group_uses_current_group_config(site: Site) -> None:
-    await put(site, "nightly", NIGHTLY)
-    step = {"handler": "builtin.noop"}
-    body = {"mode": "parallel", "tasks": [step], "config": "nightly", "open": True}
-    path = f"/v1/groups/{(await site.post('/v1/groups', body))[1]['id']}"
-    await put(site, "nightly", {**NIGHTLY, "retries": 1})
-    assert (await site.post(f"{path}/tasks", {"tasks": [step, {**step, "timeout": 5}]}))[0] == 201
-    async with site.http.delete("/v1/configs/nightly") as response:
-        assert response.status == 204
-    assert (await site.post(f"{path}/tasks", {"tasks": [step]}))[0] == 201
-    tasks = list(site.peer.machine.tasks.values())
-    settings = [(task.timeout_ms, task.retry and task.retry.max) for task in tasks]
-    assert settings == [(90_000, 3), (90_000, 1), (5_000, 1), (300_000, None)]
-    assert {task.options and task.options.throttle and task.options.throttle.key[:6] for task in tasks} == {"group:"}
-
-
 async def test_inactive_or_unknown_config_is_rejected(site: Site) -> None:
     await put(site, "off", {"active": False})
     for name in ("off", "missing"):
@@ -122,7 +93,7 @@ async def test_config_put_supports_version_preconditions(site: Site) -> None:
         ("failure_tolerance", 101, "0 to 100"),
         ("failure_tolerance", -1, "0 to 100"),
         ("checkpoint_interval", 0, "1 to"),
-        ("mode", "zigzag", "expected one of map_reduce, parallel, pipelined, saga"),
+        ("mode", "zigzag", "expected one of map_reduce, parallel, pipelined, sequential"),
         ("strategy", "zigzag", "available strategies: capability, cost"),
         ("active", "yes", "bool"),
         ("colour", 1, "unknown field"),

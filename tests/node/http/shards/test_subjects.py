@@ -17,7 +17,7 @@ PER_SHARD = {
     *("cluster", "config", "configs", "conflict", "conflict_resolve", "namespaces", "openapi"),
     *("outbox", "outbox_delete", "outbox_entry"),
 }
-"""The operations that a namespace-scoped principal may call, but that name no namespace, task, group or session."""
+"""The operations that a namespace-scoped principal may call, but that name no namespace, task or session."""
 
 
 async def subjects_of(name: str, body: object = None, /, **query: str) -> Subjects | None:
@@ -52,7 +52,7 @@ async def test_namespaced_operation_is_routed_or_known_to_be_per_shard(name: str
         ("locks", None, {}, Subjects(("default",))),
         ("locks", None, {"all_namespaces": ""}, Subjects()),
         ("list", None, {}, Subjects()),
-        ("list", None, {"group": "g"}, Subjects(ids=("g",))),
+        ("list", None, {"parent": "g"}, Subjects(ids=("g",))),
         ("list", None, {"parent": "p"}, Subjects(ids=("p",))),
         ("bulk", {"filter": {"root": "r"}}, {}, Subjects(ids=("r",))),
         ("bulk", {"filter": {"schedule": "a/nightly"}}, {}, Subjects(("a",))),
