@@ -18,7 +18,7 @@ from quorate.consensus.protocol.commands import (
 from quorate.scheduling.model.configs import TaskConfigRecord
 from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.task import Count, Retry
-from quorate.scheduling.model.types import KvVersion
+from quorate.scheduling.model.types import KvVersion, Ms, TaskId
 
 RPC_TIMEOUT_S = 10.0
 """The time within which every request is answered, possibly with a timeout."""
@@ -46,6 +46,14 @@ class AwaitGrant(msgspec.Struct, frozen=True, array_like=True, tag="await_grant"
     """
 
     request: Count
+
+
+class ReadJournal(msgspec.Struct, frozen=True, array_like=True, tag="read_journal"):
+    """Read the entries of the attempt's journal from `start`. If there are none, wait up to `wait_ms` for one."""
+
+    task: TaskId
+    start: Count
+    wait_ms: Ms = 0
 
 
 class GetDefaults(msgspec.Struct, frozen=True, array_like=True, tag="defaults"):

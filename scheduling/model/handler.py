@@ -78,10 +78,14 @@ class Handler:
     version: str = FIRST_VERSION
     """A peer can serve several versions of a handler. A rollout selects the version for each task."""
     schedules: tuple[ScheduleDeclaration, ...] = ()
+    is_workflow: bool = False
+    compare_arguments: bool = True
+    """Whether a replay of the workflow must repeat the arguments of the recorded calls."""
     local_types: Mapping[str, Any] = field(default_factory=dict, compare=False, repr=False)
     """The types defined in an enclosing function, which annotations written as strings may refer to."""
     converter: Converter = field(init=False, compare=False, repr=False)
     is_async: bool = field(init=False, compare=False, repr=False)
+    """Whether attempts run on the worker's event loop. An async workflow runs on a thread, with a loop of its own."""
     signature: inspect.Signature = field(init=False, compare=False, repr=False)
     _positional_names: tuple[str, ...] = field(init=False, compare=False, repr=False)
     """The parameters that take positional arguments, or none if any of them cannot be passed by name."""
@@ -113,7 +117,7 @@ class Handler:
         signature = signature_of(self.function)
         by_name = {inspect.Parameter.POSITIONAL_OR_KEYWORD, inspect.Parameter.KEYWORD_ONLY}
         named = [parameter for parameter in signature.parameters.values() if parameter.kind in by_name]
-        object.__setattr__(self, "is_async", inspect.iscoroutinefunction(self.function))
+        object.__setattr__(self, "is_async", inspect.iscoroutinefunction(self.function) and not self.is_workflow)
         object.__setattr__(self, "signature", signature)
         object.__setattr__(self, "converter", Converter(self.name, self.function, signature, self.local_types))
         object.__setattr__(self, "_allowed", frozenset(parameter.name for parameter in named))

@@ -1,0 +1,24 @@
+"""Commands that write to the journal of a workflow."""
+
+import msgspec
+
+from quorate.consensus.protocol.commands.tasks import StageTasks
+from quorate.scheduling.model.effects import Effect
+from quorate.scheduling.model.journal import Record, WorkflowStatus
+from quorate.scheduling.model.types import Count, FencingToken, TaskId
+
+
+class AppendJournal(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="append_journal"):
+    """Append records for the running attempt, atomically with the tasks and side effects that belong to them.
+
+    A task in `tasks` is a child if a `Called` record of the kind `task` has its ID. The others are detached, or were
+    staged by an inline step, as were the `effects`. `number` increases within an attempt, so a resend changes nothing.
+    """
+
+    task: TaskId
+    fence: FencingToken
+    number: Count
+    status: WorkflowStatus
+    records: tuple[Record, ...]
+    tasks: StageTasks | None = None
+    effects: tuple[Effect, ...] = ()

@@ -1,0 +1,173 @@
+"""The journal of a workflow: the calls that it made and the events that it received, in commit order.
+
+Invariant: entries are only appended. A restart begins a new journal.
+"""
+
+from typing import Annotated, Literal
+
+import msgspec
+
+from quorate.scheduling.model.types import Count, Ms, TaskError, TaskId
+
+MAX_UNFINISHED_CHILDREN = 1_000
+MAX_DEPTH = 32
+"""The maximum number of workflows in a chain of parents and children."""
+TEXT_MAX = 200
+
+Text = Annotated[str, msgspec.Meta(max_length=TEXT_MAX)]
+CallKind = Literal["task", "detached", "step", "timer"]
+Hold = Literal["", "diverged", "journal_full", "needs_intervention"]
+
+
+class _Event(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
+    pass
+
+
+class Started(_Event, tag="started"):
+    """The first attempt was claimed. `seed` determines the IDs of the calls and the random values."""
+
+    seed: bytes
+
+
+class Called(_Event, tag="called"):
+    """The workflow submitted a child task, called an inline step or started a timer."""
+
+    call: TaskId
+    """A hash of the name, the arguments and the occurrence among equal calls. A child has this task ID."""
+    kind: CallKind
+    name: Text
+    arguments: Text = ""
+    """The beginning of the JSON arguments, for display."""
+    line: Text = ""
+    """The place in the workflow's code, as `file:line`."""
+    due_ms: Ms = 0
+    """The Unix time at which a timer fires."""
+    compensates: bool = False
+    round: Count = 0
+    """The number of times that this call was made before an operator retried it."""
+
+
+class Ended(_Event, tag="ended"):
+    """A child task or a try of an inline step ended. With neither a result nor an error, it was cancelled."""
+
+    call: TaskId
+    result: bytes | None = None
+    error: TaskError | None = None
+    retry_ms: Ms | None = None
+    """If set, the step runs again this long after the entry."""
+    peer: Text = ""
+
+
+class CallCancelled(_Event, tag="call_cancelled"):
+    """The workflow cancelled a child task, whose `Ended` entry follows."""
+
+    call: TaskId
+
+
+class Patched(_Event, tag="patched"):
+    name: Text
+
+
+class Tick(_Event, tag="tick"):
+    """An entry that only advances the workflow's clock, so that a timer fires."""
+
+
+class Signalled(_Event, tag="signalled"):
+    name: Text
+    value: bytes
+
+
+class SignalSkipped(_Event, tag="signal_skipped"):
+    """The value of the signal at `position` in the journal did not convert to the signal's type."""
+
+    position: Count
+    problem: Text
+
+
+class CancelRequested(_Event, tag="cancel_requested"):
+    reason: Text = ""
+
+
+class TimedOut(_Event, tag="timed_out"):
+    """An attempt exceeded its timeout, which fails the inline steps that were running."""
+
+
+class Released(_Event, tag="released"):
+    """An operator made the held workflow ready. With `skip`, a compensation that has failed is omitted."""
+
+    skip: bool = False
+
+
+class Raised(_Event, tag="raised"):
+    """The function ended with an exception or a cancellation."""
+
+    repeated: tuple[TaskId, ...] = ()
+    """The calls that a retry makes again."""
+    obstacle: Text = ""
+    """Why the workflow cannot be retried, or "" if it can."""
+
+
+class Retried(_Event, tag="retried"):
+    """The ended workflow was retried. This voids the cancellation and the calls of the preceding `Raised` entry."""
+
+
+Record = Called | Ended | CallCancelled | Patched | Tick | SignalSkipped | Raised
+"""What a workflow appends to its own journal."""
+JournalEvent = Record | Started | Signalled | CancelRequested | TimedOut | Released | Retried
+
+
+class JournalEntry(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    at_ms: Ms
+    """The cluster's scheduling time at the commit."""
+    event: JournalEvent
+
+
+class JournalPage(msgspec.Struct, frozen=True, array_like=True, tag="journal"):
+    """Consecutive entries of a journal, and the state of the whole journal."""
+
+    entries: tuple[JournalEntry, ...]
+    length: Count
+    room: Count
+    """How many more calls the journal accepts, or 0 if it has reached its limit in entries or bytes."""
+    used: float
+    """The larger of the used fractions of the two limits."""
+    seen: Count = 0
+    """How many entries the workflow has processed in any attempt. Code that runs up to this point is a replay."""
+    should_suspend: bool = False
+    """Whether the peer needs the worker slot of a waiting workflow."""
+
+
+class WorkflowStatus(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
+    """What an attempt reports with each write, because the state machine cannot derive it from the journal."""
+
+    seen: Count
+    """How many entries the attempt has processed."""
+    signals_read: dict[Text, Count] = {}
+    """By name, how many of the journal's signals the workflow has read or skipped."""
+    progress: tuple[float, float | None, Text] | None = None
+    """The arguments of the body's latest call of `Context.progress`."""
+
+
+class Suspend(_Event, tag="suspend"):
+    """The outcome of an attempt that waits. The workflow is ready again once its journal is longer than `seen`."""
+
+    status: WorkflowStatus
+    wake_at_ms: Ms | None
+    """The Unix time at which the workflow becomes ready without an event. A time in the past means at once."""
+    reason: Annotated[str, msgspec.Meta(max_length=1_000)]
+    """What the workflow waits for, or why it is held."""
+    hold: Hold = ""
+
+
+class Restart(_Event, tag="restart"):
+    """The outcome of an attempt that called `quorate.restart`. `args` is JSON."""
+
+    status: WorkflowStatus
+    args: bytes
+
+
+class AcceptCancel(_Event, tag="accept_cancel"):
+    """The outcome of an attempt that has finished its cleanup after a `CancelRequested` entry."""
+
+
+WorkflowOutcome = Suspend | Restart | AcceptCancel
