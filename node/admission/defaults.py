@@ -17,7 +17,7 @@ from msgspec import UNSET
 from quorate.api.tasks import MAX_RETRY_ERRORS, RetryRequest, TaskRequest
 from quorate.api.types import MAX_TIMEOUT_S
 from quorate.node.admission.errors import invalid_field
-from quorate.scheduling.model.configs import TaskConfigRecord
+from quorate.scheduling.model.configs import MODE_BY_HANDLER, TaskConfigRecord
 from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.islands import EMPTY_PARTITION_RULE, PartitionRule
 from quorate.scheduling.model.task import Retry, split_errors
@@ -39,6 +39,8 @@ def require_config(name: str, configs: Mapping[str, TaskConfigRecord], field: st
 def apply_config(request: TaskRequest, record: TaskConfigRecord) -> TaskRequest:
     """Return the request with its omitted options taken from a task config."""
     config = record.config
+    if config.mode not in (None, MODE_BY_HANDLER.get(request.handler, config.mode)):
+        raise invalid_field("config", f"task config {record.name!r} is for mode {config.mode}, not {request.handler}")
     changes: dict[str, object] = {"config": None}
     if request.timeout is None and config.timeout_ms:
         changes["timeout"] = config.timeout_ms / 1000

@@ -6,7 +6,7 @@ new values. A schedule applies the current version each time it creates a task.
 """
 
 from collections.abc import Collection
-from typing import Annotated, Literal
+from typing import Annotated, Literal, get_args
 
 import msgspec
 
@@ -17,6 +17,8 @@ from quorate.scheduling.model.types import Count, HlcTimestamp, Ms
 CONFIGS_MAX = 1_000
 NAME_CHARS_MAX = 63
 Mode = Literal["sequential", "parallel", "pipelined", "map_reduce", "worker_pool"]
+MODE_BY_HANDLER: dict[str, Mode] = {f"builtin.{mode}": mode for mode in get_args(Mode)}
+"""The ready-made workflows. Each applies `max_parallel` to its own tasks."""
 Percent = Annotated[int, msgspec.Meta(ge=0, le=100)]
 MaxParallel = Annotated[int, msgspec.Meta(ge=0, le=100)]
 """Maximum number of tasks that run concurrently. 0 means unlimited."""
@@ -36,7 +38,7 @@ class TaskConfig(msgspec.Struct, frozen=True, array_like=True, omit_defaults=Tru
     strategy: str = ""
     mode: Mode | None = None
     max_parallel: MaxParallel = 0
-    """Concurrency limit for all tasks that use this config."""
+    """Concurrency limit for the tasks of a ready-made workflow, or for all other tasks that use this config."""
     timeout_ms: Ms = 0
     retries: Annotated[int, msgspec.Meta(ge=0, le=RETRIES_MAX)] | None = None
     tolerance_percent: Percent | None = None
@@ -64,7 +66,7 @@ def attach_config(task: NewTask, record: TaskConfigRecord) -> NewTask:
     options = task.options or TaskOptions()
     config = record.config
     throttle = options.throttle
-    if throttle is None and config.max_parallel:
+    if throttle is None and config.max_parallel and task.handler not in MODE_BY_HANDLER:
         throttle = Throttle(f"config:{record.name}", config.max_parallel)
     options = msgspec.structs.replace(
         options,

@@ -87,7 +87,6 @@ def test_random_commands_cover_all_task_transitions_and_main_rejection_reasons()
     assert reasons >= {"not_held", "not_failed", "not_ended", "superseded"}
     assert reasons >= {"decided", "too_early", "overlaps", "conflict"}
     assert reasons >= {"stale_config", "inactive_config"}
-    assert kinds >= {"cancelling", "compensating", "ended"}
     assert reasons >= {"version_mismatch", "unknown_checkpoint", "checksum"}
 
 

@@ -13,7 +13,7 @@ from quorate.scheduling.model.task import NewTask, TaskOptions
 
 def config_command(rng: Random, machine: StateMachine, tasks: Callable[[], tuple[NewTask, ...]]) -> Command:
     """Return a random command that changes or uses a task config. `tasks` is a function that creates new tasks."""
-    match rng.choice("sssccd"):
+    match rng.choice("ssssscccd"):
         case "s":
             options = TaskOptions(config=_reference(rng, machine))
             return Submit(tuple(msgspec.structs.replace(task, options=options) for task in tasks()), machine.index)
@@ -25,4 +25,6 @@ def config_command(rng: Random, machine: StateMachine, tasks: Callable[[], tuple
 
 def _reference(rng: Random, machine: StateMachine) -> str:
     known = machine.configs.get("c")
-    return "" if known is None else rng.choice((known.reference, known.reference, "c@1", "unknown@1"))
+    if known is None or rng.random() < 0.5:
+        return ""
+    return rng.choice((known.reference, known.reference, "c@1", "unknown@1"))

@@ -66,6 +66,16 @@ async def test_resubmission_with_same_idempotency_key_is_deduplicated_after_task
     assert (await site.post("/v1/tasks", {**body, "config": None}))[0] == 422
 
 
+async def test_ready_made_workflow_must_have_the_mode_of_its_config_and_is_not_throttled(site: Site) -> None:
+    await put(site, "nightly", {"mode": "parallel", "max_parallel": 2})
+    body = {"config": "nightly", "allow_unknown_handler": True}
+    status, data = await site.post("/v1/tasks", {**body, "handler": "builtin.sequential"})
+    assert (status, data["field"]) == (400, "config")
+    for handler, is_throttled in (("builtin.parallel", False), ("builtin.noop", True)):
+        status, data = await site.post("/v1/tasks", {**body, "handler": handler})
+        assert (status, "throttle" in data) == (201, is_throttled)
+
+
 async def test_inactive_or_unknown_config_is_rejected(site: Site) -> None:
     await put(site, "off", {"active": False})
     for name in ("off", "missing"):
