@@ -62,7 +62,7 @@ class Endpoint(Generic[ResponseT]):
 
     Attributes:
         method: HTTP method.
-        path: Path template with at most one parameter, in braces.
+        path: Path template with parameters in braces. Only the last segment can be a second parameter.
         name: Operation name in OpenAPI, metrics and the audit log.
         summary: One-line description for OpenAPI.
         response: Type of the response body, or of each line of a stream. `bytes` if the body is empty or untyped.
@@ -108,10 +108,13 @@ class Endpoint(Generic[ResponseT]):
     public: bool = False
     namespaced: bool = False
 
-    def format_path(self, parameter: str | int = "") -> str:
-        """Return the request path, with the percent-encoded `parameter` in place of the placeholder."""
-        prefix, brace, rest = self.path.partition("{")
-        return prefix + quote(str(parameter), safe="") + rest.partition("}")[2] if brace else prefix
+    def format_path(self, parameter: str | int | tuple[str, ...] = "") -> str:
+        """Return the request path, with the percent-encoded parameter or parameters in place of the placeholders."""
+        path = self.path
+        for value in parameter if isinstance(parameter, tuple) else (parameter,):
+            prefix, brace, rest = path.partition("{")
+            path = prefix + quote(str(value), safe="") + rest.partition("}")[2] if brace else prefix
+        return path
 
     def decode(self, body: bytes) -> ResponseT:
         """Decode a successful response body, or one line of a stream. Unknown fields are ignored.

@@ -444,6 +444,38 @@ class RecoveryPlanInfo(msgspec.Struct):
     outcome: str | None
 
 
+class WorkflowProgressInfo(msgspec.Struct):
+    """The progress that the body of a workflow reported last.
+
+    Attributes:
+        done: Amount of work that is complete.
+        total: Total amount of work, or null if the workflow did not give one.
+        message: The workflow's description of the current step.
+    """
+
+    done: float
+    total: float | None = None
+    message: str = ""
+
+
+class WorkflowInfo(msgspec.Struct):
+    """The details that only a workflow has.
+
+    Attributes:
+        waiting_for: What the suspended workflow waits for, or why it is held. Null in all other states.
+        journal_length: Number of entries in the journal.
+        unread_signals: Number of signals that the workflow has not read.
+        progress: The latest progress that the workflow reported, if any.
+        cancel_requested: Whether the workflow has been asked to cancel, and has not finished its cleanup.
+    """
+
+    waiting_for: str | None = None
+    journal_length: int = 0
+    unread_signals: int = 0
+    progress: WorkflowProgressInfo | None = None
+    cancel_requested: bool = False
+
+
 class TaskInfo(msgspec.Struct):
     """The current state of a task.
 
@@ -497,6 +529,7 @@ class TaskInfo(msgspec.Struct):
         trace_id: ID of the trace in which the task was submitted, as 32 hexadecimal digits.
         parent: ID of the task that created this task. Null if there is none, or if the caller may not read it.
         root: ID of the ancestor that has no parent itself. Null if there is none, or if the caller may not read it.
+        workflow: The wait, journal and progress of a workflow. Null for other tasks.
     """
 
     id: str
@@ -546,6 +579,7 @@ class TaskInfo(msgspec.Struct):
     trace_id: str | None = None
     parent: str | None = None
     root: str | None = None
+    workflow: WorkflowInfo | None = None
 
     @property
     def has_ended(self) -> bool:

@@ -1,0 +1,87 @@
+"""Schemas and endpoints for signalling a workflow and reading its journal."""
+
+from datetime import datetime
+from typing import Any, Literal
+
+import msgspec
+
+from quorate.api.tasks import ErrorInfo
+
+
+class SignalRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A signal for a workflow.
+
+    Attributes:
+        value: Any JSON value. It has the same size limit as the arguments of a task.
+    """
+
+    value: Any = None
+
+
+class JournalEntryInfo(msgspec.Struct, omit_defaults=True):
+    """One entry of a workflow's journal. Only the fields that belong to its `event` are present.
+
+    Attributes:
+        number: Position in the journal, from 0.
+        at: When the entry was committed.
+        event: `started`, `called`, `ended`, `call_cancelled`, `patched`, `tick`, `signalled`, `signal_skipped`,
+            `cancel_requested`, `timed_out`, `released`, `raised` or `retried`.
+        call: ID of the call that an entry begins, ends or cancels. A child has this task ID.
+        kind: What was called: a child `task`, a `detached` task, an inline `step` or a `timer`.
+        name: Name of the handler, step, patch or signal.
+        arguments: The beginning of the call's JSON arguments.
+        line: The place of the call in the workflow's code, as `file:line`.
+        due: When a timer fires.
+        compensates: Whether the call is a compensation of a saga.
+        round: How often the call was made before an operator retried it.
+        outcome: How a child task, or one try of an inline step, ended.
+        value: The result of a call that succeeded, or the value of a signal.
+        error: The error of a call that failed.
+        retry_s: Seconds after which the failed step runs again.
+        peer: The peer that ran the call.
+        position: The `number` of the signal that was skipped.
+        problem: Why the value of that signal does not have the signal's type.
+        reason: The reason for the cancellation request.
+        skip: Whether the operator who released the workflow skipped its failed compensation.
+        repeated: The calls that a retry of the failed workflow makes again.
+        obstacle: Why the failed workflow cannot be retried.
+        seed: The bytes that determine the IDs of the calls and the random values.
+    """
+
+    number: int
+    at: datetime
+    event: str
+    call: str = ""
+    kind: str = ""
+    name: str = ""
+    arguments: str = ""
+    line: str = ""
+    due: datetime | None = None
+    compensates: bool = False
+    round: int = 0
+    outcome: Literal["succeeded", "failed", "cancelled"] | None = None
+    value: Any = None
+    error: ErrorInfo | None = None
+    retry_s: float | None = None
+    peer: str = ""
+    position: int | None = None
+    problem: str = ""
+    reason: str = ""
+    skip: bool = False
+    repeated: tuple[str, ...] = ()
+    obstacle: str = ""
+    seed: bytes | None = None
+
+
+class JournalInfo(msgspec.Struct):
+    """A page of a workflow's journal. The journal of a workflow that has ended is empty once it has been evicted.
+
+    Attributes:
+        id: Task ID.
+        entries: The entries on this page, oldest first.
+        cursor: Cursor of the next page, which is the `number` of its first entry. Null on the last page.
+    """
+
+    id: str
+    entries: list[JournalEntryInfo]
+    cursor: str | None = None
