@@ -41,7 +41,7 @@ def _encode_40_bits(bits: int) -> str:
     return f"{PAIRS[bits >> 30 & 1023]}{PAIRS[bits >> 20 & 1023]}{PAIRS[bits >> 10 & 1023]}{PAIRS[bits & 1023]}"
 
 
-def derive(parent: TaskId, nth: int, key: bytes = b"") -> TaskId:
+def derive(parent: TaskId, nth: int | str, key: bytes = b"") -> TaskId:
     """Return the ID of the nth task that the handler of `parent` submits.
 
     The ID is the same in every attempt of `parent`, so a retry creates no duplicates. It cannot be computed without

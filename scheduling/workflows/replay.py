@@ -1,0 +1,388 @@
+"""Match the calls of a workflow with its journal, and deliver the journal's events in order.
+
+The caller loads the whole journal and starts the workflow's code. Whenever that code blocks, the caller calls
+`advance`. Only when `advance` returns False may it write `outbox`, submit `children` and run `steps`.
+
+Invariants:
+- The code learns of an outcome, a signal or the passing of time only through a committed entry, and of one at a time.
+  Every replay therefore decides every race in the same way.
+- A call is identified by its name, its arguments and its occurrence among equal calls, and not by its position.
+- Calls of one name are recorded in the order in which they were requested.
+"""
+
+import heapq
+import itertools
+from collections import Counter, defaultdict, deque
+from collections.abc import Callable, Collection, Iterable
+from hashlib import blake2b
+from typing import Any
+
+from msgspec.structs import replace
+
+from quorate.scheduling.model import ulid
+from quorate.scheduling.model.journal import (
+    TEXT_MAX,
+    CallCancelled,
+    Called,
+    CallKind,
+    CancelRequested,
+    Ended,
+    JournalEntry,
+    Patched,
+    Raised,
+    Record,
+    Released,
+    Retried,
+    Signalled,
+    SignalSkipped,
+    Started,
+    Tick,
+    TimedOut,
+)
+from quorate.scheduling.model.types import MAX_MS, TaskId
+
+PREVIEW_BYTES = 80
+CLOCK_RESET_MS = 60_000
+"""A workflow's clock moves back only by more than this, which happens when an operator corrects the cluster's time."""
+
+
+class DivergenceError(Exception):
+    """The code did not make a call that its journal has."""
+
+
+class Trigger:
+    """Something that happens at most once. `position` orders the triggers that have fired."""
+
+    __slots__ = ("callbacks", "position")
+
+    def __init__(self) -> None:
+        self.position = 0
+        self.callbacks: list[Callable[[], object]] = []
+
+    @property
+    def has_fired(self) -> bool:
+        return self.position > 0
+
+    def on_fire(self, callback: Callable[[], object]) -> None:
+        """Register a callback, or call it now if the trigger has fired."""
+        if self.position:
+            callback()
+        else:
+            self.callbacks.append(callback)
+
+    def fire(self, position: int) -> None:
+        self.position = position
+        callbacks, self.callbacks = self.callbacks, []
+        for callback in callbacks:
+            callback()
+
+
+class Call(Trigger):
+    """A call that the code has requested. It fires when it ends."""
+
+    __slots__ = ("has_timed_out", "is_cancelled", "observed_at", "outcome", "payload", "record", "tries")
+
+    def __init__(self, record: Called) -> None:
+        super().__init__()
+        self.record = record
+        self.payload: Any = None
+        """What the caller needs to submit or run the call."""
+        self.outcome: Ended | None = None
+        self.tries: list[Ended] = []
+        """The failed or snoozed tries of a step."""
+        self.is_cancelled = False
+        self.has_timed_out = False
+        """Whether the step was due to run when an attempt timed out."""
+        self.observed_at: int | None = None
+        """How many calls the code had requested when it first saw the outcome or cancelled the call."""
+
+    @property
+    def id(self) -> TaskId:
+        return self.record.call
+
+
+class Replay:
+    """The progress of one attempt through the journal of its workflow."""
+
+    def __init__(self, task: TaskId, *, compare_arguments: bool = True) -> None:
+        self.entries: list[JournalEntry] = []
+        self.cursor = 0
+        """The number of entries that have been delivered."""
+        self.position = 0
+        """The same, but including the entry whose timestamp is firing timers."""
+        self.now_ms = 0
+        self.seed = b""
+        self.calls: dict[TaskId, Call] = {}
+        self.outbox: deque[Record] = deque()
+        self.children: deque[Call] = deque()
+        """The tasks to submit. Their `Called` records are not in `outbox`, because they may have to wait."""
+        self.steps: dict[TaskId, Call] = {}
+        """The steps to run. The caller removes a step when it starts it."""
+        self.unfinished_children: set[TaskId] = set()
+        self.signals: defaultdict[str, deque[tuple[int, bytes]]] = defaultdict(deque)
+        """The position and value of each unread signal, by name."""
+        self.signals_read: Counter[str] = Counter()
+        self.arrivals: defaultdict[str, Trigger] = defaultdict(Trigger)
+        """Fires with the next signal of each name."""
+        self.release = Trigger()
+        """Fires with the next `Released` entry."""
+        self.cancellation = Trigger()
+        self._task = task
+        self._compare_arguments = compare_arguments
+        self._requests = 0
+        self._requests_at_cancellation: int | None = None
+        self._last_requested: Called | None = None
+        self._occurrences: Counter[str] = Counter()
+        self._unmatched: defaultdict[tuple[str, str], dict[TaskId, Called]] = defaultdict(dict)
+        self._last_rounds: dict[TaskId, int] = {}
+        self._succeeded: set[TaskId] = set()
+        self._cancelled: set[TaskId] = set()
+        self._skipped: set[int] = set()
+        self._patches: dict[str, bool] = {}
+        self._timers: list[tuple[int, int, Call]] = []
+        self._timer_numbers = itertools.count()
+
+    # --- The journal ---
+
+    def load(self, entries: Iterable[JournalEntry]) -> None:
+        """Add the next committed entries."""
+        for entry in entries:
+            self.entries.append(entry)
+            match event := entry.event:
+                case Called():
+                    self._last_rounds[event.call] = event.round
+                    if event.call not in self.calls:
+                        self._unmatched[event.kind, event.name].setdefault(event.call, event)
+                    if event.kind == "task":
+                        self.unfinished_children.add(event.call)
+                case Ended():
+                    self.unfinished_children.discard(event.call)
+                    if event.result is not None:
+                        self._succeeded.add(event.call)
+                case Started():
+                    self.seed = event.seed
+                case CallCancelled():
+                    self._cancelled.add(event.call)
+                case Patched():
+                    self._patches[event.name] = True
+                case SignalSkipped():
+                    self._skipped.add(event.position)
+                case Retried():
+                    self._void_failure(entry.at_ms)
+
+    def _void_failure(self, retried_ms: int) -> None:
+        """Forget the calls that a retry repeats, and do not count the time until the retry against pending timers."""
+        repeated: Collection[TaskId] | None = None
+        for position, entry in reversed(list(enumerate(self.entries))):
+            event = entry.event
+            if isinstance(event, Raised) and repeated is None:
+                repeated, paused_ms = set(event.repeated) - self._succeeded, retried_ms - entry.at_ms
+                self._void_calls(repeated, paused_ms)
+            is_repeated = isinstance(event, Called | Ended) and event.call in (repeated or ())
+            if isinstance(event, CancelRequested | Raised) or is_repeated:
+                self.entries[position] = JournalEntry(entry.at_ms, Tick())
+
+    def _void_calls(self, repeated: Collection[TaskId], paused_ms: int) -> None:
+        for recorded in self._unmatched.values():
+            for call in recorded.keys() & repeated:
+                if (record := recorded[call]).kind == "timer":
+                    recorded[call] = replace(record, due_ms=min(record.due_ms + max(0, paused_ms), MAX_MS))
+                else:
+                    recorded[call] = replace(record, round=self._last_rounds[call] + 1)
+        self.unfinished_children.difference_update(repeated)
+        self._cancelled.difference_update(repeated)
+
+    def start(self) -> None:
+        """Deliver the entries up to `Started`, which must have been loaded."""
+        while self.advance() and not isinstance(self.entries[self.cursor - 1].event, Started):
+            pass
+
+    def advance(self) -> bool:
+        """Fire one timer or deliver one entry. Return False if every entry has been delivered.
+
+        Raises:
+            DivergenceError: The next entry is a call that the code has not requested.
+        """
+        if self.cursor == len(self.entries):
+            return False
+        entry, self.position = self.entries[self.cursor], self.cursor + 1
+        if not 0 < self.now_ms - entry.at_ms < CLOCK_RESET_MS:
+            self.now_ms = entry.at_ms
+        if (due_ms := self.next_due_ms) is not None and due_ms <= self.now_ms:
+            call = heapq.heappop(self._timers)[2]
+            if call.record.kind == "timer":
+                call.fire(self.position)
+            else:
+                self.steps[call.id] = call
+            return True
+        self._check_requested(entry, "blocked")
+        self.cursor += 1
+        self._deliver(entry)
+        return True
+
+    def _deliver(self, entry: JournalEntry) -> None:
+        match event := entry.event:
+            case Ended() if (call := self.calls.get(event.call)) is not None and not call.has_fired:
+                self._end(call, event)
+            case Signalled():
+                self.signals[event.name].append((self.cursor - 1, event.value))
+                if event.name in self.arrivals:
+                    self.arrivals.pop(event.name).fire(self.cursor)
+            case CancelRequested() if not self.cancellation.has_fired:
+                self._requests_at_cancellation = self._requests
+                self.cancellation.fire(self.cursor)
+            case Released():
+                release, self.release = self.release, Trigger()
+                release.fire(self.cursor)
+            case TimedOut() | Retried():
+                for step in self.steps.values():
+                    step.has_timed_out = isinstance(event, TimedOut)
+
+    def _end(self, call: Call, outcome: Ended) -> None:
+        call.has_timed_out = False
+        self.steps.pop(call.id, None)
+        if outcome.retry_ms is None:
+            call.outcome, call.payload = outcome, call.payload if call.record.compensates else None
+            call.fire(self.cursor)
+            return
+        call.tries.append(outcome)
+        if call.is_cancelled:
+            self.steps[call.id] = call
+        else:
+            heapq.heappush(self._timers, (self.now_ms + outcome.retry_ms, next(self._timer_numbers), call))
+
+    def finish(self, how: str) -> None:
+        """Skip the remaining entries, because the code has ended as `how` describes.
+
+        Raises:
+            DivergenceError: One of them is a call that the code has not requested.
+        """
+        for entry in self.entries[self.cursor :]:
+            self._check_requested(entry, how)
+        self.cursor = self.position = len(self.entries)
+        self._timers.clear()
+        self.steps.clear()
+
+    def _is_unrequested(self, entry: JournalEntry) -> bool:
+        if not isinstance(event := entry.event, Called):
+            return False
+        return event.call not in self.calls or self.calls[event.call].record.round < event.round
+
+    def _check_requested(self, entry: JournalEntry, how: str) -> None:
+        if not self._is_unrequested(entry):
+            return
+        assert isinstance(entry.event, Called)
+        new = next((call.record for call in self.calls.values() if not self.is_recorded(call)), None)
+        instead = f"requested {describe_call(new)}" if new else how
+        if new is None and self._last_requested is not None:
+            instead += f" after {describe_call(self._last_requested)}"
+        raise DivergenceError(f"the journal has {describe_call(entry.event)}, but the code {instead}")
+
+    # --- Calls ---
+
+    def request(
+        self, kind: CallKind, name: str, identity: bytes, line: str = "", *, due_ms: int = 0, compensates: bool = False
+    ) -> Call:
+        """Return the recorded call with these arguments (`identity`), or queue a new one."""
+        key = f"{kind}/{name}/{blake2b(identity, digest_size=16).hexdigest()}"
+        unmatched = self._unmatched[kind, name]
+        while (call_id := ulid.derive(self._task, f"{key}/{self._occurrences[key]}", self.seed)) in self.calls:
+            self._occurrences[key] += 1
+        if call_id not in unmatched and unmatched and (kind == "timer" or not self._compare_arguments):
+            call_id = next(iter(unmatched))
+        if (recorded := unmatched.pop(call_id, None)) is not None:
+            record = replace(recorded, line=line[-TEXT_MAX:])
+        else:
+            preview = "" if kind == "timer" else identity[:PREVIEW_BYTES].decode(errors="ignore")
+            record = Called(call_id, kind, name[:TEXT_MAX], preview, line[-TEXT_MAX:], due_ms, compensates)
+        return self._add(Call(record))
+
+    def start_timer(self, due_ms: int, line: str = "") -> Call:
+        """Request a timer. If the code has changed, a timer that was already started keeps its recorded time."""
+        return self.request("timer", "timer", b"%d" % due_ms, line, due_ms=max(0, min(due_ms, MAX_MS)))
+
+    def repeat(self, ended: Call) -> Call:
+        """Request a failed call again, with the same ID."""
+        call = Call(replace(ended.record, round=ended.record.round + 1))
+        call.payload = ended.payload
+        return self._add(call)
+
+    def _add(self, call: Call) -> Call:
+        record = self._last_requested = call.record
+        self._requests += 1
+        self.calls[call.id] = call
+        if record.kind == "timer":
+            heapq.heappush(self._timers, (record.due_ms, next(self._timer_numbers), call))
+        elif record.kind == "step":
+            self.steps[call.id] = call
+        if self.is_recorded(call):
+            return call
+        if record.kind in ("task", "detached"):
+            self.children.append(call)
+        else:
+            self.outbox.append(record)
+        return call
+
+    def is_recorded(self, call: Call) -> bool:
+        return call.record.round <= self._last_rounds.get(call.id, -1)
+
+    def cancel(self, call: Call) -> None:
+        """Cancel a call. A task or step still ends through an `Ended` entry, which may be a success."""
+        if call.has_fired or call.is_cancelled:
+            return
+        call.is_cancelled = True
+        self.observe(call)
+        if call.record.kind == "step" and call.tries:
+            self.steps[call.id] = call
+        elif call.id in self.unfinished_children and call.id not in self._cancelled:
+            self.outbox.append(CallCancelled(call.id))
+
+    def observe(self, call: Call) -> None:
+        """Note that the code may from now on depend on how a call has ended."""
+        if call.observed_at is None:
+            call.observed_at = self._requests
+
+    @property
+    def next_due_ms(self) -> int | None:
+        """The Unix time of the next timer or retry of a step."""
+        while self._timers and self._timers[0][2].is_cancelled:
+            heapq.heappop(self._timers)
+        return self._timers[0][0] if self._timers else None
+
+    def describe_failure(self, causes: Collection[str]) -> Raised:
+        """Describe how to retry the code, which has raised an exception that resulted from the calls in `causes`."""
+        moments = [self.calls[TaskId(cause)].observed_at for cause in causes if cause in self.calls]
+        if any(call.record.compensates for call in self.calls.values()):
+            return Raised(obstacle="its compensations have run")
+        if any(moment not in (None, self._requests) for moment in (*moments, self._requests_at_cancellation)):
+            return Raised(obstacle="it made further calls after the error")
+        return Raised(tuple([call.id for call in self.calls.values() if self._is_repeatable(call)]))
+
+    def _is_repeatable(self, call: Call) -> bool:
+        if call.record.kind == "detached" or call.id in self._succeeded or call.id not in self._last_rounds:
+            return False
+        return call.observed_at in (None, self._requests) and not (call.record.kind == "timer" and call.has_fired)
+
+    # --- Signals and patches ---
+
+    def take_signal(self, name: str, problem: str = "") -> None:
+        """Remove the oldest unread signal of a name. `problem` says why it is skipped instead of read."""
+        position, _ = self.signals[name].popleft()
+        self.signals_read[name] += 1
+        if problem and position not in self._skipped:
+            self.outbox.append(SignalSkipped(position, problem[:TEXT_MAX]))
+
+    def patched(self, name: str) -> bool:
+        """Return False if an earlier attempt passed this point without the patch."""
+        if name not in self._patches:
+            self._patches[name] = not any(map(self._is_unrequested, self.entries[self.cursor :]))
+            if self._patches[name]:
+                self.outbox.append(Patched(name))
+        return self._patches[name]
+
+
+def describe_call(record: Called) -> str:
+    """Describe a call for an operator, as in `task shop.charge({"cents":5}) at shop.py:12`."""
+    kind = "task" if record.kind == "detached" else record.kind
+    subject = "a timer" if kind == "timer" else f"{kind} {record.name}({record.arguments})"
+    return f"{subject} at {record.line}" if record.line else subject
