@@ -313,7 +313,7 @@ class Outbox:
                 self.settle(entry, outcome)
 
         waited_ms = min(MAX_MS, round((now - self._accepted_at[number]) * 1000))
-        tasks = tuple([msgspec.structs.replace(task, waited_ms=max(0, waited_ms)) for task in entry.tasks])
+        tasks = tuple([msgspec.structs.replace(task, waited_ms=max(1, waited_ms)) for task in entry.tasks])
         self.record_sending(
             number, lambda: self._submitter.submit(tasks, self._replica.now() + SEND_TIMEOUT_S, on_outcome)
         )

@@ -82,7 +82,7 @@ from quorate.netsim.checkers.tasks.retention import RetentionBounded
 from quorate.netsim.checkers.tasks.retries import RetriesEnforced
 from quorate.netsim.checkers.tasks.streams import EveryEventOnce, WaitResults
 from quorate.netsim.checkers.tasks.submissions import NoDuplicates, RejectedNeverApplied, TaskDurability
-from quorate.netsim.checkers.tasks.unique_keys import DelaysEnforced, UniqueWhilePending
+from quorate.netsim.checkers.tasks.unique_keys import DebounceEnforced, DelaysEnforced, UniqueWhilePending
 from quorate.netsim.checkers.tasks.waiters import WaitersWoken
 from quorate.netsim.world.world import World
 
@@ -267,6 +267,7 @@ def scheduling_checkers(world: World, record: ClientRecord, ledger: Ledger) -> l
         DeadlinesEnforced(ledger),
         ExpiryEnforced(ledger),
         DelaysEnforced(record, ledger),
+        DebounceEnforced(record, ledger),
         UniqueWhilePending(record, ledger),
         OccurrenceOnce(world, ledger),
         DeclaredSchedules(ledger),

@@ -324,7 +324,7 @@ PROFILES = {
             always=("clock_jump_all",),
             rate=(5.0, 10.0),
             option_share=0.3,
-            controls={"schedules": 2.0, "unique_keys": 1.0},
+            controls={"schedules": 2.0, "unique_keys": 1.0, "debounce": 0.4},
         ),
         Profile(
             name="schedules",
@@ -342,7 +342,7 @@ PROFILES = {
             always=("kill",),
             seconds=12.0,
             rate=(2.0, 4.0),
-            controls={"deploys": 0.5, "unique_keys": 4.0},
+            controls={"deploys": 0.5, "unique_keys": 4.0, "debounce": 0.6},
             snapshot_entries=FREQUENT_SNAPSHOTS,
             keep_entries=(5, 30),
         ),

@@ -246,6 +246,8 @@ class UniqueParams(StrictSpec, frozen=True, tag="unique"):
 
     unique_key: Annotated[str, Meta(min_length=1, max_length=200)] = "u"
     delay_s: Seconds = 0.0
+    debounce_s: Seconds = 0.0
+    debounce_max_s: Seconds = 0.0
     run_s: Seconds = 0.1
     fails: bool = False
     repeat_after_s: Seconds = 1.0

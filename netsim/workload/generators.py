@@ -177,6 +177,13 @@ def _unique_keys(rng: SeededEntropy, at: Time, count: int, _conditions: Conditio
     yield Operation(at=at, do="submit_unique", key=f"unique{count}", params=params)
 
 
+def _debounce(rng: SeededEntropy, at: Time, count: int, _conditions: Conditions) -> Iterator[Operation]:
+    for n in range(1 + rng.below(8)):
+        # The run time is the argument by which the checker recognizes a submission.
+        params = UniqueParams("d", debounce_s=0.4, debounce_max_s=1.0, run_s=rng.between(0.01, 0.6))
+        yield Operation(at=round(at + n * 0.2, 4), do="submit_unique", key=f"debounce{count}.{n}", params=params)
+
+
 def _tenants(rng: SeededEntropy, at: Time, _count: int, _conditions: Conditions) -> Iterator[Operation]:
     params = NamespaceParams(
         weight=1 + rng.below(5),
@@ -268,6 +275,7 @@ GENERATORS: dict[str, OperationGenerator] = {
     "schedules": _schedules,
     "deploys": _deploys,
     "unique_keys": _unique_keys,
+    "debounce": _debounce,
     "tenants": _tenants,
     "pauses": _pauses,
     "priorities": _priorities,

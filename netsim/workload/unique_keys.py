@@ -1,4 +1,4 @@
-"""A simulated client that submits tasks with unique keys and delays.
+"""A simulated client that submits tasks with unique keys, delays and debouncing.
 
 The client repeats each request until it is acknowledged, and then once more, as if that response had been lost.
 """
@@ -45,7 +45,11 @@ class UniqueKeyClient:
             msgspec.json.encode(HandlerBehavior(params.run_s, int(params.fails))),
             key=key,
             timeout_ms=TIMEOUT_MS,
-            options=TaskOptions(unique_key=params.unique_key),
+            options=TaskOptions(
+                unique_key=params.unique_key,
+                debounce_ms=round(params.debounce_s * 1000),
+                debounce_max_ms=round(params.debounce_max_s * 1000),
+            ),
             delay_ms=round(params.delay_s * 1000),
         )
         self._record.delays_ms[task.id] = task.delay_ms
@@ -59,7 +63,7 @@ class UniqueKeyClient:
             if not isinstance(outcome, Done):
                 return
             returned = TaskId(outcome.value[0])
-            self._record.unique_responses.append(UniqueResponse(key, returned, sent_at))
+            self._record.unique_responses.append(UniqueResponse(key, returned, sent_at, peer.machine.index, task.args))
             if key not in self._answered:
                 self._answered.add(key)
                 self._world.after(params.repeat_after_s, self._send, operation, "any", rng)

@@ -297,9 +297,25 @@ def _build_options(
         fields["partition"] = partition
     if request.unique_key is not None:
         fields["unique_key"] = request.unique_key
+    if request.debounce or request.debounce_max:
+        fields["debounce_ms"], fields["debounce_max_ms"] = _parse_debounce(request)
     if request.on_failure is not None:
         fields["on_failure"] = _build_failure_handler(request.on_failure, context)
     return TaskOptions(**fields) if fields else None
+
+
+def _parse_debounce(request: TaskRequest) -> tuple[int, int]:
+    """Return `debounce` and `debounce_max` in milliseconds."""
+    debounce, limit = request.debounce, request.debounce_max
+    if debounce is None or (limit is not None and limit < debounce):
+        raise invalid_field("debounce_max", f"got {limit:g} seconds; set `debounce` to at most that many seconds")
+    if request.unique_key is None:
+        raise invalid_field("unique_key", "`debounce` needs a `unique_key` that identifies the submissions to merge")
+    for field in ("delay", "not_before", "held", "after"):
+        if getattr(request, field):
+            what = "`after` or a handle among its arguments" if field == "after" else f"`{field}`"
+            raise invalid_field(field, f"`debounce` decides when the task starts, so the task cannot have {what}")
+    return round(debounce * 1000), round((limit or 0) * 1000)
 
 
 def _build_failure_handler(request: FailureHandlerRequest, context: SubmissionContext) -> HandlerCall:
@@ -491,6 +507,8 @@ def _compute_digest(request: TaskRequest, not_before_ms: int, deadline_ms: int) 
         request.config,
         request.delay,
         request.unique_key,
+        request.debounce,
+        request.debounce_max,
         request.expires.timestamp() if isinstance(request.expires, datetime) else request.expires,
         request.partition,
     )

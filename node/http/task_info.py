@@ -145,6 +145,7 @@ def _add_options(info: TaskInfo, options: TaskOptions) -> None:
         info.prefer = dump_constraints(options.prefer)
     if options.unique_key:
         info.unique_key = options.unique_key
+        info.debounce, info.debounce_max = options.debounce_ms / 1000 or None, options.debounce_max_ms / 1000 or None
     if options.strategy:
         info.strategy = options.strategy
     if options.at_deadline != "nothing":

@@ -186,6 +186,9 @@ class ThrottleRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     ) = None
 
 
+DebounceSeconds = Annotated[float, Meta(ge=0.001, le=MAX_DELAY_S, description=f"seconds, 0.001 to {MAX_DELAY_S:,}")]
+
+
 class TaskRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """A task to submit.
 
@@ -202,6 +205,10 @@ class TaskRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
             with 422.
         unique_key: While an unfinished task has the same namespace, handler and unique key, the submission returns that
             task instead of creating one, even if the arguments differ.
+        debounce: Seconds to wait for another debounced submission with the same `unique_key`, which replaces the
+            arguments and options and restarts the wait. Once the task has started, a submission creates a new task that
+            runs after it. It cannot be combined with `delay`, `not_before`, `held` or `after`.
+        debounce_max: Seconds from the first submission after which a debounced task is no longer postponed.
         namespace: Namespace name.
         queue: Queue name. Defaults to the handler's queue, then to `default`.
         priority: Higher priorities run first. Defaults to the handler's priority, then to 0.
@@ -236,6 +243,8 @@ class TaskRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
     args: Annotated[dict[str, Any] | list[Any], Meta(description="an object or an array")] = {}
     key: Key | None = None
     unique_key: Key | None = None
+    debounce: DebounceSeconds | None = None
+    debounce_max: DebounceSeconds | None = None
     namespace: Identifier = "default"
     queue: Identifier | UnsetType = UNSET
     priority: Priority | UnsetType = UNSET
@@ -526,6 +535,8 @@ class TaskInfo(msgspec.Struct):
         config: The task config that was applied, as `name@version`.
         version: Handler version that a rollout selected for the latest attempt.
         unique_key: Key that prevents duplicates of the task while it is unfinished.
+        debounce: Seconds for which each submission with the unique key postpones the task.
+        debounce_max: Seconds from the first submission after which the task is no longer postponed.
         trace_id: ID of the trace in which the task was submitted, as 32 hexadecimal digits.
         parent: ID of the task that created this task. Null if there is none, or if the caller may not read it.
         root: ID of the ancestor that has no parent itself. Null if there is none, or if the caller may not read it.
@@ -576,6 +587,8 @@ class TaskInfo(msgspec.Struct):
     config: str = ""
     version: str = ""
     unique_key: str | None = None
+    debounce: float | None = None
+    debounce_max: float | None = None
     trace_id: str | None = None
     parent: str | None = None
     root: str | None = None

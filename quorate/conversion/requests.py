@@ -26,7 +26,7 @@ BY_NAME_ADVICE: Final = (
 )
 _CONVERTED_OPTIONS: Final = frozenset(
     {"after", "retry", "throttle", "on_failure", "partition"}
-    | {"timeout", "total_timeout", "delay", "not_before", "expires", "deadline"}
+    | {"timeout", "total_timeout", "delay", "not_before", "expires", "deadline", "debounce", "debounce_max"}
 )
 
 

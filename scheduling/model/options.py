@@ -1,8 +1,8 @@
 """Optional task settings (`TaskOptions`) and the runtime state that they need (`TaskRuntime`).
 
-Invariant: options other than the priority offset never change after submission, and only the state machine changes the
-runtime state. A simple task has neither, so unused features cost nothing. Both are encoded by field name and can be
-extended with fields that have defaults.
+Invariant: options other than the priority offset change only when a debounced task is replaced, and only the state
+machine changes the runtime state. A simple task has neither, so unused features cost nothing. Both are encoded by field
+name and can be extended with fields that have defaults.
 """
 
 from typing import Annotated, Literal
@@ -132,6 +132,10 @@ class TaskOptions(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknow
     """What to do if the task's peer fails, a dependency fails or the total timeout expires, decided at submission."""
     unique_key: str = ""
     """While the task is unfinished, it replaces submissions with the same namespace, handler and unique key."""
+    debounce_ms: Ms = 0
+    """If not 0, the task starts this long after the latest submission with its unique key, which replaces it."""
+    debounce_max_ms: Ms = 0
+    """The longest time for which later submissions can postpone the task. 0 means no limit."""
 
 
 class RecoveryPlan(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -204,3 +208,7 @@ class TaskRuntime(msgspec.Struct, omit_defaults=True, gc=False):
     """Names of the rollouts that assigned this task to their new variant instead of the old one."""
     isolated: bool = False
     """Whether the task was running when a shared worker was lost. Its later attempts each get a worker of their own."""
+    debounce_limit_age: Instant = 0
+    """The cluster's age beyond which a debounced task is not postponed, or 0 for no limit."""
+    debounced_age: Instant = 0
+    """The cluster's age at the latest submission of a debounced task that did not come from an outbox."""

@@ -152,7 +152,10 @@ class NewTask(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, 
     dependency_scope: tuple[str, ...] | None = None
     """The namespaces in which the tasks in `after` must be, or None for any. The proposing peer checks this."""
     waited_ms: Ms = 0
-    """The time that the submission has spent in an outbox, which counts towards its expiry and deadline."""
+    """The time that the submission has spent in an outbox, which counts towards its expiry and deadline.
+
+    It is 0 only for a direct submission.
+    """
     deadline_in_ms: Ms = 0
     """If not 0, the task's deadline is this long after its submission."""
 

@@ -78,3 +78,13 @@ def test_declared_throttle_holds_for_the_cli(site: LiveCluster) -> None:
     )
     assert (task["state"], task["reason"], task["labels"]) == ("ready", "throttled", {"team": "mail"})
     assert task["expires"]
+
+
+def test_debounced_task_runs_with_the_latest_arguments_from_any_client(site: LiveCluster) -> None:
+    with quorate.Client([site.url("a")]) as client:
+        first = client.options(unique_key="u", debounce=timedelta(hours=1)).submit("mine.record", label="old")
+        argv = ["--endpoints", site.url("a"), "submit", "mine.record", "label=new", "--unique-key", "u"]
+        command = [sys.executable, "-m", "quorate.cli", *argv, "--debounce", "0.1", "--debounce-max", "60"]
+        assert subprocess.run(command, capture_output=True, check=True, text=True).stdout.strip() == first.id
+        first.result(30)
+    assert (site.directory / "order").read_text() == "new"

@@ -83,8 +83,8 @@ class Store(Tables):
         self.unique_keys: dict[UniqueKey, list[int]] = {}
         """For each unique key, the sorted `seq` of the unfinished tasks that have it.
 
-        A key has two tasks while a handler's result replaces its own task, or if a result from a minority partition
-        revives an ended task.
+        A key has two tasks while a debounced task waits for the previous one, while a handler's result replaces its own
+        task, or if a result from a minority partition revives an ended task.
         """
         self.dependents: dict[TaskId, array[int]] = {}
         """For each task, the sorted `seq` of the unfinished tasks that depend on it."""

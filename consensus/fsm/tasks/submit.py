@@ -2,7 +2,8 @@
 
 Invariants:
 - A request is validated completely before any change, so it is either accepted whole or changes nothing.
-- No submission or manual retry adds a second unfinished task with the same unique key.
+- No submission or manual retry adds a second unfinished task with the same unique key, except for a debounced task,
+  which then depends on the previous one. Tasks that share a key therefore run one at a time, in submission order.
 - The idempotency key takes precedence over the unique key, so a repeated request always returns the same task.
 """
 
@@ -19,6 +20,7 @@ from quorate.consensus.fsm.store.purged import is_purged, is_retained, mark_purg
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks.checkpoint_retention import cancel_retention
 from quorate.consensus.fsm.tasks.deadlines import start_expiry, start_total_timeout
+from quorate.consensus.fsm.tasks.debounce import is_outdated, is_replaceable, postpone, replace_submission
 from quorate.consensus.fsm.tasks.dependencies import fail_dependent, fails_dependent, retract_notifications
 from quorate.consensus.fsm.tasks.failures import reset_for_retry
 from quorate.consensus.fsm.tasks.transitions import enqueue, submit_held
@@ -62,6 +64,8 @@ class SubmissionPlan(msgspec.Struct):
     aliases: dict[TaskId, TaskId] = {}
     duplicates: list[NewTask] = []
     """The tasks that repeat a unique key and have a new idempotency key, which must be recorded."""
+    replacements: dict[TaskId, NewTask] = {}
+    """The last debounced duplicate of each waiting task, which may be one of `new`."""
     found: dict[TaskId, FinishedDependency] = {}
     """Dependencies that have ended and left the replicated state, as found in the proposing peer's task history."""
 
@@ -119,16 +123,32 @@ def _deduplicate(
             keys[task.namespace, task.key] = task
         if task.options is not None:
             existing = _first_with_unique_key(store, unique_keys, task, ending)
-            if existing is not None:
+            if existing is not None and (not task.options.debounce_ms or _debounce(store, plan, task, existing)):
                 _add_alias(plan, task, existing)
                 if task.key:
                     keys[task.namespace, task.key] = KeyUse(existing, task.digest)
                     plan.duplicates.append(task)
                 continue
+            if existing is not None:
+                task = msgspec.structs.replace(task, after=(existing,), run_after_failure=True)  # noqa: PLW2901
+            if (unique_key := unique_key_of(task)) is not None:
+                unique_keys[unique_key] = task.id
             plan.with_options.append(task)
         plan.new[task.id] = task
         plan.ids.append(task.id)
     return None
+
+
+def _debounce(store: Store, plan: SubmissionPlan, task: NewTask, existing: TaskId) -> bool:
+    """Merge a debounced submission into the task that has its unique key. Return False if it needs its own task."""
+    holder = plan.new.get(existing) or store.tasks.records[existing]
+    if is_outdated(store, task, holder):
+        return True
+    if not is_replaceable(holder):
+        return False
+    plan.replacements[existing] = task
+    plan.with_options.append(task)
+    return True
 
 
 def _add_alias(plan: SubmissionPlan, duplicate: NewTask, existing: TaskId) -> None:
@@ -149,19 +169,14 @@ def _first_with_key(
 def _first_with_unique_key(
     store: Store, request_keys: dict[UniqueKey, TaskId], task: NewTask, ending: TaskId
 ) -> TaskId | None:
-    """Return the task that has the unique key of `task`. If the key is free, reserve it in `request_keys`."""
+    """Return the latest task of the request or the cluster that has the unique key of `task`."""
     key = unique_key_of(task)
-    if key is None:
-        return None
-    existing = _holder_of(store, key, ending) or request_keys.get(key)
-    if existing is None:
-        request_keys[key] = task.id
-    return existing
+    return None if key is None else request_keys.get(key) or _holder_of(store, key, ending)
 
 
 def _holder_of(store: Store, key: UniqueKey, ending: TaskId = NO_TASK) -> TaskId | None:
-    """Return the oldest unfinished task other than `ending` that has a unique key, or None."""
-    holders = (store.by_seq[seq].id for seq in store.unique_keys.get(key, ()))
+    """Return the latest unfinished task other than `ending` that has a unique key, or None."""
+    holders = (store.by_seq[seq].id for seq in reversed(store.unique_keys.get(key, ())))
     return next((holder for holder in holders if holder != ending), None)
 
 
@@ -213,7 +228,11 @@ def _check_limits(store: Store, plan: SubmissionPlan) -> Refused | None:
         return reject("too_many_tasks", count=len(plan.new), limit=bounds.live_tasks)
     size = sum([live_bytes_of(task) if task.options or task.labels else len(task.args) for task in plan.new.values()])
     size += sum([len(known.result or b"") for known in plan.found.values()])
-    if size and store.live_bytes + size > bounds.live_bytes:
+    for replaced, task in plan.replacements.items():
+        size += live_bytes_of(task) - live_bytes_of(plan.new.get(replaced) or store.tasks.records[replaced])
+        if (namespace := store.namespaces.records.get(task.namespace)) is not None and namespace.closed:
+            return reject("namespace_closed", field="namespace", namespace=task.namespace)
+    if size > 0 and store.live_bytes + size > bounds.live_bytes:
         return reject("too_many_bytes", limit=bounds.live_bytes)
     rejection = store.throttle_index.check_capacity(plan.with_options) if plan.with_options else None
     if rejection is None and store.namespaces.records:
@@ -232,11 +251,8 @@ def apply_submission(store: Store, plan: SubmissionPlan, lineage: Lineage | None
     failing: list[tuple[Task, Tombstone]] = []
     waiting: list[Task] = []
     first = store.now.seq + 1
-    handlers = store.handlers.records
     for submitted in plan.new.values():
-        # The submitting peer may not have known the current declaration, and a schedule's template omits it.
-        handler = handlers.get(submitted.handler)
-        new = submitted if handler is None else apply_declaration(submitted, handler.declared)
+        new = _with_declaration(store, submitted)
         after = plan.after.get(new.id, ())
         args = new.args
         for name in new.after if plan.aliases else ():
@@ -247,16 +263,27 @@ def apply_submission(store: Store, plan: SubmissionPlan, lineage: Lineage | None
         task.lineage = lineage
         if task.options is not None:
             start_expiry(store, task, new.waited_ms)
+            postpone(store, task, new.waited_ms)
         failed_dependency = _begin(store, task, new.held, "submitted")
         if failed_dependency is not None:
             failing.append((task, failed_dependency))
         elif after:
             waiting.append(task)
+    for replaced, new in plan.replacements.items():
+        replace_submission(
+            store, store.tasks.records[replaced], _with_declaration(store, new), _deadline_of(store, new)
+        )
     if waiting:
         propagate_urgency(store, waiting, first)
     # Fail tasks last, because ending one can delete a tombstone that another new task needs.
     for task, failed_dependency in failing:
         _fail_immediately(store, task, failed_dependency)
+
+
+def _with_declaration(store: Store, task: NewTask) -> NewTask:
+    """Apply the current declaration, which the submitting peer may not have known and a schedule's template omits."""
+    handler = store.handlers.records.get(task.handler)
+    return task if handler is None else apply_declaration(task, handler.declared)
 
 
 def restore_tombstone(store: Store, found: FinishedDependency) -> None:
@@ -282,7 +309,7 @@ def _new_record(store: Store, new: NewTask, args: bytes, after: tuple[TaskId, ..
         new.key,
         new.digest,
         min(store.scheduling_ms + new.delay_ms, MAX_MS) if new.delay_ms else new.not_before_ms,
-        _deadline_of(store, new) if new.deadline_in_ms else new.deadline_ms,
+        _deadline_of(store, new),
         new.timeout_ms,
         after,
         new.run_after_failure,
@@ -298,6 +325,8 @@ def _new_record(store: Store, new: NewTask, args: bytes, after: tuple[TaskId, ..
 
 
 def _deadline_of(store: Store, new: NewTask) -> int:
+    if not new.deadline_in_ms:
+        return new.deadline_ms
     return max(1, min(store.scheduling_ms + new.deadline_in_ms - new.waited_ms, MAX_MS))
 
 

@@ -152,11 +152,14 @@ class UniqueResponse(NamedTuple):
     """The task that a submission with a unique key returned.
 
     `key` is the idempotency key, and `sent_at` is a log index that was applied before that key was first sent.
+    The submission took effect no later than the log index `answered_at`.
     """
 
     key: str
     task: TaskId
     sent_at: int
+    answered_at: int
+    args: bytes
 
 
 class NamespaceWrite(NamedTuple):

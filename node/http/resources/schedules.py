@@ -57,6 +57,7 @@ FORBIDDEN_TEMPLATE_FIELDS: Final = (
     "traceparent",
     "key",
     "unique_key",
+    "debounce",
     "ref",
     "after",
     "not_before",

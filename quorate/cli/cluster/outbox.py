@@ -8,8 +8,8 @@ import msgspec
 from quorate.cli.common.arguments import submit_with_args
 from quorate.cli.common.connection import CliConnection, with_connection
 from quorate.cli.common.help import examples
-from quorate.cli.common.options import KEY, NAMESPACE
-from quorate.cli.common.task_options import DELAY, EXPIRES, PARTITION, UNIQUE_KEY
+from quorate.cli.common.options import KEY, NAMESPACE, with_options
+from quorate.cli.common.task_options import DELAY, EXPIRES, PARTITION, UNIQUE_OPTIONS
 
 COLUMNS = ("number", "state", "accepted_at", "ids", "committed_ids", "offline_results", "reason")
 
@@ -27,7 +27,7 @@ def outbox() -> None:
 @click.argument("args", nargs=-1, metavar="[NAME=VALUE...]")
 @NAMESPACE
 @KEY
-@UNIQUE_KEY
+@with_options(UNIQUE_OPTIONS)
 @DELAY
 @EXPIRES
 @PARTITION

@@ -42,10 +42,14 @@ EXPIRES = click.option(
     callback=parse_time_or_seconds,
     help="Cancel the task if it has not started within this many seconds, or by this time.",
 )
-UNIQUE_KEY = click.option(
-    "--unique-key",
-    metavar="KEY",
-    help="If an unfinished task of this handler has the same KEY, use that task instead of creating another.",
+UNIQUE_OPTIONS = (
+    click.option(
+        "--unique-key",
+        metavar="KEY",
+        help="If an unfinished task of this handler has the same KEY, use that task instead of creating another.",
+    ),
+    click.option("--debounce", type=float, metavar="SECONDS", help="Let a duplicate replace the task for this long."),
+    click.option("--debounce-max", type=float, metavar="SECONDS", help="Limit the total wait of a debounced task."),
 )
 DELAY = click.option(
     "--delay",

@@ -16,7 +16,7 @@ from quorate.cli.common.task_options import (
     DELAY,
     PARTITION,
     TASK_OPTIONS,
-    UNIQUE_KEY,
+    UNIQUE_OPTIONS,
     parse_handler_call,
     parse_time_or_seconds,
 )
@@ -48,7 +48,7 @@ def _parse_throttle(_ctx: click.Context, _param: click.Parameter, given: str | N
 @click.option("--wait", is_flag=True, help="Print the result instead of the ID. Exit with code 7 on failure.")
 @WAIT_TIMEOUT
 @KEY
-@UNIQUE_KEY
+@with_options(UNIQUE_OPTIONS)
 @with_options(TASK_OPTIONS)
 @click.option("--after", multiple=True, metavar="ID", help="Start only after this task has finished. Repeatable.")
 @click.option(

@@ -78,6 +78,9 @@ class TaskOptions(SharedOptions, total=False):
         key: Idempotency key. Generated if omitted.
         unique_key: While an unfinished task of the same handler has this key, return that task instead of creating
             another. Unlike `key`, it is free again when the task finishes.
+        debounce: Time to wait for another debounced submission with the same `unique_key`, which replaces the arguments
+            and options and restarts the wait. Once the task has started, a submission creates the next task.
+        debounce_max: Time from the first submission after which a debounced task is no longer postponed.
         namespace: Namespace (tenant) of the task.
         deadline: Time by which the task should finish, with a time zone, or a duration from the submission.
         not_before: Earliest start time, with a time zone.
@@ -94,6 +97,8 @@ class TaskOptions(SharedOptions, total=False):
 
     key: str
     unique_key: str
+    debounce: Duration
+    debounce_max: Duration
     namespace: str
     deadline: Duration | datetime | str
     not_before: datetime | str

@@ -199,6 +199,9 @@ DEPLOYS = Scenario(
     ),
     faults=repeat_fault("kill", "b", (4.0,), 0.5),
 )
+DEBOUNCED = Scenario(
+    name="bursts of debounced submissions", seconds=6.0, load=Load(rate=1.0, controls={"debounce": 1.5})
+)
 LOCKED = Scenario(
     name="locks, barriers and counters during a leader crash",
     seed=8,
@@ -365,6 +368,9 @@ INJECTED_BUGS = [
     InjectedBug("namespace_ownership", shards.ignore_inherited_fencing_token, SHARDED),
     InjectedBug("unique_while_pending", submissions.ignore_unique_keys, DEPLOYS),
     InjectedBug("unique_while_pending", submissions.skip_record_of_duplicate, DEPLOYS),
+    InjectedBug("debounce_enforced", submissions.keep_first_debounced_arguments, DEBOUNCED),
+    InjectedBug("debounce_enforced", submissions.debounce_into_started_task, DEBOUNCED),
+    InjectedBug("debounce_enforced", submissions.ignore_debounce_limit, DEBOUNCED),
     InjectedBug("delays_enforced", submissions.ignore_delay, DEPLOYS),
     InjectedBug("occurrence_once", scheduler.fire_without_advancing_schedule, CALENDAR),
     InjectedBug("occurrence_once", scheduler.skip_occurrences_missed_during_election, CALENDAR),

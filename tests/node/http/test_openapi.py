@@ -127,8 +127,8 @@ async def test_every_operation_returns_documented_status_and_content_type(site: 
                 endpoint.decode(await response.read())
 
 
-ELSEWHERE = {"config"}
-"""Task fields that this module skips because the tests of task configs cover them."""
+ELSEWHERE = {"debounce", "debounce_max", "config"}
+"""Task fields that this module skips because other tests cover them."""
 
 
 async def test_task_schema_matches_server_validation(site: Site) -> None:

@@ -178,6 +178,8 @@ class Traffic:
             precomputed_recovery=failures.precomputed_recovery(rng),
             throttle=throttle(rng),
             unique_key="u" if self.last % 3 == 0 else "",
+            debounce_ms=400 if self.last % 9 in (0, 3) else 0,
+            debounce_max_ms=600 if self.last % 9 == 0 else 0,
             **requirements(rng),
         )
         return {"deadline_ms": rng.choice((0, self.log.wall_ms + rng.randrange(4_000))), "options": options}

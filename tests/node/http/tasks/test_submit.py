@@ -171,6 +171,14 @@ async def test_idempotency_key_replays_response_and_rejects_different_body(site:
     assert len(site.peer.machine.tasks) == 1
 
 
+@pytest.mark.parametrize("field", ["debounce", "debounce_max"])
+async def test_idempotency_key_covers_debounce_options(site: Site, field: str) -> None:
+    body = {"handler": "shop.charge", "key": "k", "unique_key": "u", "debounce": 0.5, "debounce_max": 60}
+    status, data = await site.post("/v1/tasks", body)
+    assert (status, data[field]) == (201, body[field])
+    assert (await site.post("/v1/tasks", body | {field: 30}))[0] == 422
+
+
 async def test_repeated_batch_returns_original_ids(site: Site) -> None:
     tasks = {"tasks": [{"handler": "shop.charge", "ref": "c"}, {"handler": "shop.ship", "after": ["c"]}]}
     first = await site.post("/v1/tasks", tasks, Idempotency_Key="k")
