@@ -15,7 +15,7 @@ from quorate.netsim.world.failpoints import Killed
 LAST_SEQUENCE = float("inf")
 """A sequence number that sorts after all callbacks scheduled for the same time."""
 
-CallT = TypeVar("CallT", bound=Callable[..., None])
+CallT = TypeVar("CallT", bound=Callable[..., object])
 
 
 def periodic(call: CallT) -> CallT:
@@ -26,7 +26,7 @@ def periodic(call: CallT) -> CallT:
 
 class PendingCall(NamedTuple):
     at: float
-    call: Callable[..., None]
+    call: Callable[..., object]
     args: tuple[Any, ...]
 
 
@@ -35,7 +35,7 @@ class Timeline(TimeSource):
 
     def __init__(self) -> None:
         self.now = 0.0
-        self._calls: list[tuple[float, float, Callable[..., None] | None, tuple[Any, ...]]] = []
+        self._calls: list[tuple[float, float, Callable[..., object] | None, tuple[Any, ...]]] = []
         """A heap of (time, sequence number, callback, arguments). A callback of None marks the end of a `run` call."""
         self._numbers = count()
         self._ends: list[float] = []
@@ -45,11 +45,11 @@ class Timeline(TimeSource):
     def _on_killed(self, killed: Killed) -> None:
         """Handle a process that a failpoint killed during a callback."""
 
-    def after(self, delay_s: float, call: Callable[..., None], *args: Any) -> None:
+    def after(self, delay_s: float, call: Callable[..., object], *args: Any) -> None:
         at = self.now + delay_s if delay_s > 0.0 else self.now
         heappush(self._calls, (at, next(self._numbers), call, args))
 
-    def at(self, time: float, call: Callable[..., None], *args: Any) -> None:
+    def at(self, time: float, call: Callable[..., object], *args: Any) -> None:
         """Schedule a callback for an absolute time, which must not be in the past."""
         heappush(self._calls, (time, next(self._numbers), call, args))
 
@@ -106,7 +106,7 @@ class Timeline(TimeSource):
                 self._on_killed(killed)
         return True
 
-    def call_catching_kill(self, call: Callable[..., None], *args: Any) -> None:
+    def call_catching_kill(self, call: Callable[..., object], *args: Any) -> None:
         """Run a callback immediately.
 
         If it triggers a failpoint that kills a peer, stop that peer instead of raising.

@@ -134,6 +134,10 @@ class HandlerRegistry:
                 f"{added.source_location}; rename one or give it a different `version`"
             )
 
+    def remove(self, name: str) -> None:
+        """Unregister all versions of a handler, if there are any."""
+        self._handlers.pop(name, None)
+
     def _check_schedules(self, added: Handler) -> None:
         owners = {schedule.full_name: handler for handler in self for schedule in handler.schedules}
         for schedule in added.schedules:

@@ -147,6 +147,10 @@ class VirtualContext(Context):
     def peer(self) -> str:
         return self._scheduler.peer
 
+    def describe(self) -> str:
+        """Name the running code, for the description of a crash point."""
+        return f"task {self.handler}"
+
     def find_stop_reason(self) -> str:
         # An attempt that ends with its peer has not failed, so it must not be logged as a failure.
         return "lost" if self._scheduler.is_dead else super().find_stop_reason()

@@ -49,6 +49,7 @@ from quorate.scheduling.placement.constraints import CAPABILITY, LABEL, REGION
 from quorate.testing.backend import ClientHost
 from quorate.testing.chaos import DEFAULT_KINDS, ChaosInjector
 from quorate.testing.client import SimulatedClient
+from quorate.testing.crashes import CrashPoints
 from quorate.testing.driver import MAX_WAIT_S, Driver
 from quorate.testing.effects import Action, Effect, ExternalSystems
 from quorate.testing.fault import InjectedFault
@@ -112,7 +113,8 @@ class Cluster(SimulatedClient):
         self._world.make_work = self._make_workers
         self._servers = SimulatedServers(self._world)
         self._advertise_handlers()
-        self._external = ExternalSystems(self._world, self._record)
+        self._crashes = CrashPoints(self._world)
+        self._external = ExternalSystems(self._world, self._crashes, self._record)
         self._ledgers: dict[str, Ledger] = {}
         self._guarantees = GuaranteeChecker(self._world)
         self._down: dict[str, list[ActiveFault]] = {}
@@ -123,7 +125,7 @@ class Cluster(SimulatedClient):
         self._clock = VisibleClock(self._world)
         host = ClientHost(self._world, self._servers)
         skipper = IdleSkipper(self._world, host.activity)
-        driver = Driver(self._world, self._external, skipper, self._ensure_started, self._reap_workers)
+        driver = Driver(self._world, self._external, self._crashes, skipper, self._ensure_started, self._reap_workers)
         super().__init__(host, driver, host.all_peers)
 
     def register(self, *handlers: Definition | ModuleType) -> None:
@@ -138,14 +140,22 @@ class Cluster(SimulatedClient):
         Raises:
             DuplicateHandlerError: Two handlers have the same name and version.
         """
-        for handler in handlers:
-            if isinstance(handler, ModuleType):
-                self._registry.load(handler.__name__)
-            else:
-                self._registry.add(handler)
+        _add_handlers(self._registry, handlers)
         if self._is_started:
             self._hooks.start()
         self._advertise_handlers()
+
+    def deploy(self, *handlers: Definition | ModuleType) -> None:
+        """Register handlers in place of all registered versions with the same names, as a deploy of new code does.
+
+        Running attempts finish on the old code. A waiting workflow replays on the new code when it next wakes.
+
+        Args:
+            *handlers: As for `register`.
+        """
+        for name in _add_handlers(HandlerRegistry(), handlers).names():
+            self._registry.remove(name)
+        self.register(*handlers)
 
     def _advertise_handlers(self) -> None:
         declared = self._registry.declarations()
@@ -513,7 +523,7 @@ class Cluster(SimulatedClient):
             name: Name of the effect, such as "charge".
             **data: Values to record with it.
         """
-        self._external.call(self._external.effect, name, data)
+        self._external.call(name, self._external.effect, name, data)
 
     def effects(self, name: str | None = None, **data: Any) -> list[Effect]:
         """List the recorded side effects.
@@ -545,7 +555,7 @@ class Cluster(SimulatedClient):
         Returns:
             The function's return value.
         """
-        return self._external.call(function, *args, **kwargs)
+        return self._external.call(getattr(function, "__qualname__", "call"), function, *args, **kwargs)
 
     def ledger(self, name: str) -> Ledger:
         """Get or create a fake external store that checks fencing tokens.
@@ -561,8 +571,8 @@ class Cluster(SimulatedClient):
     def when(self, name: str | None, action: Action) -> None:
         """Run an action once, right after a handler records the named side effect and before that handler continues.
 
-        For example, `cluster.when("charge", lambda effect: cluster.kill(effect.peer))` crashes a peer just after it
-        charges a customer.
+        For example, `cluster.when("charge", lambda effect: cluster.freeze(effect.peer, for_s=20))` stalls a peer just
+        after it charges a customer. To test crashes, use `@pytest.mark.quorate(crash_everywhere=True)`.
 
         Args:
             name: Effect name, or None for any effect. `check_actions` reports names that never occur.
@@ -658,7 +668,9 @@ class Cluster(SimulatedClient):
 
     def _make_workers(self, host: SimHost, done: AttemptCallback, observer: WorkObserver) -> WorkerPort:
         entropy = self._world.stream(f"work {host.id} {host.boot_id}")
-        workers = LockstepWorkers(self._world, host, self._registry, done, observer, entropy, self._hooks.variables)
+        workers = LockstepWorkers(
+            self._world, host, self._registry, done, observer, entropy, self._hooks.variables, self._crashes
+        )
         self._workers.append(workers)
         return workers
 
@@ -675,6 +687,15 @@ class Cluster(SimulatedClient):
         self._trace.record(
             effect.at, "effect", effect.peer, name=effect.name, what=details, task=effect.task, fence=effect.fence
         )
+
+
+def _add_handlers(registry: HandlerRegistry, handlers: Sequence[Definition | ModuleType]) -> HandlerRegistry:
+    for handler in handlers:
+        if isinstance(handler, ModuleType):
+            registry.load(handler.__name__)
+        else:
+            registry.add(handler)
+    return registry
 
 
 def _start_ms(start: object) -> int:

@@ -11,6 +11,7 @@ from quorate.errors import QuorateError
 from quorate.netsim.world.timeline import periodic
 from quorate.netsim.world.world import World
 from quorate.testing.attempt import VirtualContext
+from quorate.testing.crashes import CrashPoints
 from quorate.testing.effects import ExternalSystems
 from quorate.testing.idle.skipper import IdleSkipper, WaitLimits
 
@@ -32,6 +33,7 @@ class Driver:
     Args:
         world: The simulation.
         external: Identifies the calling thread.
+        crashes: Tells until when the cluster recovers from a crash that the test does not know about.
         skipper: Advances the simulation.
         before: Called before the simulation advances.
         after: Called after it has advanced.
@@ -41,6 +43,7 @@ class Driver:
         self,
         world: World,
         external: ExternalSystems,
+        crashes: CrashPoints,
         skipper: IdleSkipper,
         before: Callable[[], None],
         after: Callable[[], None],
@@ -49,6 +52,7 @@ class Driver:
         self._is_default_limit = True
         self._world = world
         self._external = external
+        self._crashes = crashes
         self._skipper = skipper
         self._before = before
         self._after = after
@@ -88,6 +92,8 @@ class Driver:
         with self._external.as_test_thread():
             self._before()
             is_met = self._skipper.run_until(condition, self._skipper.limits(timeout_s, busy_timeout_s), unmet_until)
+            if not is_met and timeout_s and self.now < self._crashes.recovers_at:
+                is_met = self._world.run_until(condition, self._crashes.recovers_at - self.now)
             self._after()
             return is_met
 

@@ -18,6 +18,7 @@ from quorate.errors import QuorateError
 from quorate.netsim.world.world import World
 from quorate.node.handlers.context import NoContextError, current
 from quorate.testing.attempt import VirtualContext
+from quorate.testing.crashes import CrashPoints, calling_line
 from quorate.testing.lockstep import WrongThreadError
 
 P = ParamSpec("P")
@@ -75,10 +76,11 @@ class MissingEffectWarning(UserWarning):
 class ExternalSystems:
     """Simulates calls from handlers to external services, and reports each side effect to the `record` callback."""
 
-    def __init__(self, world: World, record: Callable[[Effect], None]) -> None:
+    def __init__(self, world: World, crashes: CrashPoints, record: Callable[[Effect], None]) -> None:
         self.effects: list[Effect] = []
         self.latency_s = LATENCY_S
         self._world = world
+        self._crashes = crashes
         self._record = record
         self._entropy = world.stream("outside")
         self._thread = threading.get_ident()
@@ -87,20 +89,24 @@ class ExternalSystems:
         """The attempt whose external call is executing."""
         self._actions: dict[str | None, list[Action]] = {}
 
-    def call(self, function: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
+    def call(self, name: str, function: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Call `function`, adding simulated network latency if the caller is a handler rather than the test itself."""
         context = self._caller()
         if context is None:
             return function(*args, **kwargs)
         result: Future[R] = Future()
+        where = f"the effect {name} at {calling_line()}, in {context.describe()}"
 
         def arrive() -> None:
+            if self._crashes.reach(context.peer, f"before {where}"):
+                return
             with self._on_behalf_of(context):
                 try:
                     result.set_result(function(*args, **kwargs))
                 # Pass every exception on to the caller.
                 except Exception as error:  # noqa: BLE001
                     result.set_exception(error)
+            self._crashes.reach(context.peer, f"after {where}")
             self._world.after(self._one_way_latency_s(), context.wake)
 
         context.check_may_act()

@@ -55,7 +55,7 @@ class Ledger:
         Raises:
             LedgerFenceError: The token is stale.
         """
-        return self._external.call(self._read, key, fence)
+        return self._external.call(f"{self.name}.read", self._read, key, fence)
 
     def add(self, key: str, *, fence: int | None = None, **data: Any) -> None:
         """Append an entry under a key.
@@ -68,7 +68,7 @@ class Ledger:
         Raises:
             LedgerFenceError: The token is stale.
         """
-        self._external.call(self._add, key, fence, data)
+        self._external.call(f"{self.name}.add", self._add, key, fence, data)
 
     def _read(self, key: str, fence: int | None) -> list[Entry]:
         self._check_fence(key, fence)

@@ -3,17 +3,21 @@
 Invariants:
 - Each seed is a separate test case, so a failing seed can be rerun by name.
 - The cluster's guarantees are checked in the call phase, so a violation is a test failure and not a teardown error.
+- With `crash_everywhere`, a test case has several runs, each with its own function-scoped fixtures. Only the last run
+  is reported, which is the first one to fail if any does.
 - The simulator is imported only when a test requests `cluster`, because every pytest run loads this plugin.
 """
 
 import argparse
 import random
 import re
+import warnings
 from collections.abc import Generator, Iterator
 from typing import TYPE_CHECKING, Any
 
 try:
     import pytest
+    from _pytest.runner import runtestprotocol
 except ModuleNotFoundError as error:
     raise ModuleNotFoundError(
         "quorate.testing.plugin requires pytest; run `pip install pytest`, or use `with "
@@ -27,7 +31,7 @@ SEEDS_MAX = 1_000_000
 PEERS_MAX = 9
 
 MARK = "quorate"
-MARK_OPTIONS = {"peers", "seeds", "check", "start"}
+MARK_OPTIONS = {"peers", "seeds", "check", "start", "crash_everywhere"}
 SEEDED_TEST_ID = re.compile(r"::(\w+)\[(?:.*-)?seed=(\d+)\]$")
 """Matches a test ID with a seed, so that an ID copied from a failure report selects that seed."""
 
@@ -44,15 +48,18 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group.addoption(
         "--quorate-seed", type=_parse_seed, default=None, metavar="SEED", help="run those tests with only this seed"
     )
+    group.addoption(
+        "--quorate-crash-point", type=_parse_seed, metavar="N", help="crash only at point N, or at none if N is 0"
+    )
 
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line(
         "markers",
         (
-            f"{MARK}(peers=3, seeds=1, check=True, start=None): configure the `cluster` fixture with the number of "
-            "peers, the number of seeds, whether to check the cluster's guarantees after the test, and the "
-            "simulated start date"
+            f"{MARK}(peers=3, seeds=1, check=True, start=None, crash_everywhere=False): configure the `cluster` "
+            "fixture with the number of peers, the number of seeds, whether to check the cluster's guarantees after "
+            "the test, the simulated start date, and whether to rerun the test with a crash at each crash point"
         ),
     )
 
@@ -92,6 +99,7 @@ def cluster(request: pytest.FixtureRequest, quorate_seed: int) -> "Iterator[Clus
     try:
         options = _marker_options(request.node)
         simulated = Cluster(quorate_seed, peers=options.get("peers", 3), start=options.get("start"))
+        simulated._crashes.target = request.node.stash.get(CRASH_POINT, 0)
         request.node.stash[CLUSTER] = simulated
         try:
             yield simulated.__enter__()
@@ -102,6 +110,39 @@ def cluster(request: pytest.FixtureRequest, quorate_seed: int) -> "Iterator[Clus
 
 
 CLUSTER: "pytest.StashKey[Cluster]" = pytest.StashKey()
+CRASH_POINT = pytest.StashKey[int]()
+"""The number of the point at which the current run crashes, or 0."""
+POINTS_PASSED = pytest.StashKey[int]()
+"""The number of crash points in the current run, which is set if the run passes."""
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_protocol(item: pytest.Item, nextitem: pytest.Item | None) -> bool | None:
+    mark = item.get_closest_marker(MARK)
+    if mark is None or not mark.kwargs.get("crash_everywhere"):
+        return None
+    item.ihook.pytest_runtest_logstart(nodeid=item.nodeid, location=item.location)
+    selected = item.config.getoption("quorate_crash_point")
+    points, duration_s = [selected or 0], 0.0
+    reports: list[pytest.TestReport] = []
+    for point in points:
+        item.stash[CRASH_POINT], item.stash[POINTS_PASSED] = point, -1
+        item._report_sections.clear()
+        # With the parent as the next item, pytest tears down only the function-scoped fixtures.
+        reports = runtestprotocol(item, log=False, nextitem=item.parent)  # type: ignore[arg-type]
+        duration_s += sum(report.duration for report in reports)
+        if item.stash[POINTS_PASSED] < 0 or reports[-1].failed:
+            break
+        if point == 0 and selected is None:
+            points += range(1, item.stash[POINTS_PASSED] + 1)
+    reports[-2].duration = duration_s
+    teardown = pytest.CallInfo.from_call(lambda: item.session._setupstate.teardown_exact(nextitem), "teardown")
+    if teardown.excinfo is not None:
+        reports[-1] = pytest.TestReport.from_item_and_call(item, teardown)
+    for report in reports:
+        item.ihook.pytest_runtest_logreport(report=report)
+    item.ihook.pytest_runtest_logfinish(nodeid=item.nodeid, location=item.location)
+    return True
 
 
 @pytest.hookimpl(wrapper=True)
@@ -110,9 +151,18 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> Generator[None, Any, Any]
     cluster = pyfuncitem.stash.get(CLUSTER, None)
     if cluster is None:
         return result
+    crashes = cluster._crashes
+    points = crashes.count
     cluster.check_actions()
     if _marker_options(pyfuncitem).get("check", True):
         cluster.check()
+    if crashes.count < crashes.target:
+        warnings.warn(
+            f"crash point {crashes.target} was not reached, because the test does not repeat its first run; create "
+            "its fakes and other state in the test or in function-scoped fixtures",
+            stacklevel=1,
+        )
+    pyfuncitem.stash[POINTS_PASSED] = points
     return result
 
 
@@ -120,8 +170,10 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> Generator[None, Any, Any]
 def pytest_runtest_makereport(
     item: pytest.Item, call: pytest.CallInfo[None]
 ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    report = yield
     cluster = item.stash.get(CLUSTER, None)
+    if call.excinfo is not None and cluster is not None and cluster._crashes.crash:
+        call.excinfo.value.add_note(f"Crash point {cluster._crashes.target}: {cluster._crashes.crash}.")
+    report = yield
     if report.failed and call.when == "call" and cluster is not None:
         report.sections.append((f"simulated cluster, seed {cluster.seed}", _failure_report(item, cluster)))
     return report
@@ -129,10 +181,11 @@ def pytest_runtest_makereport(
 
 def _failure_report(item: pytest.Item, cluster: "Cluster") -> str:
     unmet = "".join(f"\nThe effect {name!r} passed to cluster.when never occurred." for name in cluster.unmet_actions)
+    point = f" --quorate-crash-point {cluster._crashes.target}" if cluster._crashes.target else ""
     return (
         f"{cluster.transcript()}\n{unmet}\nTimes are virtual seconds. The same seed reproduces this run "
         f"exactly (digest {cluster.digest}).\nTo reproduce:  pytest '{item.nodeid}' --quorate-seed "
-        f"{cluster.seed}"
+        f"{cluster.seed}{point}"
     )
 
 
@@ -146,14 +199,17 @@ def _marker_options(node: Any) -> dict[str, Any]:
         raise pytest.UsageError(
             f"{node.nodeid}: @pytest.mark.{MARK} takes {', '.join(sorted(MARK_OPTIONS))}; got {unknown}"
         )
-    peers, seeds, check = mark.kwargs.get("peers", 3), mark.kwargs.get("seeds", 1), mark.kwargs.get("check", True)
+    peers, seeds = mark.kwargs.get("peers", 3), mark.kwargs.get("seeds", 1)
     for name, value, maximum in (("peers", peers, PEERS_MAX), ("seeds", seeds, SEEDS_MAX)):
         if type(value) is not int or not 1 <= value <= maximum:
             raise pytest.UsageError(
                 f"{node.nodeid}: {name} of @pytest.mark.{MARK} is {value!r}, expected 1 to {maximum}"
             )
-    if type(check) is not bool:
-        raise pytest.UsageError(f"{node.nodeid}: check of @pytest.mark.{MARK} is {check!r}, expected True or False")
+    for name in ("check", "crash_everywhere"):
+        if type(value := mark.kwargs.get(name, False)) is not bool:
+            raise pytest.UsageError(
+                f"{node.nodeid}: {name} of @pytest.mark.{MARK} is {value!r}, expected True or False"
+            )
     return dict(mark.kwargs)
 
 

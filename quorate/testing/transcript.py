@@ -11,7 +11,7 @@ ID_SUFFIX_LENGTH = 4
 """How many trailing characters of a task's ID name it in the transcript, if the test gave it no idempotency key."""
 GENERATED_KEY_PREFIX = "auto-"
 
-TASK_EVENTS = frozenset({"attempt", "attempt_over", "effect", "submit"})
+TASK_EVENTS = frozenset({"attempt", "attempt_over", "crash_point", "effect", "submit"})
 SHOWN_EVENTS = TASK_EVENTS | {
     "fault",
     "fault_over",
@@ -64,6 +64,8 @@ def _describe(event: TraceEvent, names: Mapping[str, str], fences: Mapping[str, 
     `fences` holds each task's highest fencing token so far. A result with a lower token is described as rejected.
     """
     fields = event.fields
+    if event.kind == "crash_point":
+        return str(fields["text"])
     task = names.get(str(fields["task"]), "")
     if event.kind == "submit":
         return f"{task} is accepted"

@@ -9,6 +9,7 @@ Invariants:
 
 import contextvars
 from collections.abc import Callable
+from functools import partial
 
 from quorate.consensus.protocol.handler_rpc import AwaitGrant, RpcRequest, RpcResponse
 from quorate.consensus.protocol.ports import Entropy
@@ -19,8 +20,10 @@ from quorate.netsim.world.world import AttemptCallback, World
 from quorate.node.handlers.registry import HandlerRegistry
 from quorate.node.workers.interruption import CLEANUP_S, find_threads, format_stack, grace_s, timeout_error
 from quorate.node.workers.invocation import copy_variables, invoke_handler
+from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.task import Attempt, AttemptOutcome, Failed, Returned, Stopping, TaskError, TaskId
 from quorate.testing.attempt import VirtualAttempt
+from quorate.testing.crashes import CrashPoints
 
 RESULT_MAX_BYTES = 256 * 1024
 START_S = (0.0001, 0.003)
@@ -41,6 +44,7 @@ class LockstepWorkers:
         observer: WorkObserver,
         entropy: Entropy,
         variables: contextvars.Context,
+        crashes: CrashPoints,
     ) -> None:
         self.runs: dict[tuple[TaskId, int], VirtualAttempt] = {}
         """Attempts whose threads may still be running, even if an outcome such as a timeout was already reported."""
@@ -54,6 +58,7 @@ class LockstepWorkers:
         self._observer = observer
         self._entropy = entropy
         self._variables = variables
+        self._crashes = crashes
 
     @property
     def is_over(self) -> bool:
@@ -68,7 +73,13 @@ class LockstepWorkers:
             return
         clock = ContinuousClock(self._host.clock)
         run = VirtualAttempt(
-            attempt, self._host.id, clock, self._body, self._wake_after, self._step_s, self._send_request
+            attempt,
+            self._host.id,
+            clock,
+            partial(self._body, handler),
+            self._wake_after,
+            self._step_s,
+            self._send_request,
         )
         self.runs[(attempt.task, attempt.fence)] = run
         self._observer.on_start(attempt)
@@ -123,9 +134,7 @@ class LockstepWorkers:
         if run.thread.ended and run.outcome is not None:
             self._finish(run, run.outcome)
 
-    def _body(self, run: VirtualAttempt) -> None:
-        handler = self._registry.get(run.attempt.handler, run.attempt.version)
-        assert handler is not None  # `start` found it, and handlers are never unregistered
+    def _body(self, handler: Handler, run: VirtualAttempt) -> None:
         run.context.started_at = run.clock.monotonic()
         run.context.hooks = self._registry.hooks
         run.context.find_handler = self._registry.get
@@ -135,7 +144,15 @@ class LockstepWorkers:
 
     def _finish(self, run: VirtualAttempt, outcome: AttemptOutcome) -> None:
         self.runs.pop((run.attempt.task, run.attempt.fence), None)
-        self._deliver(run.attempt, run.timeout or outcome)
+        outcome = run.timeout or outcome
+        where = f"the commit of the outcome [{_describe_outcome(outcome)}] of {run.context.describe()}"
+        if not self._crashes_at(f"before {where}"):
+            self._crashes.expect_commit(self._host, run.attempt, where)
+            self._deliver(run.attempt, outcome)
+
+    def _crashes_at(self, where: str) -> bool:
+        """Pass a crash point, and return whether this peer process has died."""
+        return self.is_over or self._crashes.reach(self._host.id, where)
 
     def _is_running(self, run: VirtualAttempt) -> bool:
         return not self.is_over and (run.attempt.task, run.attempt.fence) in self.runs
@@ -182,14 +199,18 @@ class LockstepWorkers:
             return
         is_counted = not isinstance(request, AwaitGrant)
         self.pending_requests += is_counted
+        write = self._crashes.describe_write(request)
+        where = write and f"{write} of {run.context.describe()}"
 
         def on_response(response: RpcResponse) -> None:
             self.pending_requests -= is_counted
             reply(response)
+            if where:  # This runs within a step of the peer, which cannot crash until that step ends.
+                self._world.after(0.0, self._crashes_at, f"after {where}")
             run.wake()
 
         def send() -> None:
-            if not self.is_over:
+            if not (self._crashes_at(f"before {where}") if where else self.is_over):
                 self._observer.call_peer(request, on_response)
 
         self._world.after(0.0, send)

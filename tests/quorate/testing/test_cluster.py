@@ -241,3 +241,20 @@ def test_invalid_arguments_raise_value_error(cluster: Cluster) -> None:
         cluster.run(-1)
     with pytest.raises(ValueError, match="min, max"):
         cluster.latency = (2, 1)
+
+
+def test_deploy_replaces_a_handler_for_later_attempts_only(cluster: Cluster) -> None:
+    @quorate.task("t.release")
+    def old() -> str:
+        quorate.current().sleep(1)
+        return "old"
+
+    @quorate.task("t.release", version="2")
+    def new() -> str:
+        return "new"
+
+    cluster.register(old)
+    running = old.submit()
+    cluster.run(0.5)
+    cluster.deploy(new)
+    assert (running.result(), cluster.run("t.release")) == ("old", "new")
