@@ -56,9 +56,9 @@ def run_program(secured: LiveCluster) -> RunProgram:
     )
 
     def run(program: str) -> None:
-        command = [sys.executable, "-W", "ignore", "-c", program]
+        command = [sys.executable, "-X", "faulthandler", "-W", "ignore", "-c", program]
         result = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=180, check=False)
-        assert (result.returncode, result.stderr) == (0, "")
+        assert (result.returncode, result.stderr) == (0, ""), result.stderr
 
     return run
 
