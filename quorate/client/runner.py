@@ -1,6 +1,5 @@
 """Run the client's coroutines on behalf of the blocking client, and close the client when it is no longer used."""
 
-import _thread
 import atexit
 import contextlib
 import sys
@@ -13,6 +12,7 @@ from quorate.client.core import ClientCore
 from quorate.client.sessions.specs import thread_owner
 from quorate.client.transport.blocking_backend import BlockingBackend
 from quorate.client.transport.streams import AsyncStream
+from quorate.client.transport.threads import start_thread
 from quorate.client.transport.waiter import CompletionListener
 
 T = TypeVar("T")
@@ -42,7 +42,7 @@ class BlockingRunner:
         self._is_closed = False
         _open_cores[core] = backend
         # A finalizer can run at any point in any thread, so it must not block. `Thread.start` would.
-        self._finalizer = weakref.finalize(self, lambda: _thread.start_new_thread(_close, (core, backend)))
+        self._finalizer = weakref.finalize(self, start_thread, lambda: _close(core, backend))
         self._finalizer.atexit = False
 
     def run(self, operation: Callable[[ClientCore], Coroutine[Any, Any, T]]) -> T:

@@ -294,3 +294,56 @@ with django.db.connection.cursor() as cursor:
     assert cursor.execute("SELECT 42").fetchone() == (42,)
 """
     )
+
+
+@pytest.mark.parametrize(
+    "ending", ["", "client.close()", "del client, lock, handle"], ids=["open", "closed", "collected"]
+)
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [("", PATCH), ("from gevent import monkey; monkey.patch_all(thread=False)\n", "")],
+    ids=["late patch", "native threads"],
+)
+def test_no_thread_runs_a_gevent_hub_at_shutdown(run_program: RunProgram, before: str, after: str, ending: str) -> None:
+    """Such a thread can crash the process if it wakes up while the interpreter is shutting down."""
+    run_program(
+        """
+import atexit, sys
+sys.setswitchinterval(1)  # A thread that is woken at exit runs only if the main thread waits for it.
+@atexit.register  # The first handler runs last.
+def check():
+    files = [frame.f_code.co_filename for frame in sys._current_frames().values()]
+    assert not [file for file in files if file.endswith("gevent/hub.py")], "a thread is inside its hub"
+"""
+        + before
+        + CREATE
+        + "lock.acquire()\n"
+        + after
+        + """
+import contextlib
+handle = client.options(held=True).submit("builtin.noop")
+with contextlib.suppress(TimeoutError):
+    handle.future().result(0.3)
+"""
+        + ending
+    )
+
+
+def test_wait_started_by_a_thread_that_predates_patching_outlives_that_thread(run_program: RunProgram) -> None:
+    run_program(
+        CREATE
+        + """
+first, second = (client.options(held=True).submit("builtin.echo", n) for n in range(2))
+futures = []
+first.future().add_done_callback(lambda _: futures.append(second.future()))
+"""
+        + PATCH
+        + """
+import time
+client.ready(first.id)
+while not futures:
+    time.sleep(0.01)
+client.ready(second.id)
+assert futures[0].result(10).id == second.id
+"""
+    )

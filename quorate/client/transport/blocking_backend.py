@@ -10,7 +10,6 @@ Invariants:
 - A task that has been cancelled is resumed with `_Cancelled`, even if the operation that it awaited has succeeded.
 """
 
-import _thread
 import contextlib
 import math
 import socket
@@ -34,6 +33,7 @@ from quorate.client.transport.backend import (
     ResponseStream,
     Signal,
 )
+from quorate.client.transport.threads import create_lock, start_thread
 from quorate.platforms import LAZY_IMPORT_LOCK
 
 if TYPE_CHECKING:
@@ -171,9 +171,8 @@ class BlockingBackend(Backend):
         """Start the threads and call the callbacks that the coroutine could not while it held the lock."""
         # A task stays listed until its thread exists, so the next operation starts it if this one is interrupted.
         for unstarted, function in list(self._unstarted.items()):
-            # Under gevent, a `threading.Thread` survives a fork and prints a traceback when it ends in the child.
             try:
-                _thread.start_new_thread(function, ())
+                start_thread(function)
             except RuntimeError:  # Python 3.12 starts no threads in exit handlers
                 if not unstarted.is_helper:
                     raise
@@ -198,7 +197,7 @@ class BlockingBackend(Backend):
         task, now = self._current, self.now()
         if now >= task.deadline:
             raise _Expired
-        wakeup = task.wakeup = threading.Lock()
+        wakeup = task.wakeup = create_lock()
         wakeup.acquire()
         timeout_s = min(until, task.deadline) - now
         await _block(partial(wakeup.acquire, timeout=max(0.0, timeout_s) if timeout_s < threading.TIMEOUT_MAX else -1))
@@ -275,7 +274,7 @@ class BlockingBackend(Backend):
         return _Semaphore(self, 1)
 
     def spawn(self, operation: Callable[[], Coroutine[Any, Any, None]]) -> _Task:
-        task, running = _Task(), threading.Lock()
+        task, running = _Task(), create_lock()
 
         def run() -> None:
             with self._lock:
