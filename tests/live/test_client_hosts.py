@@ -347,3 +347,21 @@ client.ready(second.id)
 assert futures[0].result(10).id == second.id
 """
     )
+
+
+def test_request_survives_patching_while_it_connects(run_program: RunProgram) -> None:
+    """A keepalive that runs in a background thread can be at this point when the application patches."""
+    run_program(
+        CREATE
+        + """
+from gevent import monkey
+from urllib3.util import connection
+connect = connection.create_connection
+def patch_and_connect(*args, **kwargs):
+    connection.create_connection = connect
+    monkey.patch_all()
+    return connect(*args, **kwargs)
+connection.create_connection = patch_and_connect
+assert client.run("builtin.echo", 1) == [1]
+"""
+    )

@@ -14,6 +14,7 @@ import contextlib
 import math
 import socket
 import ssl
+import sys
 import threading
 import types
 from collections import defaultdict, deque
@@ -224,6 +225,9 @@ class BlockingBackend(Backend):
         """Discard the pools if their connections may have been idle for too long, or predate gevent's patches."""
         if self._tls is not None and type(self._tls) is not ssl.SSLContext:
             self._tls, self._pools = self._settings.ssl_context(), {}
+        if self._socket_class is not socket.socket and (gevent := sys.modules.get("gevent")):
+            # Import these under the lock. gevent raises `LoopExit` if two native threads import them at the same time.
+            _ = gevent.config.loop, gevent.config.resolver, gevent.config.threadpool
         if self.now() >= self._pools_expire_at or self._socket_class is not socket.socket:
             self._pools, self._pools_expire_at, self._socket_class = {}, self.now() + IDLE_CONNECTION_S, socket.socket
 

@@ -66,6 +66,11 @@ class Exchange:
                 preload_content=False,
                 decode_content=False,
             )
+        except RecursionError as error:
+            if self._is_sent:
+                raise
+            # gevent has patched `ssl` since the pool was chosen. The next attempt uses a new TLS context.
+            raise UnreachableError("the TLS context is no longer usable") from error
         except HTTPError as error:
             cause = _to_os_error(error)
             if self._is_sent:
