@@ -33,9 +33,10 @@ from quorate.scheduling.model.hooks import (
     submit_middleware,
 )
 from quorate.scheduling.model.islands import Partition
-from quorate.scheduling.model.outcomes import Fail, Interrupted, RetryAfter, Snooze
+from quorate.scheduling.model.outcomes import Cancelled, Fail, Interrupted, RetryAfter, Snooze
 from quorate.scheduling.model.task import Retry, State
 from quorate.tasks import TaskFunction, task
+from quorate.workflows import Signal, patched, restart, saga, sleep, step, workflow
 
 if TYPE_CHECKING:
     from quorate.api.barriers import BarrierInfo, GenerationInfo
@@ -72,6 +73,7 @@ __all__ = [
     "BarrierInfo",
     "Breaker",
     "BreakerInfo",
+    "Cancelled",
     "CheckpointInfo",
     "Client",
     "ClusterInfo",
@@ -111,6 +113,7 @@ __all__ = [
     "RetryAfter",
     "RolloutInfo",
     "ScheduleInfo",
+    "Signal",
     "Snooze",
     "State",
     "TaskCancelledError",
@@ -127,10 +130,16 @@ __all__ = [
     "on_worker_start",
     "on_worker_stop",
     "owner_of",
+    "patched",
     "register_type",
+    "restart",
+    "saga",
+    "sleep",
     "standby",
+    "step",
     "submit_middleware",
     "task",
+    "workflow",
 ]
 
 _LAZY_EXPORTS = {

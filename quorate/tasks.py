@@ -45,6 +45,7 @@ if TYPE_CHECKING:
     from quorate.client.aio_handle import AsyncHandle
     from quorate.client.handle import Handle
     from quorate.node.handlers.context import Context
+    from quorate.node.workers.workflows.body import Body
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -89,7 +90,8 @@ class ConfiguredTask(Generic[P, R_co]):
         """Submit a task.
 
         Outside a handler, this uses the default client (see `quorate.configure`) and returns once the cluster has
-        stored the task. Inside a handler, the task is created atomically with that handler's result.
+        stored the task. Inside a handler, the task is created atomically with that handler's result. In the body of a
+        workflow, it becomes a child.
 
         Args:
             *args: Positional arguments for the handler. A handle stands for the result of its task.
@@ -97,6 +99,7 @@ class ConfiguredTask(Generic[P, R_co]):
 
         Returns:
             A handle for the task. Inside a handler, it is a `StagedHandle`, which can only be passed to other tasks.
+            In a workflow, it has `result`, `exception`, `done` and `cancel`, and is awaitable.
 
         Raises:
             TypeError: The arguments do not match the handler's signature or annotations.
@@ -118,6 +121,8 @@ class ConfiguredTask(Generic[P, R_co]):
     async def asubmit(self, /, *args: P.args, **kwargs: P.kwargs) -> "AsyncHandle[R_co]": ...
     async def asubmit(self, /, *args: Any, **kwargs: Any) -> "AsyncHandle[Any]":
         """Like `submit`, but awaitable. The handle works on any event loop."""
+        if (body := find_workflow()) is not None:
+            return cast("AsyncHandle[Any]", body.submit_async(self.request(*args, **kwargs)))
         if (context := _find_context()) is not None:
             return cast("AsyncHandle[Any]", context.submit(self, *args, **kwargs))
         with LAZY_IMPORT_LOCK:
@@ -161,7 +166,9 @@ class TaskFunction(ConfiguredTask[P, R_co], HandlerDefinition):
         return self.handler.name
 
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R_co:
-        """Call the function directly, without a cluster."""
+        """Call the function directly. In the body of a workflow, submit it as a child and wait for its result."""
+        if (body := find_workflow()) is not None:
+            return cast(R_co, body.call(self.handler, self.request(*args, **kwargs), is_step=False))
         return self._function(*args, **kwargs)
 
     def __reduce__(self) -> str:
@@ -210,6 +217,11 @@ def _find_context() -> "Context | None":
     from quorate.node.handlers.threads import find_submitting_context
 
     return find_submitting_context()
+
+
+def find_workflow() -> "Body | None":
+    """Return the workflow whose body is running the calling code."""
+    return None if (context := _find_context()) is None else context.workflow
 
 
 class TaskDecorator(Protocol):
@@ -286,17 +298,29 @@ def task(
             method or class.
         ValueError: The name or an option is invalid.
     """
+    return declare_handler(name, options)
+
+
+def declare_handler(
+    name: str | Callable[..., Any] | None,
+    options: HandlerOptions,
+    *,
+    is_workflow: bool = False,
+    compare_arguments: bool = True,
+) -> TaskFunction[..., Any] | TaskDecorator:
+    """Implement `@quorate.task` and `@quorate.workflow`. For internal use."""
+    decorator = "workflow" if is_workflow else "task"
     given: dict[str, Any] = {field: value for field, value in options.items() if value is not None}
     for field, value in given.items():
         if field not in HandlerOptions.__optional_keys__:
             advice = "; it describes one call, so pass it to `.options()`" * (field in TaskOptions.__optional_keys__)
-            raise TypeError(f"@quorate.task has no option {field!r}{advice}")
+            raise TypeError(f"@quorate.{decorator} has no option {field!r}{advice}")
         if field in _OPTION_TYPES:
             _require_type(field, value, *_OPTION_TYPES[field])
 
     def declare(function: Callable[P, R], /) -> TaskFunction[P, R]:
-        caller = _find_caller()
-        _check_function(function, caller)
+        caller = find_caller()
+        check_function(function, caller, decorator)
         handler_name = name if isinstance(name, str) else _default_name(function)
         if handler_name.startswith(RESERVED_PREFIX):
             raise ValueError(f"handler name {handler_name!r}: the prefix {RESERVED_PREFIX!r} is reserved")
@@ -304,7 +328,7 @@ def task(
         declared = Handler(
             handler_name,
             function,
-            _parse_retry(given["retry"]) if "retry" in given else None,
+            parse_retry(given["retry"]) if "retry" in given else None,
             to_seconds(given.get("timeout")),
             given.get("isolation", "thread"),
             given.get("queue"),
@@ -317,7 +341,9 @@ def task(
             options=task_options,
             labels=labels,
             version=given.get("version", FIRST_VERSION),
-            local_types=_find_local_types(caller),
+            is_workflow=is_workflow,
+            compare_arguments=compare_arguments,
+            local_types=find_local_types(caller),
         )
         _check_options(declared)
         if (cron := given.get("cron")) is not None:
@@ -338,7 +364,8 @@ def _require_type(field: str, value: object, kind: Any, expected: str) -> None:
         raise TypeError(f"{field}: got {value!r}, expected {expected}")
 
 
-def _parse_retry(retry: Retry | Mapping[str, Any]) -> Retry:
+def parse_retry(retry: Retry | Mapping[str, Any]) -> Retry:
+    """Validate a retry policy and expand its preset."""
     if isinstance(retry, Mapping) and (unknown := retry.keys() - set(Retry.__struct_fields__)):
         raise TypeError(f"retry.{min(unknown)}: unknown field, expected one of {', '.join(Retry.__struct_fields__)}")
     return resolve_retry(Retry(**retry) if isinstance(retry, Mapping) else retry)
@@ -360,15 +387,16 @@ def _parse_request_options(
         raise ValueError(f"{error.field} of handler {handler!r}: {error}") from None
 
 
-def _find_caller() -> FrameType:
+def find_caller() -> FrameType:
     """Return the frame of the code that applies the decorator."""
     frame = sys._getframe()
-    while frame.f_globals is globals() and frame.f_back is not None:
+    while frame.f_globals.get("__name__") in (__name__, "quorate.workflows") and frame.f_back is not None:
         frame = frame.f_back
     return frame
 
 
-def _find_local_types(caller: FrameType) -> dict[str, Any]:
+def find_local_types(caller: FrameType) -> dict[str, Any]:
+    """Return the types that the caller has defined locally, to which annotations may refer."""
     if caller.f_locals is caller.f_globals:
         return {}
     return {
@@ -378,21 +406,22 @@ def _find_local_types(caller: FrameType) -> dict[str, Any]:
     }
 
 
-def _check_function(function: object, caller: FrameType) -> None:
+def check_function(function: object, caller: FrameType, decorator: str) -> None:
+    """Raise `TypeError` unless the decorator can be applied to `function`."""
     if isinstance(function, type):
         raise TypeError(
-            f"@quorate.task cannot decorate the class {function.__name__}; decorate a function that uses it"
+            f"@quorate.{decorator} cannot decorate the class {function.__name__}; decorate a function that uses it"
         )
     is_method = isinstance(function, classmethod | property)
     if callable(function) and "__qualname__" in caller.f_locals:  # The caller is a class body.
         is_method = next(iter(signature_of(function).parameters), "") in ("self", "cls")
     if is_method:
         raise TypeError(
-            f"@quorate.task cannot decorate the method {getattr(function, '__qualname__', function)}, because a task "
-            "has no instance to call it on; decorate a module-level function instead"
+            f"@quorate.{decorator} cannot decorate the method {getattr(function, '__qualname__', function)}, because "
+            f"a {decorator} has no instance to call it on; decorate a module-level function instead"
         )
     if not callable(function):
-        raise TypeError(f"@quorate.task: got {function!r}, expected a function")
+        raise TypeError(f"@quorate.{decorator}: got {function!r}, expected a function")
 
 
 def _default_name(function: Callable[..., object]) -> str:

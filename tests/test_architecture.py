@@ -28,7 +28,7 @@ DYNAMIC_CODE: dict[str, str] = {
     "tests/netsim/stock/peer.py": "the same source, unguarded, in the simulated world",
     "tests/platforms/missing_names.py": "evaluates the platform conditions of typeshed",
     "tests/quorate/test_errors.py": "checks that exceptions survive pickling, which process pools require",
-    "tests/quorate/client/protocol/test_task_errors.py": "checks that task errors survive pickling",
+    "tests/quorate/test_task_errors.py": "checks that task errors survive pickling",
 }
 
 DYNAMIC_MODULES = {"pickle", "cPickle", "_pickle", "cloudpickle", "dill", "marshal", "shelve"}

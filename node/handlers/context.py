@@ -8,13 +8,16 @@ not at all.
 
 import asyncio
 import contextvars
+import copy
 import os
 import re
 from collections.abc import Callable, Mapping
 from contextvars import ContextVar
 from datetime import UTC, datetime
 from numbers import Real
+from random import Random, SystemRandom
 from typing import TYPE_CHECKING, Any, NamedTuple, ParamSpec, Protocol, Unpack, overload
+from uuid import UUID
 
 import msgspec
 
@@ -33,6 +36,7 @@ from quorate.node.handlers.effects import (
     StagedHandle,
     StagingSettings,
     TaskRequestBuilder,
+    build_request,
     check_identifier,
     check_key,
 )
@@ -52,6 +56,8 @@ from quorate.scheduling.model.tracing import TRACEPARENT_PATTERN, trace_log_fiel
 
 if TYPE_CHECKING:
     import structlog
+
+    from quorate.node.workers.workflows.body import Body
 
 P = ParamSpec("P")
 
@@ -118,6 +124,7 @@ class Context:
 
     Attributes:
         args: The handler's arguments, with the results of dependencies filled in, converted to the annotated types.
+        call_id: An idempotency key for this piece of work: the stable ID of an inline step, or else the task ID.
         cancelled: Signal that is set when the task is cancelled, the attempt times out or the peer shuts down.
         lost: Signal that is set when the peer's lease expires. Another peer may then be running the task, so external
             writes need the fencing token.
@@ -136,6 +143,7 @@ class Context:
         "_settings",
         "_staging_pid",
         "args",
+        "call_id",
         "cancelled",
         "channel",
         "definition",
@@ -143,8 +151,10 @@ class Context:
         "hooks",
         "lost",
         "notifier",
+        "origin",
         "recorder",
         "started_at",
+        "workflow",
     )
 
     loop_factory: Callable[[], asyncio.AbstractEventLoop] | None = None
@@ -179,6 +189,18 @@ class Context:
         self.lost = CancellationSignal(self.notifier)
         self.started_at = clock.monotonic()
         self.args: Arguments = {}
+        self.call_id: TaskId = attempt.task
+        self.workflow: Body | None = None
+        """Internal runtime of the workflow whose body has this context."""
+        self.origin: Context | None = None
+        """Internal link from the context of an inline step to that of its workflow."""
+
+    def for_step(self, call_id: TaskId, attempt: Attempt) -> "Context":
+        """Create the context of an inline step, which shares this one's signals and log. For internal use."""
+        step = copy.copy(self)
+        step._attempt = msgspec.structs.replace(attempt, trace=self.trace)
+        step.call_id, step.origin, step.workflow, step._log, step._results = call_id, self, None, None, None
+        return step
 
     @property
     def task(self) -> TaskId:
@@ -311,12 +333,34 @@ class Context:
         The time continues from the timestamp that the leader gave to the start of this attempt, so a wrong clock on
         this host does not affect it. In the pytest fixture, it is the simulated time.
 
+        In the body of a workflow, it is the time of the latest event that the workflow has seen, in every replay.
+
         Returns:
             A timezone-aware time in UTC with millisecond precision. It never decreases during an attempt.
         """
-        return datetime.fromtimestamp(self._now_ms() / 1000, UTC)
+        return to_datetime(self.cluster_time_ms() if self.workflow is None else self.workflow.replay.now_ms)
 
-    def _now_ms(self) -> int:
+    @property
+    def random(self) -> Random:
+        """A random number generator. In the body of a workflow, it returns the same values in every replay."""
+        return SystemRandom() if self.workflow is None else self.workflow.random
+
+    def uuid(self) -> UUID:
+        """Create a version 4 UUID from `random`."""
+        return UUID(int=self.random.getrandbits(128), version=4)
+
+    @property
+    def journal_used(self) -> float:
+        """The fraction of its journal's limit that a workflow has used at this point, in every replay. Otherwise 0."""
+        return 0.0 if self.workflow is None else self.workflow.replay.measure_use()
+
+    @property
+    def is_replaying(self) -> bool:
+        """Whether the body of a workflow is repeating code that has already run. Its log output is then dropped."""
+        return self.workflow is not None and self.workflow.is_replaying
+
+    def cluster_time_ms(self) -> int:
+        """Internal form of `now`, in Unix milliseconds. It also advances in the body of a workflow."""
         clock, offset_ms = self.peer_clock, self._attempt.clock_offset_ms
         return clock.wall_ms() if offset_ms is None else offset_ms + int(clock.monotonic() * 1000)
 
@@ -324,7 +368,7 @@ class Context:
     def deadline(self) -> Deadline:
         """The time by which this attempt must finish."""
         if self._deadline is None:
-            self._deadline = Deadline(self._attempt, self.started_at, self._clock, self._now_ms())
+            self._deadline = Deadline(self._attempt, self.started_at, self._clock, self.cluster_time_ms())
         return self._deadline
 
     @property
@@ -365,10 +409,12 @@ class Context:
             ValueError: `done` or `total` is not a number from 0 to 2**53.
         """
         amounts = _to_amount("done", done), None if total is None else _to_amount("total", total)
-        if self.recorder is not None:
-            text = str(message) if self.recorder.is_attributable() else ""
-            text = text[:MAX_PROGRESS_MESSAGE_CHARS].encode(errors="replace").decode()
-            self.recorder.record_progress(Progress(*amounts, text, self._now_ms()))
+        text = str(message) if self.recorder is None or self.recorder.is_attributable() else ""
+        text = text[:MAX_PROGRESS_MESSAGE_CHARS].encode(errors="replace").decode()
+        if self.workflow is not None and self.workflow.is_active:
+            self.workflow.driver.progress = (*amounts, text)
+        if self.recorder is not None and not self.is_replaying:
+            self.recorder.record_progress(Progress(*amounts, text, self.cluster_time_ms()))
 
     @property
     def elapsed_ms(self) -> int:
@@ -400,14 +446,17 @@ class Context:
         Returns:
             True if the full time elapsed, or False if `stop_reason` is set.
         """
+        if self.workflow is not None:
+            self.workflow.sleep(seconds)
+            return True
         return not self.notifier.wait_until(lambda: self.stop_reason != "", to_seconds(seconds))
 
     @overload
     def submit(self, handler: TaskRequestBuilder[P], /, *args: P.args, **kwargs: P.kwargs) -> StagedHandle: ...
     @overload
     def submit(self, handler: str, /, *args: Any, **kwargs: Any) -> StagedHandle: ...
-    def submit(self, handler: str | TaskRequestBuilder[...], /, *args: Any, **kwargs: Any) -> StagedHandle:
-        """Stage a new task.
+    def submit(self, handler: str | TaskRequestBuilder[...], /, *args: Any, **kwargs: Any) -> Any:
+        """Stage a new task. In the body of a workflow, submit a child, as `f.submit` does.
 
         Args:
             handler: A handler name or a `@quorate.task` function, optionally with options, as in
@@ -422,6 +471,8 @@ class Context:
             ConversionError: The arguments do not match the decorated function's signature or annotations.
             InvalidEffectError: The task is invalid, too large or not permitted.
         """
+        if self.workflow is not None:
+            return self.workflow.submit(build_request(handler, args, kwargs))
         return StagedHandle(self._effect_buffer().add(handler, args, kwargs))
 
     def event(self, name: str, data: Any = None) -> None:
@@ -615,6 +666,8 @@ class Context:
             StaleFenceError: This attempt no longer owns the task.
             OperationTimeoutError: No quorum responded in time.
         """
+        if self.origin is not None:
+            raise NoContextError("an inline step cannot save checkpoints; make it a task")
         if final:
             self._effect_buffer().checkpoint(state)
             return 0
@@ -673,7 +726,17 @@ class Context:
         """Reject further effects, because the worker is about to report the result. For internal use."""
         self._staging_pid = None
 
+    def create_buffer(self) -> EffectBuffer:
+        """Create an empty buffer, whose task IDs derive from `call_id`. For internal use."""
+        attempt = msgspec.structs.replace(self._attempt, task=self.call_id)
+        return EffectBuffer(attempt, self._settings, self.channel.call, self.hooks.submit_middleware)
+
     def _effect_buffer(self) -> EffectBuffer:
+        if self.workflow is not None:
+            raise NoContextError(
+                "the body of a workflow cannot use locks, barriers, checkpoints, events or the key-value store, "
+                "because a replay would repeat the operation; move it into a @quorate.step or a task"
+            )
         if self._staging_pid is None:
             raise NoContextError(
                 f"the handler of task {self.task} has already returned, so nothing more can commit with its result; "
@@ -685,12 +748,22 @@ class Context:
             )
         if self._buffer is not None:
             return self._buffer
-        buffer = EffectBuffer(self._attempt, self._settings, self.channel.call, self.hooks.submit_middleware)
+        buffer = self.create_buffer()
         # Another thread of the handler may have created its own meanwhile. This line cannot switch threads.
         self._buffer = self._buffer or buffer  # type: ignore[redundant-expr]
         return self._buffer
 
-    submit_detached = submit
+    @overload
+    def submit_detached(self, handler: TaskRequestBuilder[P], /, *args: P.args, **kwargs: P.kwargs) -> StagedHandle: ...
+    @overload
+    def submit_detached(self, handler: str, /, *args: Any, **kwargs: Any) -> StagedHandle: ...
+    def submit_detached(self, handler: str | TaskRequestBuilder[...], /, *args: Any, **kwargs: Any) -> StagedHandle:
+        """Like `submit`, but a workflow neither receives the task's outcome nor cancels it."""
+        if self.workflow is None:
+            return self.submit(handler, *args, **kwargs)
+        handle: StagedHandle = self.workflow.prepare(build_request(handler, args, kwargs), is_detached=True)()
+        return handle
+
     """Stage a new task, as `submit` does."""
 
     @property

@@ -153,29 +153,31 @@ class EffectBuffer:
         self._defaults_cache: dict[GetDefaults, DefaultsReply] = {}
         self._caller = identify_task(settings.principals, attempt.principal, attempt.namespace)
         self._task_ids: dict[str, TaskId] = {}
-        self._size_bytes = 0
+        self.size_bytes = 0
         self._events = 0
         # A failure handler commits its tasks, but a manual retry can run the task again, so each needs its own IDs.
         self._sequence = itertools.count(0 if attempt.failure is None else attempt.attempt << 32)
 
     def add(self, handler: str | TaskRequestBuilder[...], args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskId:
         """Buffer a new task and return its ID."""
-        if isinstance(handler, str):
-            arguments = join_arguments(args, kwargs)
-            try:
-                request: dict[str, Any] = {"handler": handler, "args": encode_untyped_arguments(arguments)}
-            except ConversionError as error:
-                raise InvalidEffectError("args", f"the task is not JSON-serializable: {error}") from error
-        else:
-            request = handler.request(*args, **kwargs)
-        if not self._middleware:
-            return self._add_request(request)
-        with apply_submit_middleware(self._middleware, [request]) as (modified,):
-            return self._add_request(modified)
+        return self.add_request(build_request(handler, args, kwargs))
 
-    def _add_request(self, request: dict[str, Any]) -> TaskId:
+    def add_request(self, request: dict[str, Any], task_id: TaskId | None = None) -> TaskId:
+        """Buffer a new task, by default with the next ID of the attempt, and return its ID."""
+        if not self._middleware:
+            return self._add_request(request, task_id)
+        with apply_submit_middleware(self._middleware, [request]) as (modified,):
+            return self._add_request(modified, task_id)
+
+    def take_tasks(self) -> list[NewTask]:
+        """Remove and return the tasks, which a workflow submits before its attempt ends."""
+        tasks, self.tasks, self._task_ids, self.size_bytes = self.tasks, [], {}, 0
+        return tasks
+
+    def _add_request(self, request: dict[str, Any], task_id: TaskId | None) -> TaskId:
         self._check_count("tasks")
-        task = self._build_task(_encode_request(request, self._attempt.namespace))
+        body = _encode_request(request, self._attempt.namespace)
+        task = self._build_task(body, self._next_id if task_id is None else lambda: task_id)
         self._reserve_bytes("tasks", len(msgspec.msgpack.encode(task)))
         self.tasks.append(task)
         self._task_ids[task.id] = task.id
@@ -242,7 +244,7 @@ class EffectBuffer:
             )
 
     def _reserve_bytes(self, field: str, size: int) -> None:
-        if self._size_bytes + size > STAGED_MAX_BYTES:
+        if self.size_bytes + size > STAGED_MAX_BYTES:
             raise InvalidEffectError(
                 field,
                 (
@@ -250,9 +252,9 @@ class EffectBuffer:
                     f"{STAGED_MAX_BYTES:,} bytes in total"
                 ),
             )
-        self._size_bytes += size
+        self.size_bytes += size
 
-    def _build_task(self, body: bytes) -> NewTask:
+    def _build_task(self, body: bytes, next_id: Callable[[], TaskId]) -> NewTask:
         # Imported lazily to keep worker startup fast.
         from quorate.api.tasks import TaskRequest
         from quorate.node.admission.decode import decode
@@ -282,7 +284,7 @@ class EffectBuffer:
                         "`handle.id` instead"
                     ),
                 )
-            return admit_task(request, "", submitter, self._task_ids, self._next_id)
+            return admit_task(request, "", submitter, self._task_ids, next_id)
         except ProblemError as problem:
             raise InvalidEffectError(problem.field, problem.detail) from None
 
@@ -298,6 +300,17 @@ class EffectBuffer:
 
     def _next_id(self) -> TaskId:
         return ulid.derive(self._attempt.task, next(self._sequence), self._attempt.id_key)
+
+
+def build_request(
+    handler: str | TaskRequestBuilder[...], args: Sequence[Any], kwargs: Mapping[str, Any]
+) -> dict[str, Any]:
+    if not isinstance(handler, str):
+        return handler.request(*args, **kwargs)
+    try:
+        return {"handler": handler, "args": encode_untyped_arguments(join_arguments(args, kwargs))}
+    except ConversionError as error:
+        raise InvalidEffectError("args", f"the task is not JSON-serializable: {error}") from error
 
 
 def encode_json(field: str, value: Any, max_bytes: int, encode: Callable[[Any], Any] = to_plain) -> bytes:

@@ -43,6 +43,7 @@ STACK_HEADER = "Stack of the handler when it was asked to stop (most recent call
 _FORWARDERS = frozenset(
     {
         ("quorate.tasks", "__call__"),
+        ("quorate.workflows", "__call__"),
         ("quorate.node.workers.invocation", "_call_async"),
         ("quorate.contrib.django.discovery", "run"),
         ("quorate.contrib.django.discovery", "run_async"),
@@ -107,12 +108,16 @@ def _without_collection() -> Iterator[None]:
                 gc.enable()
 
 
+def _find_origin(context: Context | None) -> Context | None:
+    return context and (context.origin or context)
+
+
 def _find_stack(frame: FrameType | None) -> tuple[Context | None, list[FrameType]]:
     """Return the attempt that a thread's innermost frame works for, and the handler's frames, outermost first."""
     frames: list[FrameType] = []
     while frame is not None:
         if frame.f_code is call_interruptibly.__code__ or frame.f_code is await_interruptibly.__code__:
-            return frame.f_locals.get("context"), frames[::-1]
+            return _find_origin(frame.f_locals.get("context")), frames[::-1]
         frames.append(frame)
         frame = frame.f_back
     return None, []
@@ -123,7 +128,7 @@ def _find_child_stack(frame: FrameType | None) -> tuple[Context | None, list[Fra
     frames: list[FrameType] = []
     while frame is not None:
         if frame.f_code is asyncio.Handle._run.__code__:
-            return current_in(frame.f_locals["self"]._context), frames[::-1]
+            return _find_origin(current_in(frame.f_locals["self"]._context)), frames[::-1]
         frames.append(frame)
         frame = frame.f_back
     return None, []

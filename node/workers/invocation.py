@@ -61,7 +61,7 @@ def invoke_handler(
         return outcome
     token, pid = set_current(context), os.getpid()
     try:
-        if (error := _prepare(handler, attempt, context)) is not None:
+        if (error := prepare_context(handler, attempt, context)) is not None:
             return _fail(error, context)
         value = None
         with contextlib.ExitStack() as stack:
@@ -89,7 +89,7 @@ async def invoke_async_handler(
     """Run an `async def` handler in the current asyncio task, which a request to stop cancels."""
     token = set_current(context)
     try:
-        if (error := _prepare(handler, attempt, context)) is not None:
+        if (error := prepare_context(handler, attempt, context)) is not None:
             return _fail(error, context)
         value = await _await_until_stopped(_call_async(handler, context), context)
         return _succeed(value, handler, context, result_max_bytes)
@@ -143,7 +143,7 @@ def _exit_forked_child(exception: BaseException) -> NoReturn:
         os._exit((code or 0) if isinstance(code, int | None) else 1)
 
 
-def _prepare(handler: Handler, attempt: Attempt, context: Context) -> TaskError | None:
+def prepare_context(handler: Handler, attempt: Attempt, context: Context) -> TaskError | None:
     context.definition = handler
     arguments = prepare_arguments(attempt, handler, context.find_handler)
     if isinstance(arguments, TaskError):

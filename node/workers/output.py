@@ -67,7 +67,7 @@ _IN_LOG_HANDLER = ContextVar("quorate_in_log_handler", default=False)
 def _record_text(context: Context, level_number: int, source: str, text: str) -> None:
     if context.recorder is not None and not _IN_LOG_HANDLER.get():
         level = _LEVELS[max([number for number in _LEVELS if number <= level_number], default=logging.DEBUG)]
-        context.recorder.record_text(round(context.now().timestamp() * 1000), level, source, text)
+        context.recorder.record_text(context.cluster_time_ms(), level, source, text)
 
 
 @functools.cache

@@ -78,6 +78,7 @@ from quorate.node.workers.ipc import (
 )
 from quorate.node.workers.shared_state import SharedState
 from quorate.node.workers.thread_pool import ThreadPool
+from quorate.node.workers.workflows.run import invoke_workflow
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.hooks import Hook, OutboxDelivery
 from quorate.scheduling.model.task import Attempt, Failed, Returned, TaskError, TaskId
@@ -340,7 +341,7 @@ class AttemptRunner:
             channel.greenlet = self._gevent.getcurrent()
         cpu_s = time.thread_time()
         outcome = copy_variables(self._variables).run(
-            invoke_handler,
+            invoke_workflow if handler.is_workflow else invoke_handler,
             handler,
             attempt,
             context,

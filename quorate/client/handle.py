@@ -4,8 +4,9 @@ A handle holds a task ID and an idempotency key but no connection, so it works t
 state of the task. If waiting fails, for example with a connection error, the caller can wait again.
 """
 
+import asyncio
 import os
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Generator, Iterable, Iterator, Sequence
 from concurrent.futures import CancelledError, Future
 from concurrent.futures import as_completed as futures_as_completed
 from typing import Any, TypeVar, cast
@@ -25,6 +26,7 @@ from quorate.errors import ConflictError, TaskCancelledError, TaskFailedError
 from quorate.scheduling.model.task import State
 
 R = TypeVar("R")
+Awaited = TypeVar("Awaited")
 
 
 class Handle(HandleBase[R]):
@@ -128,6 +130,11 @@ class Handle(HandleBase[R]):
         assert self._future is not None
         return self._future
 
+    def __await__(self) -> Generator[Any, None, R]:
+        """Wait for the result without blocking the event loop, as an async workflow does with `await f.submit()`."""
+        yield from asyncio.shield(asyncio.wrap_future(self.future())).__await__()
+        return self.result()
+
     def _wait(self, timeout: float | None) -> TaskInfo:
         try:
             if self._info is None and self._can_wait_directly(timeout) and _needs_watch(self):
@@ -199,11 +206,17 @@ def iter_results(runner: BlockingRunner, handles: Sequence[Handle[R]]) -> Iterat
         collector.is_active = False
 
 
-def as_completed(handles: Iterable[Handle[R]], timeout: Duration | None = None) -> Iterator[Handle[R]]:
+def _find_workflow(items: Sequence[object]) -> Any:
+    """Return the running workflow if the items are its children or signals."""
+    return getattr(items[0], "_workflow", None) if items else None
+
+
+def as_completed(handles: Iterable[Awaited], timeout: Duration | None = None) -> Iterator[Awaited]:
     """Iterate over handles in the order in which their tasks finish.
 
     Args:
-        handles: Handles to wait for.
+        handles: Handles to wait for. A synchronous workflow can include signals, which are yielded when they have a
+            value to read.
         timeout: Seconds to wait for all tasks, counted from the first iteration, or None to wait indefinitely.
 
     Yields:
@@ -212,7 +225,10 @@ def as_completed(handles: Iterable[Handle[R]], timeout: Duration | None = None) 
     Raises:
         TimeoutError: Some tasks did not finish in time.
     """
-    pending = list(handles)
+    pending: list[Any] = list(handles)
+    if (workflow := _find_workflow(pending)) is not None:
+        yield from workflow.as_completed(pending, timeout)
+        return
     watch_all(pending)
     by_future = {handle.future(): handle for handle in pending}
     for future in futures_as_completed(by_future, to_seconds(timeout)):
@@ -237,6 +253,8 @@ def gather(handles: Iterable[Handle[R]], timeout: Duration | None = None) -> lis
     """
     timeout = to_seconds(timeout)
     pending = list(handles)
+    if (workflow := _find_workflow(pending)) is not None:
+        return cast(list[R], workflow.gather(pending, timeout))
     watch_all(pending)
     if timeout is None or not pending:
         return [handle.result() for handle in pending]

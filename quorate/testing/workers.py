@@ -20,6 +20,7 @@ from quorate.netsim.world.world import AttemptCallback, World
 from quorate.node.handlers.registry import HandlerRegistry
 from quorate.node.workers.interruption import CLEANUP_S, find_threads, format_stack, grace_s, timeout_error
 from quorate.node.workers.invocation import copy_variables, invoke_handler
+from quorate.node.workers.workflows.run import invoke_workflow
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.task import Attempt, AttemptOutcome, Failed, Returned, Stopping, TaskError, TaskId
 from quorate.testing.attempt import VirtualAttempt
@@ -139,7 +140,11 @@ class LockstepWorkers:
         run.context.hooks = self._registry.hooks
         run.context.find_handler = self._registry.get
         run.outcome = copy_variables(self._variables).run(
-            invoke_handler, handler, run.attempt, run.context, RESULT_MAX_BYTES
+            invoke_workflow if handler.is_workflow else invoke_handler,
+            handler,
+            run.attempt,
+            run.context,
+            RESULT_MAX_BYTES,
         )
 
     def _finish(self, run: VirtualAttempt, outcome: AttemptOutcome) -> None:

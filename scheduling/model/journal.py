@@ -13,6 +13,7 @@ MAX_UNFINISHED_CHILDREN = 1_000
 MAX_DEPTH = 32
 """The maximum number of workflows in a chain of parents and children."""
 TEXT_MAX = 200
+SIGNAL_NAME_PATTERN = r"[A-Za-z0-9_][A-Za-z0-9_.:-]{0,127}"
 
 Text = Annotated[str, msgspec.Meta(max_length=TEXT_MAX)]
 CallKind = Literal["task", "detached", "step", "timer"]
@@ -27,6 +28,8 @@ class Started(_Event, tag="started"):
     """The first attempt was claimed. `seed` determines the IDs of the calls and the random values."""
 
     seed: bytes
+    limits: tuple[Count, Count] = (20_000, 16 * 1024 * 1024)
+    """The journal's limits in entries and bytes at the start, to which `Context.journal_used` refers."""
 
 
 class Called(_Event, tag="called"):

@@ -21,6 +21,20 @@ class Interrupted(BaseException):
     """
 
 
+class Cancelled(BaseException):
+    """Raised once in a synchronous workflow that was asked to cancel, at the place where it waits.
+
+    Cleanup in `except` and `finally` blocks can call tasks. The workflow then ends as `cancelled`.
+    """
+
+
+class RestartRequested(BaseException):
+    """Raised by `quorate.restart`, with the JSON arguments of the next run."""
+
+    def __init__(self, arguments: bytes) -> None:
+        self.arguments = arguments
+
+
 class Fail(PicklableError):
     """Fail the task without further retries. Its failure handler still runs, if it has one.
 

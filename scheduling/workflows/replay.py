@@ -17,6 +17,7 @@ from collections.abc import Callable, Collection, Iterable
 from hashlib import blake2b
 from typing import Any
 
+from msgspec.msgpack import encode
 from msgspec.structs import replace
 
 from quorate.scheduling.model import ulid
@@ -128,6 +129,9 @@ class Replay:
         """Fires with the next `Released` entry."""
         self.cancellation = Trigger()
         self._task = task
+        self._limits = (1, 1)
+        self._measured = (0, 0)
+        """A number of entries, and their size in bytes."""
         self._compare_arguments = compare_arguments
         self._requests = 0
         self._requests_at_cancellation: int | None = None
@@ -160,7 +164,7 @@ class Replay:
                     if event.result is not None:
                         self._succeeded.add(event.call)
                 case Started():
-                    self.seed = event.seed
+                    self.seed, self._limits = event.seed, event.limits
                 case CallCancelled():
                     self._cancelled.add(event.call)
                 case Patched():
@@ -172,13 +176,14 @@ class Replay:
 
     def _void_failure(self, retried_ms: int) -> None:
         """Forget the calls that a retry repeats, and do not count the time until the retry against pending timers."""
-        repeated: Collection[TaskId] | None = None
-        for position, entry in reversed(list(enumerate(self.entries))):
+        repeated, failed_ms = set(self.unfinished_children), retried_ms
+        for entry in self.entries:
+            if isinstance(entry.event, Raised):
+                repeated, failed_ms = repeated.union(entry.event.repeated) - self._succeeded, entry.at_ms
+        self._void_calls(repeated, retried_ms - failed_ms)
+        for position, entry in enumerate(self.entries):
             event = entry.event
-            if isinstance(event, Raised) and repeated is None:
-                repeated, paused_ms = set(event.repeated) - self._succeeded, retried_ms - entry.at_ms
-                self._void_calls(repeated, paused_ms)
-            is_repeated = isinstance(event, Called | Ended) and event.call in (repeated or ())
+            is_repeated = isinstance(event, Called | Ended) and event.call in repeated
             if isinstance(event, CancelRequested | Raised) or is_repeated:
                 self.entries[position] = JournalEntry(entry.at_ms, Tick())
 
@@ -191,6 +196,12 @@ class Replay:
                     recorded[call] = replace(record, round=self._last_rounds[call] + 1)
         self.unfinished_children.difference_update(repeated)
         self._cancelled.difference_update(repeated)
+
+    def measure_use(self) -> float:
+        """Return the fraction of the journal's limits that the delivered entries use, which every replay agrees on."""
+        count, size = self._measured
+        self._measured = self.cursor, size + sum(map(len, map(encode, self.entries[count : self.cursor])))
+        return max(used / limit for used, limit in zip(self._measured, self._limits, strict=True))
 
     def start(self) -> None:
         """Deliver the entries up to `Started`, which must have been loaded."""

@@ -1,0 +1,1 @@
+"""Run workflow functions on a worker. See `DESIGN.md`."""

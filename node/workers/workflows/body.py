@@ -1,0 +1,472 @@
+"""What the body of a workflow can do: call, sleep, wait for signals, race and compensate.
+
+Invariants:
+- A synchronous body lets the replay advance whenever it waits. An async body does so when its event loop is idle.
+- Once the attempt has started to unwind, every durable operation raises `Unwind` and records nothing.
+"""
+
+import asyncio
+import contextlib
+import contextvars
+import copy
+import functools
+import inspect
+import math
+import random
+import threading
+import weakref
+from collections import deque
+from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator, Mapping, Sequence
+from typing import Any, Protocol
+
+import msgspec
+
+from quorate.conversion.durations import Duration, to_seconds
+from quorate.conversion.plain import ConversionError, encode_json
+from quorate.conversion.references import HasOutput
+from quorate.conversion.requests import find_converter, normalize_request
+from quorate.conversion.untyped import decode_untyped
+from quorate.errors import TaskCancelledError, TaskFailedError
+from quorate.node.handlers.effects import StagedHandle
+from quorate.node.workers.errors import to_task_error
+from quorate.node.workers.workflows.driver import Driver, StepPayload
+from quorate.node.workers.workflows.loop import WorkflowLoop, find_source_line
+from quorate.scheduling.model.handler import Handler
+from quorate.scheduling.model.journal import CallKind, Released, Suspend
+from quorate.scheduling.model.outcomes import Cancelled
+from quorate.scheduling.model.task import Failed
+from quorate.scheduling.model.types import TaskError, TaskId
+from quorate.scheduling.workflows.replay import Call, DivergenceError, Replay, Trigger, describe_call
+from quorate.task_errors import make_task_error
+
+_SAGAS = contextvars.ContextVar[tuple[list[Call], ...]]("quorate_sagas", default=())
+"""For each enclosing saga, the calls that were made inside it."""
+
+
+class SignalType(Protocol):
+    @property
+    def name(self) -> str: ...
+
+    def decode(self, data: Any) -> Any: ...
+
+
+class ChildHandle(HasOutput[Any]):
+    """The handle of a workflow's child task or step. It is awaitable, and `asyncio.wait` accepts it."""
+
+    __slots__ = ("_call", "_decode", "_workflow")
+
+    def __init__(self, workflow: "Body", call: Call, decode: Callable[[Any], Any]) -> None:
+        self.id = call.id
+        self._workflow = workflow
+        self._call = call
+        self._decode = decode
+
+    def __hash__(self) -> int:
+        return int(self.id[-12:], 36)  # The hash of a string differs between processes.
+
+    def __repr__(self) -> str:
+        return f"<child {self.id}>"
+
+    def done(self) -> bool:
+        if self._call.has_fired:
+            self._workflow.replay.observe(self._call)
+        return self._call.has_fired
+
+    def cancelled(self) -> bool:
+        return self.done() and isinstance(self.exception(), TaskCancelledError)
+
+    def cancel(self, reason: str = "") -> bool:  # noqa: ARG002 - the signature of `Handle.cancel`
+        self._workflow.check_active()
+        self._workflow.replay.cancel(self._call)
+        return not self._call.has_fired or self.cancelled()
+
+    def exception(self, timeout: Duration | None = None) -> TaskFailedError | TaskCancelledError | None:
+        if not self.done():
+            self._workflow.require_sync("`handle.result()`", "`await handle`")
+            with self._workflow.timeout(timeout, f"task {self.id} did not finish") as wait:
+                wait(self._call)
+        self._workflow.replay.observe(self._call)
+        outcome = self._call.outcome
+        assert outcome is not None
+        if outcome.error is not None:
+            return make_task_error(self.id, _to_fields(outcome.error))
+        return TaskCancelledError(self.id, "") if outcome.result is None else None
+
+    def result(self, timeout: Duration | None = None) -> Any:
+        if (error := self.exception(timeout)) is not None:
+            raise error
+        assert self._call.outcome is not None
+        return self._decode(msgspec.json.decode(self._call.outcome.result or b""))
+
+    def __await__(self) -> Generator[Any, None, Any]:
+        try:
+            yield from self._workflow.until(self._call).__await__()
+        except asyncio.CancelledError:
+            if self._workflow.is_active:
+                self.cancel()
+            raise
+        return self.result()
+
+    def add_done_callback(self, callback: Callable[["ChildHandle"], object]) -> None:
+        self._call.on_fire(_Notification(asyncio.get_running_loop(), callback, self))
+
+    def remove_done_callback(self, callback: Callable[["ChildHandle"], object]) -> None:
+        self._call.callbacks = [each for each in self._call.callbacks if getattr(each, "callback", None) != callback]
+
+
+class _Notification(msgspec.Struct):
+    loop: asyncio.AbstractEventLoop
+    callback: Callable[[ChildHandle], object]
+    handle: ChildHandle
+
+    def __call__(self) -> None:
+        self.handle.done()
+        self.loop.call_soon(self.callback, self.handle)
+
+
+class AsyncChildHandle(HasOutput[Any]):
+    """The result of `await f.asubmit(...)` in a workflow, with the methods of an `AsyncHandle`."""
+
+    def __init__(self, handle: ChildHandle) -> None:
+        self.id = handle.id
+        self._handle = handle
+
+    def __await__(self) -> Generator[Any, None, Any]:
+        return self._handle.__await__()
+
+    async def exception(self, timeout: Duration | None = None) -> TaskFailedError | TaskCancelledError | None:  # noqa: ASYNC109
+        async with asyncio.timeout(to_seconds(timeout)):
+            await self._handle._workflow.until(self._handle._call)
+        return self._handle.exception()
+
+    async def result(self, timeout: Duration | None = None) -> Any:  # noqa: ASYNC109
+        await self.exception(timeout)
+        return self._handle.result()
+
+    async def done(self) -> bool:
+        return self._handle.done()
+
+    async def cancel(self, reason: str = "") -> bool:
+        return self._handle.cancel(reason)
+
+
+class Body:
+    """The durable operations of one attempt of a workflow, available as `Context.workflow`."""
+
+    def __init__(self, handler: Handler, replay: Replay, driver: Driver) -> None:
+        self.handler = handler
+        self.replay = replay
+        self.driver = driver
+        self.loop = WorkflowLoop(replay, self._start_timer) if inspect.iscoroutinefunction(handler.function) else None
+        self.is_in_body = False
+        """Whether the application's code is running, and not the driver."""
+        self.has_ended = False
+        self.has_seen_cancellation = False
+        self.replayed = 0
+        """The number of entries that earlier attempts have processed."""
+        self.coroutines = weakref.WeakSet[Coroutine[Any, Any, Any]]()
+        """The calls that may not have been awaited when the attempt unwinds."""
+        self._thread = threading.get_ident()
+
+    @functools.cached_property
+    def random(self) -> random.Random:
+        return random.Random(self.replay.seed)
+
+    @property
+    def is_active(self) -> bool:
+        return self.driver.outcome is None and not self.has_ended
+
+    @property
+    def is_replaying(self) -> bool:
+        return self.is_in_body and (self.driver.outcome is not None or self.replay.position <= self.replayed)
+
+    def check_active(self) -> None:
+        if threading.get_ident() != self._thread:
+            raise RuntimeError(
+                "a workflow cannot make calls from another thread, because a replay could order them differently; "
+                "use `f.submit(...)` and `quorate.gather` to run tasks in parallel"
+            )
+        if self.has_ended:
+            raise asyncio.CancelledError  # This is a background task that the function has left behind.
+        if self.driver.outcome is not None:
+            self.driver.unwind(self.driver.outcome)
+
+    def require_sync(self, operation: str, advice: str) -> None:
+        self.check_active()
+        if self.loop is not None:
+            raise TypeError(f"{operation} would block the async workflow {self.handler.name}; use {advice}")
+
+    # --- Waiting ---
+
+    def advance(self) -> None:
+        """Deliver the next event, and do whatever it takes to get one."""
+        self.check_active()
+        loop, self.is_in_body = asyncio._get_running_loop(), False
+        asyncio._set_running_loop(None)  # A step may use asyncio itself.
+        try:
+            while not self.replay.advance():
+                self.driver.work()
+        except DivergenceError as error:
+            self.diverge(error)
+        # The function must not handle an error that its journal does not have.
+        except Exception as error:  # noqa: BLE001
+            self.driver.unwind(Failed(to_task_error(error), retry_override="fail"))
+        finally:
+            asyncio._set_running_loop(loop)
+            self.is_in_body = True
+
+    def diverge(self, error: DivergenceError) -> None:
+        self.driver.unwind(Suspend(self.driver.status, None, str(error)[:1_000], "diverged"))
+
+    def block(self, *triggers: Trigger, is_shielded: bool = False) -> None:
+        """Block until one of the triggers has fired. Unless the wait is shielded, raise `Cancelled` once."""
+        self.check_active()
+        while not any(trigger.has_fired for trigger in triggers):
+            if self.replay.cancellation.has_fired and not (self.has_seen_cancellation or is_shielded or self.loop):
+                self.has_seen_cancellation = True
+                raise Cancelled
+            self.advance()
+
+    async def until(self, trigger: Trigger) -> None:
+        self.check_active()
+        if self.loop is None:
+            raise TypeError(f"the workflow {self.handler.name} cannot await, because it is not an `async def` function")
+        if not trigger.has_fired:
+            future = self.loop.create_future()
+            with _listening(trigger, lambda: None if future.done() else future.set_result(None)):
+                await future
+
+    @contextlib.contextmanager
+    def timeout(self, timeout: Duration | None, problem: str) -> Iterator[Callable[[Trigger], None]]:
+        """Yield a function that waits for a trigger. All its calls share one timer, which starts when one blocks."""
+        seconds = None if timeout is None else _to_seconds(timeout)
+        due_ms = None if seconds in (None, math.inf) else self.replay.now_ms + math.ceil((seconds or 0) * 1000)
+        timers: list[Call] = []
+
+        def wait(trigger: Trigger) -> None:
+            if not trigger.has_fired and not timers and due_ms is not None and due_ms > self.replay.now_ms:
+                timers.append(self._start_timer(due_ms))
+            if timers or due_ms is None:
+                self.block(trigger, *timers)
+            if not trigger.has_fired:
+                raise TimeoutError(f"{problem} within {seconds:g} s")
+
+        try:
+            yield wait
+        finally:
+            if timers and self.is_active:
+                self.replay.cancel(timers[0])
+
+    def _start_timer(self, due_ms: int) -> Call:
+        self.check_active()
+        return self.replay.start_timer(due_ms, find_source_line())
+
+    def sleep(self, duration: Duration) -> None:
+        self.require_sync("`sleep`", "`await asyncio.sleep(seconds)`")
+        with contextlib.suppress(TimeoutError), self.timeout(_to_seconds(duration), "") as wait:
+            wait(Trigger())
+
+    # --- Calls ---
+
+    def prepare(
+        self,
+        request: Mapping[str, Any],
+        step: Handler | None = None,
+        *,
+        is_detached: bool = False,
+        compensates: bool = False,
+    ) -> Callable[[], Any]:
+        """Check a call and fix its arguments. Return a function that requests it and returns its handle."""
+        self.check_active()
+        kind: CallKind = "step" if step is not None else "detached" if is_detached else "task"
+        if kind == "task" and (field := next(filter(request.get, ("key", "unique_key")), None)):
+            raise TypeError(
+                f"{field}: the child of a workflow is submitted exactly once and cannot be another submission's "
+                "duplicate; omit the option, or use `quorate.current().submit_detached`"
+            )
+        if step is not None and request.get("after"):
+            raise TypeError(f"step {step.name} cannot receive a handle; pass the result instead")
+        line, converter = find_source_line(), find_converter(request)
+        args = encode_json(normalize_request(request).get("args") or {})
+        identity = msgspec.json.encode(_decode_with_exact_numbers(args), order="sorted")
+        payload: Any = copy.deepcopy(request) if step is None else StepPayload(step, args, contextvars.copy_context())
+
+        def start() -> ChildHandle | StagedHandle:
+            self.check_active()
+            call = self.replay.request(kind, request["handler"], identity, line, compensates=compensates)
+            call.payload = payload
+            if kind == "detached":
+                return StagedHandle(call.id)
+            for calls in () if compensates else _SAGAS.get():
+                calls.append(call)
+            return ChildHandle(self, call, decode_untyped if converter is None else converter.decode_result)
+
+        return start
+
+    def submit(self, request: Mapping[str, Any]) -> Any:
+        return self.prepare(request)()
+
+    def submit_async(self, request: Mapping[str, Any]) -> Any:
+        return AsyncChildHandle(self.submit(request))
+
+    def call(self, handler: Handler, request: Mapping[str, Any], *, is_step: bool) -> Any:
+        """Call a task or step. Return its result or, if both it and the body are async, a coroutine."""
+        start = self.prepare(request, handler if is_step else None)
+        if self.loop is not None and inspect.iscoroutinefunction(handler.function):
+            coroutine: Any = _start_and_await(start)
+            coroutine.__qualname__ = handler.name  # Python names it if it is never awaited.
+            self.coroutines.add(coroutine)
+            return coroutine
+        if not is_step:
+            name = getattr(handler.function, "__name__", "f")
+            self.require_sync(f"calling the synchronous task {handler.name}", f"`await {name}.submit(...)`")
+        handle = start()
+        try:
+            self.block(handle._call)
+        except Cancelled:
+            handle.cancel()
+            raise
+        return handle.result()
+
+    # --- Signals and races ---
+
+    def _find_signal(self, signal: SignalType) -> list[Any]:
+        """Return a list with the next value of a signal, or an empty one. Skip the values that do not convert."""
+        self.check_active()
+        while unread := self.replay.signals[signal.name]:
+            try:
+                return [signal.decode(msgspec.json.decode(unread[0][1]))]
+            except (ConversionError, msgspec.DecodeError, RecursionError) as error:
+                self.replay.take_signal(signal.name, str(error).encode(errors="replace").decode())
+        return []
+
+    def get_signal(self, signal: SignalType, timeout: Duration | None) -> Any:
+        self.require_sync("`signal.get()`", "`await signal`, inside `asyncio.timeout` if needed")
+        with self.timeout(timeout, f"the signal {signal.name} did not arrive") as wait:
+            while not (found := self._find_signal(signal)):
+                with _listening(arrival := self.replay.arrivals[signal.name], lambda: None):
+                    wait(arrival)
+        self.replay.take_signal(signal.name)
+        return found[0]
+
+    async def await_signal(self, signal: SignalType) -> Any:
+        while not (found := self._find_signal(signal)):
+            await self.until(self.replay.arrivals[signal.name])
+        self.replay.take_signal(signal.name)
+        return found[0]
+
+    def gather(self, handles: Sequence[ChildHandle], timeout: Duration | None) -> list[Any]:
+        self.require_sync("`quorate.gather`", "`await asyncio.gather(*handles)`")
+        results = []
+        with self.timeout(timeout, "the tasks did not finish") as wait:
+            for handle in handles:
+                if not isinstance(handle, ChildHandle):
+                    raise TypeError(f"quorate.gather: got {handle!r:.80}, expected a handle from `f.submit(...)`")
+                wait(handle._call)
+                results.append(handle.result())
+        return results
+
+    def as_completed(self, items: Iterable[Any], timeout: Duration | None) -> Iterator[Any]:
+        """Yield each handle when it has ended and each signal when it has a value, in journal order."""
+        self.require_sync("`quorate.as_completed`", "`asyncio.wait` or `asyncio.as_completed`")
+        pending = list(dict.fromkeys(items))
+        handles = [item for item in pending if isinstance(item, ChildHandle)]
+        signals = [item for item in pending if not isinstance(item, ChildHandle)]
+        ended: deque[ChildHandle] = deque()
+        change = Trigger()
+
+        def on_change(handle: ChildHandle | None = None) -> None:
+            ended.extend([] if handle is None else [handle])
+            change.fire(1)
+
+        for handle in sorted(handles, key=lambda handle: handle._call.position):
+            handle._call.on_fire(functools.partial(on_change, handle))
+        with self.timeout(timeout, "the tasks and signals did not complete") as wait:
+            for _ in pending:
+                while not (arrived := [signal for signal in signals if self._find_signal(signal)]) and not ended:
+                    change = Trigger()
+                    with contextlib.ExitStack() as stack:
+                        for signal in signals:
+                            stack.enter_context(_listening(self.replay.arrivals[signal.name], on_change))
+                        wait(change)
+                first = min(arrived, key=self._position_of, default=None)
+                if ended and (first is None or ended[0]._call.position <= self._position_of(first)):
+                    ended[0].done()
+                    yield ended.popleft()
+                else:
+                    signals.remove(first)
+                    yield first
+
+    def _position_of(self, signal: SignalType) -> int:
+        return self.replay.signals[signal.name][0][0]
+
+    # --- Sagas ---
+
+    def enter_saga(self) -> list[Call]:
+        """Return a list that collects the calls which the current asyncio task and its children make from now on."""
+        self.check_active()
+        calls: list[Call] = []
+        _SAGAS.set((*_SAGAS.get(), calls))
+        return calls
+
+    def exit_saga(self, calls: list[Call]) -> None:
+        _SAGAS.set(tuple([each for each in _SAGAS.get() if each is not calls]))
+
+    def compensate(self, calls: Sequence[Call], starts: Sequence[Callable[[], ChildHandle]]) -> Iterator[Trigger]:
+        """End the calls, and run the compensations in reverse. The caller must wait for each trigger."""
+        for call in calls:
+            self.replay.cancel(call)
+        yield from calls
+        for start in reversed(starts):
+            call = start()._call
+            yield call
+            while call.outcome is not None and call.outcome.result is None:
+                error = call.outcome.error
+                cause = "was cancelled" if error is None else f"failed with {error.type}: {error.message}"
+                self.driver.interventions.append(problem := f"the compensation {describe_call(call.record)} {cause}")
+                yield (release := self.replay.release)
+                self.driver.interventions.remove(problem)
+                if self.replay.entries[release.position - 1].event == Released(skip=True):
+                    break
+                yield (call := self.replay.repeat(call))
+
+
+async def _start_and_await(start: Callable[[], ChildHandle]) -> Any:
+    return await start()
+
+
+@contextlib.contextmanager
+def _listening(trigger: Trigger, callback: Callable[[], object]) -> Iterator[None]:
+    trigger.on_fire(callback)
+    try:
+        yield
+    finally:
+        if callback in trigger.callbacks:
+            trigger.callbacks.remove(callback)
+
+
+_decode_with_exact_numbers = msgspec.json.Decoder(float_hook=msgspec.Raw).decode
+
+
+def _to_seconds(duration: Duration) -> float:
+    seconds: object = to_seconds(duration)
+    if not isinstance(seconds, int | float) or math.isnan(seconds):
+        raise TypeError(f"got {duration!r:.80}, expected seconds or a timedelta")
+    return seconds
+
+
+def _to_fields(error: TaskError) -> dict[str, Any]:
+    return {**msgspec.structs.asdict(error), "members": [msgspec.structs.asdict(each) for each in error.members]}
+
+
+def find_causes(error: BaseException, seen: set[int] | None = None) -> Iterator[TaskId]:
+    """Yield the IDs of the calls whose errors led to an exception."""
+    seen = set() if seen is None else seen
+    if isinstance(error, TaskFailedError | TaskCancelledError):
+        yield TaskId(error.task)
+        return
+    seen.add(id(error))
+    members = error.exceptions if isinstance(error, BaseExceptionGroup) else ()
+    for cause in (*members, error.__cause__ or error.__context__):
+        if cause is not None and id(cause) not in seen:
+            yield from find_causes(cause, seen)

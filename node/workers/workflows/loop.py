@@ -1,0 +1,165 @@
+"""The event loop of an async workflow body, and the guard against I/O in any body.
+
+Invariant: the order of callbacks depends only on the journal. The loop has no I/O, its time is the workflow's clock,
+and its futures hash by creation order, so that sets of them iterate alike in every replay.
+"""
+
+import asyncio
+import contextlib
+import contextvars
+import functools
+import itertools
+import logging
+import math
+import sys
+import traceback
+from collections import deque
+from collections.abc import Callable, Iterable
+from types import FrameType
+from typing import Any, NoReturn
+
+from quorate.node.handlers.context import current_or_none
+from quorate.scheduling.workflows.replay import Call, Replay
+
+CLOSE_ROUNDS = 100
+_IO_EVENTS = frozenset({"socket.connect", "http.client.send", "smtplib.send", "subprocess.Popen", "os.system"})
+_IO_ADVICE = "because every replay would repeat it; move it into a @quorate.step or a task"
+
+log = logging.getLogger("quorate.worker")
+
+
+class _Numbered:
+    number: int
+
+    def __hash__(self) -> int:
+        return self.number
+
+
+class _Future(_Numbered, asyncio.Future[Any]):
+    pass
+
+
+class _Task(_Numbered, asyncio.Task[Any]):
+    def __init__(self, number: int, *args: Any, **kwargs: Any) -> None:
+        self.number = number
+        super().__init__(*args, **kwargs)
+
+
+class _Loop:
+    """The methods of an event loop that asyncio's tasks, timeouts and synchronization primitives use."""
+
+    def __init__(self, replay: Replay, start_timer: Callable[[int], Call]) -> None:
+        self.ready: deque[asyncio.Handle] = deque()
+        self._loop: Any = self
+        self._replay = replay
+        self._start_timer = start_timer
+        self._numbers = itertools.count()
+        self._tasks: dict[asyncio.Task[Any], None] = {}
+        self._timers: dict[int, Call] = {}
+        self._is_closing = False
+
+    def time(self) -> float:
+        return self._replay.now_ms / 1000
+
+    def call_soon(self, callback: Callable[..., object], *args: Any, context: Any = None) -> asyncio.Handle:
+        self.ready.append(handle := asyncio.Handle(callback, args, self._loop, context))
+        return handle
+
+    def call_later(self, delay: float, callback: Callable[..., object], *args: Any, context: Any = None) -> Any:
+        return self.call_at(self.time() + delay, callback, *args, context=context)
+
+    def call_at(self, when: float, callback: Callable[..., object], *args: Any, context: Any = None) -> Any:
+        handle = asyncio.TimerHandle(when, callback, args, self._loop, context)
+        if when != math.inf:
+            timer = self._timers[id(handle)] = self._start_timer(round(when * 1000))
+            timer.on_fire(lambda: self.ready.append(handle))
+        return handle
+
+    def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
+        if (timer := self._timers.pop(id(handle), None)) is not None and not self._is_closing:
+            self._replay.cancel(timer)
+
+    def create_future(self) -> asyncio.Future[Any]:
+        future = _Future(loop=self._loop)
+        future.number = next(self._numbers)
+        return future
+
+    def create_task(self, coro: Any, *, name: str | None = None, context: Any = None, **_: Any) -> asyncio.Task[Any]:
+        task = _Task(next(self._numbers), coro, loop=self, name=name, context=context)
+        self._tasks[task] = None
+        task.add_done_callback(self._tasks.pop, context=contextvars.Context())
+        return task
+
+    def get_debug(self) -> bool:
+        return False
+
+    def is_running(self) -> bool:
+        return True
+
+    def is_closed(self) -> bool:
+        return False
+
+    def call_exception_handler(self, context: dict[str, Any]) -> None:
+        if not self._is_closing and isinstance(error := context.get("exception"), Exception):
+            log.error("%s", context["message"], exc_info=error)
+
+    def close(self) -> None:
+        """Unwind the remaining tasks now. The garbage collector would run their cleanup outside the workflow."""
+        self._is_closing = True
+        for _ in range(CLOSE_ROUNDS):
+            for task in list(self._tasks):
+                task.cancel()
+            for _ in range(len(self.ready)):
+                if not (handle := self.ready.popleft()).cancelled():
+                    handle._run()
+        for task in self._tasks:
+            with contextlib.suppress(BaseException):
+                task.get_coro().close()
+
+
+def _reject(method: str, *_args: object, **_kwargs: object) -> NoReturn:
+    raise RuntimeError(f"a workflow cannot use threads or I/O (the event loop's `{method}`), {_IO_ADVICE}")
+
+
+_REJECTED = {name: functools.partial(_reject, name) for name in vars(asyncio.AbstractEventLoop) if name[0] != "_"}
+
+
+class WorkflowLoop(_Loop, type("_Rejecting", (asyncio.AbstractEventLoop,), _REJECTED)):  # type: ignore[misc]
+    """An event loop whose other methods raise an error."""
+
+
+def _create_set(items: Iterable[Any] = ()) -> set[Any]:
+    if isinstance(asyncio._get_running_loop(), WorkflowLoop):
+        return {asyncio.ensure_future(item) for item in items}
+    return set(items)
+
+
+def _reject_io(event: str, _arguments: object) -> None:
+    if event not in _IO_EVENTS or (context := current_or_none()) is None or context.workflow is None:
+        return
+    modules = {_package_of(frame) for frame, _ in traceback.walk_stack(sys._getframe())}
+    if context.workflow.is_in_body and modules.isdisjoint({"logging", "structlog", "importlib"}):
+        raise RuntimeError(f"a workflow cannot perform I/O ({event}), {_IO_ADVICE}")
+
+
+@functools.cache
+def install_guards() -> None:
+    """Change the process so that natural code in a body is deterministic or fails. Other code is not affected."""
+    sys.addaudithook(_reject_io)
+    # `asyncio.as_completed` puts its coroutines into a set, and would start them in the order of their addresses.
+    vars(asyncio.tasks)["set"] = _create_set
+
+
+def _package_of(frame: FrameType) -> str:
+    return str(frame.f_globals.get("__name__")).partition(".")[0]
+
+
+def find_source_line() -> str:
+    """Return the innermost place in the application's code, as `file:line`, or "" if there is none."""
+    frame: FrameType | None = sys._getframe(1)
+    while frame is not None and frame.f_code.co_name != "call_interruptibly":
+        if _package_of(frame) not in ("quorate", "asyncio", "contextlib"):
+            file = frame.f_code.co_filename.replace("\\", "/").rpartition("/")[2]
+            return f"{file.encode(errors='replace').decode()}:{frame.f_lineno}"
+        frame = frame.f_back
+    return ""

@@ -1,0 +1,192 @@
+"""Run one attempt of a workflow: replay its journal, continue it, and turn its end into an outcome.
+
+Invariant: once the attempt has started to unwind, its outcome is fixed, whatever the function returns or raises.
+"""
+
+import asyncio
+import contextlib
+import inspect
+import logging
+from collections.abc import Iterable
+from typing import Any
+
+import msgspec
+
+from quorate.conversion.converter import split_arguments
+from quorate.errors import TaskFailedError
+from quorate.node.handlers.context import Context, reset_current, set_current
+from quorate.node.handlers.effects import DEFAULT_STAGING
+from quorate.node.workers.arguments import encode_result
+from quorate.node.workers.errors import flatten_group, skip_own_frames, to_task_error
+from quorate.node.workers.interruption import call_interruptibly
+from quorate.node.workers.invocation import CoroutineRunner, log_failure, prepare_context
+from quorate.node.workers.output import finish_printed_lines
+from quorate.node.workers.workflows.body import Body, find_causes
+from quorate.node.workers.workflows.driver import Driver, Unwind
+from quorate.node.workers.workflows.loop import install_guards
+from quorate.scheduling.model.handler import Handler
+from quorate.scheduling.model.journal import AcceptCancel, JournalEntry, Restart, Suspend
+from quorate.scheduling.model.outcomes import Cancelled, RestartRequested
+from quorate.scheduling.model.task import Attempt, AttemptOutcome, Failed, Returned, Succeeded, TaskError
+from quorate.scheduling.workflows.replay import DivergenceError, Replay
+
+log = logging.getLogger("quorate.worker")
+
+
+def invoke_workflow(
+    handler: Handler, attempt: Attempt, context: Context, result_max_bytes: int, run: CoroutineRunner | None = None
+) -> AttemptOutcome:
+    """Like `invoke_handler`. Middleware wraps each step, but not the body, which only decides what to call."""
+    if attempt.failure is not None or not attempt.fence:
+        problem = f"the workflow {handler.name} cannot run as a failure handler or without a quorum"
+        return Failed(TaskError("BadArguments", problem), retry_override="fail")
+    replay = Replay(attempt.task, compare_arguments=handler.compare_arguments)
+    body = Body(handler, replay, Driver(replay, attempt, context, result_max_bytes, run))
+    outcome = _run_attempt(body, attempt, context, result_max_bytes)
+    if isinstance(outcome, Suspend) and outcome.hold:
+        log.error("Workflow %s (%s) cannot continue: %s", handler.name, attempt.task, outcome.reason)
+    return outcome
+
+
+class _DryDriver(Driver):
+    def open(self) -> None:
+        self.page = msgspec.structs.replace(self.page, seen=len(self._replay.entries) + 1)
+
+    def work(self) -> None:
+        self.unwind(Returned(""))
+
+    def finish(self, _records: object = ()) -> None:
+        self.work()
+
+
+def check_replay(handler: Handler, attempt: Attempt, entries: Iterable[JournalEntry]) -> str:
+    """Replay a journal without running or writing anything. Return how the code diverges, or "" if it does not."""
+    context = Context(attempt, DEFAULT_STAGING)
+    replay = Replay(attempt.task, compare_arguments=handler.compare_arguments)
+    replay.load(entries)
+    if not replay.seed:
+        return ""
+    outcome = _run_attempt(Body(handler, replay, _DryDriver(replay, attempt, context, 0, None)), attempt, context, 0)
+    return outcome.reason if isinstance(outcome, Suspend) else ""
+
+
+def _run_attempt(body: Body, attempt: Attempt, context: Context, result_max_bytes: int) -> AttemptOutcome:
+    install_guards()
+    driver, context.workflow = body.driver, body
+    token = set_current(context)
+    try:
+        with contextlib.closing(driver):
+            driver.open()
+            body.replayed = driver.page.seen
+            body.replay.start()
+            if (error := prepare_context(body.handler, attempt, context)) is not None:
+                _skip_rest(body, f"rejected its arguments: {error.message}")
+                return _fail(body, context, error)
+            return _conclude(body, context, *_call(body, context), result_max_bytes)
+    except Unwind:
+        assert driver.outcome is not None
+        return driver.outcome
+    # The worker must survive, also if the attempt is interrupted or its simulated peer dies.
+    except BaseException as exception:  # noqa: BLE001
+        if reason := context.find_stop_reason():
+            return Returned(reason)
+        log_failure(context, error := to_task_error(exception), exception)
+        return Failed(error, context.elapsed_ms, "fail")
+    finally:
+        body.has_ended = True
+        finish_printed_lines(context)
+        reset_current(token)
+
+
+def _call(body: Body, context: Context) -> tuple[Any, BaseException | None]:
+    """Run the function to its end. Return its value or its exception."""
+    args, kwargs = split_arguments(context.args)
+    body.is_in_body = True
+    try:
+        value = call_interruptibly(context, body.handler.function, args, kwargs)
+        if body.loop is not None:
+            return _run_loop(body, context, value), None
+        if inspect.iscoroutine(value):
+            value.close()
+            raise TypeError(f"the workflow {body.handler.name} returned a coroutine; decorate an `async def` function")
+    except BaseException as exception:  # noqa: BLE001 - it becomes the outcome
+        return None, exception
+    finally:
+        body.is_in_body, body.has_ended = False, True
+    return value, None
+
+
+def _run_loop(body: Body, context: Context, coroutine: Any) -> Any:
+    loop = body.loop
+    assert loop is not None
+
+    def cancel() -> None:
+        body.has_seen_cancellation = main.cancel()
+
+    asyncio._set_running_loop(loop)
+    try:
+        main = loop.create_task(coroutine)
+        loop.call_soon(body.replay.cancellation.on_fire, cancel)
+        while not main.done():
+            body.driver.check_active()
+            if not loop.ready:
+                body.advance()
+            elif not (handle := loop.ready.popleft()).cancelled():
+                call_interruptibly(context, handle._run, (), {})
+        return main.result()
+    finally:
+        body.has_ended = body.driver.outcome is None
+        loop.close()
+        asyncio._set_running_loop(None)
+        for unused in list(body.coroutines) if body.driver.outcome is not None else ():
+            unused.close()
+
+
+def _skip_rest(body: Body, how: str) -> None:
+    body.driver.check_active()
+    try:
+        body.replay.finish(how)
+    except DivergenceError as error:
+        body.diverge(error)
+
+
+def _conclude(
+    body: Body, context: Context, value: Any, exception: BaseException | None, result_max_bytes: int
+) -> AttemptOutcome:
+    driver = body.driver
+    driver.check_active()
+    if exception is not None:
+        trace = skip_own_frames(exception.__traceback__, call_interruptibly.__code__.co_filename)
+        BaseException.with_traceback(exception, trace)
+    error = None if exception is None else _describe(exception)
+    _skip_rest(body, "returned" if error is None else f"raised {error.type}: {error.message}")
+    leaves = [] if exception is None else flatten_group(exception)
+    if body.has_seen_cancellation:
+        if error is not None and not all(isinstance(leaf, Cancelled | asyncio.CancelledError) for leaf in leaves):
+            log_failure(context, error, exception)
+        driver.finish([body.replay.describe_failure(())])
+        return AcceptCancel()
+    if isinstance(restart := next(iter(leaves), None), RestartRequested) and len(leaves) == 1:
+        driver.finish()
+        return Restart(driver.status, restart.arguments)
+    if error is not None:
+        return _fail(body, context, error, exception)
+    if isinstance(result := encode_result(value, body.handler, result_max_bytes or 1 << 32), TaskError):
+        return _fail(body, context, result)
+    driver.finish()
+    return Succeeded(result, ran_ms=context.elapsed_ms)
+
+
+def _describe(exception: BaseException) -> TaskError:
+    """Describe an exception. The uncaught error of a call keeps its type and message."""
+    error = to_task_error(exception)
+    if not isinstance(exception, TaskFailedError):
+        return error
+    classes = tuple(getattr(exception, "_record", {}).get("classes", error.classes))
+    return msgspec.structs.replace(error, type=exception.type, message=exception.message, classes=classes)
+
+
+def _fail(body: Body, context: Context, error: TaskError, exception: BaseException | None = None) -> Failed:
+    body.driver.finish([body.replay.describe_failure([] if exception is None else list(find_causes(exception)))])
+    log_failure(context, error, exception)
+    return Failed(error, context.elapsed_ms, "fail")

@@ -1,0 +1,308 @@
+"""Durable workflows: functions that continue after any crash, because their calls are recorded in a journal."""
+
+import asyncio
+import functools
+import inspect
+import re
+from collections.abc import Callable, Generator, Iterator
+from types import TracebackType
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, ParamSpec, Protocol, Self, TypeVar, Unpack, overload
+
+from quorate.conversion.converter import Converter
+from quorate.conversion.durations import Duration
+from quorate.conversion.plain import encode_json
+from quorate.conversion.requests import normalize_request
+from quorate.scheduling.model.handler import Handler
+from quorate.scheduling.model.journal import SIGNAL_NAME_PATTERN, TEXT_MAX
+from quorate.scheduling.model.outcomes import RestartRequested
+from quorate.scheduling.model.task import Retry
+from quorate.tasks import (
+    ConfiguredTask,
+    HandlerOptions,
+    TaskDecorator,
+    TaskFunction,
+    check_function,
+    declare_handler,
+    find_caller,
+    find_local_types,
+    find_workflow,
+    parse_retry,
+)
+
+if TYPE_CHECKING:
+    from quorate.node.workers.workflows.body import Body
+    from quorate.scheduling.workflows.replay import Call, Trigger
+
+P = ParamSpec("P")
+R = TypeVar("R")
+T = TypeVar("T")
+
+_ATTEMPT_OPTIONS = {
+    "retry": "set it on the tasks and steps that the workflow calls",
+    "throttle": "it counts attempts, so set it on the tasks that the workflow calls",
+    "partition": "a workflow needs a quorum",
+    **dict.fromkeys(("check", "checkpoint_interval"), "a workflow has a journal instead of checkpoints"),
+}
+
+
+@overload
+def workflow(name: Callable[P, R], /) -> TaskFunction[P, R]: ...
+@overload
+def workflow(
+    name: str | None = None, *, compare_arguments: bool = True, **options: Unpack[HandlerOptions]
+) -> TaskDecorator: ...
+def workflow(
+    name: str | Callable[..., Any] | None = None, *, compare_arguments: bool = True, **options: Unpack[HandlerOptions]
+) -> TaskFunction[..., Any] | TaskDecorator:
+    """Declare a function as a workflow: a task whose calls of tasks and steps are durable.
+
+    A workflow gives up its worker while it waits. To continue, any peer runs the function again from the start and
+    answers its calls from the journal. The function must therefore be deterministic, and leave I/O to what it calls.
+
+    Args:
+        name: Handler name, as for `quorate.task`.
+        compare_arguments: Whether a replay must repeat the arguments of each recorded call. If false, a call with other
+            arguments matches the oldest unmatched call of the same name.
+        **options: See `HandlerOptions`. `timeout` limits each inline step, and not the time that the workflow waits.
+
+    Returns:
+        A `TaskFunction` if used without parentheses, and otherwise a decorator that returns one.
+
+    Raises:
+        TypeError: As for `quorate.task`, or an option does not apply to workflows.
+        ValueError: The name or an option is invalid.
+    """
+    for option in sorted(_ATTEMPT_OPTIONS.keys() & options.keys()):
+        raise TypeError(f"@quorate.workflow has no option {option!r}; {_ATTEMPT_OPTIONS[option]}")
+    return declare_handler(name, options, is_workflow=True, compare_arguments=compare_arguments)
+
+
+class Step(Generic[P, R]):
+    """A function decorated with `@quorate.step`."""
+
+    def __init__(self, handler: Handler) -> None:
+        functools.update_wrapper(self, handler.function)
+        self.step_handler = handler
+
+    def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        handler = self.step_handler
+        if (body := find_workflow()) is None:
+            result: R = handler.function(*args, **kwargs)
+        else:
+            result = body.call(handler, ConfiguredTask[P, R](handler, {}).request(*args, **kwargs), is_step=True)
+        return result
+
+
+class StepDecorator(Protocol):
+    def __call__(self, function: Callable[P, R], /) -> Step[P, R]: ...
+
+
+@overload
+def step(name: Callable[P, R], /) -> Step[P, R]: ...
+@overload
+def step(name: str | None = None, *, retry: Retry | None = None) -> StepDecorator: ...
+def step(name: str | Callable[..., Any] | None = None, *, retry: Retry | None = None) -> Any:
+    """Declare a function as an inline step, which a workflow runs in its own worker and records in its journal.
+
+    A step costs less than a task, and may be a closure. It runs at least once, and never again after its outcome is
+    committed. `quorate.current().call_id` is an idempotency key for it. Outside a workflow, it is a plain function.
+
+    Args:
+        name: The name in the journal. Defaults to the function's name.
+        retry: Retry policy. By default, the first error is raised in the workflow.
+
+    Returns:
+        The step if used without parentheses, and otherwise a decorator that returns one.
+
+    Raises:
+        TypeError: An annotation is not supported, or the function is a method or class.
+        ValueError: The name or the retry policy is invalid.
+    """
+
+    def declare(function: Callable[P, R]) -> Step[P, R]:
+        check_function(function, caller := find_caller(), "step")
+        step_name = name if isinstance(name, str) else getattr(function, "__name__", "").strip("<>")
+        policy = None if retry is None else parse_retry(retry)
+        return Step(Handler(step_name, function, policy, local_types=find_local_types(caller)))
+
+    return declare(name) if callable(name) else declare
+
+
+def _require_workflow(operation: str) -> "Body":
+    if (body := find_workflow()) is None:
+        raise RuntimeError(
+            f"{operation} works only in the body of a submitted @quorate.workflow, and not in a task, a step or a "
+            "direct call"
+        )
+    return body
+
+
+def sleep(duration: Duration) -> None:
+    """Sleep in a synchronous workflow, without holding a thread or worker slot. Async workflows use `asyncio.sleep`.
+
+    Args:
+        duration: Seconds or a `timedelta`, counted from `quorate.current().now()`.
+
+    Raises:
+        Cancelled: The workflow was asked to cancel.
+    """
+    _require_workflow("quorate.sleep").sleep(duration)
+
+
+def patched(name: str) -> bool:
+    """Guard a change to code that running workflows may already have passed.
+
+    Args:
+        name: A name for the change, of at most 200 characters.
+
+    Returns:
+        False if this workflow passed this point before the change, and otherwise True.
+    """
+    if not 0 < len(name) <= TEXT_MAX:
+        raise ValueError(f"name: got {name!r:.80}, expected a string of 1 to {TEXT_MAX} characters")
+    (body := _require_workflow("quorate.patched")).check_active()
+    return body.replay.patched(name)
+
+
+def restart(*args: Any, **kwargs: Any) -> NoReturn:
+    """Run the workflow again with the same ID, new arguments, an empty journal and the current version of its code.
+
+    Unread signals are kept. Unfinished children keep running, but their results are not delivered.
+
+    Args:
+        *args: Positional arguments for the workflow function.
+        **kwargs: Keyword arguments for the workflow function.
+
+    Raises:
+        TypeError: The arguments do not match the function's signature or annotations, or contain a handle.
+    """
+    request = ConfiguredTask(_require_workflow("quorate.restart").handler, {}).request(*args, **kwargs)
+    if request.get("after"):
+        raise TypeError("quorate.restart cannot pass a handle; pass the result instead")
+    raise RestartRequested(encode_json(normalize_request(request)["args"]))
+
+
+class Signal(Generic[T]):
+    """A named, typed message that clients send to a workflow. Each value is read once, in the order of sending.
+
+    A synchronous workflow calls `get`, and an async workflow awaits the signal. Values are buffered until then.
+
+    Args:
+        name: 1 to 128 letters, digits and `_.:-`.
+        kind: Type of the values, as for a task's parameter. A value that does not convert is skipped.
+
+    Raises:
+        TypeError: The type is not supported.
+        ValueError: The name is invalid.
+    """
+
+    @overload
+    def __init__(self, name: str, kind: type[T]) -> None: ...
+    @overload
+    def __init__(self: "Signal[Any]", name: str, kind: Any = ...) -> None: ...
+    def __init__(self, name: str, kind: Any = Any) -> None:
+        if not re.fullmatch(SIGNAL_NAME_PATTERN, name):
+            raise ValueError(f"signal name {name!r}: expected 1 to 128 letters, digits or `_.:-`")
+        self.name = name
+        parameter = inspect.Parameter("value", inspect.Parameter.POSITIONAL_OR_KEYWORD, annotation=kind)
+        self._converter = Converter(name, Signal, inspect.Signature([parameter]), {})
+
+    def __repr__(self) -> str:
+        return f"<signal {self.name}>"
+
+    def encode(self, value: T) -> Any:
+        """Return the JSON form of a value. Raises `ConversionError` if the value has another type."""
+        return self._converter.encode_keyword("value", value)
+
+    def decode(self, data: Any) -> T:
+        """Return the value that has this JSON form. Raises `ConversionError` if there is none."""
+        self._converter.decode_arguments(values := [data])
+        value: T = values[0]
+        return value
+
+    def get(self, timeout: Duration | None = None) -> T:
+        """Wait for the next value.
+
+        Args:
+            timeout: Seconds to wait, or None to wait indefinitely.
+
+        Raises:
+            TimeoutError: No value was sent in time. A later value remains for the next call.
+            Cancelled: The workflow was asked to cancel.
+        """
+        value: T = self._workflow.get_signal(self, timeout)
+        return value
+
+    def __await__(self) -> Generator[Any, None, T]:
+        return self._workflow.await_signal(self).__await__()
+
+    def __bool__(self) -> NoReturn:
+        raise TypeError(f"a signal has no truth value; read it with `.get()` or `await` (signal {self.name})")
+
+    @property
+    def _workflow(self) -> "Body":
+        return _require_workflow(f"waiting for the signal {self.name}")
+
+
+class Saga:
+    """The compensations of a block. Calling it with a task or step and its arguments registers one."""
+
+    def __init__(self) -> None:
+        self._body = _require_workflow("quorate.saga")
+        self._calls: list[Call] | None = None
+        self._starts: list[Callable[[], Any]] = []
+
+    def __call__(self, function: ConfiguredTask[P, Any] | Step[P, Any], /, *args: P.args, **kwargs: P.kwargs) -> None:
+        """Register a compensation. Do so before the call that it undoes, which may take effect and still fail."""
+        if self._calls is None:
+            raise RuntimeError("a compensation can be registered only inside the block `with quorate.saga() as undo:`")
+        inline = function.step_handler if isinstance(function, Step) else None
+        task: object = function if inline is None else ConfiguredTask(inline, {})
+        if not isinstance(task, ConfiguredTask):
+            raise TypeError(f"got {function!r:.80}, expected a task or step and its arguments, as in undo(refund, id)")
+        self._starts.append(self._body.prepare(task.request(*args, **kwargs), inline, compensates=True))
+
+    def _leave(self, error: BaseException | None) -> "Iterator[Trigger]":
+        calls, self._calls = self._calls or [], None
+        self._body.exit_saga(calls)
+        is_restart = isinstance(error, RestartRequested)
+        if error is not None and self._body.is_active and not is_restart:
+            yield from self._body.compensate(calls, self._starts)
+
+    def __enter__(self) -> Self:
+        self._body.require_sync("`with quorate.saga()`", "`async with quorate.saga()`")
+        self._calls = self._body.enter_saga()
+        return self
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: TracebackType | None) -> None:
+        for trigger in self._leave(error):
+            self._body.block(trigger, is_shielded=True)
+
+    async def __aenter__(self) -> Self:
+        self._calls = self._body.enter_saga()
+        return self
+
+    async def __aexit__(self, kind: object, error: BaseException | None, traceback: TracebackType | None) -> None:
+        cancellation = None
+        for trigger in self._leave(error):
+            while not trigger.has_fired:
+                try:
+                    await self._body.until(trigger)
+                except asyncio.CancelledError as caught:
+                    self._body.check_active()
+                    cancellation = caught
+        if cancellation is not None:
+            raise cancellation
+
+
+def saga() -> Saga:
+    """Open a block that undoes its work if it ends with an exception or a cancellation.
+
+    The block then cancels the calls that it started, waits for them to end, runs the compensations one at a time in
+    reverse order, and raises the original exception. If a compensation fails for good, the workflow is held until an
+    operator repeats or skips it. Async workflows use `async with`.
+
+    Returns:
+        A context manager whose value registers compensations, as in `undo(refund, order.id)`.
+    """
+    return Saga()
