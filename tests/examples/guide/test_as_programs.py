@@ -25,7 +25,7 @@ def test_example_runs_with_embedded_peer(tmp_path: Path) -> None:
     run = [sys.executable, "-m", "examples.guide.configs", str(file), "a"]
     output = subprocess.run(run, cwd=ROOT, capture_output=True, text=True, timeout=60, check=True).stdout
     printed = [line for line in output.splitlines() if not line.startswith("20")]  # Log lines start with the year.
-    assert printed[:2] == ["timeouts: (600, 900, 5)", "retries: 3"]
+    assert printed[:2] == ["timeouts: (600.0, 900.0, 5.0)", "retries: 3"]
 
 
 def test_every_example_is_documented() -> None:
