@@ -131,6 +131,7 @@ class Peer:
                 self.intake.submitter,
                 self.islands.outbox,
                 self.execution.handler_rpc,
+                self.execution.journals,
                 self.replica.backfill,
                 self.intake.keepalives,
                 self.replica.keepalives,
@@ -463,6 +464,8 @@ class Peer:
         replica.compact_if_state_shrank()
         if machine.ready_count:
             self.raft.expedite()  # Any peer may claim the ready tasks.
+        if self.execution.journals.polls:
+            self.execution.journals.step(self.now())
         if machine.pauses:
             self.execution.drain.step(self.now())
 
@@ -470,7 +473,7 @@ class Peer:
         """Return whether anything but an attempt's completion is waiting for a commit here, or did so recently."""
         replica, now = self.replica, self.now()
         has_requests = len(replica.proposer.pending) > self.execution.attempts.finishing or replica.reads.open
-        if has_requests or replica.reactor.waiting or replica.waiters.waiting:
+        if has_requests or replica.reactor.waiting or replica.waiters.waiting or self.execution.journals.polls:
             self._waiting_until = now + WAITING_LINGER_S
         return now < self._waiting_until
 

@@ -48,6 +48,7 @@ from quorate.consensus.replica.lookup import look_up_submission
 from quorate.consensus.replica.proposer import Reply
 from quorate.consensus.replica.replica import Replica
 from quorate.scheduling.model.hlc import clock_offset_ms
+from quorate.scheduling.model.journal import Restart, WorkflowOutcome
 from quorate.scheduling.model.options import OnPartition
 from quorate.scheduling.model.task import (
     Attempt,
@@ -332,7 +333,8 @@ class AttemptManager:
         if own is not None and len(self._held) + self.planner.claiming >= self._ports.work.slots_for(own.handler):
             return
         for peer, successor in placed.items():
-            self._claim(peer, [(successor.id, 0, successor.handler)], self._replica.propose_reserved)
+            attempts = successor.started_attempts if isinstance(successor, Task) else 0
+            self._claim(peer, [(successor.id, attempts, successor.handler)], self._replica.propose_reserved)
 
     def _nearby_peers(self) -> list[PeerId]:
         """Return the other peers that are expected to start a task promptly if this peer claims it for them."""
@@ -508,6 +510,8 @@ class AttemptManager:
         elif isinstance(result, Succeeded) and not result.effects and len(result.result) <= MAX_BATCHED_RESULT_BYTES:
             self._add_result(task, fence, result.result)
             self._claim_successors(task)
+        elif isinstance(result, Restart):
+            self._finish(task, fence, (result,), partial(self._fail_if_too_large, task, fence))
         else:
             self._finish(task, fence, self._operations(task, result))
             if isinstance(result, Succeeded):
@@ -573,13 +577,16 @@ class AttemptManager:
         def on_outcome(outcome: Outcome) -> None:
             if isinstance(outcome, Refused) and outcome.reason == "stale_lookup":
                 self._finish_with_staged(task, fence, result)
-            elif isinstance(outcome, Refused) and outcome.reason == "too_large":
-                self._fail_staged(task, fence, outcome)
+            self._fail_if_too_large(task, fence, outcome)
 
         # Missing dependencies need no check here, because the state machine rejects them.
         stage = StageTasks(lookup.new_tasks, self._replica.machine.index, lookup.found)
         self._finish(task, fence, (stage, *self._operations(task, result)), on_outcome)
         self._claim_successors(task, lookup.new_tasks)
+
+    def _fail_if_too_large(self, task: TaskId, fence: int, outcome: Outcome) -> None:
+        if isinstance(outcome, Refused) and outcome.reason == "too_large":
+            self._fail_staged(task, fence, outcome)
 
     def _fail_staged(self, task: TaskId, fence: int, refused: Refused) -> None:
         """Fail an attempt with a `StagedRefused` error, because a task that its handler submitted was rejected."""
@@ -604,6 +611,8 @@ class AttemptManager:
             return (Requeue(result.reason, result.isolate),)
         if isinstance(result, Snoozed):
             return (SnoozeAttempt(result.delay_ms, result.reason),)
+        if isinstance(result, WorkflowOutcome):
+            return (result,)
         record = self._replica.machine.tasks.get(task)
         plan = None if record is None else self._recovery_planner.plan(self._replica.machine, record, result)
         return (SetError(result.error, None, plan),)

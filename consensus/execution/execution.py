@@ -3,6 +3,7 @@
 from quorate.consensus.execution.attempts import AttemptManager
 from quorate.consensus.execution.drain import DrainDeadline
 from quorate.consensus.execution.handler_rpc import HandlerRpcService
+from quorate.consensus.execution.journals import JournalService
 from quorate.consensus.execution.load import LoadMeter
 from quorate.consensus.execution.plugins import TaskAnnotator
 from quorate.consensus.execution.proctor import Proctor
@@ -18,4 +19,5 @@ class Execution:
         self.proctor = Proctor(replica)
         self.attempts = AttemptManager(replica, self.proctor, self.meter, self.annotator)
         self.drain = DrainDeadline(replica, self.attempts)
-        self.handler_rpc = HandlerRpcService(replica)
+        self.journals = JournalService(replica, self.attempts, self.annotator)
+        self.handler_rpc = HandlerRpcService(replica, self.journals)

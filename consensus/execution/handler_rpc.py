@@ -2,8 +2,8 @@
 
 Invariants:
 
-- Responses come from the log or from a linearizable read. Task defaults are the exception: they come from the local
-  replica, as they do for HTTP submissions.
+- Responses come from the log or from a linearizable read. Task defaults and journals are the exceptions: they come
+  from the local replica.
 - A peer that is shutting down still responds, because handlers save checkpoints at that time.
 """
 
@@ -13,7 +13,8 @@ from typing import NamedTuple
 
 import msgspec
 
-from quorate.consensus.protocol.commands import Done, Outcome, Refused
+from quorate.consensus.execution.journals import JournalService
+from quorate.consensus.protocol.commands import AppendJournal, Done, Outcome, Refused
 from quorate.consensus.protocol.handler_rpc import (
     GRANT_POLL_S,
     RPC_TIMEOUT_S,
@@ -21,6 +22,7 @@ from quorate.consensus.protocol.handler_rpc import (
     DefaultsReply,
     GetDefaults,
     GetValue,
+    ReadJournal,
     RpcRequest,
     RpcResponse,
     ValueReply,
@@ -41,8 +43,9 @@ class PendingPoll(NamedTuple):
 class HandlerRpcService:
     """Translates handler requests into reads and proposals."""
 
-    def __init__(self, replica: Replica) -> None:
+    def __init__(self, replica: Replica, journals: JournalService) -> None:
         self._replica = replica
+        self._journals = journals
         self._polls: deque[PendingPoll] = deque()
         """Pending long polls, ordered by expiry time."""
 
@@ -59,6 +62,14 @@ class HandlerRpcService:
 
         if isinstance(request, GetDefaults):
             reply(self._get_defaults(request))
+            return
+
+        if isinstance(request, ReadJournal):
+            self._journals.read(request, reply)
+            return
+
+        if isinstance(request, AppendJournal):
+            self._journals.append(request, reply)
             return
 
         def on_outcome(outcome: Outcome, _index: int) -> None:

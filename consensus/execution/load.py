@@ -8,7 +8,7 @@ Invariant: load only influences which peer is preferred for a task. It never dec
 import math
 from collections import deque
 
-from quorate.scheduling.model.task import AttemptOutcome, Failed, Returned, Snoozed
+from quorate.scheduling.model.task import AttemptOutcome, Failed, Succeeded
 from quorate.scheduling.placement.candidate import PeerLoad
 
 DECAY_S = 60.0
@@ -29,8 +29,8 @@ class LoadMeter:
         self._rtts_ms: deque[int] = deque(maxlen=RTT_SAMPLES)
 
     def record_attempt(self, outcome: AttemptOutcome) -> None:
-        """Count a finished attempt. Requeued and snoozed attempts are ignored."""
-        if isinstance(outcome, Returned | Snoozed):
+        """Count a finished attempt. Requeued, snoozed and suspended attempts are ignored."""
+        if not isinstance(outcome, Succeeded | Failed):
             return
         self._ended += 1.0
         self._failed += isinstance(outcome, Failed)

@@ -387,7 +387,9 @@ class Planner:
     def _observe(
         self, task: Task, machine: StateMachine, capacity: CapacityLedger, slots: SlotLedger, now: float
     ) -> ObservedTask:
-        is_plain = task.options is None and not machine.rollouts and self._policy.default == SPREAD
+        is_plain = (
+            task.options is None and task.runtime is None and not machine.rollouts and self._policy.default == SPREAD
+        )
         if is_plain and not machine.router.is_mixed(task.handler):
             return ObservedTask(now, by_affinity(task.id, machine.sessions), True)
         policy = placement_policy_for(task, machine.rollouts, self._policy)

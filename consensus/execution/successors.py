@@ -1,4 +1,4 @@
-"""Predict the successors of an attempt: the dependents and child tasks that become ready when it succeeds.
+"""Predict the successors of an attempt: the dependents, children and parent workflow that its success makes ready.
 
 The peer that ran the attempt proposes claims for them directly after its `Finish` command. Both normally share one log
 entry, so each link of a chain needs one Raft commit instead of two.
@@ -21,10 +21,12 @@ def find_successors(machine: StateMachine, task: TaskId, children: Sequence[NewT
 
     The list is empty unless these tasks may start at once without overtaking any other task.
     """
-    if machine.ready_count or not 0 < machine.dependent_count(task) + len(children) <= MAX_INSPECTED:
+    if machine.ready_count or (record := machine.tasks.get(task)) is None:
         return []
-    record = machine.tasks.get(task)
-    if record is None or record.throttle is not None:
+    parent = None if record.lineage is None else machine.workflows.suspended_parent(record)
+    if not 0 < machine.dependent_count(task) + len(children) + (parent is not None) <= MAX_INSPECTED:
+        return []
+    if record.throttle is not None:
         return []  # The end of a throttled attempt can admit a task that has waited longer.
     unblocked = [
         dependent
@@ -40,7 +42,7 @@ def find_successors(machine: StateMachine, task: TaskId, children: Sequence[NewT
         if not (child.held or child.delay_ms)
         and not any(other != task and (other in siblings or other in machine.tasks) for other in child.after)
     ]
-    successors: list[Task | NewTask] = [*unblocked, *startable]
+    successors: list[Task | NewTask] = [*unblocked, *startable, *([] if parent is None else [parent])]
     if any(successor.not_before_ms > machine.scheduling_ms for successor in successors):
         return []
     if any(successor.options is not None and successor.options.on_failure is not None for successor in successors):

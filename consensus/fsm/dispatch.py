@@ -22,15 +22,18 @@ from quorate.consensus.fsm.tasks import (
     checkpoints,
     claims,
     declared_schedules,
+    journal_appends,
     leases,
     schedules,
     submit,
+    workflows,
 )
 from quorate.consensus.fsm.tasks.actions import purge, set_priority
 from quorate.consensus.fsm.tasks.stopping import report_stop
 from quorate.consensus.protocol.commands import (
     Acquire,
     ActivateShard,
+    AppendJournal,
     Applied,
     Cancel,
     ChangeValue,
@@ -58,6 +61,7 @@ from quorate.consensus.protocol.commands import (
     RestoreCheckpoint,
     RetryTask,
     SaveCheckpoint,
+    SendSignal,
     SetLimits,
     SetSchedule,
     Submit,
@@ -146,6 +150,8 @@ APPLY: dict[type, Callable[[Store, Any], Applied]] = {
     Cancel: attempts.cancel,
     MakeReady: attempts.make_ready,
     RetryTask: submit.retry,
+    AppendJournal: journal_appends.append,
+    SendSignal: workflows.send_signal,
     OpenSession: leases.open_session,
     UpdateSession: leases.update,
     CloseSession: leases.close,

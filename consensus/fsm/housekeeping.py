@@ -28,6 +28,7 @@ from quorate.consensus.fsm.reconciliation.episodes import next_expiry as next_ep
 from quorate.consensus.fsm.records.sort_keys import SEQ_BITS
 from quorate.consensus.fsm.resources.breakers import advance_one_breaker
 from quorate.consensus.fsm.resources.kv import expire_one as expire_one_value
+from quorate.consensus.fsm.store import journals
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.timers import due_seq
 from quorate.consensus.fsm.tasks.checkpoint_retention import expire_one_checkpoint
@@ -38,6 +39,7 @@ from quorate.consensus.fsm.tasks.schedules import release_one
 from quorate.consensus.fsm.tasks.tombstones import expire_one as expire_one_tombstone
 from quorate.consensus.fsm.tasks.tombstones import idle_expiry, next_expiry
 from quorate.consensus.fsm.tasks.transitions import make_ready
+from quorate.consensus.fsm.tasks.workflows import cancel_one_abandoned
 
 BUDGET = 1_000
 """The number of housekeeping steps per log entry."""
@@ -182,6 +184,7 @@ JOBS: tuple[HousekeepingJob, ...] = (
     HousekeepingJob("timers.expiries.head", _due_by_wall_clock, expire_one_task),
     HousekeepingJob("timers.totals.head", _due_from_packed, enforce_one_total_timeout),
     HousekeepingJob("timers.deadlines.head", _due_by_wall_clock, enforce_one_deadline),
+    HousekeepingJob("abandoning.head", _due_now, cancel_one_abandoned),
     HousekeepingJob("notify_queue", _due_now, notify_one),
     HousekeepingJob("schedule_index.releasable.head", _due_now, release_one),
     HousekeepingJob("conflict_index.due.head", _due_now, advance_one_conflict),
@@ -204,6 +207,8 @@ JOBS: tuple[HousekeepingJob, ...] = (
         idle_due=_due_from(idle_expiry),
     ),
     HousekeepingJob("checkpoint_index.ended.head", _due_from_tuple, expire_one_checkpoint, is_cleanup=True),
+    HousekeepingJob("retained_journals.succeeded.head", journals.next_eviction, journals.evict_one, is_cleanup=True),
+    HousekeepingJob("retained_journals.unsuccessful.head", journals.next_eviction, journals.evict_one, is_cleanup=True),
     HousekeepingJob("breaker_index.timers.head", _due_from_tuple, advance_one_breaker),
     HousekeepingJob("lock_index.break_expiry.head", _due_from_tuple, expire_one_break, is_cleanup=True),
     HousekeepingJob("idempotency_index.by_age", _due_from(next_record_expiry), expire_one_record, is_cleanup=True),

@@ -29,6 +29,7 @@ from quorate.consensus.fsm.queries.routing import ArgumentRouter
 from quorate.consensus.fsm.queries.schedules import ScheduleQueries
 from quorate.consensus.fsm.queries.shards import ShardQueries
 from quorate.consensus.fsm.queries.tasks import TaskFilter, TaskSelection
+from quorate.consensus.fsm.queries.workflows import WorkflowQueries
 from quorate.consensus.fsm.reconciliation.conflicts import record_ended_tasks
 from quorate.consensus.fsm.records.breakers import Breaker
 from quorate.consensus.fsm.records.breakers import Key as BreakerKey
@@ -106,6 +107,7 @@ class StateMachine:
         self.breakers: dict[BreakerKey, Breaker] = self._store.breakers.records
         self.router = ArgumentRouter(self._store)
         self.kv = kv.KvQueries(self._store)
+        self.workflows = WorkflowQueries(self._store)
         self.queues = QueueQueries(self._store)
         self.coordination = CoordinationQueries(self._store)
         self.reconciliation = ReconciliationQueries(self._store)
@@ -289,7 +291,13 @@ class StateMachine:
         store = self._store
         records = TASK_RECORD_BYTES * (len(self.tasks) + len(self.tombstones))
         payload = max(store.live_bytes, store.tombstone_bytes)  # The two overlap.
-        return records + payload + store.value_index.size + store.checkpoint_index.size
+        return (
+            records
+            + payload
+            + store.value_index.size
+            + store.checkpoint_index.size
+            + store.retained_journals.size_bytes
+        )
 
     @property
     def state_hash(self) -> bytes:

@@ -31,6 +31,7 @@ from quorate.consensus.fsm.records.locks import LimiterRecord, LockTicket, Primi
 from quorate.consensus.fsm.records.peer_failures import PeerFailure
 from quorate.consensus.fsm.records.schedules import ScheduleRecord
 from quorate.consensus.fsm.records.votes import VoteRecord
+from quorate.consensus.fsm.records.workflows import AbandonedChildren, WorkflowRecord
 from quorate.consensus.fsm.resources.kv import index_value
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.tables import AnyTable, Tables, encode
@@ -241,5 +242,7 @@ _INDEXERS: dict[type, Callable[[Store, Any], None]] = {
     ReconciliationRecord: lambda store, record: store.conflict_index.add_episode(record),
     ConflictRecord: restore_conflict,
     PeerFailure: Store.attach_failure,
+    WorkflowRecord: lambda store, record: store.count_journal(record, 1),
+    AbandonedChildren: lambda store, record: store.abandoning.add(record.parent),
 }
 """For each record type, the function that adds a restored record to the in-memory indexes."""

@@ -7,6 +7,7 @@ import msgspec
 
 from quorate.consensus.protocol.commands import (
     Acquire,
+    AppendJournal,
     Done,
     Refused,
     RejectCheckpoint,
@@ -17,6 +18,7 @@ from quorate.consensus.protocol.commands import (
 )
 from quorate.scheduling.model.configs import TaskConfigRecord
 from quorate.scheduling.model.declaration import Declaration
+from quorate.scheduling.model.journal import JournalPage
 from quorate.scheduling.model.task import Count, Retry
 from quorate.scheduling.model.types import KvVersion, Ms, TaskId
 
@@ -24,6 +26,8 @@ RPC_TIMEOUT_S = 10.0
 """The time within which every request is answered, possibly with a timeout."""
 GRANT_POLL_S = 1.0
 """The duration of one long poll for a lock. The handler checks for cancellation between polls."""
+JOURNAL_POLL_S = 1.0
+"""The longest time that a read waits for a journal entry."""
 
 
 class GetValue(msgspec.Struct, frozen=True, array_like=True, tag="get"):
@@ -72,5 +76,8 @@ class DefaultsReply(msgspec.Struct, frozen=True, array_like=True, tag="defaults"
     configured: TaskConfigRecord | None
 
 
-RpcRequest = GetValue | SaveCheckpoint | RejectCheckpoint | GetDefaults | Acquire | AwaitGrant | Release | Withdraw
-RpcResponse = ValueReply | DefaultsReply | Done | Refused | Unknown
+RpcRequest = (
+    GetValue | SaveCheckpoint | RejectCheckpoint | GetDefaults | Acquire | AwaitGrant | Release | Withdraw
+    | ReadJournal | AppendJournal
+)  # fmt: skip
+RpcResponse = ValueReply | DefaultsReply | JournalPage | Done | Refused | Unknown

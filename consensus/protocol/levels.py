@@ -52,6 +52,8 @@ LEVELS: Mapping[int, FeatureLevel] = {
             commands.MakeReady,
             commands.Cancel,
             commands.RetryTask,
+            commands.AppendJournal,
+            commands.SendSignal,
             commands.SetLimits,
             commands.RaiseLevel,
             commands.SetSchedule,

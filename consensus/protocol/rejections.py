@@ -39,6 +39,8 @@ MESSAGES: Final[Mapping[str, str]] = {
     "declared_in_code": (
         "schedule {schedule} is declared in the code of peer {peer}; change it in the code, or pause it instead"
     ),
+    "delayed.children": "a workflow can have at most {limit} unfinished children",
+    "delayed.unfinished": "task {task} cannot run again before its earlier run has ended",
     "duplicate_id.task": "task {task} already exists",
     "exists": "a different vote named {name!r} already exists (state: {state}); use another name",
     "gap": "cannot resume uploading task results at position {first}: the cluster has only the first {received}",
@@ -61,11 +63,16 @@ MESSAGES: Final[Mapping[str, str]] = {
     "join_token_exhausted": "the join token has reached its use limit; create a new one",
     "join_token_exists": "a join token named {name!r} already exists",
     "join_token_expired": "the join token has expired; create a new one",
+    "journal_full": (
+        "the journal of workflow {task} is full; raise limits.journal_entries or limits.journal_bytes, or let the "
+        "workflow call quorate.restart"
+    ),
     "key_reused": "the idempotency key was already used for a different request; use a new key",
     "key_reused.retry": "cannot retry the task because its idempotency key {key!r} now belongs to another task",
     "key_reused.task": "idempotency key {key!r} was already used for task {task} with a different body; use a new key",
     "limit_mismatch": "{kind} {name!r} is in use with a limit of {actual}, not {requested}",
     "malformed": "the command is invalid or unknown to this version of Quorate",
+    "malformed.child_key": "the child of a workflow cannot have an idempotency key or a unique key",
     "malformed.config_name": "a config name must have 1 to {limit} characters",
     "malformed.drain": "only a peer can be drained",
     "malformed.duplicate_names": "each lock name may appear only once",
@@ -95,6 +102,7 @@ MESSAGES: Final[Mapping[str, str]] = {
     "no_session.client": "session {session} does not exist or has expired; open a new session",
     "no_session.peer": "peer {peer} has no open session for its process with restart counter {incarnation}",
     "not_a_number": "cannot increment {key!r} because its value is not an integer",
+    "not_a_workflow": "task {task} cannot receive signals, because its handler {handler} is not a workflow",
     "not_ended": "task {task} has not ended; only a failed task can be retried",
     "not_failed": "task {task} has state {state}; only a failed task can be retried",
     "not_found.barrier": "{kind} {name!r} has no waiting parties",
@@ -116,6 +124,8 @@ MESSAGES: Final[Mapping[str, str]] = {
         "passes"
     ),
     "not_paused": "{target} is not paused",
+    "not_retryable.journal": "cannot retry workflow {task} because its journal is no longer retained; submit it again",
+    "not_retryable.obstacle": "cannot retry workflow {task}: {obstacle}",
     "not_sharded": ("this cluster has no shards"),
     "occupied": "double barrier {name!r} is in use: {count} parties have not left yet",
     "out_of_range": "incrementing {key!r} would give {value}, which JSON cannot represent exactly",
@@ -144,6 +154,7 @@ MESSAGES: Final[Mapping[str, str]] = {
     "stale_fence": "fencing token {fence} is stale: it does not belong to a running attempt of task {task}",
     "stale_lookup": "task history changed during the request; retry the request",
     "superseded": "peer {peer} has restarted since it sent this request (restart counter {incarnation}, now {current})",
+    "too_deep": "workflows can be nested at most {limit} deep",
     "too_early": "the occurrence at {fires_ms} is not due yet; the time is {now_ms} (Unix ms)",
     "too_many_arrivals": "the limit of {limit} barrier arrivals is reached; retry later",
     "too_many_barriers": "the limit of {limit} barriers and latches is reached; retry later",
@@ -156,6 +167,10 @@ MESSAGES: Final[Mapping[str, str]] = {
     ),
     "too_many_bytes.kv": (
         "{size} more bytes would exceed the key-value store's limit of {limit} bytes; delete unused keys"
+    ),
+    "too_many_bytes.workflows": (
+        "new workflows are refused while more than half of limits.live_bytes ({limit}) is used, so that the started "
+        "ones can finish; retry later"
     ),
     "too_many_configs": "the limit of {limit} configs is reached; delete unused configs",
     "too_many_conflicts": (

@@ -15,6 +15,7 @@ from collections import deque
 from typing import NamedTuple
 
 from quorate.consensus.protocol.commands import (
+    AppendJournal,
     Claim,
     Command,
     CommitResults,
@@ -41,6 +42,8 @@ def count_work(command: Command) -> int:
         return len(command.tasks) or 1
     if type(command) is Finish and command.ops:
         return sum([len(op.tasks) if type(op) is StageTasks else 1 for op in command.ops]) + 1
+    if type(command) is AppendJournal and command.tasks is not None:
+        return len(command.tasks.tasks) + 1
     if type(command) is CommitResults:
         return len(command.results) or 1
     return 1

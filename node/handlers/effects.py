@@ -18,7 +18,7 @@ from typing import Any, NoReturn, ParamSpec, Protocol
 import msgspec
 
 from quorate.api.endpoint import Permission
-from quorate.consensus.protocol.commands import Acquire
+from quorate.consensus.protocol.commands import Acquire, AppendJournal
 from quorate.consensus.protocol.handler_rpc import DefaultsReply, GetDefaults, GetValue, RpcRequest, RpcResponse
 from quorate.conversion.converter import join_arguments
 from quorate.conversion.plain import ConversionError, require_plain, to_plain
@@ -33,6 +33,7 @@ from quorate.scheduling.model.effects import (
     CustomEvent,
     DeleteValue,
     Effect,
+    IncrementValue,
     PutValue,
     StagedArrival,
     StagedRelease,
@@ -377,7 +378,7 @@ def verify_child_effects(
             if task.after and task.dependency_scope != caller.dependency_scope:
                 raise InvalidEffectError("after", "a task submitted by a handler must keep its principal's namespaces")
         for effect in effects:
-            if isinstance(effect, PutValue | DeleteValue | StagedArrival):
+            if isinstance(effect, PutValue | DeleteValue | IncrementValue | StagedArrival):
                 caller.check_namespace("submit", effect.namespace)
     except (InvalidEffectError, AccessDeniedError) as error:
         return str(error)
@@ -386,6 +387,8 @@ def verify_child_effects(
 
 def verify_child_request(attempt: Attempt, settings: StagingSettings, request: RpcRequest) -> str:
     """Check that a worker's request to its peer is permitted. Return an error message, or ""."""
+    if isinstance(request, AppendJournal):
+        return verify_child_effects(attempt, settings, request.tasks.tasks if request.tasks else (), request.effects)
     if isinstance(request, GetValue | Acquire):
         caller = identify_task(settings.principals, attempt.principal, attempt.namespace)
         try:

@@ -18,7 +18,14 @@ import msgspec
 import structlog
 
 from quorate.consensus.protocol.commands import Acquire, Refused, Release, Unknown, Withdraw
-from quorate.consensus.protocol.handler_rpc import AwaitGrant, GetDefaults, GetValue, RpcRequest, RpcResponse
+from quorate.consensus.protocol.handler_rpc import (
+    AwaitGrant,
+    GetDefaults,
+    GetValue,
+    ReadJournal,
+    RpcRequest,
+    RpcResponse,
+)
 from quorate.consensus.protocol.ports import ISOLATED_TASK
 from quorate.consensus.protocol.telemetry import Progress
 from quorate.node.handlers.effects import verify_child_effects, verify_child_request
@@ -618,6 +625,8 @@ def _bind_to_attempt(attempt: Attempt, request: RpcRequest) -> RpcRequest:
     """Overwrite the attempt identity in a request, so that a handler cannot act for an attempt of another worker."""
     if isinstance(request, GetValue | GetDefaults | AwaitGrant):
         return request
+    if isinstance(request, ReadJournal):
+        return msgspec.structs.replace(request, task=attempt.task)
     if isinstance(request, Acquire | Release | Withdraw):
         return msgspec.structs.replace(request, lease=attempt.owner_id)
     return msgspec.structs.replace(request, task=attempt.task, fence=attempt.fence)

@@ -73,6 +73,7 @@ class Declaration(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknow
     options: TaskOptions | None = None
     """The limits, placement and failure handler that `apply_declaration` adds to every task."""
     labels: dict[str, str] = {}
+    is_workflow: bool = False
 
     def of_version(self, version: str) -> "Declaration":
         """Return the declaration with the signature of one version. "" selects the oldest version."""
@@ -106,6 +107,7 @@ def _declare_version(handler: Handler) -> Declaration:
         is_async=handler.is_async,
         options=handler.options,
         labels=handler.labels,
+        is_workflow=handler.is_workflow,
     )
 
 

@@ -24,7 +24,7 @@ class _Event(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
     pass
 
 
-class Started(_Event, tag="started"):
+class Started(_Event, frozen=True, tag="started"):
     """The first attempt was claimed. `seed` determines the IDs of the calls and the random values."""
 
     seed: bytes
@@ -32,7 +32,7 @@ class Started(_Event, tag="started"):
     """The journal's limits in entries and bytes at the start, to which `Context.journal_used` refers."""
 
 
-class Called(_Event, tag="called"):
+class Called(_Event, frozen=True, tag="called"):
     """The workflow submitted a child task, called an inline step or started a timer."""
 
     call: TaskId
@@ -50,7 +50,7 @@ class Called(_Event, tag="called"):
     """The number of times that this call was made before an operator retried it."""
 
 
-class Ended(_Event, tag="ended"):
+class Ended(_Event, frozen=True, tag="ended"):
     """A child task or a try of an inline step ended. With neither a result nor an error, it was cancelled."""
 
     call: TaskId
@@ -61,47 +61,47 @@ class Ended(_Event, tag="ended"):
     peer: Text = ""
 
 
-class CallCancelled(_Event, tag="call_cancelled"):
+class CallCancelled(_Event, frozen=True, tag="call_cancelled"):
     """The workflow cancelled a child task, whose `Ended` entry follows."""
 
     call: TaskId
 
 
-class Patched(_Event, tag="patched"):
+class Patched(_Event, frozen=True, tag="patched"):
     name: Text
 
 
-class Tick(_Event, tag="tick"):
+class Tick(_Event, frozen=True, tag="tick"):
     """An entry that only advances the workflow's clock, so that a timer fires."""
 
 
-class Signalled(_Event, tag="signalled"):
+class Signalled(_Event, frozen=True, tag="signalled"):
     name: Text
     value: bytes
 
 
-class SignalSkipped(_Event, tag="signal_skipped"):
+class SignalSkipped(_Event, frozen=True, tag="signal_skipped"):
     """The value of the signal at `position` in the journal did not convert to the signal's type."""
 
     position: Count
     problem: Text
 
 
-class CancelRequested(_Event, tag="cancel_requested"):
+class CancelRequested(_Event, frozen=True, tag="cancel_requested"):
     reason: Text = ""
 
 
-class TimedOut(_Event, tag="timed_out"):
+class TimedOut(_Event, frozen=True, tag="timed_out"):
     """An attempt exceeded its timeout, which fails the inline steps that were running."""
 
 
-class Released(_Event, tag="released"):
+class Released(_Event, frozen=True, tag="released"):
     """An operator made the held workflow ready. With `skip`, a compensation that has failed is omitted."""
 
     skip: bool = False
 
 
-class Raised(_Event, tag="raised"):
+class Raised(_Event, frozen=True, tag="raised"):
     """The function ended with an exception or a cancellation."""
 
     repeated: tuple[TaskId, ...] = ()
@@ -110,7 +110,7 @@ class Raised(_Event, tag="raised"):
     """Why the workflow cannot be retried, or "" if it can."""
 
 
-class Retried(_Event, tag="retried"):
+class Retried(_Event, frozen=True, tag="retried"):
     """The ended workflow was retried. This voids the cancellation and the calls of the preceding `Raised` entry."""
 
 
@@ -151,7 +151,7 @@ class WorkflowStatus(msgspec.Struct, frozen=True, array_like=True, forbid_unknow
     """The arguments of the body's latest call of `Context.progress`."""
 
 
-class Suspend(_Event, tag="suspend"):
+class Suspend(_Event, frozen=True, tag="suspend"):
     """The outcome of an attempt that waits. The workflow is ready again once its journal is longer than `seen`."""
 
     status: WorkflowStatus
@@ -162,14 +162,14 @@ class Suspend(_Event, tag="suspend"):
     hold: Hold = ""
 
 
-class Restart(_Event, tag="restart"):
+class Restart(_Event, frozen=True, tag="restart"):
     """The outcome of an attempt that called `quorate.restart`. `args` is JSON."""
 
     status: WorkflowStatus
     args: bytes
 
 
-class AcceptCancel(_Event, tag="accept_cancel"):
+class AcceptCancel(_Event, frozen=True, tag="accept_cancel"):
     """The outcome of an attempt that has finished its cleanup after a `CancelRequested` entry."""
 
 

@@ -3,6 +3,8 @@
 Invariant: a task changes state only as this table allows. A test checks the documented state diagram against it.
 """
 
+from typing import Final
+
 from quorate.scheduling.model.task import State
 
 HELD, SCHEDULED, BLOCKED, READY, RUNNING, SUCCEEDED, FAILED, CANCELLED = State
@@ -20,8 +22,10 @@ TRANSITIONS: dict[State | None, dict[str, tuple[State, ...]]] = {
         "parked": (HELD,),
         "failing": (READY,),
         "unquarantined": (READY,),
+        "ready": (READY,),
         "escalated": (HELD,),
         "prioritized": (HELD,),
+        "cancel_requested": (HELD,),
         "restoring": (HELD,),
         "failed": (FAILED,),
         "cancelled": (CANCELLED,),
@@ -34,6 +38,7 @@ TRANSITIONS: dict[State | None, dict[str, tuple[State, ...]]] = {
         "escalated": (SCHEDULED,),
         "prioritized": (SCHEDULED,),
         "debounced": (SCHEDULED, READY),
+        "cancel_requested": (SCHEDULED,),
         "restoring": (SCHEDULED,),
         "failed": (FAILED,),
         "cancelled": (CANCELLED,),
@@ -47,6 +52,7 @@ TRANSITIONS: dict[State | None, dict[str, tuple[State, ...]]] = {
         "escalated": (BLOCKED,),
         "prioritized": (BLOCKED,),
         "debounced": (BLOCKED,),
+        "cancel_requested": (BLOCKED,),
         "restoring": (BLOCKED,),
         "failed": (FAILED,),
         "cancelled": (CANCELLED,),
@@ -59,6 +65,7 @@ TRANSITIONS: dict[State | None, dict[str, tuple[State, ...]]] = {
         "escalated": (READY,),
         "prioritized": (READY,),
         "debounced": (SCHEDULED, READY),
+        "cancel_requested": (READY,),
         "restoring": (READY,),
         "failed": (FAILED,),
         "cancelled": (CANCELLED,),
@@ -68,11 +75,14 @@ TRANSITIONS: dict[State | None, dict[str, tuple[State, ...]]] = {
         "succeeded": (SUCCEEDED,),
         "escalated": (RUNNING,),
         "prioritized": (RUNNING,),
+        "cancel_requested": (RUNNING,),
         "restoring": (RUNNING,),
         "event": (RUNNING,),
         "checkpoint_rejected": (RUNNING,),
         "retrying": (SCHEDULED,),
         "snoozed": (SCHEDULED,),
+        "suspended": (HELD, SCHEDULED, BLOCKED, READY),
+        "restarted": (READY,),
         "failing": (READY,),
         "parked": (HELD,),
         "failed": (FAILED,),
@@ -107,6 +117,9 @@ EVENT_DESCRIPTIONS: dict[str, str] = {
     "succeeded": "the result was committed",
     "retrying": "the attempt failed and will be retried",
     "snoozed": "the handler postponed the task",
+    "suspended": "the workflow gave up its worker slot until it can continue",
+    "restarted": "the workflow began a new journal",
+    "cancel_requested": "the workflow was asked to clean up and end",
     "failing": "the task failed, and its failure handler runs next",
     "parked": "a recovery strategy held the task for manual intervention",
     "escalated": "the deadline passed, and the task now has the highest priority",
@@ -132,6 +145,8 @@ def is_valid_transition(before: State | None, event: str, after: State) -> bool:
 
 RETRYING = "retrying"
 """The `reason` of a scheduled task that waits for a retry, as opposed to a start time or the end of a snooze."""
+DIVERGED: Final = "diverged"
+"""The `reason` of a workflow whose code no longer matches its journal."""
 DEPENDENCY_FAILED = "dependency_failed: "
 """The start of the `reason` of a skipped task. The ID of the dependency follows."""
 

@@ -212,3 +212,9 @@ class TaskRuntime(msgspec.Struct, omit_defaults=True, gc=False):
     """The cluster's age beyond which a debounced task is not postponed, or 0 for no limit."""
     debounced_age: Instant = 0
     """The cluster's age at the latest submission of a debounced task that did not come from an outbox."""
+    has_journal: bool = False
+    """Whether the task has started as a workflow, so that it cannot be retried without its journal."""
+    is_cancelling: bool = False
+    """Whether the workflow was asked to clean up and end. Its deadline then no longer applies."""
+    unread_signals: Count = 0
+    """The number of signals that the workflow had not read when it ended."""

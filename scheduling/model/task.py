@@ -14,6 +14,7 @@ import msgspec
 
 from quorate.conversion.durations import Duration, to_seconds
 from quorate.scheduling.model.effects import Effect, SavedCheckpoint
+from quorate.scheduling.model.journal import WorkflowOutcome
 from quorate.scheduling.model.options import HandlerCall, OnPartition, TaskOptions, TaskRuntime, Throttle
 from quorate.scheduling.model.types import (
     TERMINAL_STATES,
@@ -456,4 +457,4 @@ class Stopping(msgspec.Struct, frozen=True, tag=True):
     timeout: Failed | None = None
 
 
-AttemptOutcome = Succeeded | Failed | Snoozed | Returned
+AttemptOutcome = Succeeded | Failed | Snoozed | Returned | WorkflowOutcome

@@ -74,7 +74,7 @@ def write(version: str) -> set[str]:
     history.close()
     uncovered = {table.name for table in StateMachine()._store.all()}
     for seed in SEEDS:
-        traffic = Traffic(seed)
+        traffic = Traffic(seed, has_workflows=True)
         traffic.log = LogHarness(OLDEST)
         traffic.log.done(RaiseLevel(NEWEST))
         for _ in range(STEPS):

@@ -45,7 +45,7 @@ class ArgumentRouter:
         self._checked_index = -1
         self._inputs: dict[str, tuple[object, ...]] = {}
         """For each handler that has cached routes, the state from which they were computed."""
-        self._routes: dict[tuple[TaskId, bool], Route | None] = {}
+        self._routes: dict[tuple[TaskId, bool, int], Route | None] = {}
 
     def is_mixed(self, handler: str) -> bool:
         """Return whether the signature of a handler depends on the peer or on the version that a rollout selects."""
@@ -101,7 +101,7 @@ class ArgumentRouter:
         sessions = store.sessions.records
         if route is not None:
             return {peer: sessions[peer] for peer in route}
-        if task.current_handler not in store.rollouts.records:
+        if task.current_handler not in store.rollouts.records and task.id not in store.workflows.records:
             return sessions
         return {peer: session for peer, session in sessions.items() if has_version(store, session, task)}
 
@@ -187,8 +187,11 @@ class ArgumentRouter:
         return None
 
 
-def _cache_key(task: Task) -> tuple[TaskId, bool]:
-    return task.id, task.runtime is not None and task.runtime.failing
+def _cache_key(task: Task) -> tuple[TaskId, bool, int]:
+    if task.runtime is None:
+        return task.id, False, 0
+    # A workflow's version and arguments change when it starts and restarts.
+    return task.id, task.runtime.failing, task.event_count if task.runtime.has_journal else 0
 
 
 def _accepts(declaration: Declaration | None, version: str, args: bytes) -> bool:

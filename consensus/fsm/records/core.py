@@ -11,6 +11,7 @@ import msgspec
 from quorate.consensus.protocol.commands import Applied, Done, PeerDescriptor, Slots
 from quorate.consensus.protocol.commands.entry import NO_ADJUSTMENTS, ClockAdjustments
 from quorate.scheduling.model.declaration import Declaration
+from quorate.scheduling.model.journal import Ended
 from quorate.scheduling.model.task import Count, HlcTimestamp, Instant, Ms, State, Task, TaskId, UniqueKey
 from quorate.scheduling.model.types import FencingToken, KvVersion
 
@@ -98,6 +99,8 @@ class StoppingAttempt(msgspec.Struct, array_like=True):
     requires: dict[str, int]
     needs_stack: bool
     """Whether the task's error still lacks the handler's stack, which the peer is about to report."""
+    call: tuple[TaskId, Ended] | None = None
+    """The workflow that waits for the ended task, and the outcome that it receives once the handler has stopped."""
 
 
 class NotifyState(IntEnum):

@@ -15,7 +15,7 @@ from typing import Any, Literal
 from quorate.consensus.fsm.records.rollouts import MAX_HISTORY, RolloutRecord, RolloutStep, VariantStats
 from quorate.consensus.fsm.resources.priority import attempt_duration_ms
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.fsm.store.versions import version_for
+from quorate.consensus.fsm.store.versions import pinned_version, version_for
 from quorate.consensus.protocol.commands import Applied, Done, Refused, reject
 from quorate.consensus.protocol.commands.rollouts import MAX_ROLLOUTS, DeleteRollout, FinishRollout, SetRollout
 from quorate.consensus.protocol.events import RolloutEvent
@@ -107,6 +107,9 @@ APPLY: dict[type, Callable[[Store, Any], Applied]] = {
 def assign_variants(store: Store, task: Task) -> None:
     """Record which handler version a starting attempt uses, and which rollouts give it their new variant."""
     version = version_for(store, task, task.peer)
+    if task.runtime is not None and pinned_version(store, task):
+        task.runtime.version = version  # A workflow also keeps its feature flags, or its replay would diverge.
+        return
     names = [other.name for other in store.rollouts.records.values() if _covers(other, task) and _is_new(other, task)]
     if task.runtime is None:
         if not version and not names:
@@ -147,8 +150,11 @@ def record_outcome(store: Store, task: Task, outcome: Literal["succeeded", "fail
     for name in sorted(store.rollouts.records):
         rollout = store.rollouts.records[name]
         if rollout.state == "in_progress" and _covers(rollout, task) and in_scope(rollout, task, task.peer):
+            pinned = pinned_version(store, task) if rollout.kind == "handler" else ""
+            if pinned not in ("", rollout.old, rollout.new):
+                continue
             store.rollouts.touch(name)
-            stats = rollout.new_stats if name in uses_new else rollout.old_stats
+            stats = rollout.new_stats if (pinned == rollout.new if pinned else name in uses_new) else rollout.old_stats
             _count(store, rollout, stats, task, outcome)
             if stats is rollout.new_stats and outcome != "succeeded":
                 _roll_back_if_failing(store, rollout)

@@ -12,6 +12,7 @@ from sys import intern
 from typing import Any
 
 import msgspec
+from msgspec.structs import replace
 
 from quorate.consensus.fsm.records.barriers import BarrierIndex
 from quorate.consensus.fsm.records.breakers import BreakerIndex
@@ -25,6 +26,7 @@ from quorate.consensus.fsm.records.schedules import ScheduleIndex, ScheduleRecor
 from quorate.consensus.fsm.records.sort_keys import SortedInts
 from quorate.consensus.fsm.records.sorted_index import SortedIndex, UniqueSortedIndex
 from quorate.consensus.fsm.records.votes import VoteIndex, VoteRecord
+from quorate.consensus.fsm.records.workflows import RetainedJournals, WorkflowRecord
 from quorate.consensus.fsm.store.capacity import ResourceUsage
 from quorate.consensus.fsm.store.idempotency_index import IdempotencyIndex
 from quorate.consensus.fsm.store.ready_queue import ReadyQueue
@@ -42,7 +44,7 @@ HELD = State.HELD
 READY = State.READY
 RUNNING = State.RUNNING
 SCHEDULED = State.SCHEDULED
-PARKED_REASONS = frozenset({"needs_intervention", "quarantined"})
+PARKED_REASONS = frozenset({"needs_intervention", "quarantined", "diverged", "journal_full"})
 """The reasons for which the cluster, rather than a client, holds a task."""
 
 
@@ -114,6 +116,9 @@ class Store(Tables):
         """(task ID, `end_seq`) of ended tasks whose dependents are not all notified yet, oldest first."""
         self.value_index = KvIndex()
         self.checkpoint_index = CheckpointIndex()
+        self.retained_journals = RetainedJournals()
+        self.abandoning: UniqueSortedIndex[TaskId] = UniqueSortedIndex()
+        """The keys of the `abandoned` table."""
         self.lock_index = LockIndex()
         self.barrier_index = BarrierIndex()
         self.vote_index = VoteIndex()
@@ -369,6 +374,26 @@ class Store(Tables):
         throttle_key = key_of(task)
         if throttle_key is not None:
             self.throttle_index.leave_running(throttle_key)
+
+    def is_workflow(self, handler: str) -> bool:
+        """Return whether a handler was most recently declared as a workflow."""
+        record = self.handlers.records.get(handler)
+        return record is not None and record.declared is not None and record.declared.is_workflow
+
+    def count_journal(self, record: WorkflowRecord, change: int) -> None:
+        """Add a journal to the indexes if `change` is 1, or remove it if `change` is -1."""
+        if record.until_elapsed:
+            self.retained_journals.count(record, change)
+        else:
+            self.live_bytes += change * record.size_bytes
+
+    def replace_current_args(self, task: Task, args: bytes) -> None:
+        """Replace the arguments of an unfinished task, or those of its failure handler if that is running."""
+        self.live_bytes += len(args) - len(task.current_args)
+        if task.options is not None and task.options.on_failure is not None and task.runtime and task.runtime.failing:
+            task.options = replace(task.options, on_failure=replace(task.options.on_failure, args=args))
+        else:
+            task.args = args
 
     def attach_failure(self, failure: PeerFailure) -> None:
         self.recovering.update(dict.fromkeys(failure.open, failure.number))

@@ -47,6 +47,7 @@ from quorate.consensus.fsm.records.schedules import Address as ScheduleAddress
 from quorate.consensus.fsm.records.schedules import ScheduleRecord
 from quorate.consensus.fsm.records.shards import ShardRecord
 from quorate.consensus.fsm.records.votes import VoteRecord
+from quorate.consensus.fsm.records.workflows import AbandonedChildren, JournalChunk, WorkflowRecord
 from quorate.consensus.fsm.store.key_index import KeyIndex
 from quorate.consensus.fsm.store.task_records import TaskRecords
 from quorate.consensus.protocol import levels
@@ -282,10 +283,22 @@ class Tables:
         self.failures = StateTable[int, PeerFailure]("failures", PeerFailure, lambda record: record.number)
         self.shard = StateTable[str, ShardRecord]("shard", ShardRecord, lambda _: "")
         self.owners = StateTable[str, OwnerRecord]("owners", OwnerRecord, lambda record: record.namespace)
+        self.workflows = StateTable[TaskId, WorkflowRecord]("workflows", WorkflowRecord, lambda record: record.task)
+        self.journal_chunks = StateTable[tuple[TaskId, int], JournalChunk](
+            "journal_chunks", JournalChunk, lambda record: (record.task, record.number)
+        )
+        self.abandoned = StateTable[TaskId, AbandonedChildren](
+            "abandoned", AbandonedChildren, lambda record: record.parent
+        )
         self._hash = 0
         self._touched = [table.touched for table in self.all()]
         self._all = self.all()
-        self._growing: tuple[Sized, ...] = (self.tasks.touched, self.tombstones.touched, self.proposal_results.touched)
+        self._growing: tuple[Sized, ...] = (
+            self.tasks.touched,
+            self.tombstones.touched,
+            self.proposal_results.touched,
+            self.journal_chunks.touched,
+        )
 
     def all(self) -> tuple[AnyTable, ...]:
         """Return all tables in snapshot order."""
@@ -326,6 +339,9 @@ class Tables:
             self.failures,
             self.shard,
             self.owners,
+            self.workflows,
+            self.journal_chunks,
+            self.abandoned,
         )
 
     def rehash(self) -> None:
@@ -341,7 +357,7 @@ class Tables:
     def end_entry(self) -> None:
         """Pack the tasks that were only read, and update the state hash if many records have changed.
 
-        Only the three busiest tables are checked, because changes accumulate fastest there.
+        Only the busiest tables are checked, because changes accumulate fastest there.
         """
         self.tasks.records.is_applying = False
         self.tasks.records.trim_cache(self.tasks.touched)

@@ -90,7 +90,7 @@ class TaskTimers:
 def _has_pending_deadline(task: Task) -> bool:
     if not task.deadline_ms or task.options is None or task.options.at_deadline == "nothing":
         return False
-    return task.runtime is None or not task.runtime.escalated
+    return task.runtime is None or not (task.runtime.escalated or task.runtime.is_cancelling)
 
 
 def due_seq(timers: SortedInts, now: int) -> int | None:

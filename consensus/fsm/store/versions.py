@@ -2,6 +2,7 @@
 
 Invariant: a task's version is determined by the task and its handler's rollout, and a peer without that version is
 never granted the task. A claim may name the rollout's other version instead, if only that one accepts the arguments.
+A started workflow keeps the version of its first attempt, with or without a rollout.
 The ready queue does not separate tasks by version, so it is scanned for tasks that a peer can run.
 """
 
@@ -26,8 +27,16 @@ SCAN_LIMIT = 500
 """
 
 
+def pinned_version(store: "Store", task: Task) -> str:
+    """Return the version with which a workflow began its journal, or "" for any other task."""
+    record = store.workflows.records.get(task.id)
+    return "" if record is None or record.until_elapsed else record.version
+
+
 def version_for(store: "Store", task: Task, peer: str) -> str:
     """Return the handler version that the task must use on a peer, or "" if any version is acceptable."""
+    if pinned := pinned_version(store, task):
+        return pinned
     rollout = store.rollouts.records.get(task.current_handler)
     return "" if rollout is None or rollout.kind != "handler" else select_variant(rollout, task, peer)
 
@@ -39,7 +48,7 @@ def versions_of(info: "PeerDescriptor", handler: str) -> tuple[str, ...]:
 
 def has_version(store: "Store", session: "PeerSession", task: Task) -> bool:
     """Return whether a peer has the required version. This does not check that the peer has the handler."""
-    if not store.rollouts.records:
+    if not store.rollouts.records and task.id not in store.workflows.records:
         return True
     version = version_for(store, task, session.peer)
     return not version or version in versions_of(session.info, task.current_handler)
@@ -48,7 +57,7 @@ def has_version(store: "Store", session: "PeerSession", task: Task) -> bool:
 def allowed_versions(store: "Store", task: Task, session: "PeerSession") -> list[str]:
     """Return the peer's versions of a handler that a rollout in progress gives to tasks of the same namespace."""
     rollout = store.rollouts.records.get(task.current_handler)
-    if rollout is None or rollout.kind != "handler" or rollout.state != "in_progress":
+    if rollout is None or rollout.kind != "handler" or rollout.state != "in_progress" or pinned_version(store, task):
         return []
     uses_new = rollout.share > 0 and in_scope(rollout, task, session.peer)
     versions = (rollout.old, rollout.new) if uses_new else (rollout.old,)
@@ -73,10 +82,10 @@ def missing_versions(rollout: "RolloutRecord", sessions: "Mapping[str, PeerSessi
 def runnable_keys(store: "Store", session: "PeerSession", keys: SortedInts) -> Iterable[int]:
     """Filter the sort keys of ready tasks, keeping the tasks whose required handler version the peer provides."""
     by_seq = store.by_seq
-    rollout = store.rollouts.records.get(by_seq[keys.head[0] & SEQ_MASK].current_handler)
-    if rollout is None or rollout.kind != "handler":
-        return keys
-    if {rollout.old, rollout.new} <= set(versions_of(session.info, rollout.name)):
+    handler = by_seq[keys.head[0] & SEQ_MASK].current_handler
+    rollout = store.rollouts.records.get(handler)
+    needed = {rollout.old, rollout.new} if rollout is not None and rollout.kind == "handler" else None
+    if not store.is_workflow(handler) and (needed is None or needed <= set(versions_of(session.info, handler))):
         return keys
     return (key for key in sample_keys(store, keys) if has_version(store, session, by_seq[key & SEQ_MASK]))
 

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from quorate.consensus.fsm.records.core import NotifyState
 from quorate.consensus.fsm.resources.priority import propagate_urgency, update_boost
+from quorate.consensus.fsm.store import journals
 from quorate.consensus.fsm.store.purged import is_purged, is_retained, mark_purged
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks.submit import STALE_LOOKUP
@@ -39,6 +40,7 @@ def _purge_one(store: Store, task: TaskId, end_seq: int) -> str:
         return ""
     elif not is_retained(store, end_seq):
         return "not_found"
+    journals.drop(store, task)
     mark_purged(store, end_seq)
     return ""
 

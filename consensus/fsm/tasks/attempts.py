@@ -5,8 +5,9 @@ Invariant: only the holder of the current fencing token can finish an attempt, s
 
 from quorate.consensus.fsm.coordination.sessions import release_attempt_locks
 from quorate.consensus.fsm.records.locks import attempt_lease
+from quorate.consensus.fsm.store import journals
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.fsm.tasks import effects, failures, transitions
+from quorate.consensus.fsm.tasks import effects, failures, transitions, workflows
 from quorate.consensus.fsm.tasks.deadlines import restart_total_timeout
 from quorate.consensus.fsm.tasks.fence_check import check_fence
 from quorate.consensus.protocol.commands import (
@@ -23,7 +24,8 @@ from quorate.consensus.protocol.commands import (
     SnoozeAttempt,
     reject,
 )
-from quorate.scheduling.model.task import State, Task, TaskError, TaskId
+from quorate.scheduling.model.journal import AcceptCancel, Restart, Suspend
+from quorate.scheduling.model.task import State, Task, TaskError
 
 CANCELLED = State.CANCELLED
 HELD = State.HELD
@@ -52,9 +54,23 @@ def finish(store: Store, command: Finish) -> Applied:
         failures.fail_attempt(store, task, outcome.error, outcome.retry_ms, outcome.plan)
     elif isinstance(outcome, SnoozeAttempt):
         failures.snooze(store, task, outcome)
+    elif isinstance(outcome, Suspend):
+        workflows.suspend(store, task, outcome)
+    elif isinstance(outcome, Restart):
+        workflows.restart(store, task, outcome)
+    elif isinstance(outcome, AcceptCancel):
+        _accept_cancellation(store, task)
     else:
         failures.hand_back(store, task, outcome)
     return DONE
+
+
+def _accept_cancellation(store: Store, task: Task) -> None:
+    record = journals.find_open(store, task.id)
+    if record is not None and record.cancellation_error is not None:
+        failures.fail_task(store, task, record.cancellation_error, "", "deadline", has_stopped=True)
+    else:
+        transitions.cancel(store, task, (record and record.cancellation) or "", has_stopped=True)
 
 
 def commit_results(store: Store, command: CommitResults) -> Applied:
@@ -91,12 +107,12 @@ def cancel(store: Store, command: Cancel) -> Applied:
     if task is not None:
         if command.if_unstarted and task.started_attempts:
             return reject("already_started", task=task.id, state=task.state)
-        transitions.cancel(store, task, command.reason)
+        (transitions.cancel if command.force else workflows.cancel)(store, task, command.reason)
         return DONE
     tombstone = store.tombstones.records.get(command.task)
     if tombstone is not None and tombstone.state is CANCELLED:
         return DONE
-    return _reject_not_live(store, command.task)
+    return transitions.reject_not_live(store, command.task)
 
 
 def make_ready(store: Store, command: MakeReady) -> Applied:
@@ -106,7 +122,7 @@ def make_ready(store: Store, command: MakeReady) -> Applied:
     """
     task = store.tasks.records.get(command.task)
     if task is None:
-        return _reject_not_live(store, command.task)
+        return transitions.reject_not_live(store, command.task)
     if task.state is not HELD:
         return reject("not_held.task", task=task.id, state=task.state)
     store.tasks.touch(task.id)
@@ -119,12 +135,6 @@ def make_ready(store: Store, command: MakeReady) -> Applied:
         task.not_before_ms = command.not_before_ms
         if task.runtime is not None:
             task.runtime.delay_until_age = 0
+    workflows.release(store, task, skip=command.skip)
     transitions.enqueue(store, task, "made_ready")
     return DONE
-
-
-def _reject_not_live(store: Store, task: TaskId) -> Refused:
-    tombstone = store.tombstones.records.get(task)
-    if tombstone is None:
-        return reject("not_found.task", task=task)
-    return reject("already_ended.task", task=task, state=tombstone.state)

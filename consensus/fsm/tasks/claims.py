@@ -8,8 +8,8 @@ than all earlier ones.
 from quorate.consensus.fsm.records.core import PeerSession
 from quorate.consensus.fsm.resources.rollouts import override_version
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.fsm.store.versions import allowed_versions
-from quorate.consensus.fsm.tasks import transitions
+from quorate.consensus.fsm.store.versions import allowed_versions, pinned_version
+from quorate.consensus.fsm.tasks import transitions, workflows
 from quorate.consensus.fsm.tasks.deadlines import has_expired
 from quorate.consensus.fsm.tasks.dependencies import notify_early
 from quorate.consensus.fsm.tasks.eligibility import blocking_reason, class_blocking_reason
@@ -55,6 +55,9 @@ def claim(store: Store, command: Claim) -> Applied:
         task.delegated = command.delegated
         if version:
             override_version(store, task, version)
+        declared = None if handler is None else handler.declaration_on(session.peer)
+        if (declared is not None and declared.is_workflow) or pinned_version(store, task):
+            workflows.begin_attempt(store, task)
         fences.append(str(task.fence))
     return Done(fences)
 

@@ -6,8 +6,8 @@ retry does not reset a deadline, so a deadline in the past applies again immedia
 
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.timers import due_seq
-from quorate.consensus.fsm.tasks import transitions
-from quorate.consensus.fsm.tasks.failures import fail_task, is_in_failure_handler
+from quorate.consensus.fsm.tasks import transitions, workflows
+from quorate.consensus.fsm.tasks.failures import decision_for, fail_task, is_in_failure_handler
 from quorate.consensus.fsm.tasks.recovery_plans import add_cancellation
 from quorate.scheduling.model.task import State, Task, TaskError, TaskRuntime
 from quorate.scheduling.model.types import MAX_MS
@@ -65,7 +65,7 @@ def restart_total_timeout(store: Store, task: Task) -> None:
 
     This is called when an operator makes the task ready.
     """
-    if task.runtime is None or task.runtime.total_due or is_in_failure_handler(task):
+    if task.runtime is None or task.runtime.total_due or task.runtime.is_cancelling or is_in_failure_handler(task):
         return
     store.timers.unwatch(task)
     start_total_timeout(store, task)
@@ -80,7 +80,9 @@ def enforce_one_total_timeout(store: Store) -> bool:
     task = store.by_seq[seq]
     total_ms = task.options.total_timeout_ms if task.options is not None else 0
     error = TaskError("TotalTimeout", f"the task did not finish within {total_ms} ms of submission")
-    fail_task(store, task, error, "", "deadline")
+    is_held = decision_for(task, "deadline", "fail").action == "hold"
+    if is_held or not workflows.request_cancellation(store, task, "total_timeout", error):
+        fail_task(store, task, error, "", "deadline")
     return True
 
 
@@ -95,7 +97,7 @@ def enforce_one_deadline(store: Store) -> bool:
     task = store.by_seq[seq]
     if task.options is not None and task.options.at_deadline == "cancel":
         add_cancellation(store, task)
-        transitions.cancel(store, task, DEADLINE)
+        workflows.cancel(store, task, DEADLINE)
     else:
         _escalate(store, task)
     return True

@@ -65,7 +65,7 @@ def commit(store: Store, task: Task, staged: list[Operation]) -> Refused | TaskE
     if isinstance(validated, RejectedEffect):
         rejection = validated.rejection
         return rejection if rejection.reason == "stale_lookup" else error_of(validated)
-    _apply_all(store, task, validated)
+    apply_all(store, task, validated)
     return None
 
 
@@ -157,7 +157,7 @@ _STEPS = (
 )
 
 
-def _apply_all(store: Store, task: Task, validated: ValidatedEffects) -> None:
+def apply_all(store: Store, task: Task, validated: ValidatedEffects) -> None:
     for ticket in validated.releases:
         if ticket.number in store.tickets.records:
             remove_ticket(store, ticket, "released")

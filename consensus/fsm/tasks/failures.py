@@ -8,9 +8,12 @@ Invariants:
 - The task keeps a record (recovery plan) of what was decided after each failure and whether it worked.
 """
 
+from msgspec.structs import replace
+
 from quorate.consensus.fsm.resources import breakers, rollouts
+from quorate.consensus.fsm.store import journals
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.fsm.tasks import transitions
+from quorate.consensus.fsm.tasks import transitions, workflows
 from quorate.consensus.fsm.tasks.recovery_plans import add_plan, close_plan
 from quorate.consensus.protocol.commands import PlannedRecovery, Requeue, SnoozeAttempt
 from quorate.scheduling.model.outcomes import SNOOZES_MAX
@@ -53,6 +56,11 @@ def fail_attempt(
             planned = PlannedRecovery("handler_error", "retry", BUILT_IN, retry_ms)
         else:
             planned = PlannedRecovery("handler_error", _final_action(task), BUILT_IN)
+    if (workflow := journals.find_open(store, task.id)) is not None and workflow.version:
+        if workflow.obstacle is None and workflows.survive(store, task, workflow, error):
+            return
+        if workflow.obstacle is not None and planned.action == "retry":
+            planned = replace(planned, action=_final_action(task), delay_ms=0)  # A replay would raise the same error.
     if planned.counts:
         breakers.record_failure(store, task)
         if store.rollouts.records:
@@ -82,9 +90,12 @@ def time_out(store: Store, task: Task) -> None:
     fail_by_policy(store, task, TaskError(TIMEOUT_ERROR_TYPE, message), "timeout")
 
 
-def fail_task(store: Store, task: Task, error: TaskError, reason: str, failure: FailureType) -> None:
+def fail_task(
+    store: Store, task: Task, error: TaskError, reason: str, failure: FailureType, *, has_stopped: bool = False
+) -> None:
     """Fail a task in any state for an external cause, such as a failed dependency. Run its failure handler, if any."""
-    transitions.keep_until_stopped(store, task, needs_stack=True)
+    if not has_stopped:
+        transitions.keep_until_stopped(store, task, needs_stack=True)
     store.tasks.touch(task.id)
     close_plan(task, "failed again")
     planned = decision_for(task, failure, _final_action(task))
@@ -168,6 +179,7 @@ def reset_for_retry(task: Task) -> None:
     if runtime is not None:
         runtime.failing, runtime.main_failures, runtime.snoozes = False, 0, 0
         runtime.handled = runtime.handling_error = runtime.throttle = None
+        runtime.is_cancelling, runtime.unread_signals = False, 0
         runtime.island_stamp = runtime.expires_at_ms = runtime.expires_at_age = 0
 
 

@@ -14,7 +14,7 @@ import msgspec
 from quorate.consensus.fsm.records.schedules import ScheduleRecord, TriggerRecord
 from quorate.consensus.fsm.store.quotes import summarize
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.fsm.tasks import transitions
+from quorate.consensus.fsm.tasks import workflows
 from quorate.consensus.fsm.tasks.submit import apply_submission, plan_submission
 from quorate.consensus.protocol.commands import (
     Applied,
@@ -233,7 +233,7 @@ def _create(
     if isinstance(plan, Refused):
         return plan
     for task in replaced:
-        transitions.cancel(store, store.tasks.records[task], REPLACED)
+        workflows.cancel(store, store.tasks.records[task], REPLACED)
     apply_submission(store, plan)
     store.schedules.touch(schedule.address)
     schedule.fired += 1

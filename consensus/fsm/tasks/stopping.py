@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from quorate.consensus.fsm.coordination.sessions import release_attempt_locks
 from quorate.consensus.fsm.records.core import StoppingAttempt
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.fsm.tasks.transitions import amend_ended
+from quorate.consensus.fsm.tasks.transitions import amend_ended, end_call
 from quorate.consensus.protocol.commands import Applied, Done, ReportStop, reject
 from quorate.scheduling.model.task import State, TaskError, attempt_owner_id
 
@@ -62,3 +62,5 @@ def _end(store: Store, attempt: StoppingAttempt) -> None:
     store.stopping.drop(attempt.task)
     store.count_stopping(attempt, -1)
     store.orphan(attempt_owner_id(attempt.task, attempt.fence))
+    if attempt.call is not None:
+        end_call(store, *attempt.call)

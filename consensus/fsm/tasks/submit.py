@@ -8,6 +8,7 @@ Invariants:
 """
 
 import msgspec
+from msgspec.structs import replace
 
 from quorate.consensus.fsm.idempotency import KeyUse, find_duplicate, record_duplicate
 from quorate.consensus.fsm.records.core import NotifyState, Tombstone, unpack_task
@@ -18,6 +19,7 @@ from quorate.consensus.fsm.store.msgpack_depth import is_shallow
 from quorate.consensus.fsm.store.ownership import check_owned
 from quorate.consensus.fsm.store.purged import is_purged, is_retained, mark_purged
 from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.fsm.tasks import workflows
 from quorate.consensus.fsm.tasks.checkpoint_retention import cancel_retention
 from quorate.consensus.fsm.tasks.deadlines import start_expiry, start_total_timeout
 from quorate.consensus.fsm.tasks.debounce import is_outdated, is_replaceable, postpone, replace_submission
@@ -43,7 +45,6 @@ from quorate.scheduling.policy.graph import find_cycle
 
 NOTIFIED = NotifyState.COMPLETE
 FAILED = State.FAILED
-CANCELLED = State.CANCELLED
 NO_TASK = TaskId("")
 
 MAX_EVENT_COUNT = 1 << 32
@@ -68,6 +69,8 @@ class SubmissionPlan(msgspec.Struct):
     """The last debounced duplicate of each waiting task, which may be one of `new`."""
     found: dict[TaskId, FinishedDependency] = {}
     """Dependencies that have ended and left the replicated state, as found in the proposing peer's task history."""
+    repeated: dict[TaskId, Task] | None = None
+    """If a started workflow submits the tasks, those among them that have ended before and now run again."""
 
 
 def submit(store: Store, command: Submit) -> Applied:
@@ -85,12 +88,13 @@ def plan_submission(
     found: tuple[FinishedDependency, ...],
     *,
     ending: TaskId = NO_TASK,
+    repeated: dict[TaskId, Task] | None = None,
 ) -> SubmissionPlan | Refused:
     """Validate new tasks without changing the state.
 
     `ending` is the task whose result is committed together with the new tasks, if any. Its unique key counts as free.
     """
-    plan = SubmissionPlan()
+    plan = SubmissionPlan(repeated=repeated)
     stale = lookup_index < store.now.lookup_floor
     return (
         (check_owned(store, [task.namespace for task in tasks]) if store.shard.records else None)
@@ -115,7 +119,8 @@ def _deduplicate(
                 return reject("key_reused.task", field="key", key=task.key, task=first.id)
             _add_alias(plan, task, first.id)
             continue
-        if task.id in plan.new or task.id in store.tasks.records or task.id in store.tombstones.records:
+        has_ended = task.id in store.tombstones.records and task.id not in (plan.repeated or ())
+        if task.id in plan.new or task.id in store.tasks.records or has_ended:
             return reject("duplicate_id.task", field="id", task=task.id)
         if task.key:
             if stale:
@@ -234,6 +239,9 @@ def _check_limits(store: Store, plan: SubmissionPlan) -> Refused | None:
             return reject("namespace_closed", field="namespace", namespace=task.namespace)
     if size > 0 and store.live_bytes + size > bounds.live_bytes:
         return reject("too_many_bytes", limit=bounds.live_bytes)
+    uses_reserve = plan.repeated is None and 2 * (store.live_bytes + size) > bounds.live_bytes
+    if uses_reserve and any(store.is_workflow(task.handler) for task in plan.new.values()):
+        return reject("too_many_bytes.workflows", limit=bounds.live_bytes)
     rejection = store.throttle_index.check_capacity(plan.with_options) if plan.with_options else None
     if rejection is None and store.namespaces.records:
         rejection = namespaces.check_quotas(store, plan.new.values())
@@ -248,26 +256,25 @@ def apply_submission(store: Store, plan: SubmissionPlan, lineage: Lineage | None
         restore_tombstone(store, found)
     for duplicate in plan.duplicates:
         record_duplicate(store, duplicate, plan.aliases[duplicate.id])
+    repeated = {call: old for call, old in (plan.repeated or {}).items() if call in plan.new}
+    for ended in repeated.values():
+        revive_task(store, ended, store.tombstones.records.get(ended.id))
     failing: list[tuple[Task, Tombstone]] = []
     waiting: list[Task] = []
     first = store.now.seq + 1
     for submitted in plan.new.values():
         new = _with_declaration(store, submitted)
         after = plan.after.get(new.id, ())
+        old = repeated.get(new.id)
         args = new.args
         for name in new.after if plan.aliases else ():
             # Point `$result` references at the original task instead of the duplicate. All IDs have the same length.
             args = args.replace(name.encode(), plan.aliases.get(name, name).encode())
-        store.now.seq += 1
-        task = _new_record(store, new, args, after)
-        task.lineage = lineage
-        if task.options is not None:
-            start_expiry(store, task, new.waited_ms)
-            postpone(store, task, new.waited_ms)
-        failed_dependency = _begin(store, task, new.held, "submitted")
+        task = replace(old, args=args, after=after) if old else _new_record(store, new, args, after, lineage)
+        failed_dependency = _begin(store, task, new.held and not old, "retried" if old else "submitted")
         if failed_dependency is not None:
             failing.append((task, failed_dependency))
-        elif after:
+        elif after and not old:
             waiting.append(task)
     for replaced, new in plan.replacements.items():
         replace_submission(
@@ -297,8 +304,9 @@ def restore_tombstone(store: Store, found: FinishedDependency) -> None:
     store.attach_tombstone(tombstone)
 
 
-def _new_record(store: Store, new: NewTask, args: bytes, after: tuple[TaskId, ...]) -> Task:
-    return Task(
+def _new_record(store: Store, new: NewTask, args: bytes, after: tuple[TaskId, ...], lineage: Lineage | None) -> Task:
+    store.now.seq += 1
+    task = Task(
         new.id,
         store.now.seq,
         new.handler,
@@ -321,7 +329,12 @@ def _new_record(store: Store, new: NewTask, args: bytes, after: tuple[TaskId, ..
         State.HELD,
         options=new.options,
         runtime=TaskRuntime(delay_until_age=store.age + new.delay_ms) if new.delay_ms else None,
+        lineage=lineage,
     )
+    if task.options is not None:
+        start_expiry(store, task, new.waited_ms)
+        postpone(store, task, new.waited_ms)
+    return task
 
 
 def _deadline_of(store: Store, new: NewTask) -> int:
@@ -368,23 +381,25 @@ def _fail_immediately(store: Store, task: Task, failed_dependency: Tombstone) ->
 
 def retry(store: Store, command: RetryTask) -> Applied:
     """Retry a failed task manually. It keeps its ID, sequence number and attempt count."""
-    return _retry(store, command, (FAILED,))
-
-
-def _retry(store: Store, command: RetryTask, allowed: tuple[State, ...]) -> Applied:
     if command.task in store.tasks.records:
         return reject("not_ended", task=command.task)
-    tombstone = store.tombstones.records.get(command.task)
-    task = (tombstone.record if tombstone is not None else None) or _from_history(store, command)
+    task = find_ended(store, command)
     if isinstance(task, Refused):
         return task
-    if task.state not in allowed:
+    if task.state is not FAILED:
         return reject("not_failed", task=task.id, state=task.state)
     return (
         check_owned(store, (task.namespace,))
         or _check_unique_key(store, task)
-        or _readmit(store, command, task, tombstone)
+        or workflows.check_retry(store, task)
+        or _readmit(store, command, task, store.tombstones.records.get(task.id))
     )
+
+
+def find_ended(store: Store, command: RetryTask) -> Task | Refused:
+    """Return a copy of an ended task, from its tombstone or else from the command."""
+    tombstone = store.tombstones.records.get(command.task)
+    return (tombstone.record if tombstone is not None else None) or _from_history(store, command)
 
 
 def _check_unique_key(store: Store, task: Task) -> Refused | None:
@@ -459,6 +474,7 @@ def revive_task(store: Store, task: Task, tombstone: Tombstone | None) -> None:
         store.tombstones.drop(tombstone.id)
         store.detach_tombstone(tombstone)
     cancel_retention(store, task.id)
+    workflows.reopen(store, task)
     if is_retained(store, task.end_seq):
         # Delete the old outcome from the task history, so that a peer that misses the retry cannot report it.
         mark_purged(store, task.end_seq)

@@ -11,9 +11,11 @@ import msgspec
 
 from quorate.consensus.fsm.records.core import NotifyState, StoppingAttempt, Tombstone
 from quorate.consensus.fsm.records.locks import attempt_lease
+from quorate.consensus.fsm.records.workflows import WorkflowRecord
 from quorate.consensus.fsm.resources.breakers import end_probe, start_probe
 from quorate.consensus.fsm.resources.priority import find_overtaken, promote, record_run_time, update_boost
 from quorate.consensus.fsm.resources.rollouts import assign_variants
+from quorate.consensus.fsm.store import journals
 from quorate.consensus.fsm.store.purged import is_retained, mark_purged
 from quorate.consensus.fsm.store.retention import add_to_history, payload_bytes
 from quorate.consensus.fsm.store.store import Store
@@ -22,13 +24,16 @@ from quorate.consensus.fsm.tasks.checkpoint_retention import describe_resume_poi
 from quorate.consensus.fsm.tasks.peer_failures import record_recovery
 from quorate.consensus.fsm.tasks.recovery_plans import close_plan
 from quorate.consensus.fsm.tasks.tombstones import TOMBSTONE_MS, drop_if_unused
+from quorate.consensus.protocol.commands import Refused, reject
 from quorate.consensus.protocol.events import TaskEvent
-from quorate.scheduling.model.lifecycle import RETRYING
+from quorate.scheduling.model.journal import TEXT_MAX, Ended, JournalEvent
+from quorate.scheduling.model.lifecycle import DIVERGED, RETRYING
 from quorate.scheduling.model.task import (
     MAX_TIMELINE_EVENTS,
     State,
     Task,
     TaskError,
+    TaskId,
     TimelineEvent,
     total_args_bytes,
     unique_key_of,
@@ -130,11 +135,11 @@ def unblock(store: Store, task: Task) -> None:
 
 
 def make_ready(store: Store, task: Task) -> None:
-    """Move a scheduled task that is due to the ready queue."""
+    """Move a scheduled task that is due, or a workflow that can continue, to the ready queue."""
     store.tasks.touch(task.id)
     store.leave(task)
     _mark_ready(store, task)
-    task.reason = ""
+    task.reason = DIVERGED if task.reason == DIVERGED else ""
     store.enter(task)
     record_event(store, task, "ready")
 
@@ -271,8 +276,54 @@ def park(store: Store, task: Task, detail: str) -> None:
     task.peer, task.incarnation = "", 0
 
 
+def end_workflow_attempt(store: Store, task: Task, kind: str, detail: str) -> None:
+    """Complete a suspension or restart. The caller must have called `stop` and then set the task's state."""
+    if task.state is READY:
+        _mark_ready(store, task)
+    store.enter(task)
+    record_event(store, task, kind, detail)
+    task.peer, task.incarnation = "", 0
+
+
+def deliver(store: Store, record: WorkflowRecord, event: JournalEvent) -> None:
+    """Append an event to an open journal, and wake the workflow if it is suspended and not held."""
+    journals.append(store, record, event)
+    if record.waiting_for is not None and (task := store.tasks.records[record.task]).state in (SCHEDULED, BLOCKED):
+        make_ready(store, task)
+
+
+def outcome_of(task: Task) -> Ended:
+    """Describe an ended task for the journal of its workflow."""
+    return Ended(task.id, task.result, task.error if task.state is FAILED else None, None, task.peer[:TEXT_MAX])
+
+
+def end_call(store: Store, parent: TaskId, outcome: Ended) -> None:
+    """Give the outcome of a task to its parent, if that is a workflow that waits for it.
+
+    While the task's handler is still running, the outcome is withheld, so that no compensation overtakes the handler.
+    """
+    record = store.workflows.records.get(parent)
+    if record is None or outcome.call not in record.children:
+        return
+    if (attempt := store.stopping.records.get(outcome.call)) is not None:
+        store.stopping.touch(outcome.call)
+        attempt.call = (parent, outcome)
+        return
+    store.workflows.touch(parent)
+    record.children.remove(outcome.call)
+    deliver(store, record, outcome)
+
+
+def reject_not_live(store: Store, task: TaskId) -> Refused:
+    tombstone = store.tombstones.records.get(task)
+    if tombstone is None:
+        return reject("not_found.task", task=task)
+    return reject("already_ended.task", task=task, state=tombstone.state)
+
+
 def start_failure_handler(store: Store, task: Task, detail: str) -> None:
     """Make a failed task ready to run its failure handler. The caller must have called `stop`."""
+    journals.close(store, task, has_succeeded=False)
     task.reason = ""
     _mark_ready(store, task)
     store.enter(task)
@@ -294,8 +345,9 @@ def fail(store: Store, task: Task, error: TaskError, reason: str) -> None:
     _end(store, task, FAILED, reason or error.type)
 
 
-def cancel(store: Store, task: Task, reason: str) -> None:
-    keep_until_stopped(store, task, needs_stack=True)
+def cancel(store: Store, task: Task, reason: str, *, has_stopped: bool = False) -> None:
+    if not has_stopped:
+        keep_until_stopped(store, task, needs_stack=True)
     stop(store, task)
     task.reason = reason[:DETAIL_CHARS]
     _end(store, task, CANCELLED, reason)
@@ -310,6 +362,10 @@ def _end(store: Store, task: Task, state: State, detail: str) -> None:
     task.state, task.ended_stamp, task.end_seq = state, now.stamp, now.end_seq
     task.ended_age = max(0, store.age - now.adjustments.revoked_ms)
     record_event(store, task, str(state), detail)
+    if store.workflows.records:
+        journals.close(store, task, has_succeeded=state is SUCCEEDED)
+        if task.lineage is not None:
+            end_call(store, task.lineage.parent, outcome_of(task))
     if store.checkpoints.records:
         start_retention(store, task.id, state)
     if store.recovering:

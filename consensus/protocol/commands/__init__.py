@@ -86,12 +86,13 @@ from quorate.consensus.protocol.commands.tasks import (
     WithdrawClaim,
 )
 from quorate.consensus.protocol.commands.votes import CastVote, CloseVote, OpenVote
+from quorate.consensus.protocol.commands.workflows import AppendJournal, SendSignal
 
 Command = (
     OpenSession | UpdateSession | CloseSession | Submit | Claim | WithdrawClaim | Finish | MakeReady | Cancel
     | RetryTask | CommitResults | ReportStop | SetLimits | RaiseLevel
     | SetSchedule | DeleteSchedule | PauseSchedule | ResumeSchedule | FireSchedule | TriggerSchedule
-    | ExpireDeclarations
+    | ExpireDeclarations | AppendJournal | SendSignal
     | PurgeTasks | ChangeValue | SaveCheckpoint | RejectCheckpoint | RestoreCheckpoint
     | PutConfig | DeleteConfig
     | ResetBreaker
@@ -112,6 +113,7 @@ __all__ = [
     "MAX_SLOTS",
     "Acquire",
     "ActivateShard",
+    "AppendJournal",
     "Applied",
     "Arrive",
     "Cancel",
@@ -178,6 +180,7 @@ __all__ = [
     "RetryTask",
     "RevokeJoinToken",
     "SaveCheckpoint",
+    "SendSignal",
     "SetError",
     "SetLimits",
     "SetNamespace",

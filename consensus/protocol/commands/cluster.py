@@ -48,6 +48,10 @@ class Limits(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
     """The maximum disk space of the task history on each peer."""
     tombstone_bytes: Limit = 16 << 20
     """The total payload of recently finished tasks above which the oldest leave the replicated state early."""
+    journal_entries: Annotated[int, msgspec.Meta(ge=1, le=1 << 46)] = 20_000
+    """The length at which the journal of a workflow accepts no more calls and signals."""
+    journal_bytes: Annotated[int, msgspec.Meta(ge=1, le=1 << 46)] = 16 << 20
+    """The size at which the journal of a workflow accepts no more calls and signals."""
 
 
 class SetLimits(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="set_limits"):

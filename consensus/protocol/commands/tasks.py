@@ -5,6 +5,7 @@ from typing import Annotated
 import msgspec
 
 from quorate.scheduling.model.effects import Effect
+from quorate.scheduling.model.journal import WorkflowOutcome
 from quorate.scheduling.model.task import Count, Ms, NewTask, State, TaskError, TaskId
 from quorate.scheduling.model.types import FencingToken
 from quorate.scheduling.policy.recovery import FailureType, RecoveryAction
@@ -136,7 +137,7 @@ class StageTasks(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fi
     found: tuple[FinishedDependency, ...] = ()
 
 
-OutcomeOp = SetResult | SetError | SnoozeAttempt | Requeue
+OutcomeOp = SetResult | SetError | SnoozeAttempt | Requeue | WorkflowOutcome
 FinishOp = OutcomeOp | StageTasks | Effect
 
 
@@ -180,6 +181,8 @@ class MakeReady(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fie
 
     task: TaskId
     not_before_ms: Ms | None = None
+    skip: bool = False
+    """Whether a workflow omits the compensation whose failure caused the hold."""
 
 
 class Cancel(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="cancel"):
@@ -187,6 +190,8 @@ class Cancel(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
     reason: str = ""
     if_unstarted: bool = False
     """Whether to reject the command if an attempt of the task has started."""
+    force: bool = False
+    """Whether a started workflow ends at once, without its cleanup."""
 
 
 class RetryTask(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="retry"):

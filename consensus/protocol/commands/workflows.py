@@ -4,7 +4,7 @@ import msgspec
 
 from quorate.consensus.protocol.commands.tasks import StageTasks
 from quorate.scheduling.model.effects import Effect
-from quorate.scheduling.model.journal import Record, WorkflowStatus
+from quorate.scheduling.model.journal import Record, Text, WorkflowStatus
 from quorate.scheduling.model.types import Count, FencingToken, TaskId
 
 
@@ -22,3 +22,13 @@ class AppendJournal(msgspec.Struct, frozen=True, array_like=True, forbid_unknown
     records: tuple[Record, ...]
     tasks: StageTasks | None = None
     effects: tuple[Effect, ...] = ()
+    history: dict[TaskId, bytes] = {}
+    """The ended tasks of the calls whose `round` is above 0, as in `RetryTask.record`. The peer fills this in."""
+
+
+class SendSignal(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="signal"):
+    """Append a signal with a JSON value to the journal of an unfinished workflow, and wake the workflow."""
+
+    task: TaskId
+    name: Text
+    value: bytes

@@ -234,6 +234,18 @@ def hash_of_all(tables: Tables) -> bytes:
     return (total % (1 << 128)).to_bytes(16, "big")
 
 
+def check_journals(machine: StateMachine) -> None:
+    """Assert that the chunks match the records, and that no workflow waits for something that will never come."""
+    store = machine._store
+    records = store.workflows.records.values()
+    assert set(store.journal_chunks.records) == {(one.task, number) for one in records for number in range(one.chunks)}
+    for record in records:
+        entries = machine.workflows.read(record.task, 0, 1 << 40).entries
+        assert (record.length, record.size_bytes) == (len(entries), sum([len(canonical(one)) for one in entries]))
+        assert record.until_elapsed or record.task in machine.tasks, "the journal of an ended task is open"
+        assert all(child in machine.tasks or child in machine.stopping for child in record.children)
+
+
 def check_invariants(machine: StateMachine) -> None:
     """Assert that the state hash is correct and that all indexes equal those rebuilt from a snapshot."""
     store = machine._store
@@ -276,6 +288,9 @@ def check_invariants(machine: StateMachine) -> None:
     assert dump_index(restored.barrier_index) == dump_index(store.barrier_index)
     assert dump_index(restored.vote_index) == dump_index(store.vote_index)
     assert dump_index(restored.conflict_index) == dump_index(store.conflict_index)
+    assert dump_index(restored.retained_journals) == dump_index(store.retained_journals)
+    assert list(restored.abandoning) == list(store.abandoning)
+    check_journals(machine)
     assert restored.parked == store.parked
     assert restored.recovering == store.recovering
     for queue in ("tombstone_expiry", "notify_queue"):

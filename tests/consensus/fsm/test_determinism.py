@@ -22,8 +22,8 @@ ROOT = Path(__file__).resolve().parents[3]
 SEEDS = range(16)
 
 
-def traffic(seed: int, steps: int = 400) -> Traffic:
-    generator = Traffic(seed)
+def traffic(seed: int, steps: int = 400, *, has_workflows: bool = False) -> Traffic:
+    generator = Traffic(seed, has_workflows=has_workflows)
     for _ in range(steps):
         generator.step()
     return generator
@@ -36,7 +36,7 @@ def encode_result(change: ApplyResult) -> bytes:
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_replica_restored_from_snapshot_behaves_identically(seed: int) -> None:
-    generator = Traffic(seed)
+    generator = Traffic(seed, has_workflows=seed % 2 == 0)
     other = StateMachine()
     for step in range(400):
         generator.step()
@@ -56,7 +56,7 @@ def test_task_events_follow_state_transition_table(seed: int) -> None:
     states: dict[TaskId, State] = {}
     fences: list[int] = []
     results: Counter[TaskId] = Counter()
-    generator = Traffic(seed)
+    generator = Traffic(seed, has_workflows=seed % 2 == 0)
     for _ in range(400):
         generator.step()
         for event in generator.log.changes[-1].events:
@@ -79,7 +79,7 @@ def test_random_commands_cover_all_task_transitions_and_main_rejection_reasons()
     kinds: set[str] = set()
     reasons: set[str] = set()
     for seed in range(30):
-        for change in traffic(seed).log.changes:
+        for change in traffic(seed, has_workflows=seed % 3 == 0).log.changes:
             kinds |= {event.kind for event in change.events}
             reasons |= {outcome.reason for *_, outcome in change.results if isinstance(outcome, Refused)}
     assert kinds >= {kind for allowed in TRANSITIONS.values() for kind in allowed}
@@ -120,7 +120,7 @@ print(fingerprint())
 def fingerprint() -> str:
     digest = blake2b(digest_size=16)
     for seed in (1, 2):
-        generator = Traffic(seed)
+        generator = Traffic(seed, has_workflows=seed == 2)
         for _ in range(300):
             generator.step()
             digest.update(encode_result(generator.log.changes[-1]))

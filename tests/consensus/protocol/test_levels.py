@@ -67,7 +67,7 @@ def test_new_command_cannot_be_encoded_for_older_feature_level() -> None:
 
 
 def test_command_that_uses_new_field_cannot_be_encoded_for_older_feature_level(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(levels, "_FIELDS", {Cancel: {"reason": 2, "if_unstarted": 2}})
+    monkeypatch.setattr(levels, "_FIELDS", {Cancel: {"reason": 2, "if_unstarted": 2, "force": 2}})
     levels._has_newer_fields.cache_clear()
     assert msgspec.msgpack.decode(encode(Cancel(TaskId("0" * 26)), 1)) == ["cancel", "0" * 26]
     with pytest.raises(FeatureLevelError):

@@ -4,7 +4,7 @@ from msgspec.structs import replace
 
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import debounce, submit
-from quorate.scheduling.model.task import NewTask, Task, TaskId
+from quorate.scheduling.model.task import Lineage, NewTask, Task, TaskId
 from tests.mutation.mutants.replication import always
 from tests.mutation.patch import Patcher
 
@@ -54,7 +54,7 @@ def ignore_delay(patch: Patcher) -> None:
     """Make a delayed task ready at once."""
     new_record = submit._new_record
 
-    def mutated(store: Store, new: NewTask, args: bytes, after: tuple[TaskId, ...]) -> Task:
-        return new_record(store, replace(new, delay_ms=0), args, after)
+    def mutated(store: Store, new: NewTask, args: bytes, after: tuple[TaskId, ...], lineage: Lineage | None) -> Task:
+        return new_record(store, replace(new, delay_ms=0), args, after, lineage)
 
     patch.setattr(submit, "_new_record", mutated)

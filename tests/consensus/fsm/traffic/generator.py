@@ -38,6 +38,7 @@ from tests.consensus.fsm.traffic.placement import peer_attributes, requirements
 from tests.consensus.fsm.traffic.reconciliation import reconcile_command
 from tests.consensus.fsm.traffic.rollouts import rollout_command, versions
 from tests.consensus.fsm.traffic.schedules import declared_schedules, schedule_command
+from tests.consensus.fsm.traffic.workflows import workflow_command
 
 PEERS = ("a", "b", "c", "d")
 TTLS = (1_000, 2_000, 5_000)
@@ -51,7 +52,7 @@ It is high enough that most tasks get to run, and low enough that every reason f
 class Traffic:
     """Generates random log entries from the current state, as peers would, and mixes in invalid commands."""
 
-    def __init__(self, seed: int) -> None:
+    def __init__(self, seed: int, *, has_workflows: bool = False) -> None:
         self.log = LogHarness()
         self.rng = Random(seed)
         self.lock_rng = Random(~seed)
@@ -59,6 +60,8 @@ class Traffic:
         self.island_rng = Random(seed ^ 0x15_1A_4D)
         self.rollout_rng = Random(~seed * 3)
         """A separate random number generator for rollout commands."""
+        self.has_workflows = has_workflows
+        self.workflow_rng = Random(seed ^ 0x3F_10)
         self.last = 0
         self.incarnations = dict.fromkeys(PEERS, 1)
 
@@ -79,6 +82,8 @@ class Traffic:
             ops.append(log.op(reconcile_command(self.island_rng, log.machine, self.last), "healed"))
         if self.rollout_rng.random() < 0.1:
             ops.append(log.op(rollout_command(self.rollout_rng, log.machine), "operator"))
+        if self.has_workflows and self.workflow_rng.random() < 0.8:
+            ops.append(log.op(workflow_command(self.workflow_rng, log.machine, self.new_task), "runtime"))
         log.entry(ops, first_of_term=rng.random() < 0.03)
 
     def command(self, peer: str) -> Command:

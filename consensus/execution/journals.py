@@ -1,0 +1,155 @@
+"""Serve the journal reads and appends of the workflows that run on this peer.
+
+Invariants:
+
+- Reads come from the local replica. It has applied the attempt's claim and appends, and the state machine makes a
+  workflow ready again if it suspends without having seen a later entry.
+- A waiting workflow gives up its slot as soon as other work needs it. Only workflows with long journals, whose replay
+  is expensive, keep waiting, in at most a quarter of the slots.
+"""
+
+from collections.abc import Callable
+from functools import partial
+from typing import NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from quorate.consensus.execution.attempts import AttemptManager
+from quorate.consensus.execution.drain import is_drained
+from quorate.consensus.execution.plugins import TaskAnnotator
+from quorate.consensus.protocol.commands import AppendJournal, Done, Outcome, Refused, StageTasks
+from quorate.consensus.protocol.handler_rpc import JOURNAL_POLL_S, RPC_TIMEOUT_S, ReadJournal, RpcResponse
+from quorate.consensus.replica.lookup import look_up_submission
+from quorate.consensus.replica.replica import Replica
+from quorate.scheduling.model.journal import Called
+from quorate.scheduling.model.task import State, Task, TaskId
+
+LONG_JOURNAL = 32
+"""A journal with more entries than this is expensive enough to replay that its workflow may keep a needed slot."""
+PATIENT_SHARE = 4
+"""Such workflows keep at most one in this many slots."""
+
+Respond = Callable[[RpcResponse], None]
+
+
+class JournalPoll(NamedTuple):
+    request: ReadJournal
+    until: float
+    respond: Respond
+
+
+class JournalService:
+    def __init__(self, replica: Replica, attempts: AttemptManager, annotator: TaskAnnotator) -> None:
+        self._replica = replica
+        self._attempts = attempts
+        self._annotator = annotator
+        self.polls: list[JournalPoll] = []
+        """The reads that wait for an entry."""
+
+    def read(self, request: ReadJournal, respond: Respond) -> None:
+        now = self._replica.now()
+        if not request.wait_ms:
+            respond(self._page(request.task, request.start))
+            return
+        self.polls.append(JournalPoll(request, now + min(request.wait_ms / 1000, JOURNAL_POLL_S), respond))
+        self._replica.ticker.request_tick()
+
+    def step(self, now: float) -> None:
+        """Answer the polls that have a new entry, have expired or must give up their slots."""
+        if not self.polls:
+            return
+        machine = self._replica.machine
+        polls, self.polls = self.polls, []
+        must_leave, needs_slot, patient = self._must_leave(), *self._slot_demand()
+        for poll in sorted(polls, key=lambda poll: -poll.request.start):
+            request = poll.request
+            task, record = self._running(request.task), machine.workflows.get(request.task)
+            if task is None or must_leave or (record is not None and record.length > request.start):
+                poll.respond(self._page(request.task, request.start))
+                continue
+            is_patient = request.start > LONG_JOURNAL and patient > 0
+            patient -= is_patient
+            should_suspend = (needs_slot and not is_patient) or self._blocks_others(task)
+            if should_suspend or poll.until <= now:
+                poll.respond(self._page(request.task, request.start, should_suspend=should_suspend))
+            else:
+                self.polls.append(poll)
+
+    def wake_at(self) -> float:
+        return min([poll.until for poll in self.polls], default=float("inf"))
+
+    def _slot_demand(self) -> tuple[bool, int]:
+        """Return whether other work waits for a thread of this peer, and how many workflows may keep theirs anyway."""
+        machine = self._replica.machine
+        session = machine.sessions.get(self._replica.settings.me)
+        if session is None:
+            return True, 0
+        slots = machine.slot_usage(session, for_async=False)
+        spare = slots.workers - slots.running
+        is_needed = spare < 0 or (spare == 0 and machine.ready_count > 0 and bool(machine.ready_for(session, 1)))
+        return is_needed, slots.workers // PATIENT_SHARE
+
+    def _blocks_others(self, task: Task) -> bool:
+        """Return whether ready tasks may be waiting for resources, a quota or a breaker's probe that a task holds."""
+        machine = self._replica.machine
+        if not machine.ready_count:
+            return False
+        namespace = machine.namespaces.get(task.namespace)
+        if namespace is not None and 0 < namespace.running <= machine.running_in(task.namespace):
+            return True
+        is_probe = any(task.fence in breaker.probe_fences for breaker in machine.breakers.values())
+        return is_probe or (task.options is not None and bool(task.options.requires))
+
+    def _must_leave(self) -> bool:
+        return self._replica.stopping or is_drained(self._replica.machine, self._replica.settings.me)
+
+    def _running(self, task_id: TaskId) -> Task | None:
+        task = self._replica.machine.tasks.get(task_id)
+        return task if task and task.state is State.RUNNING and task.peer == self._replica.settings.me else None
+
+    def _page(self, task: TaskId, start: int, *, should_suspend: bool = False) -> RpcResponse:
+        if self._running(task) is None:
+            return Refused("stale_fence", f"workflow {task} is no longer running on this peer")
+        page = self._replica.machine.workflows.read(task, start)
+        return replace(page, should_suspend=True) if should_suspend or self._must_leave() else page
+
+    def append(self, request: AppendJournal, respond: Respond, *, is_current: bool = False) -> None:
+        """Propose an append. `is_current` is true after a linearizable read, so that a failed lookup is final."""
+        replica = self._replica
+        deadline = replica.now() + RPC_TIMEOUT_S
+        tasks = () if request.tasks is None else self._annotator.annotate(request.tasks.tasks)
+        repeated = [event.call for event in request.records if isinstance(event, Called) and event.round]
+        if (repeated or any(task.key or task.after for task in tasks)) and not replica.history_complete:
+            respond(Refused("overloaded", "this peer is still checking or fetching the task history"))
+            return
+        lookup = look_up_submission(replica, tasks)
+        if not is_current and (isinstance(lookup, Refused) or lookup.missing or lookup.duplicates):
+            replica.read(deadline, partial(self._append_after_read, request, respond))
+            return
+        if isinstance(lookup, Refused):
+            respond(lookup)
+            return
+
+        def on_outcome(outcome: Outcome, _index: int) -> None:
+            if isinstance(outcome, Done):
+                respond(self._page(request.task, request.status.seen))
+            elif isinstance(outcome, Refused) and outcome.reason == "stale_lookup":
+                self.append(request, respond)
+            elif isinstance(outcome, Refused) and outcome.reason.startswith(("too_many_", "quota")):
+                respond(Refused("delayed", outcome.detail))
+            else:
+                respond(outcome)
+
+        # The results of lookups are always replaced, because a worker could forge them.
+        stage = StageTasks(lookup.new_tasks, replica.machine.index, lookup.found) if tasks else None
+        history = {old.id: msgspec.msgpack.encode(old) for old in map(replica.find, repeated) if old is not None}
+        replica.propose_reserved(replace(request, tasks=stage, history=history), deadline, on_outcome)
+        if tasks:
+            self._attempts.claim_with_submission(lookup.new_tasks)
+
+    def _append_after_read(self, request: AppendJournal, respond: Respond, index: int | None) -> None:
+        if index is None:
+            respond(Refused("no_quorum", "no quorum before the timeout; retry the request"))
+        else:
+            self.append(request, respond, is_current=True)

@@ -1,0 +1,89 @@
+"""The records of workflows and their journals, and an index of the journals that are retained after the end."""
+
+import msgspec
+
+from quorate.consensus.fsm.records.sorted_index import SortedIndex
+from quorate.scheduling.model.journal import Hold
+from quorate.scheduling.model.types import Count, Instant, TaskError, TaskId
+
+RECORD_BYTES = 512
+"""The approximate memory of an empty journal."""
+
+
+class WorkflowRecord(msgspec.Struct, array_like=True, gc=False):
+    """The state of a workflow that must be known without reading its journal."""
+
+    task: TaskId
+    depth: Count
+    """The number of workflows in the chain that ends with this one."""
+    is_failure_handler: bool
+    """Whether the workflow is the failure handler of its task."""
+    length: Count = 0
+    size_bytes: Count = 0
+    chunks: Count = 0
+    restarts: Count = 0
+    version: str = ""
+    """The pinned handler version, or "" while the journal has no `Started` entry."""
+    children: list[TaskId] = []
+    """The children whose `Ended` entry is outstanding."""
+    signals: Count = 0
+    signals_read: Count = 0
+    seen: Count = 0
+    progress: tuple[float, float | None, str] | None = None
+    next_number: Count = 0
+    """The lowest `AppendJournal.number` that the current attempt has not used."""
+    waiting_for: str | None = None
+    """The reason of the suspension, or None if the workflow is not suspended."""
+    hold: Hold = ""
+    diverged_age: Instant | None = None
+    """The cluster's age at the first of the consecutive attempts that diverged."""
+    timed_out: bool = False
+    """Whether an attempt has timed out and the workflow has not advanced since."""
+    cancellation: str | None = None
+    """The reason of the requested cancellation, if any."""
+    cancellation_error: TaskError | None = None
+    """The error with which the workflow fails after its cleanup, if its total timeout requested the cancellation."""
+    is_cancellation_new: bool = False
+    """Whether the cancellation was requested after the latest attempt had started."""
+    obstacle: str | None = None
+    """`Raised.obstacle` if the function has raised an exception, and otherwise None."""
+    until_elapsed: Instant = 0
+    """The cluster monotonic time at which the journal expires, or 0 until the workflow ends."""
+    has_succeeded: bool = False
+
+    @property
+    def unread_signals(self) -> int:
+        return max(0, self.signals - self.signals_read)
+
+
+class JournalChunk(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The `count` entries from position `start`, as concatenated msgpack values."""
+
+    task: TaskId
+    number: Count
+    start: Count
+    count: Count
+    data: bytes
+
+
+class AbandonedChildren(msgspec.Struct, array_like=True, gc=False):
+    """The children of a failed or cancelled workflow that housekeeping has yet to cancel."""
+
+    parent: TaskId
+    children: list[TaskId]
+
+
+class RetainedJournals:
+    """In-memory index of the journals of ended workflows, rebuilt on restore."""
+
+    def __init__(self) -> None:
+        self.size_bytes = 0
+        self.succeeded: SortedIndex[tuple[int, TaskId]] = SortedIndex()
+        """(expiry time, task ID) for each workflow that has succeeded."""
+        self.unsuccessful: SortedIndex[tuple[int, TaskId]] = SortedIndex()
+
+    def count(self, record: WorkflowRecord, change: int) -> None:
+        """Add a journal if `change` is 1, or remove it if `change` is -1."""
+        self.size_bytes += change * (RECORD_BYTES + record.size_bytes)
+        queue = self.succeeded if record.has_succeeded else self.unsuccessful
+        (queue.add if change > 0 else queue.remove)((record.until_elapsed, record.task))

@@ -1,0 +1,142 @@
+"""The storage and retention of workflow journals.
+
+Invariants:
+- Entries are stored encoded, in small chunks. An append replaces only the last chunk, so its cost, including that of
+  the state hash and of a snapshot in progress, does not depend on the length of the journal.
+- An open journal counts towards `Limits.live_bytes`. Closed journals have a separate budget, and those of successful
+  workflows are evicted first, because only the others are needed for a retry.
+"""
+
+from bisect import bisect_right
+from collections.abc import Iterable
+
+import msgspec
+
+from quorate.consensus.fsm.records.workflows import AbandonedChildren, JournalChunk, WorkflowRecord
+from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.fsm.store.tables import encode
+from quorate.scheduling.model.journal import JournalEntry, JournalEvent
+from quorate.scheduling.model.task import Task, TaskId, TaskRuntime
+
+CHUNK_BYTES = 2_048
+RETAINED_DIVISOR = 16
+"""The budget of the closed journals is `Limits.live_bytes` divided by this number."""
+EXPIRY_STEP_MS = 60_000
+"""Expiry times are rounded up to this interval, so that one log entry removes many journals."""
+
+_decode = msgspec.msgpack.Decoder(list[JournalEntry]).decode
+
+
+def find_open(store: Store, task: TaskId) -> WorkflowRecord | None:
+    """Return the record of a workflow that has not ended."""
+    record = store.workflows.records.get(task)
+    return None if record is None or record.until_elapsed else record
+
+
+def open_journal(store: Store, task: Task) -> WorkflowRecord:
+    """Return the record of an unfinished task for changing it. Begin a journal if the task has no open one."""
+    record = find_open(store, task.id)
+    if record is None:
+        drop(store, task.id)
+        parent = None if task.lineage is None else find_open(store, task.lineage.parent)
+        depth = parent.depth + 1 if parent is not None and task.id in parent.children else 1
+        record = WorkflowRecord(task.id, depth, task.runtime is not None and task.runtime.failing)
+    store.workflows.put(task.id, record)
+    return record
+
+
+def append(store: Store, record: WorkflowRecord, event: JournalEvent, at_ms: int | None = None) -> None:
+    data = encode(JournalEntry(store.scheduling_ms if at_ms is None else at_ms, event))
+    store.workflows.touch(record.task)
+    last = store.journal_chunks.records.get((record.task, record.chunks - 1))
+    if last is None or len(last.data) + len(data) > CHUNK_BYTES:
+        # msgspec leaves spare capacity in its result, which the copy omits.
+        chunk = JournalChunk(record.task, record.chunks, record.length, 1, bytes(memoryview(data)))
+        record.chunks += 1
+    else:
+        chunk = JournalChunk(record.task, last.number, last.start, last.count + 1, last.data + data)
+    store.journal_chunks.put((record.task, chunk.number), chunk)
+    record.length += 1
+    record.size_bytes += len(data)
+    store.live_bytes += len(data)
+
+
+def read(store: Store, record: WorkflowRecord, start: int, limit_bytes: int) -> list[JournalEntry]:
+    """Return the entries from position `start`, up to the chunk that reaches `limit_bytes`."""
+    chunks, task = store.journal_chunks.records, record.task
+    entries: list[JournalEntry] = []
+    if start >= record.length:
+        return entries
+    first = bisect_right(range(record.chunks), start, key=lambda number: chunks[task, number].start) - 1
+    for number in range(first, record.chunks):
+        chunk = chunks[task, number]
+        entries += _decode(b"\xdc" + chunk.count.to_bytes(2) + chunk.data)[max(0, start - chunk.start) :]
+        limit_bytes -= len(chunk.data)
+        if limit_bytes <= 0:
+            break
+    return entries
+
+
+def used_fraction(store: Store, record: WorkflowRecord) -> float:
+    """Return the larger of the used fractions of the limits on entries and bytes."""
+    return max(record.length / store.bounds.journal_entries, record.size_bytes / store.bounds.journal_bytes)
+
+
+def replace_entries(store: Store, record: WorkflowRecord, entries: Iterable[JournalEntry]) -> None:
+    store.workflows.touch(record.task)
+    store.count_journal(record, -1)
+    _drop_chunks(store, record)
+    record.length = record.size_bytes = record.chunks = 0
+    for entry in entries:
+        append(store, record, entry.event, entry.at_ms)
+
+
+def close(store: Store, task: Task, *, has_succeeded: bool) -> None:
+    """Start the retention of a task's open journal, if any. Unless the workflow succeeded, cancel its children."""
+    record = find_open(store, task.id)
+    if record is None:
+        return
+    store.workflows.touch(task.id)
+    if record.obstacle is None and record.cancellation is not None:
+        record.obstacle = "it was ended during its cleanup"
+    if record.children and not has_succeeded:
+        earlier = store.abandoned.records.get(task.id)
+        store.abandoned.put(
+            task.id, AbandonedChildren(task.id, record.children + (earlier.children if earlier else []))
+        )
+        store.abandoning.add(task.id)
+    if record.unread_signals:
+        task.runtime = task.runtime or TaskRuntime()
+        task.runtime.unread_signals = record.unread_signals
+    store.count_journal(record, -1)
+    record.children, record.waiting_for, record.hold, record.has_succeeded = [], None, "", has_succeeded
+    record.until_elapsed = ((store.now.elapsed + store.bounds.history_ms) // EXPIRY_STEP_MS + 1) * EXPIRY_STEP_MS
+    store.count_journal(record, 1)
+
+
+def drop(store: Store, task: TaskId) -> None:
+    """Delete a task's journal, if it has one."""
+    if task in store.workflows.records:
+        record = store.workflows.drop(task)
+        store.count_journal(record, -1)
+        _drop_chunks(store, record)
+
+
+def _drop_chunks(store: Store, record: WorkflowRecord) -> None:
+    for number in range(record.chunks):
+        store.journal_chunks.drop((record.task, number))
+
+
+def next_eviction(store: Store, queue: list[tuple[int, TaskId]]) -> int:
+    """Return the cluster monotonic time at which the first closed journal in a queue is deleted."""
+    is_over_budget = store.retained_journals.size_bytes > store.bounds.live_bytes // RETAINED_DIVISOR
+    return 0 if is_over_budget else queue[0][0]
+
+
+def evict_one(store: Store) -> bool:
+    """Delete one closed journal that has expired or exceeds the budget. Return False if there is none."""
+    for queue in (store.retained_journals.succeeded.head, store.retained_journals.unsuccessful.head):
+        if queue and next_eviction(store, queue) <= store.now.elapsed:
+            drop(store, queue[0][1])
+            return True
+    return False

@@ -1,0 +1,140 @@
+"""The `AppendJournal` command, with which a running workflow records its calls and creates its children.
+
+Invariants:
+- The records, the tasks and the side effects of a command are applied together or not at all, and only once.
+- Only new calls can be rejected for lack of space. Outcomes and cancellations are always recorded.
+"""
+
+from msgspec.structs import replace
+
+from quorate.consensus.fsm.records.locks import attempt_lease
+from quorate.consensus.fsm.records.workflows import WorkflowRecord
+from quorate.consensus.fsm.store import journals
+from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.fsm.tasks import effects, submit, transitions, workflows
+from quorate.consensus.fsm.tasks.fence_check import check_fence
+from quorate.consensus.protocol.commands import (
+    AppendJournal,
+    Applied,
+    Done,
+    FinishedDependency,
+    Refused,
+    RetryTask,
+    StageTasks,
+    reject,
+)
+from quorate.scheduling.model.journal import (
+    MAX_DEPTH,
+    MAX_UNFINISHED_CHILDREN,
+    TEXT_MAX,
+    CallCancelled,
+    Called,
+    Ended,
+    Raised,
+    Tick,
+)
+from quorate.scheduling.model.task import NewTask, State, Task, TaskId, unique_key_of
+
+CALL_CANCELLED = "cancelled_by_parent"
+"""The `reason` of a child whose call was cancelled by its workflow."""
+NO_TASKS = StageTasks(())
+DONE = Done()
+
+
+def append(store: Store, command: AppendJournal) -> Applied:
+    task = check_fence(store, command.task, command.fence)
+    if isinstance(task, Refused):
+        return task
+    record = journals.find_open(store, task.id) or WorkflowRecord(task.id, 1, False)
+    if command.number < record.next_number:
+        return DONE
+    stage = command.tasks or NO_TASKS
+    calls = {event.call: event for event in command.records if isinstance(event, Called)}
+    children = [new for new in stage.tasks if new.id in calls and calls[new.id].kind == "task"]
+    if calls and journals.used_fraction(store, record) >= 2:
+        return reject("journal_full", task=task.id)
+    if children and (rejection := _check_children(store, record, children)) is not None:
+        return rejection
+    repeated = _find_repeated(
+        store, command, [new.id for new in stage.tasks if new.id in calls and calls[new.id].round]
+    )
+    if isinstance(repeated, Refused):
+        return repeated
+    validated = effects.validate_all(store, attempt_lease(task), list(command.effects), task.id)
+    if isinstance(validated, effects.RejectedEffect):
+        return validated.rejection
+    if stage.tasks:
+        plan = _plan_tasks(store, stage, repeated)
+        if isinstance(plan, Refused):
+            return plan
+        validated.tasks = plan
+    record = workflows.start(store, task)
+    _append_records(store, task, record, command)
+    record.children += [new.id for new in children]
+    effects.apply_all(store, task, validated)
+    _settle_calls(store, record, command, repeated)
+    return DONE
+
+
+def _settle_calls(store: Store, record: WorkflowRecord, command: AppendJournal, repeated: dict[TaskId, Task]) -> None:
+    """Deliver the results of the repeated calls that have succeeded meanwhile, and cancel the cancelled calls."""
+    for old in repeated.values():
+        if old.state is State.SUCCEEDED:
+            transitions.end_call(store, record.task, transitions.outcome_of(old))
+    for event in command.records:
+        if isinstance(event, CallCancelled) and event.call in record.children and event.call in store.tasks.records:
+            workflows.cancel(store, store.tasks.records[event.call], CALL_CANCELLED)
+
+
+def _check_children(store: Store, record: WorkflowRecord, children: list[NewTask]) -> Refused | None:
+    if len(record.children) + len(children) > MAX_UNFINISHED_CHILDREN:
+        return reject("delayed.children", limit=MAX_UNFINISHED_CHILDREN)
+    if any(child.key or unique_key_of(child) for child in children):
+        return reject("malformed.child_key")
+    if record.depth >= MAX_DEPTH and any(store.is_workflow(child.handler) for child in children):
+        return reject("too_deep", limit=MAX_DEPTH)
+    return None
+
+
+def _find_repeated(store: Store, command: AppendJournal, calls: list[TaskId]) -> dict[TaskId, Task] | Refused:
+    """Return the ended tasks of the calls that a retried workflow makes again. Omit those that no longer exist."""
+    found: dict[TaskId, Task] = {}
+    for call in calls:
+        if call in store.tasks.records or call in store.stopping.records or command.task in store.abandoned.records:
+            return reject("delayed.unfinished", task=call)
+        lookup_index = (command.tasks or NO_TASKS).lookup_index
+        task = submit.find_ended(store, RetryTask(call, command.history.get(call, b""), lookup_index))
+        if isinstance(task, Refused):
+            if task.reason != "not_found":
+                return task
+            if lookup_index < store.now.lookup_floor:
+                return submit.STALE_LOOKUP
+            continue
+        if task.lineage is None or task.lineage.parent != command.task:
+            return reject("duplicate_id.task", field="id", task=call)
+        if task.state is not State.SUCCEEDED and (rejection := workflows.check_retry(store, task)) is not None:
+            return rejection
+        found[call] = task
+    return found
+
+
+def _plan_tasks(store: Store, stage: StageTasks, repeated: dict[TaskId, Task]) -> submit.SubmissionPlan | Refused:
+    succeeded = {call: old for call, old in repeated.items() if old.state is State.SUCCEEDED}
+    found = [FinishedDependency(old.id, old.state, old.result, old.producer) for old in succeeded.values()]
+    return submit.plan_submission(
+        store,
+        tuple([new for new in stage.tasks if new.id not in succeeded]),
+        stage.lookup_index,
+        (*stage.found, *found),
+        repeated={call: old for call, old in repeated.items() if call not in succeeded},
+    )
+
+
+def _append_records(store: Store, task: Task, record: WorkflowRecord, command: AppendJournal) -> None:
+    for event in command.records:
+        journals.append(store, record, replace(event, peer=task.peer[:TEXT_MAX]) if type(event) is Ended else event)
+        if isinstance(event, Raised | Called):
+            record.obstacle = event.obstacle if isinstance(event, Raised) else None
+    record.next_number = min(command.number + 1, 1 << 48)
+    advanced = any(not isinstance(event, Tick) for event in command.records)
+    workflows.record_status(store, task, record, command.status, advanced=advanced)

@@ -1,0 +1,245 @@
+"""The life of a workflow between its attempts: start, suspension, restart, signals, cancellation and retry.
+
+Invariants:
+- No wake-up is lost. A workflow is suspended only if it has seen its whole journal, and every later event wakes it.
+- A started workflow is cancelled by request, so that it can clean up. Only `force` ends it at once.
+- A workflow fails if its function raises an exception. A timeout, a crash or a faulty deploy only interrupts it.
+"""
+
+from hashlib import blake2b
+
+from quorate.consensus.fsm.records.workflows import WorkflowRecord
+from quorate.consensus.fsm.store import journals
+from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.fsm.store.versions import versions_of
+from quorate.consensus.fsm.tasks import transitions
+from quorate.consensus.protocol.commands import Applied, Done, Refused, SendSignal, reject
+from quorate.scheduling.model.journal import (
+    TEXT_MAX,
+    CancelRequested,
+    JournalEntry,
+    Released,
+    Restart,
+    Retried,
+    Signalled,
+    Started,
+    Suspend,
+    TimedOut,
+    WorkflowStatus,
+)
+from quorate.scheduling.model.lifecycle import DIVERGED
+from quorate.scheduling.model.rollout import FIRST_VERSION, oldest_version
+from quorate.scheduling.model.task import State, Task, TaskError, TaskRuntime
+from quorate.scheduling.policy.recovery import TIMEOUT_ERROR_TYPE
+
+DIVERGENCE_PATIENCE_MS = 600_000
+"""How long a diverged workflow is tried again before it is held. This covers a rolling deploy."""
+MIN_DIVERGENCE_DELAY_MS = 1_000
+MAX_DIVERGENCE_DELAY_MS = 30_000
+PARENT_ENDED = "parent_ended"
+"""The `reason` of a child that was cancelled because its workflow failed or was cancelled."""
+
+
+def start(store: Store, task: Task) -> WorkflowRecord:
+    """Return the record of a running workflow for changing it. The first call pins the version and the seed."""
+    record = journals.open_journal(store, task)
+    if not record.version:
+        store.tasks.touch(task.id)
+        runtime = task.runtime = task.runtime or TaskRuntime()
+        versions = versions_of(store.sessions.records[task.peer].info, task.current_handler)
+        record.version = runtime.version = runtime.version or oldest_version(versions or (FIRST_VERSION,))
+        runtime.has_journal = runtime.has_journal or not runtime.failing
+        # The sequence number tells a task from an earlier one with the same ID.
+        source = f"{task.id}/{task.seq}/{record.restarts}/{runtime.failing}".encode()
+        seed = blake2b(store.now.id_key + source, digest_size=16, person=b"workflow").digest()
+        journals.append(store, record, Started(seed, (store.bounds.journal_entries, store.bounds.journal_bytes)))
+    return record
+
+
+def begin_attempt(store: Store, task: Task) -> None:
+    record = start(store, task)
+    record.next_number, record.waiting_for, record.is_cancellation_new = 0, None, False
+    task.reason = ""
+
+
+def record_status(store: Store, task: Task, record: WorkflowRecord, status: WorkflowStatus, *, advanced: bool) -> None:
+    """Store what an attempt reports. A workflow that has `advanced` is no longer blamed for earlier interruptions."""
+    if status.seen >= record.seen:
+        record.seen, record.progress = min(status.seen, record.length), status.progress or record.progress
+        record.signals_read = min(record.signals, sum(status.signals_read.values()))
+    if advanced:
+        record.timed_out, record.diverged_age, record.hold = False, None, ""
+        if task.peer_failures:
+            store.tasks.touch(task.id)
+            task.peer_failures = 0
+
+
+def suspend(store: Store, task: Task, outcome: Suspend) -> None:
+    record = start(store, task)
+    record_status(store, task, record, outcome.status, advanced=outcome.hold != DIVERGED)
+    if outcome.hold == DIVERGED:
+        _diverge(store, task, record, outcome.reason)
+        return
+    transitions.stop(store, task)
+    if task.runtime is not None:
+        task.runtime.isolated = False
+    is_due = outcome.wake_at_ms is not None and outcome.wake_at_ms <= store.scheduling_ms
+    if outcome.hold and not record.is_cancellation_new:
+        task.state, task.reason, record.hold = State.HELD, outcome.hold, outcome.hold
+    elif outcome.hold or is_due or record.length > outcome.status.seen:
+        task.state = State.READY
+    elif outcome.wake_at_ms is None:
+        task.state = State.BLOCKED
+    else:
+        task.state, task.due_ms = State.SCHEDULED, outcome.wake_at_ms
+    record.waiting_for = outcome.reason
+    transitions.end_workflow_attempt(store, task, "suspended", outcome.reason)
+
+
+def _diverge(store: Store, task: Task, record: WorkflowRecord, reason: str) -> None:
+    if record.diverged_age is None:
+        record.diverged_age = store.age
+    waited_ms = store.age - record.diverged_age
+    transitions.stop(store, task)
+    task.state, task.reason, record.waiting_for, record.hold = State.HELD, DIVERGED, reason, DIVERGED
+    if waited_ms < DIVERGENCE_PATIENCE_MS:
+        delay_ms = min(max(waited_ms, MIN_DIVERGENCE_DELAY_MS), MAX_DIVERGENCE_DELAY_MS)
+        task.state, task.due_ms, task.due_by_age = State.SCHEDULED, store.age + delay_ms, True
+    transitions.end_workflow_attempt(store, task, "suspended", reason)
+
+
+def restart(store: Store, task: Task, outcome: Restart) -> None:
+    record = start(store, task)
+    record_status(store, task, record, outcome.status, advanced=True)
+    kept: list[JournalEntry] = []
+    read = dict(outcome.status.signals_read)
+    if record.unread_signals or record.cancellation is not None:
+        for entry in journals.read(store, record, 0, record.size_bytes):
+            if isinstance(entry.event, Signalled):
+                read[entry.event.name] = left = read.get(entry.event.name, 0) - 1
+                kept += [entry] if left < 0 else []
+    record.signals = len(kept)
+    journals.replace_entries(store, record, kept)
+    if record.cancellation is not None:
+        journals.append(store, record, CancelRequested(record.cancellation))
+    record.restarts += 1
+    record.version, record.children, record.progress, record.obstacle = "", [], None, None
+    record.seen = record.signals_read = 0
+    transitions.stop(store, task)
+    store.replace_current_args(task, outcome.args)
+    task.state = State.READY
+    transitions.end_workflow_attempt(store, task, "restarted", "")
+
+
+def survive(store: Store, task: Task, record: WorkflowRecord, error: TaskError) -> bool:
+    """Continue a workflow whose attempt failed although its function raised nothing. Return False if it must fail."""
+    store.workflows.touch(task.id)
+    store.tasks.touch(task.id)
+    if error.type == TIMEOUT_ERROR_TYPE and not record.timed_out:
+        record.timed_out = True
+        journals.append(store, record, TimedOut())
+        transitions.requeue(store, task, "suspended", "the attempt timed out")
+    elif error.type == "ProcessDied":
+        task.peer_failures += 1
+        if task.peer_failures < store.bounds.poison_limit:
+            transitions.requeue(store, task, "handed_back", error.message)
+        else:
+            transitions.quarantine(store, task, error.message)
+    elif error.type in ("BadArguments", "UnknownHandler") and record.seen:
+        _diverge(store, task, record, f"the code that started the workflow has changed: {error.message}"[:1_000])
+    else:
+        return False
+    return True
+
+
+def send_signal(store: Store, command: SendSignal) -> Applied:
+    task = store.tasks.records.get(command.task)
+    if task is None:
+        return transitions.reject_not_live(store, command.task)
+    record, handler = journals.find_open(store, task.id), store.handlers.records.get(task.current_handler)
+    if record is None and not store.is_workflow(task.current_handler):
+        if task.runtime is not None and task.runtime.failing:
+            return reject("already_ended.task", task=task.id, state=State.FAILED)
+        if handler is not None and handler.declared is not None:
+            return reject("not_a_workflow", task=task.id, handler=task.handler)
+    if record is not None and journals.used_fraction(store, record) >= 1:
+        return reject("journal_full", task=task.id)
+    if store.live_bytes + len(command.value) > store.bounds.live_bytes:
+        return reject("too_many_bytes", limit=store.bounds.live_bytes)
+    record = journals.open_journal(store, task)
+    record.signals += 1
+    transitions.deliver(store, record, Signalled(command.name, command.value))
+    return Done()
+
+
+def cancel(store: Store, task: Task, reason: str) -> None:
+    """Cancel an unfinished task, or request the cancellation if it is a started workflow."""
+    if not request_cancellation(store, task, reason):
+        transitions.cancel(store, task, reason)
+
+
+def request_cancellation(store: Store, task: Task, reason: str, error: TaskError | None = None) -> bool:
+    """Ask a started workflow to clean up and end, with `error` if that is given. Return False for any other task."""
+    record = journals.find_open(store, task.id)
+    if record is None or not record.version or task.runtime is None:
+        return False
+    if record.cancellation is not None and task.runtime.is_cancelling:
+        return True
+    store.tasks.touch(task.id)
+    store.timers.unwatch(task)
+    task.runtime.is_cancelling, task.runtime.total_due = True, 0
+    journals.append(store, record, CancelRequested(reason[:TEXT_MAX]))
+    record.cancellation, record.cancellation_error, record.is_cancellation_new = reason[:TEXT_MAX], error, True
+    transitions.record_event(store, task, "cancel_requested", reason)
+    if task.state not in (State.READY, State.RUNNING) and not task.pending_dependencies:
+        transitions.make_ready(store, task)
+    return True
+
+
+def cancel_one_abandoned(store: Store) -> bool:
+    """Cancel one child of a workflow that has failed or was cancelled. Return False if there is none."""
+    if not store.abandoning.head:
+        return False
+    parent = store.abandoning.head[0]
+    store.abandoned.touch(parent)
+    children = store.abandoned.records[parent].children
+    child = store.tasks.records.get(children.pop())
+    if not children:
+        store.abandoned.drop(parent)
+        store.abandoning.remove(parent)
+    if child is not None:
+        cancel(store, child, PARENT_ENDED)
+    return True
+
+
+def release(store: Store, task: Task, *, skip: bool) -> None:
+    """Tell a started workflow that an operator has ended its hold."""
+    record = journals.find_open(store, task.id)
+    if record is not None and record.version:
+        journals.append(store, record, Released(skip))
+        record.hold, record.diverged_age = "", None
+
+
+def check_retry(store: Store, task: Task) -> Refused | None:
+    """Reject the retry of an ended workflow that cannot continue from its journal."""
+    if task.runtime is None or not task.runtime.has_journal:
+        return None
+    record = store.workflows.records.get(task.id)
+    if record is None or record.is_failure_handler:
+        return reject("not_retryable.journal", task=task.id)
+    return reject("not_retryable.obstacle", task=task.id, obstacle=record.obstacle) if record.obstacle else None
+
+
+def reopen(store: Store, task: Task) -> None:
+    """Let a task that is being retried continue from its journal, if it has one."""
+    record = store.workflows.records.get(task.id)
+    if record is None or record.is_failure_handler:
+        journals.drop(store, task.id)
+        return
+    store.workflows.touch(task.id)
+    store.count_journal(record, -1)
+    record.until_elapsed, record.timed_out = 0, False
+    store.count_journal(record, 1)
+    if record.version or record.cancellation is not None:
+        journals.append(store, record, Retried())
+    record.obstacle = record.cancellation = record.cancellation_error = record.diverged_age = None

@@ -1,0 +1,92 @@
+"""Generates the commands of workflows: appends, outcomes, signals and operator actions."""
+
+from collections.abc import Callable
+from random import Random
+
+from quorate.consensus.fsm import StateMachine
+from quorate.consensus.protocol.commands import (
+    AppendJournal,
+    Cancel,
+    Claim,
+    Command,
+    Finish,
+    MakeReady,
+    OutcomeOp,
+    RetryTask,
+    SendSignal,
+    SetError,
+    SetResult,
+    StageTasks,
+)
+from quorate.scheduling.model.journal import (
+    AcceptCancel,
+    CallCancelled,
+    Called,
+    Ended,
+    Raised,
+    Record,
+    Restart,
+    Suspend,
+    Tick,
+    WorkflowStatus,
+)
+from quorate.scheduling.model.task import NewTask, State, Task, TaskError, TaskId
+
+
+def workflow_command(rng: Random, machine: StateMachine, new_task: Callable[[], NewTask]) -> Command:
+    """Treat any task as a workflow, which it becomes with its first append."""
+    running = [task for peer in sorted(machine.sessions) for task in machine.running_on(peer)]
+    running.sort(key=lambda task: task.seq)
+    known = sorted(machine._store.workflows.records) or [TaskId("")]
+    if running and rng.random() < 0.7:
+        task = rng.choice([task for task in running if task.id in known] or running)
+        length = machine.workflows.read(task.id, 1 << 20).length
+        status = WorkflowStatus(rng.choice((length, length, 0)), {"go": rng.randrange(3)})
+        if rng.random() < 0.6:
+            return _append(rng, machine, task, status, new_task)
+        return Finish(task.id, task.fence, (_outcome(rng, machine, status),))
+    target = rng.choice([task for task in known if task in machine.tasks or task in machine.tombstones] or known)
+    if (live := machine.tasks.get(target)) is not None and live.state is State.READY and machine.sessions:
+        session = machine.sessions[rng.choice(sorted(machine.sessions))]
+        return Claim(session.peer, session.incarnation, ((target, live.started_attempts),))
+    signal = SendSignal(target, "go", b"1" * rng.choice((1, 3_000)))
+    cancel = Cancel(target, "enough", force=rng.random() < 0.3)
+    return rng.choice((signal, signal, cancel, MakeReady(target, skip=True), RetryTask(target), RetryTask(target)))
+
+
+def _append(
+    rng: Random, machine: StateMachine, task: Task, status: WorkflowStatus, new_task: Callable[[], NewTask]
+) -> AppendJournal:
+    tasks = [new_task() for _ in range(rng.choice((0, 1, 2)))]
+    records: list[Record] = [Called(new.id, rng.choice(("task", "task", "detached")), new.handler) for new in tasks]
+    calls = [entry.event for entry in machine.workflows.read(task.id).entries if isinstance(entry.event, Called)]
+    if calls and rng.random() < 0.3:
+        old = rng.choice(calls)
+        tasks.append(NewTask(old.call, old.name, b"{}"))
+        records.append(Called(old.call, "task", old.name, round=1))
+    call = rng.choice(calls).call if calls else task.id
+    others = (
+        Tick(),
+        Ended(call, b"1"),
+        CallCancelled(call),
+        CallCancelled(call),
+        Raised(obstacle=rng.choice(("", "x"))),
+    )
+    records += rng.sample(others, rng.randrange(2))
+    number = rng.choice((machine.index, machine.index, 0))
+    return AppendJournal(task.id, task.fence, number, status, tuple(records), StageTasks(tuple(tasks), machine.index))
+
+
+def _outcome(rng: Random, machine: StateMachine, status: WorkflowStatus) -> OutcomeOp:
+    wake_at_ms = rng.choice((None, 0, machine.scheduling_ms + 2_000))
+    return rng.choice(
+        (
+            Suspend(status, wake_at_ms, "an event"),
+            Suspend(status, wake_at_ms, "an event"),
+            Suspend(status, None, "an operator", rng.choice(("diverged", "journal_full", "needs_intervention"))),
+            Restart(status, b"[1, 2]"),
+            AcceptCancel(),
+            SetResult(b"1"),
+            SetError(TaskError(rng.choice(("Broken", "TimeoutError", "ProcessDied", "BadArguments")), ""), None),
+        )
+    )
