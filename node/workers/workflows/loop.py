@@ -22,7 +22,9 @@ from quorate.node.handlers.context import current_or_none
 from quorate.scheduling.workflows.replay import Call, Replay
 
 CLOSE_ROUNDS = 100
-_IO_EVENTS = frozenset({"socket.connect", "http.client.send", "smtplib.send", "subprocess.Popen", "os.system"})
+_IO_EVENTS = frozenset(
+    {"socket.getaddrinfo", "socket.connect", "http.client.send", "smtplib.send", "subprocess.Popen", "os.system"}
+)
 _IO_ADVICE = "because every replay would repeat it; move it into a @quorate.step or a task"
 
 log = logging.getLogger("quorate.worker")

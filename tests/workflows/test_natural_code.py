@@ -1,0 +1,315 @@
+"""Ordinary Python in a workflow either works in every replay or fails with a clear error."""
+
+import asyncio
+import contextlib
+import random
+import socket
+import subprocess
+import uuid
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from typing import Any
+
+import pytest
+
+import quorate
+from quorate.testing import Cluster
+
+HOUR = 3_600
+approval = quorate.Signal("approval", bool)
+
+
+@quorate.task("natural.double")
+def double(n: int, seconds: float = 0) -> int:
+    quorate.current().sleep(seconds)
+    return 2 * n
+
+
+@quorate.task("natural.double_async")
+async def double_async(n: int, seconds: float = 0) -> int:
+    await asyncio.sleep(seconds)
+    return 2 * n
+
+
+@quorate.step
+def fresh() -> str:
+    return str(uuid.uuid4())
+
+
+@quorate.step
+async def nap(seconds: float) -> float:
+    await asyncio.sleep(seconds)
+    return seconds
+
+
+def run(cluster: Cluster, body: Callable[[], Any], **options: Any) -> Any:
+    workflow = quorate.workflow("natural.flow", **options)(body)
+    cluster.register(workflow, double, double_async)
+    return cluster.run(workflow)
+
+
+def in_async_body(operation: Callable[[], Any]) -> Callable[[], Any]:
+    async def body() -> None:
+        if hasattr(result := operation(), "__await__"):
+            await result
+
+    return body
+
+
+def call_from_thread() -> None:
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(double, [1]))
+
+
+def enter_saga() -> None:
+    with quorate.saga() as undo:
+        undo(print)  # type: ignore[arg-type]
+
+
+@pytest.mark.parametrize(
+    ("body", "advice"),
+    [
+        (in_async_body(lambda: double(1)), "await double.submit"),
+        (in_async_body(lambda: quorate.sleep(1)), "await asyncio.sleep"),
+        (in_async_body(approval.get), "await signal"),
+        (in_async_body(lambda: double.submit(1).result()), "await handle"),
+        (in_async_body(lambda: quorate.gather([double.submit(1)])), "asyncio.gather"),
+        (in_async_body(enter_saga), "async with"),
+        (in_async_body(lambda: asyncio.to_thread(print)), "@quorate.step"),
+        (in_async_body(lambda: asyncio.open_connection("localhost", 1)), "@quorate.step"),
+        (lambda: socket.create_connection(("127.0.0.1", 1)), "@quorate.step"),
+        (lambda: subprocess.run(["true"], check=False), "@quorate.step"),
+        (lambda: quorate.current().put("key", 1), "@quorate.step"),
+        (lambda: quorate.current().lock("door"), "@quorate.step"),
+        (lambda: double.options(key="k").submit(1), "submit_detached"),
+        (lambda: bool(approval), ".get()"),
+        (call_from_thread, "another thread"),
+        (enter_saga, "undo(refund, id)"),
+    ],
+)
+def test_code_that_cannot_be_replayed_fails_with_advice(cluster: Cluster, body: Callable[[], Any], advice: str) -> None:
+    def sync_body() -> None:
+        body()
+
+    with pytest.raises(quorate.TaskFailedError) as failure:
+        run(cluster, body if asyncio.iscoroutinefunction(body) else sync_body)
+    assert advice in failure.value.message
+
+
+def test_time_random_values_and_uuids_are_the_same_in_every_replay(cluster: Cluster) -> None:
+    seen: list[tuple[datetime, float, uuid.UUID]] = []
+
+    def body() -> float:
+        context = quorate.current()
+        seen.append((context.now(), context.random.random(), context.uuid()))
+        quorate.sleep(timedelta(hours=1))
+        quorate.sleep(HOUR)
+        return (context.now() - seen[0][0]).total_seconds()
+
+    assert run(cluster, body) == pytest.approx(2 * HOUR, abs=5)
+    assert len(seen) >= 3
+    assert len(set(seen)) == 1
+
+
+def test_cleanup_does_nothing_when_the_workflow_only_suspends(cluster: Cluster) -> None:
+    @quorate.step
+    def note(text: str) -> None:
+        cluster.effect("note", text=text)
+
+    def body() -> str:
+        try:
+            with contextlib.suppress(BaseException):
+                quorate.sleep(HOUR)
+                return "slept"
+            return "swallowed"
+        finally:
+            note("cleanup")
+
+    assert run(cluster, body) == "slept"
+    assert len(cluster.effects("note")) == 1
+
+
+def test_step_cannot_change_the_arguments_of_its_caller(cluster: Cluster) -> None:
+    @dataclass
+    class Cart:
+        items: list[int]
+
+    @quorate.step
+    def add(cart: Cart) -> Cart:
+        cart.items.append(2)
+        return cart
+
+    def body() -> list[list[int]]:
+        changed = add(cart := Cart([1]))
+        return [cart.items, changed.items]
+
+    assert run(cluster, body) == [[1], [1, 2]]
+
+
+def test_retries_of_a_step_survive_suspension_and_keep_the_call_id(cluster: Cluster) -> None:
+    @quorate.step(retry=quorate.Retry(schedule=[HOUR, HOUR]))
+    def flaky() -> int:
+        cluster.effect("try", key=quorate.current().call_id)
+        if quorate.current().attempt < 3:
+            raise ConnectionError
+        return quorate.current().attempt
+
+    def body() -> int:
+        return flaky()
+
+    assert run(cluster, body) == 3
+    assert cluster.now > 2 * HOUR
+    assert len({effect.data["key"] for effect in cluster.effects("try")}) == 1
+
+
+def test_effects_of_a_step_commit_with_its_outcome(cluster: Cluster) -> None:
+    @quorate.step
+    def publish(version: int) -> str:
+        quorate.current().put("status", version, expect=0)
+        return double.submit(version).id
+
+    def body() -> list[str]:
+        task = publish(1)
+        with pytest.raises(quorate.TaskFailedError) as failure:
+            publish(2)
+        return [task, failure.value.type]
+
+    task, error = run(cluster, body)
+    assert (cluster.task(task).result(), cluster.value("status"), error) == (2, 1, "StagedRefused")
+
+
+def test_step_that_exceeds_the_timeout_fails_inside_the_workflow(cluster: Cluster) -> None:
+    @quorate.step
+    def work(seconds: float) -> None:
+        if not quorate.current().sleep(seconds):
+            raise InterruptedError
+
+    def body() -> str:
+        for _ in range(4):
+            work(50)
+        try:
+            work(70)
+        except TimeoutError as error:
+            return str(error)
+        return ""
+
+    assert "step work exceeded" in run(cluster, body, timeout=60)
+
+
+def test_async_steps_run_concurrently_and_can_be_cancelled(cluster: Cluster) -> None:
+    async def body() -> float:
+        started = quorate.current().now()
+        assert list(await asyncio.gather(nap(10), nap(11), nap(10))) == [10, 11, 10]
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(nap(100), 4)
+        return (quorate.current().now() - started).total_seconds()
+
+    assert run(cluster, body) == pytest.approx(15, abs=1)
+
+
+def test_timeout_cancels_the_child_that_an_async_body_awaits(cluster: Cluster) -> None:
+    async def body() -> str:
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(5):
+                await (handle := double.submit(1, 100))
+        await asyncio.sleep(1)
+        return handle.id
+
+    assert cluster.task(run(cluster, body)).state == "cancelled"
+
+
+def test_handle_is_an_argument_of_another_child(cluster: Cluster) -> None:
+    def body() -> list[int]:
+        first = double.submit(1)
+        second = double.submit(first.output).result()
+        quorate.sleep(HOUR)
+        return [second, double(first.output)]
+
+    assert run(cluster, body) == [4, 4]
+
+
+def test_rejected_child_is_an_error_of_that_call_only(cluster: Cluster) -> None:
+    def body() -> list[Any]:
+        missing = "01ARZ3NDEKTSV4RRFFQ69G5FAV"
+        handles = [double.submit(1), double.options(after=[missing]).submit(2), double.options(priority=999).submit(3)]
+        quorate.sleep(HOUR)
+        return [getattr(handle.exception(), "type", "") for handle in handles]
+
+    assert run(cluster, body) == ["", "StagedRefused", "InvalidEffectError"]
+
+
+def test_sync_body_races_a_signal_against_a_task(cluster: Cluster) -> None:
+    @quorate.workflow("natural.race")
+    def race() -> list[Any]:
+        slow = double.submit(1, 100)
+        return [
+            approval.get() if each is approval else slow.result() for each in quorate.as_completed([slow, approval])
+        ]
+
+    cluster.register(race, double)
+    handle = cluster.submit(race)
+    cluster.run(20)
+    cluster.signal(handle.id, "approval", "not a bool")
+    cluster.signal(handle.id, approval, True)
+    assert handle.result() == [True, 2]
+
+
+def test_restart_keeps_the_id_and_the_unread_signals(cluster: Cluster) -> None:
+    @quorate.workflow("natural.count")
+    def count(votes: list[bool]) -> list[bool]:
+        votes.append(approval.get())
+        return votes if len(votes) == 3 else quorate.restart(votes)
+
+    cluster.register(count)
+    handle = cluster.submit(count, [])
+    for vote in (True, False, True):
+        cluster.signal(handle.id, approval, vote)
+    assert handle.result() == [True, False, True]
+
+
+@pytest.mark.parametrize("program", range(6))
+def test_random_asyncio_program_repeats_its_trace_in_every_replay(cluster: Cluster, program: int) -> None:
+    traces: list[list[Any]] = []
+
+    async def branch(trace: list[Any], dice: random.Random, lock: asyncio.Lock, depth: int) -> int:
+        def fork() -> list[Any]:
+            return [branch(trace, random.Random(dice.random()), lock, depth - 1) for _ in range(3)]
+
+        for _ in range(2):
+            match dice.randrange(4, 8) if depth else dice.randrange(4):
+                case 0:
+                    trace.append(await double_async(dice.randrange(2), dice.choice([0, 3])))
+                case 1:
+                    await asyncio.sleep(dice.choice([0, 1, 20]))
+                case 2:
+                    async with lock:
+                        trace.append([fresh(), await nap(dice.choice([0, 2]))])
+                case 3:
+                    with contextlib.suppress(TimeoutError):
+                        trace.append(await asyncio.wait_for(double.submit(1, 2), dice.choice([1, 2, 3])))
+                case 4:
+                    trace.extend([await each for each in asyncio.as_completed(fork())])
+                case 5:
+                    done, pending = await asyncio.wait(map(asyncio.create_task, fork()), return_when="FIRST_COMPLETED")
+                    trace.append([[task.result() for task in done], [task.cancel() for task in pending]])
+                case 6:
+                    async with asyncio.TaskGroup() as group:
+                        for coroutine in fork():
+                            group.create_task(coroutine)
+                case _:
+                    done, _ = await asyncio.wait([double.submit(n, n % 2) for n in range(4)])  # type: ignore[type-var]
+                    trace.append([handle.result() for handle in done])
+        trace.append(quorate.current().now())
+        return dice.randrange(1000)
+
+    async def body() -> None:
+        traces.append(trace := [])
+        await branch(trace, random.Random(program), asyncio.Lock(), 2)
+        await asyncio.sleep(HOUR)
+
+    run(cluster, body)
+    assert len(traces) > 1
+    assert all(trace == traces[-1][: len(trace)] for trace in traces)
+    cluster.check()
