@@ -270,7 +270,7 @@ def test_restart_keeps_the_id_and_the_unread_signals(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize("program", range(6))
-def test_random_asyncio_program_repeats_its_trace_in_every_replay(cluster: Cluster, program: int) -> None:
+def test_random_asyncio_program_has_one_trace(cluster: Cluster, program: int) -> None:  # noqa: C901
     traces: list[list[Any]] = []
 
     async def branch(trace: list[Any], dice: random.Random, lock: asyncio.Lock, depth: int) -> int:
