@@ -406,7 +406,7 @@ def attempt_owner_id(task: TaskId, fence: int) -> str:
     return f"{task}.{fence}"
 
 
-class Succeeded(msgspec.Struct, frozen=True, tag=True):
+class Succeeded(msgspec.Struct, frozen=True, array_like=True, tag=True):
     """The attempt returned a JSON result.
 
     The tasks that it submitted (`staged`) and its other side effects (`effects`, in order) are committed atomically
@@ -419,7 +419,7 @@ class Succeeded(msgspec.Struct, frozen=True, tag=True):
     effects: tuple[Effect, ...] = ()
 
 
-class Failed(msgspec.Struct, frozen=True, tag=True):
+class Failed(msgspec.Struct, frozen=True, array_like=True, tag=True):
     """The attempt raised an error, timed out (`TimeoutError`) or found no handler (`UnknownHandler`)."""
 
     error: TaskError
@@ -429,14 +429,14 @@ class Failed(msgspec.Struct, frozen=True, tag=True):
     delay_ms: Ms = 0
 
 
-class Snoozed(msgspec.Struct, frozen=True, tag=True):
+class Snoozed(msgspec.Struct, frozen=True, array_like=True, tag=True):
     """The handler raised `Snooze`, which counts as neither a success nor a failure."""
 
     delay_ms: Ms
     reason: str = ""
 
 
-class Returned(msgspec.Struct, frozen=True, tag=True):
+class Returned(msgspec.Struct, frozen=True, array_like=True, tag=True):
     """The outcome of an attempt that ended without a result or an error. It does not count as a failure.
 
     Either the handler never started, or it was stopped because the task was cancelled, the peer lost its session or the
