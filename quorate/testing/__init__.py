@@ -14,6 +14,7 @@ if TYPE_CHECKING:
     from quorate.testing.fault import InjectedFault
     from quorate.testing.ledger import Ledger, LedgerFenceError
     from quorate.testing.lockstep import HandlerStuckError, PeerDied, WrongThreadError
+    from quorate.testing.workflows import NondeterminismError
 
 __all__ = [
     "Cluster",
@@ -23,6 +24,7 @@ __all__ = [
     "Ledger",
     "LedgerFenceError",
     "MissingEffectWarning",
+    "NondeterminismError",
     "PeerDied",
     "UnknownEffectError",
     "UnsupportedOperationError",
@@ -38,6 +40,7 @@ _LAZY_EXPORTS = {
     "HandlerStuckError": "quorate.testing.lockstep",
     "Ledger": "quorate.testing.ledger",
     "MissingEffectWarning": "quorate.testing.effects",
+    "NondeterminismError": "quorate.testing.workflows",
     "PeerDied": "quorate.testing.lockstep",
     "LedgerFenceError": "quorate.testing.ledger",
     "UnknownEffectError": "quorate.testing.effects",

@@ -149,7 +149,9 @@ class VirtualContext(Context):
 
     def describe(self) -> str:
         """Name the running code, for the description of a crash point."""
-        return f"task {self.handler}"
+        if self.origin is not None:
+            return f"step {self.handler} of workflow {self.origin.handler}"
+        return f"{'task' if self.workflow is None else 'workflow'} {self.handler}"
 
     def find_stop_reason(self) -> str:
         # An attempt that ends with its peer has not failed, so it must not be logged as a failure.
@@ -231,6 +233,8 @@ class VirtualAttempt:
         """The attempt's outcome, which is None until the handler has returned or raised."""
         self.timeout: Failed | None = None
         """The failure of an attempt that has timed out, which replaces the handler's own outcome."""
+        self.journal_length = 0
+        """The length of a workflow's journal when the attempt first read it."""
         self.stopped_at = float("inf")
         """The time at which the handler was asked to stop."""
         self.pause_count = 0

@@ -44,7 +44,7 @@ from quorate.node.security.authorization import UNRESTRICTED, Caller
 from quorate.node.system.logs import configure_embedded_logging
 from quorate.node.system.zones import load_zone
 from quorate.scheduling.model.handler import Handler
-from quorate.scheduling.model.task import TaskId
+from quorate.scheduling.model.task import Task, TaskId
 from quorate.scheduling.placement.constraints import CAPABILITY, LABEL, REGION
 from quorate.testing.backend import ClientHost
 from quorate.testing.chaos import DEFAULT_KINDS, ChaosInjector
@@ -61,6 +61,7 @@ from quorate.testing.ledger import Ledger
 from quorate.testing.server import PRINCIPAL, SimulatedServers
 from quorate.testing.transcript import format_transcript
 from quorate.testing.workers import LockstepWorkers
+from quorate.testing.workflows import WorkflowMonitor
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -114,6 +115,7 @@ class Cluster(SimulatedClient):
         self._servers = SimulatedServers(self._world)
         self._advertise_handlers()
         self._crashes = CrashPoints(self._world)
+        self._workflows = WorkflowMonitor(self._find)
         self._external = ExternalSystems(self._world, self._crashes, self._record)
         self._ledgers: dict[str, Ledger] = {}
         self._guarantees = GuaranteeChecker(self._world)
@@ -125,7 +127,15 @@ class Cluster(SimulatedClient):
         self._clock = VisibleClock(self._world)
         host = ClientHost(self._world, self._servers)
         skipper = IdleSkipper(self._world, host.activity)
-        driver = Driver(self._world, self._external, self._crashes, skipper, self._ensure_started, self._reap_workers)
+        driver = Driver(
+            self._world,
+            self._external,
+            self._crashes,
+            self._workflows,
+            skipper,
+            self._ensure_started,
+            self._reap_workers,
+        )
         super().__init__(host, driver, host.all_peers)
 
     def register(self, *handlers: Definition | ModuleType) -> None:
@@ -250,6 +260,9 @@ class Cluster(SimulatedClient):
         found = replicas[0].machine.kv.value(namespace, key)
         return None if found is None else msgspec.json.decode(found.value)
 
+    def _find(self, task: TaskId) -> Task | None:
+        return next((peer.find(task) for peer in self._replicas()), None)
+
     def _replicas(self) -> list[Peer]:
         """Return the running peers, starting with the one that has applied the most log entries."""
         peers = [host.peer for host in self._world.live() if host.peer is not None]
@@ -340,7 +353,8 @@ class Cluster(SimulatedClient):
             is_met = self._driver.wait(polled.is_met, to_seconds(timeout), unmet_until=polled.unmet_until)
         waited_s = self._world.now - started
         if not is_met and not condition():
-            raise TimeoutError(f"the condition was not met within {waited_s:g} virtual seconds")
+            waits = self._workflows.describe_waits()
+            raise TimeoutError(f"the condition was not met within {waited_s:g} virtual seconds{waits}")
 
     def _ensure_started(self) -> None:
         if self._is_started:
@@ -612,6 +626,18 @@ class Cluster(SimulatedClient):
             raise ValueError(f"latency: got {bounds!r}, expected (min, max) in virtual seconds")
         self._external.latency_s = low, high
 
+    @property
+    def force_replays(self) -> bool:
+        """Whether workflows are suspended and replayed after their steps and waits. The default is True.
+
+        Forced replays make a body that is not deterministic diverge in an ordinary test.
+        """
+        return self._workflows.forces_replays
+
+    @force_replays.setter
+    def force_replays(self, value: bool) -> None:
+        self._workflows.forces_replays = value
+
     def check(self, timeout: Duration = DEFAULT_TIMEOUT_S) -> None:
         """Heal all faults, wait for the replicas to converge, and verify the cluster's guarantees.
 
@@ -667,9 +693,15 @@ class Cluster(SimulatedClient):
             self.check_actions()
 
     def _make_workers(self, host: SimHost, done: AttemptCallback, observer: WorkObserver) -> WorkerPort:
-        entropy = self._world.stream(f"work {host.id} {host.boot_id}")
         workers = LockstepWorkers(
-            self._world, host, self._registry, done, observer, entropy, self._hooks.variables, self._crashes
+            self._world,
+            host,
+            self._registry,
+            done,
+            observer,
+            self._hooks.variables,
+            self._crashes,
+            self._workflows,
         )
         self._workers.append(workers)
         return workers

@@ -14,6 +14,7 @@ from quorate.testing.attempt import VirtualContext
 from quorate.testing.crashes import CrashPoints
 from quorate.testing.effects import ExternalSystems
 from quorate.testing.idle.skipper import IdleSkipper, WaitLimits
+from quorate.testing.workflows import WorkflowMonitor
 
 WAIT_LIMIT_S = 600.0
 """The default of `Cluster.wait_limit`."""
@@ -34,6 +35,7 @@ class Driver:
         world: The simulation.
         external: Identifies the calling thread.
         crashes: Tells until when the cluster recovers from a crash that the test does not know about.
+        workflows: Explains why a wait does not end.
         skipper: Advances the simulation.
         before: Called before the simulation advances.
         after: Called after it has advanced.
@@ -44,11 +46,13 @@ class Driver:
         world: World,
         external: ExternalSystems,
         crashes: CrashPoints,
+        workflows: WorkflowMonitor,
         skipper: IdleSkipper,
         before: Callable[[], None],
         after: Callable[[], None],
     ) -> None:
         self.wait_limit_s = WAIT_LIMIT_S
+        self._workflows = workflows
         self._is_default_limit = True
         self._world = world
         self._external = external
@@ -91,6 +95,7 @@ class Driver:
             return self._wait_in_handler(context, condition, self._skipper.limits(timeout_s, busy_timeout_s))
         with self._external.as_test_thread():
             self._before()
+            self._workflows.diverged.clear()
             is_met = self._skipper.run_until(condition, self._skipper.limits(timeout_s, busy_timeout_s), unmet_until)
             if not is_met and timeout_s and self.now < self._crashes.recovers_at:
                 is_met = self._world.run_until(condition, self._crashes.recovers_at - self.now)
@@ -124,5 +129,5 @@ class Driver:
     def limit_error(self, waited_s: float) -> WaitLimitError:
         return WaitLimitError(
             f"a call without a timeout was still waiting after {waited_s:g} virtual seconds; if it should take "
-            "that long, pass a timeout or increase cluster.wait_limit"
+            f"that long, pass a timeout or increase cluster.wait_limit{self._workflows.describe_waits()}"
         )

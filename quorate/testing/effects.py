@@ -185,6 +185,11 @@ class ExternalSystems:
             context = current()
         except NoContextError:
             return None
+        if context.workflow is not None and context.workflow.is_in_body:
+            raise RuntimeError(
+                f"the body of the workflow {context.handler} cannot use a client or an external system, because every "
+                "replay would repeat the call; move it into a @quorate.step or a task"
+            )
         return context if isinstance(context, VirtualContext) else None
 
     @contextmanager

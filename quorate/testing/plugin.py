@@ -171,8 +171,12 @@ def pytest_runtest_makereport(
     item: pytest.Item, call: pytest.CallInfo[None]
 ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
     cluster = item.stash.get(CLUSTER, None)
-    if call.excinfo is not None and cluster is not None and cluster._crashes.crash:
-        call.excinfo.value.add_note(f"Crash point {cluster._crashes.target}: {cluster._crashes.crash}.")
+    if call.excinfo is not None and cluster is not None:
+        error, crashes = call.excinfo.value, cluster._crashes
+        if crashes.crash:
+            error.add_note(f"Crash point {crashes.target}: {crashes.crash}.")
+        if (waits := cluster._workflows.describe_waits()) not in str(error):
+            error.add_note(waits.strip())
     report = yield
     if report.failed and call.when == "call" and cluster is not None:
         report.sections.append((f"simulated cluster, seed {cluster.seed}", _failure_report(item, cluster)))

@@ -11,8 +11,9 @@ import contextvars
 from collections.abc import Callable
 from functools import partial
 
-from quorate.consensus.protocol.handler_rpc import AwaitGrant, RpcRequest, RpcResponse
-from quorate.consensus.protocol.ports import Entropy
+from msgspec.structs import replace
+
+from quorate.consensus.protocol.handler_rpc import AwaitGrant, ReadJournal, RpcRequest, RpcResponse
 from quorate.netsim.world.clock import ContinuousClock
 from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.workers import SLOTS, WorkObserver
@@ -22,9 +23,11 @@ from quorate.node.workers.interruption import CLEANUP_S, find_threads, format_st
 from quorate.node.workers.invocation import copy_variables, invoke_handler
 from quorate.node.workers.workflows.run import invoke_workflow
 from quorate.scheduling.model.handler import Handler
+from quorate.scheduling.model.journal import AcceptCancel, JournalPage, Restart, Suspend
 from quorate.scheduling.model.task import Attempt, AttemptOutcome, Failed, Returned, Stopping, TaskError, TaskId
 from quorate.testing.attempt import VirtualAttempt
 from quorate.testing.crashes import CrashPoints
+from quorate.testing.workflows import WorkflowMonitor, describe_wait
 
 RESULT_MAX_BYTES = 256 * 1024
 START_S = (0.0001, 0.003)
@@ -43,9 +46,9 @@ class LockstepWorkers:
         registry: HandlerRegistry,
         done: AttemptCallback,
         observer: WorkObserver,
-        entropy: Entropy,
         variables: contextvars.Context,
         crashes: CrashPoints,
+        workflows: WorkflowMonitor,
     ) -> None:
         self.runs: dict[tuple[TaskId, int], VirtualAttempt] = {}
         """Attempts whose threads may still be running, even if an outcome such as a timeout was already reported."""
@@ -57,9 +60,10 @@ class LockstepWorkers:
         self._registry = registry
         self._done = done
         self._observer = observer
-        self._entropy = entropy
+        self._entropy = world.stream(f"work {host.id} {host.boot_id}")
         self._variables = variables
         self._crashes = crashes
+        self._workflows = workflows
 
     @property
     def is_over(self) -> bool:
@@ -193,6 +197,7 @@ class LockstepWorkers:
             return
         self._observer.on_finish(attempt, _describe_outcome(outcome))
         self._done(attempt.task, attempt.fence, outcome)
+        self._workflows.record(attempt, outcome)
 
     def _send_request(self, run: VirtualAttempt, request: RpcRequest, reply: Callable[[RpcResponse], None]) -> None:
         """Deliver a handler's request to its peer in the next simulation step.
@@ -202,6 +207,8 @@ class LockstepWorkers:
         if not run.thread.is_current:  # A thread of the handler cannot wait for a simulation step.
             self._observer.call_peer(request, reply)
             return
+        if isinstance(request, ReadJournal) and self._workflows.should_replay(run.journal_length, request.start):
+            request = replace(request, wait_ms=0)
         is_counted = not isinstance(request, AwaitGrant)
         self.pending_requests += is_counted
         write = self._crashes.describe_write(request)
@@ -209,6 +216,10 @@ class LockstepWorkers:
 
         def on_response(response: RpcResponse) -> None:
             self.pending_requests -= is_counted
+            if isinstance(response, JournalPage):
+                run.journal_length = run.journal_length or response.length
+                if self._workflows.should_replay(run.journal_length, response.length):
+                    response = replace(response, should_suspend=True)
             reply(response)
             if where:  # This runs within a step of the peer, which cannot crash until that step ends.
                 self._world.after(0.0, self._crashes_at, f"after {where}")
@@ -232,4 +243,8 @@ def _describe_outcome(outcome: AttemptOutcome) -> str:
     """Summarize how a task attempt ended, for the transcript of the simulated test."""
     if isinstance(outcome, Failed):
         return f"failed: {outcome.error.type}: {outcome.error.message}"
-    return f"requeued: {outcome.reason}" if isinstance(outcome, Returned) else "succeeded"
+    if isinstance(outcome, Suspend):
+        return describe_wait(outcome)
+    if isinstance(outcome, Returned):
+        return f"requeued: {outcome.reason}"
+    return {Restart: "restarted", AcceptCancel: "cancelled"}.get(type(outcome), "succeeded")

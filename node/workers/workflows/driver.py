@@ -191,7 +191,7 @@ class Driver:
             del replay.steps[call.id]
             self._record_step(call, Failed(self._timeout_error(call)) if call.has_timed_out else Returned("cancelled"))
         room = self.page.room - sum([isinstance(record, Called) for record in replay.outbox])
-        is_full = room < (1 if replay.steps or replay.children else 0)
+        is_full = room < (1 if replay.children else 0) or (bool(replay.steps) and not self.page.room)
         may_start = not is_full and not self._has_run_for(BUSY_YIELD if self._running else IDLE_YIELD)
         if may_start and self._submit_children(room):
             return
@@ -201,6 +201,8 @@ class Driver:
             self._append((Tick(),))
         elif self._running or (may_start and replay.steps):
             self._run_steps(may_start)
+            if self.page.should_suspend and not self._running:
+                self._suspend(0, "continuing in a new attempt")
         elif is_full:
             self._suspend(None, "the journal has reached its limit in entries or bytes", "journal_full")
         elif replay.outbox:

@@ -54,11 +54,11 @@ def test_tutorial_code_matches_example(tmp_path: Path) -> None:
     Its other blocks must appear verbatim in the example code.
     """
     blocks = re.findall(r"```python\n(.*?)```", TUTORIAL.read_text("utf-8"), re.DOTALL)
-    standalone, others = blocks[:5], blocks[5:]
+    standalone, others = blocks[:6], blocks[6:]
     alone = tmp_path / "test_first.py"
     alone.write_text("\n\n".join(standalone), "utf-8")
     output = run_pytest(str(alone), "--rootdir", str(tmp_path), "--quorate-seeds", "3")
-    assert "24 passed" in output, output
+    assert "30 passed" in output, output
     sources = "\n\n".join(path.read_text("utf-8") for path in sorted(EXAMPLE.glob("*.py")))
     assert len(others) == 4
     assert [block for block in others if block.strip() not in sources] == []

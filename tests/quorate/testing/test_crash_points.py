@@ -92,3 +92,36 @@ def test_test_that_does_not_repeat_its_first_run_is_reported(pytester: pytest.Py
         """
     )
     run_pytest(pytester).stdout.fnmatch_lines(["E *crash point 1 was not reached*"])
+
+
+def test_failure_at_a_journal_write_names_the_step_and_the_wait(pytester: pytest.Pytester) -> None:
+    pytester.makepyfile(
+        test_shop="""
+        import pytest, quorate
+
+        @pytest.mark.quorate(crash_everywhere=True)
+        def test_charges_once(cluster):
+            charges = []
+
+            @quorate.step("shop.charge")
+            def charge():
+                charges.append(999)
+
+            @quorate.workflow("shop.fulfil")
+            def fulfil():
+                charge()
+                quorate.Signal("approval", bool).get()
+
+            cluster.register(fulfil)
+            fulfil.submit()
+            cluster.run(1)
+            assert charges == [999]
+        """
+    )
+    write = "journal write [[]start of step shop.charge at test_shop.py:13; end of step shop.charge *[]]"
+    run_pytest(pytester).stdout.fnmatch_lines(
+        [
+            f"E *Crash point 1: peer ? crashed before the commit of the {write} of workflow shop.fulfil.",
+            "E *Workflow shop.fulfil (*) waits for signal approval.",
+        ]
+    )

@@ -1,0 +1,57 @@
+"""Force the replays of simulated workflows, and explain why a workflow has not ended."""
+
+from collections.abc import Callable
+
+from quorate.errors import QuorateError
+from quorate.scheduling.model.journal import Suspend
+from quorate.scheduling.model.task import Attempt, AttemptOutcome, Returned, State, Task, TaskId
+
+SHORT_JOURNAL = 50
+"""Up to this many entries, a workflow is replayed after every step and wait."""
+REPLAY_GROWTH = 1.5
+"""The factor by which a longer journal grows between forced replays, which keeps their total cost linear."""
+DESCRIBED_MAX = 5
+
+
+class NondeterminismError(QuorateError, AssertionError):
+    """One replay of a workflow diverged, and another replay of the same code did not."""
+
+
+class WorkflowMonitor:
+    """Follows the attempts of all workflows. `find` reads a task from the most up-to-date peer."""
+
+    def __init__(self, find: Callable[[TaskId], Task | None]) -> None:
+        self.forces_replays = True
+        self.diverged: dict[TaskId, str] = {}
+        """The divergences since the test last had the chance to change the code."""
+        self._find = find
+        self._waits: dict[TaskId, tuple[str, Suspend]] = {}
+
+    def should_replay(self, start_length: int, length: int) -> bool:
+        """Return whether to suspend an attempt, given the length of the journal when it started and now."""
+        return self.forces_replays and not SHORT_JOURNAL < length < REPLAY_GROWTH * start_length
+
+    def record(self, attempt: Attempt, outcome: AttemptOutcome) -> None:
+        """Record an outcome. Raise `NondeterminismError` if the workflow has stopped diverging by chance."""
+        self._waits.pop(attempt.task, None)
+        if isinstance(outcome, Suspend):
+            self._waits[attempt.task] = attempt.handler, outcome
+        if isinstance(outcome, Suspend) and outcome.hold == "diverged":
+            self.diverged[attempt.task] = outcome.reason
+        elif not isinstance(outcome, Returned) and (reason := self.diverged.pop(attempt.task, "")):
+            raise NondeterminismError(f"workflow {attempt.handler} diverged in some of its replays: {reason}")
+
+    def describe_waits(self) -> str:
+        """Return a line for each suspended workflow, starting with those that need an operator or a signal."""
+        waits = [
+            (not wait.hold, not wait.reason.startswith("signal"), f"\nWorkflow {name} ({task}) {describe_wait(wait)}.")
+            for task, (name, wait) in self._waits.items()
+            if (found := self._find(task)) is not None and found.state in (State.HELD, State.BLOCKED, State.SCHEDULED)
+        ]
+        return "".join(line for _, _, line in sorted(waits)[:DESCRIBED_MAX])
+
+
+def describe_wait(wait: Suspend) -> str:
+    if wait.hold == "diverged":
+        return f"has diverged: {wait.reason}"
+    return f"is held: {wait.reason}" if wait.hold else f"waits for {wait.reason}"

@@ -1,0 +1,155 @@
+"""Tests for workflows in the simulated cluster: skipped time, forced replays and the errors of stuck waits."""
+
+import asyncio
+import itertools
+import uuid
+from datetime import timedelta
+from typing import Any
+
+import pytest
+
+import quorate
+from quorate.testing import Cluster, NondeterminismError, WaitLimitError
+
+approval = quorate.Signal("approval", bool)
+
+
+@quorate.step("t.echo")
+def echo(text: str) -> str:
+    return text
+
+
+@quorate.step("t.echo_async")
+async def echo_async(text: str) -> str:
+    return text
+
+
+@quorate.task("t.child")
+def child(text: str) -> str:
+    return text
+
+
+@quorate.workflow("t.approve")
+def approve() -> bool:
+    return approval.get()
+
+
+def test_sleeps_and_signal_timeouts_are_skipped(cluster: Cluster) -> None:
+    @quorate.workflow
+    def remind() -> str:
+        quorate.sleep(timedelta(days=30))
+        try:
+            return str(approval.get(timeout=timedelta(days=3)))
+        except TimeoutError:
+            return child("reminded")
+
+    cluster.register(remind, child)
+    assert cluster.run(remind) == "reminded"
+    assert cluster.now == pytest.approx(33 * 86_400, abs=2)
+    assert cluster._world.steps < 2_000
+
+
+def test_waits_that_cannot_end_say_what_the_workflow_waits_for(cluster: Cluster) -> None:
+    cluster.register(approve)
+    handle = approve.submit()
+    waits = rf"Workflow t.approve \({handle.id}\) waits for signal approval\."
+    with pytest.raises(WaitLimitError, match=waits):
+        handle.result()
+    with pytest.raises(TimeoutError, match=waits):
+        cluster.run_until(handle.done)
+    assert cluster._world.steps < 10_000
+    assert "waits for signal approval" in cluster.transcript()
+    handle.cancel()
+    handle.exception()
+    with pytest.raises(TimeoutError, match=r"seconds$"):
+        cluster.run_until(lambda: False)
+
+
+def test_wait_for_a_held_workflow_names_the_failed_compensation(cluster: Cluster) -> None:
+    @quorate.step("t.refund")
+    def refund() -> None:
+        raise quorate.Fail("the bank is closed")
+
+    @quorate.workflow
+    def order() -> None:
+        with quorate.saga() as undo:
+            undo(refund)
+            raise quorate.Fail("out of stock")
+
+    cluster.register(order)
+    with pytest.raises(WaitLimitError, match=r"is held: the compensation step t.refund.*the bank is closed"):
+        cluster.run(order)
+
+
+@pytest.mark.parametrize("call", [echo, echo_async, child], ids=["step", "async step", "task"])
+def test_random_argument_diverges_in_an_ordinary_test(cluster: Cluster, call: Any) -> None:
+    @quorate.workflow
+    def careless() -> None:
+        call(str(uuid.uuid4()))
+
+    cluster.register(careless, child)
+    with pytest.raises(WaitLimitError, match=r"has diverged: the journal has .* at test_workflows.py:\d+, but"):
+        cluster.run(careless)
+    cluster.force_replays = False
+    cluster.run(careless)
+
+
+def test_divergence_that_ends_by_chance_fails_the_test(cluster: Cluster) -> None:
+    coin = itertools.cycle(["heads", "tails"])
+
+    @quorate.workflow
+    def toss() -> None:
+        echo(next(coin))
+
+    cluster.register(toss)
+    with pytest.raises(NondeterminismError, match=r"heads.*tails"):
+        cluster.run(toss)
+
+
+def test_forced_replays_of_a_long_workflow_become_rare(cluster: Cluster) -> None:
+    @quorate.workflow
+    def count() -> int:
+        return len([echo(f"{number}") for number in range(300)])
+
+    cluster.register(count)
+    handle = count.submit()
+    assert handle.result() == 300
+    assert 25 < handle.info().attempt < 40
+
+
+def test_forced_replay_does_not_interrupt_a_running_step(cluster: Cluster) -> None:
+    @quorate.step
+    async def call(seconds: int) -> None:
+        cluster.effect("began", seconds=seconds)
+        await asyncio.sleep(seconds)
+
+    @quorate.workflow
+    async def both() -> None:
+        await asyncio.gather(call(1), call(2))
+
+    cluster.register(both)
+    cluster.run(both)
+    assert len(cluster.effects("began")) == 2
+
+
+@pytest.mark.parametrize("operation", ["effect", "call_external", "ledger", "client"])
+def test_body_cannot_reach_external_systems(cluster: Cluster, operation: str) -> None:
+    operations: dict[str, Any] = {
+        "effect": lambda: cluster.effect("charge"),
+        "call_external": lambda: cluster.call_external(int),
+        "ledger": lambda: cluster.ledger("bank").add("o-1"),
+        "client": lambda: cluster.kv.put("key", 1),
+    }
+
+    @quorate.step
+    def operate() -> None:
+        operations[operation]()
+
+    @quorate.workflow
+    def flow(in_step: bool) -> None:
+        operate() if in_step else operations[operation]()
+
+    cluster.register(flow)
+    cluster.run(flow, in_step=True)
+    with pytest.raises(quorate.TaskFailedError, match=r"move it into a @quorate.step"):
+        cluster.run(flow, in_step=False)
