@@ -63,7 +63,7 @@ def invalid_commands(text: str) -> Iterator[str]:
 
 def test_readme_repeats_guarantees_verbatim() -> None:
     guarantees = GUARANTEE.findall(read("docs/concepts/guarantees.md"))
-    assert [int(guarantee.partition(".")[0]) for guarantee in guarantees] == list(range(1, 12))
+    assert [int(guarantee.partition(".")[0]) for guarantee in guarantees] == list(range(1, 13))
     assert GUARANTEE.findall(read("README.md")) == guarantees
 
 
@@ -119,7 +119,7 @@ def test_docs_list_a_test_and_an_injected_bug_for_every_guarantee() -> None:
     node_tests = ("http/test_mutants.py", "http/test_access_matrix.py", "security/test_tenant_isolation.py")
     sources = [*(ROOT / "tests/mutation").rglob("*.py"), *(ROOT / "tests/node" / name for name in node_tests)]
     existing = set().union(*map(definitions, sources))
-    assert {number for number, *_ in rows} == {str(number) for number in range(1, 12)}
+    assert {number for number, *_ in rows} == {str(number) for number in range(1, 13)}
     documented = set()
     for number, tests, cell in rows:
         mutants = set(re.findall(r"`(\w+)`", cell))
@@ -127,6 +127,6 @@ def test_docs_list_a_test_and_an_injected_bug_for_every_guarantee() -> None:
         assert mutants, number
         assert mutants <= existing, number
         documented |= mutants
-    tested = set(re.findall(r'Mutant\(\s*"\d",\s*\w+\.(\w+)', read("tests/mutation/test_guarantee_mutants.py")))
+    tested = set(re.findall(r'Mutant\(\s*"\d+",\s*\w+\.(\w+)', read("tests/mutation/test_guarantee_mutants.py")))
     assert tested
     assert tested <= documented

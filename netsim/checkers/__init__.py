@@ -84,6 +84,15 @@ from quorate.netsim.checkers.tasks.streams import EveryEventOnce, WaitResults
 from quorate.netsim.checkers.tasks.submissions import NoDuplicates, RejectedNeverApplied, TaskDurability
 from quorate.netsim.checkers.tasks.unique_keys import DebounceEnforced, DelaysEnforced, UniqueWhilePending
 from quorate.netsim.checkers.tasks.waiters import WaitersWoken
+from quorate.netsim.checkers.tasks.workflows import (
+    DescendantsEnd,
+    DivergenceHeld,
+    JournalsFenced,
+    ReplaysAgree,
+    SignalsDeliveredOnce,
+    StepsCommittedOnce,
+    WorkflowsContinue,
+)
 from quorate.netsim.world.world import World
 
 
@@ -122,6 +131,13 @@ def all_checkers(world: World, record: ClientRecord) -> list[Checker]:
         ClonesRejected(world),
         NamespaceOwnership(event_log, record),
         ReplicasConverge(world),
+        JournalsFenced(world, ledger),
+        DivergenceHeld(world),
+        StepsCommittedOnce(world),
+        SignalsDeliveredOnce(world, record),
+        ReplaysAgree(world),
+        DescendantsEnd(world),
+        WorkflowsContinue(world),
         TasksFinish(world),
         HistoriesEqual(world),
         RetentionBounded(world),
@@ -285,9 +301,10 @@ def scheduling_checkers(world: World, record: ClientRecord, ledger: Ledger) -> l
 def checkers_for_partial_run(world: World, record: ClientRecord) -> list[Checker]:
     """Create the checkers for a simulation that may stop while tasks are still unfinished.
 
-    This returns every checker except the one that requires all tasks to finish.
+    This returns every checker except those that require tasks to finish.
     """
-    return [checker for checker in all_checkers(world, record) if not isinstance(checker, TasksFinish)]
+    skipped = TasksFinish | WorkflowsContinue | DescendantsEnd
+    return [checker for checker in all_checkers(world, record) if not isinstance(checker, skipped)]
 
 
 __all__ = [

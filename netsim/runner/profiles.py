@@ -319,6 +319,16 @@ PROFILES = {
             snapshot_entries=(60, 400),
         ),
         Profile(
+            name="workflows",
+            faults={**COMMON_FAULTS, "freeze": 1.0, "kill_at": 1.0, "power": 0.5, "transfer": 0.5, "clock_jump": 0.3},
+            seconds=9.0,
+            rate=(2.0, 4.0),
+            controls={"workflows": 4.0},
+            snapshot_entries=FREQUENT_SNAPSHOTS,
+            keep_entries=(5, 30),
+            conditions=Conditions(workflows=True),
+        ),
+        Profile(
             name="site_clocks",
             faults={**COMMON_FAULTS, "clock_jump_all": 4.0, "clock_jump": 0.5, "kill_all": 1.0},
             always=("clock_jump_all",),
@@ -424,9 +434,11 @@ PROFILES = {
                 "clock_jump": 0.4,
                 "clock_rate": 0.4,
             },
+            controls={"workflows": 1.0},
             peers=(3, 5),
             fault_interval_s=(0.2, 1.0),
             snapshot_entries=(30, 400),
+            conditions=Conditions(workflows=True),
         ),
         Profile(
             name="shards",

@@ -29,6 +29,7 @@ from quorate.netsim.scenario.operations import (
     TaskOptionsSpec,
     UniqueParams,
     VoteParams,
+    WorkflowParams,
 )
 from quorate.netsim.scenario.scenario import (
     CONTROL_OPERATIONS,
@@ -75,6 +76,7 @@ PARAMS_TYPES: dict[str, type[msgspec.Struct]] = {
     "set_schedule": ScheduleParams,
     "deploy": DeployParams,
     "submit_unique": UniqueParams,
+    "run_workflow": WorkflowParams,
     "set_namespace": NamespaceParams,
     "kv_put": KvParams,
     "prioritize": PriorityParams,
@@ -115,6 +117,7 @@ def find_problems(scenario: Scenario) -> Iterator[ScenarioProblem]:
     yield from _check_conditions(scenario.conditions)
     yield from _check_versions(scenario)
     yield from _check_sharding(scenario)
+    yield from _check_workflows(scenario)
     yield from _check_raft_only(scenario)
     if scenario.load is not None:
         yield from _check_load(scenario.load, scenario.seconds)
@@ -169,6 +172,13 @@ def _check_sharding(scenario: Scenario) -> Iterator[ScenarioProblem]:
         yield ScenarioProblem(
             "conditions.sharded", "the scenario moves namespaces, but has no shards", "set it to true"
         )
+
+
+def _check_workflows(scenario: Scenario) -> Iterator[ScenarioProblem]:
+    is_generated = scenario.load is not None and "workflows" in scenario.load.controls
+    is_listed = any(operation.do == "run_workflow" for operation in scenario.operations)
+    if (is_generated or is_listed) and not scenario.conditions.workflows:
+        yield ScenarioProblem("conditions.workflows", "no peer can run the scenario's workflows", "set it to true")
 
 
 def _check_raft_only(scenario: Scenario) -> Iterator[ScenarioProblem]:

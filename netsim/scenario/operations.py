@@ -260,9 +260,35 @@ class DeployParams(StrictSpec, frozen=True, tag="deploy"):
     version: NonNegative = 1
 
 
+WorkflowAction = Literal["step", "child", "nested", "sleep", "signal", "race", "restart", "fail", "hang"]
+WorkflowStop = Literal["", "cancel", "force", "deadline", "total_timeout", "retry"]
+
+
+class WorkflowParams(StrictSpec, frozen=True, tag="workflow"):
+    """A scripted workflow, and what its client does to it. A time of 0 is disabled.
+
+    Attributes:
+        actions: What the workflow does, in order. A `race` is between a child, a signal and a timer. `fail` calls a
+            child that fails until it is retried manually. `hang` waits for descendants that end only if cancelled.
+        is_saga: Whether the workflow compensates its calls after a failure or a cancellation.
+        run_s: The duration of each step, child and sleep.
+        signals: The number of signals that the client sends. It must cover the `signal` and `race` actions.
+        stop: How the workflow is stopped `stop_s` after its submission. With `retry`, it is retried if it has failed.
+        change_s: The time after the submission at which incompatible code is deployed for two seconds.
+    """
+
+    actions: tuple[WorkflowAction, ...] = ("step", "child")
+    is_saga: bool = False
+    run_s: Seconds = 0.05
+    signals: NonNegative = 0
+    stop: WorkflowStop = ""
+    stop_s: Seconds = 1.0
+    change_s: Seconds = 0.0
+
+
 OperationParams = (
     ScheduleParams | NamespaceParams | KvParams | PriorityParams | RolloutParams
     | LockParams | BarrierParams | LatchParams | VoteParams | RateLimitParams | CounterParams | OutboxParams
-    | UniqueParams | DeployParams
+    | UniqueParams | DeployParams | WorkflowParams
 )  # fmt: skip
 """The type of `Operation.params`."""

@@ -83,6 +83,8 @@ class Conditions(_Data, frozen=True):
     """Whether to lose, duplicate and reorder individual frames, which TCP never does."""
     sharded: bool = False
     """Whether the peers form the default shard of a sharded cluster. The workload plays the other shards."""
+    workflows: bool = False
+    """Whether the peers have the handler of scripted workflows."""
     raft_only: bool = False
     """Whether to check only Raft and leases, but after every step and message. The scenario cannot contain tasks."""
 
@@ -172,7 +174,7 @@ SHARD_OPERATIONS = (
 """Operations on a namespace that moves between shards. The key is the namespace."""
 CONTROL_OPERATIONS = (
     "set_schedule", "delete_schedule", "pause_schedule", "resume_schedule", "trigger", "deploy",
-    "submit_unique",
+    "submit_unique", "run_workflow",
     "set_namespace", "pause", "resume", "prioritize",
     "kv_put", "kv_get", "purge",
     "roll_out", "promote", "roll_back",

@@ -52,6 +52,7 @@ from quorate.netsim.workload.dags import RETRY, TIMEOUT_MS
 from quorate.netsim.workload.shards import ShardClient
 from quorate.netsim.workload.slow_clients import pick_live_host
 from quorate.netsim.workload.unique_keys import UniqueKeyClient
+from quorate.netsim.workload.workflows import WorkflowClient
 from quorate.netsim.world.clock import SeededEntropy
 from quorate.netsim.world.workers import HANDLER, HandlerBehavior
 from quorate.netsim.world.world import World
@@ -96,6 +97,7 @@ class ControlClient:
         """The last version and value read or written, by (peer, key)."""
         self._unique = UniqueKeyClient(world, record)
         self._shards = ShardClient(world, record)
+        self._workflows: list[WorkflowClient] = []
         self._kv_requests = 0
         self._used = self._done = False
         """`_used` is true once this client has sent an operation, and `_done` once its final cleanup has finished."""
@@ -104,6 +106,8 @@ class ControlClient:
         self._used = True
         if operation.do == "submit_unique":
             self._unique.submit(operation, rng)
+        elif operation.do == "run_workflow":
+            self._workflows.append(WorkflowClient(self._world, self._record, operation, rng))
         elif operation.do in SHARD_OPERATIONS:
             self._shards.send(operation, rng)
         elif operation.do == "deploy":
@@ -277,6 +281,8 @@ class ControlClient:
                 self._world.wake(leader.id)
 
     def outstanding(self) -> str:
+        if any(client.open_requests for client in self._workflows):
+            return "a request for a workflow has not succeeded"
         return "the cleanup of pauses, quotas and schedules has not finished" if self._used and not self._done else ""
 
     def _clean_up(self, schedules_at: float, clean_checks: int) -> None:

@@ -5,6 +5,7 @@ others.
 """
 
 from collections.abc import Iterator
+from typing import get_args
 
 from msgspec.structs import replace
 
@@ -19,6 +20,9 @@ from quorate.netsim.scenario.operations import (
     ScheduleParams,
     TaskOptionsSpec,
     UniqueParams,
+    WorkflowAction,
+    WorkflowParams,
+    WorkflowStop,
 )
 from quorate.netsim.scenario.scenario import Conditions, Flow, Operation, Scenario, SequentialFlow, TaskFlow, peer_names
 from quorate.netsim.scenario.streams import GENERATOR_STREAMS
@@ -39,6 +43,8 @@ PAUSED = ("cluster ", "namespace tenant-1", "queue default/urgent", "handler sim
 OVERLAPS: tuple[Overlap, ...] = ("allow", "skip", "queue", "replace")
 CATCH_UPS: tuple[CatchUp, ...] = ("all", "last", "none")
 AT_DEADLINE: tuple[DeadlineAction, ...] = ("cancel", "cancel", "escalate", "nothing")
+ACTIONS: tuple[WorkflowAction, ...] = ("step", "step", "child", "nested", "sleep", "signal", "race", "restart")
+STOPS: tuple[WorkflowStop, ...] = ("", "", "cancel", *get_args(WorkflowStop))
 MAX_PAUSE_S = 1.5
 """The maximum duration of a generated pause."""
 MOVING_NAMESPACES = 4
@@ -184,6 +190,25 @@ def _debounce(rng: SeededEntropy, at: Time, count: int, _conditions: Conditions)
         yield Operation(at=round(at + n * 0.2, 4), do="submit_unique", key=f"debounce{count}.{n}", params=params)
 
 
+def _workflows(rng: SeededEntropy, at: Time, count: int, _conditions: Conditions) -> Iterator[Operation]:
+    actions = [ACTIONS[rng.below(len(ACTIONS))] for _ in range(1 + rng.below(6))]
+    stop = STOPS[rng.below(len(STOPS))]
+    if stop == "retry":
+        actions.insert(rng.below(len(actions)), "fail")
+    elif rng.with_probability(0.5 if stop else 0.3):
+        actions.append("hang" if stop else "fail")
+    params = WorkflowParams(
+        actions=tuple(actions),
+        is_saga=rng.with_probability(0.2 if stop == "retry" else 0.6),
+        run_s=round(rng.between(0.005, 0.3), 3),
+        signals=actions.count("signal") + actions.count("race") + rng.below(2),
+        stop=stop,
+        stop_s=round(rng.between(0.01, 3.0), 3),
+        change_s=round(rng.between(0.05, 1.0), 3) if rng.with_probability(0.3) else 0.0,
+    )
+    yield Operation(at=at, do="run_workflow", key=f"workflow{count}", params=params)
+
+
 def _tenants(rng: SeededEntropy, at: Time, _count: int, _conditions: Conditions) -> Iterator[Operation]:
     params = NamespaceParams(
         weight=1 + rng.below(5),
@@ -276,6 +301,7 @@ GENERATORS: dict[str, OperationGenerator] = {
     "deploys": _deploys,
     "unique_keys": _unique_keys,
     "debounce": _debounce,
+    "workflows": _workflows,
     "tenants": _tenants,
     "pauses": _pauses,
     "priorities": _priorities,

@@ -13,7 +13,7 @@ from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.replica.settings import LeadershipSettings, PeerSettings
 from quorate.netsim.scenario.operations import RATE_BOUND
 from quorate.netsim.scenario.scenario import LOCAL_SHARD, OTHER_SHARDS, Conditions
-from quorate.netsim.world.workers import HANDLER, MERGE_HANDLER, SLOTS
+from quorate.netsim.world.workers import HANDLER, MERGE_HANDLER, SLOTS, WORKFLOW
 from quorate.scheduling.model.declaration import Declaration, Signature
 from quorate.scheduling.model.shards import ShardMap
 
@@ -57,6 +57,9 @@ def build_session_info(conditions: Conditions, peer: PeerId, base: PeerDescripto
     if conditions.outdated:
         signature = Signature(var_keyword=peer not in conditions.outdated)
         base = replace(base, declared=(Declaration(HANDLER, signature, idempotent=bool(base.declared)),))
+    if conditions.workflows:
+        declared = (*base.declared, Declaration(WORKFLOW, is_workflow=True))
+        base = replace(base, handlers=(*base.handlers, WORKFLOW), declared=declared)
     if peer in conditions.versions:
         base = replace(base, versions={HANDLER: conditions.versions[peer]})
     region = next((name for name, peers in conditions.regions.items() if peer in peers), "")

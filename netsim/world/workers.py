@@ -32,6 +32,8 @@ HANDLER = "sim.work"
 """The name of the simulated handler. Its result contains its fencing token (see `result_of`)."""
 MERGE_HANDLER = "sim.merge"
 """The name of the handler that merges two results into one that lists the fencing tokens of both."""
+WORKFLOW = "sim.workflow"
+"""The name of the handler of scripted workflows."""
 SLOTS = 8
 """Number of attempts that a peer runs concurrently."""
 MERGE_S = 0.2
@@ -166,11 +168,13 @@ class SimWorkers:
         entropy: Entropy,
         done: Callable[[TaskId, int, AttemptOutcome | Stopping], None],
         observer: WorkObserver,
+        start_workflow: Callable[[Attempt, "SimWorkers"], None],
     ) -> None:
-        self._schedule = schedule
+        self.schedule = schedule
         self._entropy = entropy
         self._done = done
-        self._observer = observer
+        self._start_workflow = start_workflow
+        self.observer = observer
         self.running: dict[tuple[TaskId, int], Attempt] = {}
         """The running attempts that have not been cancelled, by task and fencing token."""
         self.lease_losses = 0
@@ -179,10 +183,13 @@ class SimWorkers:
 
     def start(self, attempt: Attempt) -> None:
         self.running[(attempt.task, attempt.fence)] = attempt
-        self._observer.on_start(attempt)
+        self.observer.on_start(attempt)
+        if attempt.handler == WORKFLOW:
+            self._start_workflow(attempt, self)
+            return
         if attempt.handler == MERGE_HANDLER:
-            self._schedule(
-                MERGE_S, self._finish, attempt, "succeeded", Succeeded(merge_results(attempt.results.values()))
+            self.schedule(
+                MERGE_S, self.finish, attempt, "succeeded", Succeeded(merge_results(attempt.results.values()))
             )
             return
         if attempt.args.startswith(b'{"run_s"'):
@@ -190,27 +197,27 @@ class SimWorkers:
             return
         low, high = self.run_s
         run_s = low + (high - low) * self._entropy.random()
-        self._schedule(run_s, self._end, attempt, self._entropy.random() < self.failure_rate)
+        self.schedule(run_s, self._end, attempt, self._entropy.random() < self.failure_rate)
 
     def _run_script(self, attempt: Attempt, behavior: HandlerBehavior) -> None:
         for n in range(behavior.saves):
-            self._schedule(behavior.run_s * (n + 1) / (behavior.saves + 1), self._save, attempt, n)
+            self.schedule(behavior.run_s * (n + 1) / (behavior.saves + 1), self._save, attempt, n)
         if behavior.loses_worker and not attempt.isolated and attempt.fence:
-            self._schedule(behavior.run_s, self._finish, attempt, "lost", Returned(WORKER_LOST, isolate=True))
+            self.schedule(behavior.run_s, self.finish, attempt, "lost", Returned(WORKER_LOST, isolate=True))
         elif attempt.attempt <= behavior.snoozes:
-            self._schedule(behavior.run_s, self._finish, attempt, "snoozed", Snoozed(SNOOZE_MS))
+            self.schedule(behavior.run_s, self.finish, attempt, "snoozed", Snoozed(SNOOZE_MS))
         elif attempt.attempt > behavior.snoozes + behavior.failures and behavior.stages:
-            self._schedule(behavior.run_s, self._finish, attempt, "succeeded", success_with_effects(attempt, behavior))
+            self.schedule(behavior.run_s, self.finish, attempt, "succeeded", success_with_effects(attempt, behavior))
         else:
-            self._schedule(behavior.run_s, self._end, attempt, attempt.attempt <= behavior.snoozes + behavior.failures)
+            self.schedule(behavior.run_s, self._end, attempt, attempt.attempt <= behavior.snoozes + behavior.failures)
 
     def _save(self, attempt: Attempt, nth: int) -> None:
         if (attempt.task, attempt.fence) in self.running:
             state = checkpoint_of(attempt.fence, nth)
             request = SaveCheckpoint(attempt.task, attempt.fence, Checkpoint(state, checksum_of(state)))
-            self._observer.call_peer(request, _ignore_reply)
+            self.observer.call_peer(request, _ignore_reply)
 
-    def _finish(self, attempt: Attempt, label: str, outcome: AttemptOutcome) -> None:
+    def finish(self, attempt: Attempt, label: str, outcome: AttemptOutcome) -> None:
         if self.running.pop((attempt.task, attempt.fence), None) is not None:
             self._report(attempt, label, outcome)
 
@@ -223,7 +230,7 @@ class SimWorkers:
             self._report(attempt, "succeeded", Succeeded(result_of(attempt.fence)))
 
     def _report(self, attempt: Attempt, label: str, outcome: AttemptOutcome) -> None:
-        self._observer.on_finish(attempt, label)
+        self.observer.on_finish(attempt, label)
         self._done(attempt.task, attempt.fence, outcome)
 
     def cancel(self, task: TaskId, fence: int) -> None:
@@ -231,8 +238,8 @@ class SimWorkers:
         if attempt is not None:
             # Every other handler is slow to stop. The choice uses no randomness, so that it shifts no other event.
             if fence % 2:
-                self._schedule(0.0, self._done, task, fence, Stopping(f"the stack of attempt {fence}"))
-            self._schedule(fence % 2 * SLOW_STOP_S, self._report, attempt, "cancelled", Returned("cancelled"))
+                self.schedule(0.0, self._done, task, fence, Stopping(f"the stack of attempt {fence}"))
+            self.schedule(fence % 2 * SLOW_STOP_S, self._report, attempt, "cancelled", Returned("cancelled"))
 
     def slots_for(self, _handler: str) -> int:
         """Return how many attempts the peer may run at once. Simulated workers do not prefetch additional tasks."""

@@ -32,7 +32,8 @@ from quorate.netsim.world.network import SimNetwork
 from quorate.netsim.world.timeline import periodic
 from quorate.netsim.world.versions import create_peer
 from quorate.netsim.world.workers import FinishedAttempt, SimWorkers, StartedAttempt, WorkObserver
-from quorate.scheduling.model.task import AttemptOutcome, Stopping, TaskId
+from quorate.netsim.world.workflows import ScriptedAttempt
+from quorate.scheduling.model.task import Attempt, AttemptOutcome, Stopping, TaskId
 
 MIN_STEP_INTERVAL_S = 1e-6
 """Minimum time between two event loop iterations of a peer that receives no input."""
@@ -69,6 +70,7 @@ class World(ProcessLifecycle, FaultInjector):
         self.steps = 0
         self.started_attempts: list[StartedAttempt] = []
         self.finished_attempts: list[FinishedAttempt] = []
+        self.workflow_attempts: list[ScriptedAttempt] = []
         self.offline_attempts: list[tuple[float, StartedAttempt]] = []
         """Attempts started in a minority partition, with their start times.
 
@@ -120,9 +122,14 @@ class World(ProcessLifecycle, FaultInjector):
         return info if host.deployed is None else replace(info, declared=(*info.declared, host.deployed))
 
     def _simulated_work(self, host: SimHost, done: AttemptCallback, observer: WorkObserver) -> WorkerPort:
-        work = SimWorkers(self.after, self.stream(f"work {host.id} {host.boot_id}"), done, observer)
+        work = SimWorkers(
+            self.after, self.stream(f"work {host.id} {host.boot_id}"), done, observer, self._start_workflow
+        )
         work.run_s = self.run_s
         return work
+
+    def _start_workflow(self, attempt: Attempt, workers: SimWorkers) -> None:
+        self.workflow_attempts.append(ScriptedAttempt(attempt, workers, self.now))
 
     def _apply_conditions(self) -> None:
         conditions = self.conditions

@@ -214,6 +214,8 @@ class ClientRecord:
         self.outbox_owners: dict[TaskId, str] = {}
         """The peer in whose outbox each of those tasks was stored."""
         self.unique_responses: list[UniqueResponse] = []
+        self.signals: dict[TaskId, tuple[int, int]] = {}
+        """For each workflow, how many signals were acknowledged, and how many may have been committed."""
         self.namespace_writes: list[NamespaceWrite] = []
         self.remote_owners: dict[str, OwnerRecord] = {}
         """The latest record of each namespace that the other shards have."""

@@ -20,6 +20,7 @@ from typing import NamedTuple
 import msgspec
 
 from quorate.consensus.protocol.commands import (
+    AppendJournal,
     CastVote,
     ChangeValue,
     Command,
@@ -60,6 +61,7 @@ from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.host import SimHost
 
 DECODED_COMMANDS = (
+    AppendJournal,
     CastVote,
     ChangeValue,
     DeleteSchedule,

@@ -7,7 +7,8 @@ clients put no task that has one in an outbox.
 Invariants:
 - No task is cancelled before its deadline or failed before its total timeout.
 - A task ends as soon as the time in the log passes its total timeout, or passes a deadline whose action is `cancel`.
-  The total timeout does not apply to failure handlers.
+  The total timeout does not apply to failure handlers. A started workflow is instead asked to clean up at that time,
+  and neither limit applies to a cleanup.
 - No first attempt starts at or after the task's expiry. The task is dropped as soon as the time in the log passes it,
   but never earlier, after it has started, or after a manual retry.
 """
@@ -34,7 +35,7 @@ class DeadlinesEnforced(LedgerChecker):
         self._live: set[TaskId] = set()
         """Unfinished tasks that are to be cancelled at their deadline."""
         self._failing: set[TaskId] = set()
-        """Tasks whose failure handler is running.
+        """Tasks whose failure handler is running, and workflows that clean up after their total timeout.
 
         If such a task timed out, the timeout appears in two events: when the failure handler starts and when it ends.
         Only the first event is checked.
@@ -76,8 +77,20 @@ class DeadlinesEnforced(LedgerChecker):
                 self._due[task] = due = entry.elapsed + options.total_timeout_ms
                 heapq.heappush(self._totals, (due, task))
             self._failing.discard(task)
+        elif event.kind == "cancel_requested" and event.record.runtime is not None and event.record.runtime.has_journal:
+            self._check_request(entry, event)
         elif event.kind == "failing" or event.state in TERMINAL_STATES:
             self._check_end(entry, event)
+
+    def _check_request(self, entry: LedgerEntry, event: TaskEvent) -> None:
+        due = self._due.pop(event.task, None)
+        self._live.discard(event.task)
+        if event.detail == "total_timeout":
+            self._failing.add(event.task)
+            if due is None or due > entry.elapsed:
+                raise Violation(self.name, f"log entry {entry.at} times out workflow {event.task} early (due: {due})")
+        elif event.detail == "deadline" and event.record.deadline_ms > entry.scheduling_ms:
+            raise Violation(self.name, f"log entry {entry.at} cancels workflow {event.task} before its deadline")
 
     def _check_end(self, entry: LedgerEntry, event: TaskEvent) -> None:
         task, record = event.task, event.record

@@ -6,7 +6,7 @@ Invariants:
 - A task's lineage never changes, and in the end every peer that knows the task reports the same one.
 """
 
-from quorate.consensus.protocol.commands import Finish, FinishOp, Reconcile, StageTasks
+from quorate.consensus.protocol.commands import AppendJournal, Finish, FinishOp, Reconcile, StageTasks
 from quorate.netsim.checkers.core.ledger import Ledger, LedgerChecker, LedgerEntry
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.world import World
@@ -27,6 +27,8 @@ class LineageRecorded(LedgerChecker):
         for command in entry.commands:
             if isinstance(command, Finish):
                 self._note_staged(command.ops, command.task)
+            elif isinstance(command, AppendJournal) and command.tasks is not None:
+                self._note_staged((command.tasks,), command.task)
             elif isinstance(command, Reconcile):
                 for result in command.results:
                     self._note_staged(result.ops, result.task if result.new is None else None)

@@ -50,8 +50,8 @@ ALLOWED_KEY, AUTO_RESTART_KEY = "drills.allowed", "drills.auto_restart"
     "--workload",
     type=click.Choice(["records", "orders"]),
     help=(
-        "Tasks to run: `records` (default) only logs each execution, and `orders` processes shop orders "
-        "during long network partitions."
+        "Tasks to run: `records` (default) logs each execution of tasks and workflows, and `orders` processes "
+        "shop orders during long network partitions."
     ),
 )
 @click.option(
@@ -100,9 +100,9 @@ def live(  # noqa: PLR0917  # Click passes options by name.
 ) -> int:
     """Inject faults into real processes and check the guarantees.
 
-    Peers run on this host with a proxy on every link. While clients submit, read and cancel tasks, peers are killed,
-    frozen, partitioned, slowed down and given disk faults. Afterwards the clients' responses are compared with the
-    handlers' logs and each peer's state. A seed reproduces the fault schedule, but not the exact timing.
+    Peers run on this host with a proxy on every link. While clients submit, read and cancel tasks and workflows, peers
+    are killed, frozen, partitioned, slowed down and given disk faults. Afterwards the clients' responses are compared
+    with the handlers' logs and each peer's state. A seed reproduces the fault schedule, but not the exact timing.
 
     With --shards, clients send each shard's requests to the peers of all shards, and every shard gets its own faults
     and checks. Before that, each shard in turn is killed and frozen as a whole, which must not affect the others.

@@ -33,6 +33,7 @@ from tests.mutation.mutants import (
     shards,
     submissions,
     upgrades,
+    workflows,
 )
 from tests.mutation.patch import Patcher
 
@@ -369,6 +370,14 @@ _ALL = (
     Mutant(coordination.pass_ring_token_by_priority, "", (), (("coordination", 1),)),
     Mutant(coordination.report_partial_multi_lock_grant, "", (), (("locks", 0),)),
     Mutant(coordination.use_latest_keepalive_deadline, "", (), (("long-partitions", 0),)),
+    Mutant(workflows.append_without_fence_check, "", (), (("workflows", 0),)),
+    Mutant(workflows.ignore_divergence, "", (), (("workflows", 0),)),
+    Mutant(workflows.rerun_steps_on_replay, "", (), (("workflows", 0),)),
+    Mutant(workflows.keep_read_signals_on_restart, "", (), (("workflows", 0),)),
+    Mutant(workflows.drop_unread_signals_on_restart, "", (), (("workflows", 0),)),
+    Mutant(workflows.replay_at_the_current_time, "", (), (("workflows", 0),)),
+    Mutant(workflows.keep_children_of_ended_workflow, "", (), (("workflows", 0),)),
+    Mutant(workflows.suspend_despite_unseen_entries, "", (), (("workflows", 0),)),
 )
 
 MUTANTS: dict[str, Mutant] = {mutant.name: mutant for mutant in _ALL}

@@ -19,7 +19,7 @@ from quorate.netsim.checkers.raft.reads import ReadsSeeAcknowledged
 from quorate.netsim.runner.play import play
 from quorate.netsim.runner.profiles import HETEROGENEOUS_PEERS, PROFILES
 from quorate.netsim.runner.swarm import expand_load, generate_scenario
-from quorate.netsim.scenario.operations import DeployParams, LockParams, OutboxParams
+from quorate.netsim.scenario.operations import DeployParams, LockParams, OutboxParams, WorkflowParams
 from quorate.netsim.scenario.scenario import (
     COORDINATION_OPERATIONS,
     Conditions,
@@ -54,6 +54,7 @@ from tests.mutation.mutants import (
     schedules,
     shards,
     submissions,
+    workflows,
 )
 from tests.mutation.scenarios.disks import HUNG_FOLLOWER, HUNG_LEADER, RESTART_AFTER_PAUSE
 from tests.netsim.checkers import bugs
@@ -64,6 +65,26 @@ def repeat_fault(do: str, on: str, at: tuple[float, ...], for_s: float) -> tuple
 
 
 QUIET = Scenario(name="quiet", seed=3, seconds=5.0, load=Load(rate=25.0))
+WORKFLOWS = Scenario(
+    name="workflows run while the leader dies",
+    seconds=6.0,
+    load=Load(rate=3.0, controls={"workflows": 6.0}),
+    conditions=Conditions(workflows=True),
+    faults=repeat_fault("kill", "leader", (3.0,), 1.0),
+)
+
+
+def one_workflow(name: str, params: WorkflowParams) -> Scenario:
+    operations = (Operation(at=2.0, do="run_workflow", key="workflow", params=params),)
+    return replace(WORKFLOWS, name=name, load=Load(rate=3.0), faults=(), operations=operations)
+
+
+SLOW_STEPS = one_workflow("steps outlast their attempts", WorkflowParams(actions=("step",) * 3, run_s=1.0))
+RESTARTED = one_workflow(
+    "a workflow restarts with unread signals",
+    WorkflowParams(actions=("signal", "sleep", "restart", "race"), run_s=2.0, signals=3),
+)
+SLEEPS = one_workflow("a workflow sleeps between steps", WorkflowParams(actions=("step", "sleep", "step")))
 LEADER_DIES = Scenario(
     name="the leader dies",
     seed=5,
@@ -283,6 +304,10 @@ SCENARIOS = (
     COORDINATION,
     MULTI_LOCK,
     SHARDED,
+    WORKFLOWS,
+    SLOW_STEPS,
+    RESTARTED,
+    SLEEPS,
 )
 
 
@@ -407,6 +432,14 @@ INJECTED_BUGS = [
     InjectedBug("island_runs_once", islands.assign_island_work_on_every_peer, ISLANDS),
     InjectedBug("island_runs_once", islands.enter_island_mode_early, ISLANDS),
     InjectedBug("partition_detected", islands.delay_session_loss_in_island, ISLANDS),
+    InjectedBug("journals_fenced", workflows.append_without_fence_check, SLOW_STEPS),
+    InjectedBug("divergence_held", workflows.ignore_divergence, WORKFLOWS),
+    InjectedBug("steps_committed_once", workflows.rerun_steps_on_replay, WORKFLOWS),
+    InjectedBug("signals_delivered_once", workflows.keep_read_signals_on_restart, RESTARTED),
+    InjectedBug("signals_delivered_once", workflows.drop_unread_signals_on_restart, RESTARTED),
+    InjectedBug("replays_agree", workflows.replay_at_the_current_time, SLEEPS),
+    InjectedBug("descendants_end", workflows.keep_children_of_ended_workflow, WORKFLOWS),
+    InjectedBug("workflows_continue", workflows.suspend_despite_unseen_entries, WORKFLOWS),
 ]
 
 DIRECTED = {

@@ -70,7 +70,9 @@ def test_each_simulation_profile_injects_the_faults_that_it_is_meant_to_test(pro
     assert always <= injected.keys()
 
 
-@pytest.mark.parametrize("profile", [profile_param(name) for name in ("installs", "islands", "scheduling")])
+@pytest.mark.parametrize(
+    "profile", [profile_param(name) for name in ("installs", "islands", "workflows", "scheduling")]
+)
 def test_packing_waiting_tasks_does_not_change_a_run(profile: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """No profile has a backlog that is large enough for packing, so this test lowers the threshold."""
     expected = run_seed(profile, 0).digest
