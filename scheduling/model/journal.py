@@ -13,6 +13,8 @@ MAX_UNFINISHED_CHILDREN = 1_000
 MAX_DEPTH = 32
 """The maximum number of workflows in a chain of parents and children."""
 TEXT_MAX = 200
+CLOCK_RESET_MS = 10_000
+"""If the cluster's time is set back by this much, a workflow's clock and its pending timers move back with it."""
 SIGNAL_NAME_PATTERN = r"[A-Za-z0-9_][A-Za-z0-9_.:-]{0,127}"
 
 Text = Annotated[str, msgspec.Meta(max_length=TEXT_MAX)]

@@ -22,6 +22,7 @@ from msgspec.structs import replace
 
 from quorate.scheduling.model import ulid
 from quorate.scheduling.model.journal import (
+    CLOCK_RESET_MS,
     TEXT_MAX,
     CallCancelled,
     Called,
@@ -43,8 +44,6 @@ from quorate.scheduling.model.journal import (
 from quorate.scheduling.model.types import MAX_MS, TaskId
 
 PREVIEW_BYTES = 80
-CLOCK_RESET_MS = 60_000
-"""A workflow's clock moves back only by more than this, which happens when an operator corrects the cluster's time."""
 
 
 class DivergenceError(Exception):
@@ -217,7 +216,9 @@ class Replay:
         if self.cursor == len(self.entries):
             return False
         entry, self.position = self.entries[self.cursor], self.cursor + 1
-        if not 0 < self.now_ms - entry.at_ms < CLOCK_RESET_MS:
+        if (setback_ms := self.now_ms - entry.at_ms) >= CLOCK_RESET_MS:
+            self._timers = [(due_ms - setback_ms, number, call) for due_ms, number, call in self._timers]
+        if not 0 < setback_ms < CLOCK_RESET_MS:
             self.now_ms = entry.at_ms
         if (due_ms := self.next_due_ms) is not None and due_ms <= self.now_ms:
             call = heapq.heappop(self._timers)[2]

@@ -15,6 +15,7 @@ from quorate.consensus.fsm.store.versions import versions_of
 from quorate.consensus.fsm.tasks import transitions
 from quorate.consensus.protocol.commands import Applied, Done, Refused, SendSignal, reject
 from quorate.scheduling.model.journal import (
+    CLOCK_RESET_MS,
     TEXT_MAX,
     CancelRequested,
     JournalEntry,
@@ -24,12 +25,14 @@ from quorate.scheduling.model.journal import (
     Signalled,
     Started,
     Suspend,
+    Tick,
     TimedOut,
     WorkflowStatus,
 )
 from quorate.scheduling.model.lifecycle import DIVERGED
 from quorate.scheduling.model.rollout import FIRST_VERSION, oldest_version
 from quorate.scheduling.model.task import State, Task, TaskError, TaskRuntime
+from quorate.scheduling.model.types import MAX_MS
 from quorate.scheduling.policy.recovery import TIMEOUT_ERROR_TYPE
 
 DIVERGENCE_PATIENCE_MS = 600_000
@@ -84,6 +87,10 @@ def suspend(store: Store, task: Task, outcome: Suspend) -> None:
     if task.runtime is not None:
         task.runtime.isolated = False
     is_due = outcome.wake_at_ms is not None and outcome.wake_at_ms <= store.scheduling_ms
+    if outcome.wake_at_ms and journals.read(store, record, record.length - 1, 1)[0].at_ms >= (
+        store.scheduling_ms + CLOCK_RESET_MS
+    ):
+        journals.append(store, record, Tick())  # The workflow must learn of the setback to correct its timers.
     if outcome.hold and not record.is_cancellation_new:
         task.state, task.reason, record.hold = State.HELD, outcome.hold, outcome.hold
     elif outcome.hold or is_due or record.length > outcome.status.seen:
@@ -91,7 +98,9 @@ def suspend(store: Store, task: Task, outcome: Suspend) -> None:
     elif outcome.wake_at_ms is None:
         task.state = State.BLOCKED
     else:
-        task.state, task.due_ms = State.SCHEDULED, outcome.wake_at_ms
+        # Like a delay, a timer counts real time, so that a change of the clocks does not strand the workflow.
+        delay_ms = outcome.wake_at_ms - store.scheduling_ms
+        task.state, task.due_ms, task.due_by_age = State.SCHEDULED, min(store.age + delay_ms, MAX_MS), True
     record.waiting_for = outcome.reason
     transitions.end_workflow_attempt(store, task, "suspended", outcome.reason)
 
