@@ -135,6 +135,8 @@ limits:
   #checkpoint_bytes: 262144           # One checkpoint.
   #checkpoints_per_task: 3            # Recent checkpoints retained for each task.
   #checkpoint_total_bytes: 268435456  # All checkpoints. Those of finished tasks are evicted first.
+  #journal_entries: 20000             # Entries in a workflow's journal. Then it is held, and signals get 429.
+  #journal_bytes: 16777216            # The size of a workflow's journal, with the same effect.
   #poison_limit: 5                    # Peer failures during a task's attempts before the task is quarantined.
   #history_rows: 1000000              # Finished tasks retained, with their idempotency keys.
   #history_bytes: 1073741824          # Disk space of finished tasks on each peer. The oldest are removed first.

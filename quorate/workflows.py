@@ -8,9 +8,11 @@ from collections.abc import Callable, Generator, Iterator
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, ParamSpec, Protocol, Self, TypeVar, Unpack, overload
 
+import msgspec
+
 from quorate.conversion.converter import Converter
 from quorate.conversion.durations import Duration
-from quorate.conversion.plain import encode_json
+from quorate.conversion.plain import decode_exact, encode_json
 from quorate.conversion.requests import normalize_request
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.journal import SIGNAL_NAME_PATTERN, TEXT_MAX
@@ -214,9 +216,10 @@ class Signal(Generic[T]):
         """Return the JSON form of a value. Raises `ConversionError` if the value has another type."""
         return self._converter.encode_keyword("value", value)
 
-    def decode(self, data: Any) -> T:
-        """Return the value that has this JSON form. Raises `ConversionError` if there is none."""
-        self._converter.decode_arguments(values := [data])
+    def decode(self, data: bytes) -> T:
+        """Return the value of this JSON text. Raises `ConversionError` if there is none."""
+        parse = decode_exact if self._converter.codecs.needs_exact_numbers else msgspec.json.decode
+        self._converter.decode_arguments(values := [parse(data)])
         value: T = values[0]
         return value
 

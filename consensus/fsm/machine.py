@@ -5,6 +5,7 @@ same state, events and results on every peer. It reads no clock and uses no rand
 cluster's monotonic time (`elapsed`) and a hybrid logical clock timestamp (`stamp`).
 """
 
+from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping
 
 import msgspec
@@ -375,9 +376,9 @@ class StateMachine:
     def ready_in(self, namespace: str) -> int:
         return self._store.ready_in(namespace)
 
-    def parked_in(self, namespace: str) -> int:
-        """Return the number of tasks in a namespace that are quarantined or need intervention."""
-        return len(self._store.parked.get(namespace, ()))
+    def count_parked(self, namespaces: Iterable[str]) -> Counter[str]:
+        """Count the tasks of some namespaces that need an operator, by reason."""
+        return Counter(reason for name in namespaces for reason in self._store.parked.get(name, {}).values())
 
     def ready_classes(self) -> Iterator[tuple[Task, int]]:
         """Yield the first task and the size of each set of interchangeable ready tasks, except throttled ones."""

@@ -91,6 +91,13 @@ groups:
         annotations:
           summary: "No peer meets the requirements of some tasks"
           runbook: ../guide/troubleshooting.md
+      - alert: QuorateWorkflowsDiverged
+        expr: max by (cluster) (max_over_time(quorate_stalled_tasks{reason="diverged"}[2m])) > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "The code of {{ $value }} workflows no longer matches their journals"
+          runbook: stalled-tasks.md#a-workflow-has-diverged
       - alert: QuorateCircuitOpen
         expr: max by (cluster, kind, name) (quorate_breaker_open) == 1
         for: 10m

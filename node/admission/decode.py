@@ -12,6 +12,7 @@ import msgspec
 
 from quorate.api.schedules import ScheduleRequest
 from quorate.api.tasks import ReadyRequest, RetryRequest, TaskBatchRequest, TaskCancelRequest, TaskRequest, WaitRequest
+from quorate.api.workflows import SignalRequest
 from quorate.conversion.plain import NumberOutOfRangeError, parse_exact_number
 from quorate.node.admission.errors import ProblemError, invalid_field
 
@@ -42,7 +43,7 @@ _task_list_decoder: Final = msgspec.json.Decoder(_TaskList)
 
 @cache
 def _decoder(request_type: type[msgspec.Struct]) -> msgspec.json.Decoder[Any]:
-    has_arguments = request_type in (TaskRequest, TaskBatchRequest, ScheduleRequest)
+    has_arguments = request_type in (TaskRequest, TaskBatchRequest, ScheduleRequest, SignalRequest)
     return msgspec.json.Decoder(request_type, float_hook=parse_exact_number if has_arguments else None)
 
 

@@ -36,7 +36,7 @@ def require_config(name: str, configs: Mapping[str, TaskConfigRecord], field: st
     return record
 
 
-def apply_config(request: TaskRequest, record: TaskConfigRecord) -> TaskRequest:
+def apply_config(request: TaskRequest, record: TaskConfigRecord, defaults: "TaskDefaults") -> TaskRequest:
     """Return the request with its omitted options taken from a task config."""
     config = record.config
     if config.mode not in (None, MODE_BY_HANDLER.get(request.handler, config.mode)):
@@ -44,7 +44,7 @@ def apply_config(request: TaskRequest, record: TaskConfigRecord) -> TaskRequest:
     changes: dict[str, object] = {"config": None}
     if request.timeout is None and config.timeout_ms:
         changes["timeout"] = config.timeout_ms / 1000
-    if request.retry is None and config.retries is not None:
+    if request.retry is None and config.retries is not None and not defaults.is_workflow(request.handler):
         changes["retry"] = RetryRequest(max=config.retries)
     if request.strategy is None and config.strategy:
         changes["strategy"] = config.strategy
@@ -69,6 +69,9 @@ class TaskDefaults(msgspec.Struct, frozen=True):
     """Default retry policy from the cluster file."""
     queues: Mapping[str, PartitionRule] = {}
     """Default behavior of tasks during a network partition, by queue name, from the cluster file."""
+
+    def is_workflow(self, handler: str) -> bool:
+        return (declaration := self.declaration(handler)) is not None and declaration.is_workflow
 
 
 NO_DEFAULTS: Final = TaskDefaults()
@@ -106,6 +109,10 @@ def apply_defaults(request: TaskRequest, defaults: TaskDefaults, attempt_timeout
             ),
         )
     queue = _or_default(request.queue, queue)
+    if declaration is not None and declaration.is_workflow:  # It is never retried and never runs without a quorum.
+        return EffectiveOptions(
+            queue, _or_default(request.priority, priority), timeout_ms, None, False, (), declaration
+        )
     rules = (None if declaration is None else declaration.partition, defaults.queues.get(queue))
     return EffectiveOptions(
         queue=queue,

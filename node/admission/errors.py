@@ -117,6 +117,7 @@ _REJECTIONS: Final[dict[str, tuple[int, int]]] = {
     "too_many_rollouts": (429, 60),
     "too_many_tasks": (429, 5),
     "too_many_bytes": (429, 5),
+    "journal_full": (429, 60),
     "quota": (429, 5),
     "quota_rate": (429, 1),
     "quota_burst": (413, 0),

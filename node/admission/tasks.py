@@ -180,6 +180,7 @@ def build_task(
     request: TaskRequest, task: TaskId, key: str, context: SubmissionContext, refs: Mapping[str, TaskId]
 ) -> NewTask:
     """Check the caller's permission and build the task with the given ID and idempotency key."""
+    _check_workflow_options(request, context.defaults)
     if request.config is not None:
         return _build_with_config(request, task, key, context, refs)
     try:
@@ -225,6 +226,25 @@ def build_task(
     return new_task if context.is_template else apply_declaration(new_task, effective.declaration)
 
 
+def _check_workflow_options(request: TaskRequest, defaults: TaskDefaults) -> None:
+    """Reject the options that cannot work for a workflow, and a workflow in a role that only a task can fill."""
+    if defaults.is_workflow(request.handler):
+        for field in ("retry", "throttle", "partition"):
+            if getattr(request, field) is not None:
+                detail = (
+                    f"{request.handler!r} is a workflow and cannot have `{field}`; set it on the tasks that it calls"
+                )
+                raise invalid_field(field, detail)
+    partition = request.partition
+    for field, handler in (
+        ("on_failure.handler", request.on_failure and request.on_failure.handler),
+        ("partition.merge", partition and partition.merge),
+        ("partition.compensate.handler", partition and partition.compensate and partition.compensate.handler),
+    ):
+        if handler and defaults.is_workflow(handler):
+            raise invalid_field(field, f"{handler!r} is a workflow; expected a task, which can submit the workflow")
+
+
 def _build_with_config(
     request: TaskRequest, task: TaskId, key: str, context: SubmissionContext, refs: Mapping[str, TaskId]
 ) -> NewTask:
@@ -234,7 +254,8 @@ def _build_with_config(
     config has changed.
     """
     config = require_config(str(request.config), context.configs)
-    new_task = attach_config(build_task(apply_config(request, config), task, key, context, refs), config)
+    configured = apply_config(request, config, context.defaults)
+    new_task = attach_config(build_task(configured, task, key, context, refs), config)
     if not key:
         return new_task
     digest = _compute_digest(request, new_task.not_before_ms, new_task.deadline_ms)
@@ -426,12 +447,24 @@ def _encode_args(args: Any, field: str, after: frozenset[str], refs: Mapping[str
     return resolved
 
 
+def encode_signal(value: Any, limit_bytes: int) -> bytes:
+    """Encode the value of a signal as JSON. It has the limits of arguments, but is plain data without references."""
+    check_depth(value, MAX_DEPTH, "value")
+    encoded = _encode(value)
+    if len(encoded) > limit_bytes:
+        detail = f"got {len(encoded):,} bytes, expected at most {limit_bytes:,}; store the data elsewhere"
+        raise too_large("value", f"the signal's value is too large: {detail}")
+    if TAG_BYTES in encoded:
+        _check_tags({"value": value}, "")
+    return encoded
+
+
 def _check_tags(args: Any, field: str) -> None:
     for step, value in args.items() if isinstance(args, dict) else enumerate(args):
         try:
             check_tags(value)
         except ConversionError as error:
-            raise invalid_field(field + error.inside(step).path, error.problem) from None
+            raise invalid_field((field + error.inside(step).path).lstrip("."), error.problem) from None
 
 
 def _count_brackets(encoded: bytes) -> int:

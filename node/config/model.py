@@ -259,6 +259,10 @@ class LimitsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Number of recent checkpoints retained for each task."""
     checkpoint_total_bytes: Bytes = 256 * MIB
     """Maximum total size of all checkpoints, in bytes. Those of finished tasks are evicted first."""
+    journal_entries: Count = 20_000
+    """Number of entries at which a workflow's journal is full. It is then held, and signals get status 429."""
+    journal_bytes: Bytes = 16 * MIB
+    """Size in bytes at which a workflow's journal is full."""
     poison_limit: Annotated[int, Meta(ge=1, le=1_000, description="a whole number from 1 to 1,000")] = 5
     """Number of peer failures during a task's attempts after which the task is suspected of causing them.
 
@@ -484,6 +488,8 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
         """
         return commands.Limits(
             live_tasks=self.limits.live_tasks,
+            journal_entries=self.limits.journal_entries,
+            journal_bytes=self.limits.journal_bytes,
             live_bytes=self.limits.live_bytes,
             poison_limit=self.limits.poison_limit,
             history_rows=self.limits.history_rows,

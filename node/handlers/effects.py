@@ -266,7 +266,11 @@ class EffectBuffer:
         settings = self._settings
         try:
             request = decode(body, TaskRequest)
-            defaults = self._get_defaults(GetDefaults(request.handler, request.namespace, request.config or ""))
+
+            def look_up(handler: str) -> DefaultsReply:
+                return self._get_defaults(GetDefaults(handler, request.namespace, request.config or ""))
+
+            defaults = look_up(request.handler)
             submitter = SubmissionContext(
                 self._caller,
                 self.trace,
@@ -274,7 +278,7 @@ class EffectBuffer:
                 settings.args_max_bytes,
                 configs={} if defaults.configured is None else {defaults.configured.name: defaults.configured},
                 defaults=TaskDefaults(
-                    lambda _: defaults.declared, lambda _: defaults.retry, settings.retry, settings.queues
+                    lambda name: look_up(name).declared, lambda _: defaults.retry, settings.retry, settings.queues
                 ),
             )
             if request.ref is not None:

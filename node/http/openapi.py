@@ -40,6 +40,7 @@ from quorate.node.http.response import PROBLEM_JSON
 from quorate.node.http.route import ROUTES, route
 from quorate.node.http.service import HttpService
 from quorate.scheduling.model.effects import PREVIOUS_VERSIONS_MAX
+from quorate.scheduling.model.journal import SIGNAL_NAME_PATTERN
 from quorate.scheduling.model.task import State
 
 VERSION: Final = "3.1.0"
@@ -321,6 +322,7 @@ _PATH: Final[dict[str, dict[str, Any]]] = {
 }
 _PATH_OVERRIDES: Final[dict[str, dict[str, Any]]] = {
     "/v1/tasks/": {**msgspec.json.schema(UlidString), "description": "Task ID."},
+    "/v1/tasks/{id}/signals/": {"type": "string", "pattern": f"^{SIGNAL_NAME_PATTERN}$", "description": "Signal name."},
     "/v1/sessions/": {**msgspec.json.schema(SessionId), "description": "Session ID."},
     "/v1/namespaces/": _QUERY["namespace"],
     "/v1/schedules/": {**msgspec.json.schema(Identifier), "description": "Schedule name."},
@@ -462,9 +464,8 @@ def _parameters(endpoint: Endpoint[Any]) -> Iterator[dict[str, Any]]:
         yield _parameter(name, "query", _QUERY_OVERRIDES.get(key, _QUERY[name]), required=key in _REQUIRED_QUERY)
     for name in endpoint.headers if endpoint.public else (*endpoint.headers, "Quorate-Shard"):
         yield _parameter(name, "header", _HEADERS[name])
-    prefix, brace, rest = endpoint.path.partition("{")
-    if brace:
-        name = rest.partition("}")[0]
+    for found in re.finditer(r"{(\w+)}", endpoint.path):
+        prefix, name = endpoint.path[: found.start()], found[1]
         yield _parameter(name, "path", _PATH_OVERRIDES.get(prefix, _PATH[name]), required=True)
 
 

@@ -102,6 +102,11 @@ class HttpRequest:
         return TaskId(self.path_param)
 
     @property
+    def raw_last_param(self) -> str:
+        """The last segment of the path, which is the second parameter if there is one. It is percent-encoded."""
+        return self.raw.raw_path.partition("?")[0].rpartition("/")[2]
+
+    @property
     def principal(self) -> str:
         return self.caller.principal
 
@@ -406,14 +411,14 @@ def _percent_decode(raw_path_param: str) -> str:
     return decoded if decoded.isprintable() else raw_path_param
 
 
-def make_idempotent(request: HttpRequest, command: Command) -> Command:
+def make_idempotent(request: HttpRequest, command: Command, scope: str = "") -> Command:
     """Wrap a command with the request's idempotency key, if it has one.
 
     For at least an hour, repeating the key returns the first outcome without applying the command again. Reusing the
-    key for a different command fails with 422.
+    key for a different command in the same `scope` fails with 422.
     """
     key = scoped_idempotency_key(request)
-    return IdempotentCommand(key, msgspec.msgpack.encode(command)) if key else command
+    return IdempotentCommand(key + scope, msgspec.msgpack.encode(command)) if key else command
 
 
 def scoped_idempotency_key(request: HttpRequest) -> str:

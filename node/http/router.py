@@ -29,7 +29,19 @@ from quorate.node.http.resources import (
 )
 from quorate.node.http.route import ROUTES, Route
 from quorate.node.http.routing import routes as shards
-from quorate.node.http.tasks import actions, bulk, checkpoints, get, logs, outbox, placement, search, submit, wait
+from quorate.node.http.tasks import (
+    actions,
+    bulk,
+    checkpoints,
+    get,
+    logs,
+    outbox,
+    placement,
+    search,
+    submit,
+    wait,
+    workflows,
+)
 
 HANDLER_MODULES: Final = (
     backup,
@@ -68,6 +80,7 @@ HANDLER_MODULES: Final = (
     search,
     submit,
     wait,
+    workflows,
     overview,
     shards,
     openapi,
@@ -98,7 +111,10 @@ class Router:
         parts = path.split("/")
         for position in (3, 4):
             if position < len(parts) and parts[position]:
-                template = self._templates.get((*parts[:position], "", *parts[position + 1 :]))
+                key = (*parts[:position], "", *parts[position + 1 :])
+                template = self._templates.get(key)
+                if template is None and len(key) > position + 2:  # The handler reads this second parameter itself.
+                    template = self._templates.get((*key[:-1], ""))
                 if template is not None:
                     return self._by_path[template], parts[position]
         return None

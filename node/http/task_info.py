@@ -19,13 +19,15 @@ from quorate.api.tasks import (
     ThrottleInfo,
     TimelineEventInfo,
     TimelineInfo,
+    WorkflowInfo,
+    WorkflowProgressInfo,
 )
 from quorate.consensus.fsm import StateMachine
 from quorate.consensus.protocol.rejections import expand_message
 from quorate.node.http.serialization import NULL, OMITTED, format_hlc, format_optional_hlc, format_optional_time
 from quorate.node.security.authorization import Caller
 from quorate.scheduling.model.lifecycle import EVENT_DESCRIPTIONS
-from quorate.scheduling.model.options import PartitionOptions, RecoveryPlan, TaskOptions, Throttle
+from quorate.scheduling.model.options import PartitionOptions, RecoveryPlan, TaskOptions, TaskRuntime, Throttle
 from quorate.scheduling.model.task import TERMINAL_STATES, State, Task, TaskError, TimelineEvent, decode_timeline
 from quorate.scheduling.model.tracing import trace_id_of
 from quorate.scheduling.placement.constraints import dump_constraints
@@ -66,7 +68,9 @@ def _render_plan(plan: RecoveryPlan) -> RecoveryPlanInfo:
 
 def render_task(task: Task, machine: StateMachine, caller: Caller) -> TaskInfo:
     """Render a task. A caller that may change it but not read it gets only its identity and progress."""
+    workflow = render_workflow(task, machine)
     if not caller.allows("read", task.namespace):
+        workflow = workflow and WorkflowInfo(cancel_requested=workflow.cancel_requested)
         task = _redact(task, is_own=task.principal == caller.principal)
     info = TaskInfo(
         task.id,
@@ -115,7 +119,25 @@ def render_task(task: Task, machine: StateMachine, caller: Caller) -> TaskInfo:
         info.trace_id = trace_id_of(task.trace)
     if task.lineage is not None:
         info.parent, info.root = task.lineage.visible_in(caller.permissions.namespaces)
+    if workflow is not None:
+        info.workflow = workflow
     return info
+
+
+def render_workflow(task: Task, machine: StateMachine) -> WorkflowInfo | None:
+    if not machine.workflows.is_workflow(task):
+        return None
+    runtime, record = task.runtime or TaskRuntime(), machine.workflows.get(task.id)
+    if record is None:
+        return WorkflowInfo(unread_signals=runtime.unread_signals)
+    return WorkflowInfo(
+        None if task.state is State.READY else record.waiting_for,
+        record.length,
+        record.unread_signals,
+        record.progress and WorkflowProgressInfo(*record.progress),
+        record.cancellation is not None and not has_ended(task),
+        runtime.rollouts,
+    )
 
 
 def _redact(task: Task, *, is_own: bool) -> Task:

@@ -3,6 +3,7 @@
 Invariants:
 - Each printed line is written immediately and whole, so it is neither lost in a crash nor mixed with the output of
   another attempt.
+- What the body of a workflow logs or prints during a replay is dropped, because an earlier attempt has written it.
 - Copying a line never raises, and never changes what the application's own log handlers and streams receive.
 """
 
@@ -78,7 +79,12 @@ def capture_log_records() -> None:
     disable `basicConfig`. Like error trackers, this function therefore wraps `Logger.callHandlers`. It copies a record
     after the handlers, so that changes by the application's filters, such as redaction, apply.
     """
-    call_handlers = logging.Logger.callHandlers
+    handle, call_handlers = logging.Logger.handle, logging.Logger.callHandlers
+
+    def handle_unless_replaying(logger: logging.Logger, record: logging.LogRecord) -> None:
+        context = current_or_none()
+        if context is None or not context.is_replaying or logger.name == "quorate.worker":
+            handle(logger, record)
 
     def call_handlers_and_copy(logger: logging.Logger, record: logging.LogRecord) -> None:
         context = current_or_none()
@@ -93,6 +99,7 @@ def capture_log_records() -> None:
             with contextlib.suppress(Exception):  # Formatting runs user code.
                 _record_text(context, record.levelno, record.name, _PLAIN_FORMATTER.format(record))
 
+    logging.Logger.handle = handle_unless_replaying  # type: ignore[method-assign,assignment]
     logging.Logger.callHandlers = call_handlers_and_copy  # type: ignore[method-assign,assignment]
     structlog_listeners.append(_copy_event)
 
@@ -100,8 +107,11 @@ def capture_log_records() -> None:
 def _copy_event(level: str, event: Mapping[str, Any]) -> None:
     if (context := current_or_none()) is None:
         return
+    from structlog import DropEvent
     from structlog.processors import format_exc_info
 
+    if context.is_replaying:
+        raise DropEvent
     with contextlib.suppress(Exception):  # Formatting runs user code.
         fields = format_exc_info(None, level, dict(event))
         traceback = fields.pop("exception", "")
@@ -157,6 +167,8 @@ class CopyingStream:
 
     def write(self, text: str, /) -> int:
         if (context := current_or_none()) is not None and isinstance(text, str):
+            if context.is_replaying:
+                return len(text)
             self._lines.write(context, text)
         return self._stream.write(text)
 
@@ -183,7 +195,8 @@ class TaskStream(io.TextIOWrapper):
         context = current_or_none()
         if context is None or not isinstance(text, str):
             return super().write(text)
-        self.lines.write(context, text)
+        if not context.is_replaying:
+            self.lines.write(context, text)
         return len(text)
 
     def flush(self) -> None:

@@ -24,6 +24,7 @@ Prometheus needs."""
 
 ANY_PERMISSION: Final = "any"
 """The rule of an endpoint that every known principal may call, whatever its permissions and namespaces."""
+PathParameter = str | int | tuple[str, ...]
 ResponseT = TypeVar("ResponseT")
 T = TypeVar("T")
 
@@ -108,7 +109,7 @@ class Endpoint(Generic[ResponseT]):
     public: bool = False
     namespaced: bool = False
 
-    def format_path(self, parameter: str | int | tuple[str, ...] = "") -> str:
+    def format_path(self, parameter: PathParameter = "") -> str:
         """Return the request path, with the percent-encoded parameter or parameters in place of the placeholders."""
         path = self.path
         for value in parameter if isinstance(parameter, tuple) else (parameter,):

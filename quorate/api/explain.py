@@ -153,7 +153,7 @@ class ExplanationInfo(msgspec.Struct):
         state: State of the task.
         reason: Why the task is in this state.
         explanation: Human-readable explanation. The wording may change between versions.
-        waits_for: The first 20 unfinished dependencies.
+        waits_for: The first 20 unfinished dependencies, or children of a suspended workflow.
         until: When a scheduled task becomes ready.
         expected_start: Estimated start time, if one can be computed.
         position: Queue position of a ready task.

@@ -70,15 +70,17 @@ class TaskLogsInfo(msgspec.Struct):
         id: Task ID.
         has_ended: Whether the task had finished before the logs were read.
         attempts: The requested attempt, or all that the task's timeline records, oldest first.
+        is_workflow: Whether the task is a workflow, which begins a new attempt after each suspension.
     """
 
     id: str
     has_ended: bool
     attempts: list[AttemptLogInfo]
+    is_workflow: bool = False
 
 
 class ProgressInfo(msgspec.Struct):
-    """The latest progress of a task's running attempt.
+    """The latest progress of a task's running attempt, or of a workflow.
 
     Attributes:
         id: Task ID.

@@ -298,13 +298,15 @@ class WaitRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class ReadyRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Options for allowing a task that was submitted on hold (`held: true`) to run.
+    """Options for allowing a held task to run.
 
     Attributes:
         not_before: Earliest start time.
+        skip: Whether a workflow omits the compensation that has failed, instead of running it again.
     """
 
     not_before: Timestamp | None = None
+    skip: bool = False
 
 
 class TaskCancelRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -313,10 +315,12 @@ class TaskCancelRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True)
     Attributes:
         reason: Free-text reason, recorded for operators.
         if_unstarted: Whether to respond with 409, and leave the task alone, if one of its attempts has started.
+        force: Whether a workflow ends at once, without its cleanup. Otherwise, it is only asked to cancel.
     """
 
     reason: Reason = ""
     if_unstarted: bool = False
+    force: bool = False
 
 
 class CheckpointRestoreRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -476,6 +480,7 @@ class WorkflowInfo(msgspec.Struct):
         unread_signals: Number of signals that the workflow has not read.
         progress: The latest progress that the workflow reported, if any.
         cancel_requested: Whether the workflow has been asked to cancel, and has not finished its cleanup.
+        rollouts: The rollouts that give the workflow their new variant, including the feature flags that are on.
     """
 
     waiting_for: str | None = None
@@ -483,6 +488,7 @@ class WorkflowInfo(msgspec.Struct):
     unread_signals: int = 0
     progress: WorkflowProgressInfo | None = None
     cancel_requested: bool = False
+    rollouts: tuple[str, ...] = ()
 
 
 class TaskInfo(msgspec.Struct):
@@ -854,7 +860,7 @@ READY: Final = Endpoint(
     "POST",
     "/v1/tasks/{id}/ready",
     "ready",
-    "Allow a task that was submitted on hold to run",
+    "Allow a held task to run",
     TaskInfo,
     permission="operate",
     retry=RetrySafety.IDEMPOTENT,
@@ -866,7 +872,7 @@ CANCEL: Final = Endpoint(
     "POST",
     "/v1/tasks/{id}/cancel",
     "cancel",
-    "Cancel a task",
+    "Cancel a task, or ask a started workflow to cancel",
     TaskInfo,
     permission="operate",
     retry=RetrySafety.IDEMPOTENT,

@@ -1,11 +1,12 @@
 """Schemas and endpoints for signalling a workflow and reading its journal."""
 
 from datetime import datetime
-from typing import Any, Literal
+from typing import Any, Final, Literal
 
 import msgspec
 
-from quorate.api.tasks import ErrorInfo
+from quorate.api.endpoint import TIMEOUT_HEADERS, Endpoint, RetrySafety
+from quorate.api.tasks import ErrorInfo, TaskInfo
 
 
 class SignalRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -46,6 +47,7 @@ class JournalEntryInfo(msgspec.Struct, omit_defaults=True):
         repeated: The calls that a retry of the failed workflow makes again.
         obstacle: Why the failed workflow cannot be retried.
         seed: The bytes that determine the IDs of the calls and the random values.
+        limits: The journal's limits in entries and bytes when it started.
     """
 
     number: int
@@ -71,6 +73,7 @@ class JournalEntryInfo(msgspec.Struct, omit_defaults=True):
     repeated: tuple[str, ...] = ()
     obstacle: str = ""
     seed: bytes | None = None
+    limits: tuple[int, int] | None = None
 
 
 class JournalInfo(msgspec.Struct):
@@ -85,3 +88,28 @@ class JournalInfo(msgspec.Struct):
     id: str
     entries: list[JournalEntryInfo]
     cursor: str | None = None
+
+
+SIGNAL: Final = Endpoint(
+    "POST",
+    "/v1/tasks/{id}/signals/{name}",
+    "signal",
+    "Send a signal to a workflow",
+    TaskInfo,
+    permission="submit",
+    retry=RetrySafety.IDEMPOTENT,
+    requests=(SignalRequest,),
+    headers=("Idempotency-Key", *TIMEOUT_HEADERS),
+    namespaced=True,
+)
+JOURNAL: Final = Endpoint(
+    "GET",
+    "/v1/tasks/{id}/journal",
+    "journal",
+    "Get the journal of a workflow",
+    JournalInfo,
+    permission="read",
+    retry=RetrySafety.READ_ONLY,
+    query=("limit", "cursor", "consistency"),
+    namespaced=True,
+)

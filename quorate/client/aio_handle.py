@@ -11,6 +11,7 @@ from quorate.client.base import HandleBase
 from quorate.client.core import ClientCore, FutureListener
 from quorate.client.protocol.filters import Consistency
 from quorate.client.protocol.responses import task_error, task_result
+from quorate.client.protocol.tasks import TypedSignal
 from quorate.conversion.converter import Converter
 from quorate.conversion.durations import Duration, to_seconds
 from quorate.errors import ConflictError, TaskCancelledError, TaskFailedError
@@ -93,22 +94,27 @@ class AsyncHandle(HandleBase[R]):
         """Return the peers that can run the task, with their scores, and the reasons why the others cannot."""
         return await self._core.transport.call(PLACEMENT, self.id)
 
-    async def cancel(self, reason: str = "") -> bool:
+    async def cancel(self, reason: str = "", *, force: bool = False) -> bool:
         """Cancel the task.
 
         Args:
             reason: Explanation to record with the task.
+            force: End a workflow at once, without its cleanup.
 
         Returns:
-            True if the task is now cancelled, or False if it had already succeeded or failed.
+            True if the task is now cancelled, or is a started workflow that has been asked to cancel. Such a workflow
+            runs its cleanup first, so only `result` tells how it ended. False if the task had succeeded or failed.
         """
+        body = tasks_api.TaskCancelRequest(reason, force=force)
         try:
-            await self._core.transport.call(
-                tasks_api.CANCEL, self.id, body=tasks_api.TaskCancelRequest(reason), key=self._core.backend.new_key()
-            )
+            await self._core.transport.call(tasks_api.CANCEL, self.id, body=body, key=self._core.backend.new_key())
         except ConflictError:
             return False
         return True
+
+    async def signal(self, signal: TypedSignal | str, value: Any = None, *, key: str = "") -> None:
+        """Send a signal to the workflow. See `Client.signal`."""
+        await self._core.signal(self.id, signal, value, key)
 
     def future(self) -> "asyncio.Future[TaskInfo]":
         """Return a future that resolves to the task's final details.

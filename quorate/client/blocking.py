@@ -39,13 +39,14 @@ from quorate.api.tasks import (
     TimelineEventInfo,
 )
 from quorate.api.votes import VoteInfo
+from quorate.api.workflows import JournalEntryInfo
 from quorate.client.coordination.limiter import AsyncRateLimiter
 from quorate.client.coordination.votes import AsyncVoteHandle
 from quorate.client.handle import Handle
 from quorate.client.protocol.bulk import BulkFilters, BulkReport
 from quorate.client.protocol.filters import DEFAULT_NAMESPACE, Consistency, StreamFilters, TaskFilters
 from quorate.client.protocol.sse import Event
-from quorate.client.protocol.tasks import RequestFactory
+from quorate.client.protocol.tasks import RequestFactory, TypedSignal
 from quorate.client.resources.bulk import AsyncBulk
 from quorate.client.resources.cluster import AsyncOperations, MemberRole
 from quorate.client.resources.configs import AsyncConfigs, ConfigFields
@@ -998,7 +999,7 @@ class Resources(BlockingWrapper[AsyncResources]):
 
         Args:
             task: Task ID.
-            attempt: Read only this attempt. Defaults to all attempts in the task's timeline.
+            attempt: Read only this attempt. Defaults to those in the task's timeline, or to all of a workflow.
             follow: Keep waiting for new lines until the task ends or, with `attempt`, until that attempt ends.
             consistency: "linearizable", or "stale" to look up the task's attempts without quorum.
 
@@ -1012,7 +1013,7 @@ class Resources(BlockingWrapper[AsyncResources]):
         return self._runner.iterate(self._target.logs(task, attempt=attempt, follow=follow, consistency=consistency))
 
     def progress(self, task: str, consistency: Consistency = "linearizable") -> ProgressInfo:
-        """Get the latest progress that a running task's handler reported with `context.progress()`.
+        """Get the latest progress that a running task or a workflow reported with `context.progress()`.
 
         Args:
             task: Task ID.
@@ -1054,12 +1055,49 @@ class Resources(BlockingWrapper[AsyncResources]):
         """
         return self._call(lambda target: target.placement(task))
 
-    def ready(self, task: str, not_before: datetime | str | None = None) -> TaskInfo:
-        """Allow a task that was submitted with `held=True` to run.
+    def signal(self, task: str, signal: TypedSignal | str, value: Any = None, *, key: str = "") -> TaskInfo:
+        """Send a signal to a workflow. It is stored until the workflow reads it, even if the workflow has not started.
+
+        Args:
+            task: Task ID of the workflow.
+            signal: A `quorate.Signal`, or its name.
+            value: The value that the workflow receives.
+            key: Idempotency key. For an hour, the workflow receives only the first signal with this key. Generated if
+                omitted.
+
+        Returns:
+            The workflow.
+
+        Raises:
+            TypeError: The value does not have the signal's type, or cannot be sent as JSON.
+            NotFoundError: The task does not exist or has expired from history.
+            ConflictError: The task has ended or is not a workflow.
+            RequestRejectedError: The value is too large, or the journal is full.
+        """
+        return self._call(lambda target: target.signal(task, signal, value, key=key))
+
+    def journal(self, task: str, consistency: Consistency = "linearizable") -> Iterator[JournalEntryInfo]:
+        """Read the calls that a workflow has made and the events that it has received.
+
+        Args:
+            task: Task ID of the workflow.
+            consistency: "linearizable", or "stale" to read one peer's local state without quorum.
+
+        Returns:
+            An iterator over the entries, oldest first. It is empty if the task has no journal.
+
+        Raises:
+            NotFoundError: The task does not exist or has expired from history. This is raised during iteration.
+        """
+        return self._runner.iterate(self._target.journal(task, consistency))
+
+    def ready(self, task: str, not_before: datetime | str | None = None, *, skip: bool = False) -> TaskInfo:
+        """Allow a held task to run.
 
         Args:
             task: Task ID.
             not_before: New earliest start time, with a time zone.
+            skip: Make a workflow omit the compensation that has failed, instead of running it again.
 
         Returns:
             The updated task.
@@ -1068,14 +1106,17 @@ class Resources(BlockingWrapper[AsyncResources]):
             NotFoundError: The task does not exist or has expired from history.
             ConflictError: The task is not held.
         """
-        return self._call(lambda target: target.ready(task, not_before))
+        return self._call(lambda target: target.ready(task, not_before, skip=skip))
 
-    def cancel(self, task: str, reason: str = "") -> TaskInfo:
+    def cancel(self, task: str, reason: str = "", *, force: bool = False) -> TaskInfo:
         """Cancel a task. Cancelling it again has no effect.
+
+        A workflow that has started is only asked to cancel. It runs its cleanup first, and may still succeed or fail.
 
         Args:
             task: Task ID.
             reason: Explanation to record with the task.
+            force: End a workflow at once, without its cleanup.
 
         Returns:
             The updated task.
@@ -1084,10 +1125,10 @@ class Resources(BlockingWrapper[AsyncResources]):
             NotFoundError: The task does not exist or has expired from history.
             ConflictError: The task has already succeeded or failed.
         """
-        return self._call(lambda target: target.cancel(task, reason))
+        return self._call(lambda target: target.cancel(task, reason, force=force))
 
     def retry(self, task: str) -> TaskInfo:
-        """Run a failed task again, with a fresh retry budget.
+        """Run a failed task again, with a fresh retry budget. A workflow continues from the call that failed.
 
         Args:
             task: Task ID.
@@ -1097,7 +1138,7 @@ class Resources(BlockingWrapper[AsyncResources]):
 
         Raises:
             NotFoundError: The task does not exist or has expired from history.
-            ConflictError: The task has not failed.
+            ConflictError: The task has not failed, or it is a workflow that has compensated or lost its journal.
         """
         return self._call(lambda target: target.retry(task))
 

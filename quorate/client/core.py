@@ -18,12 +18,13 @@ from typing import Any
 from quorate.api import tasks as tasks_api
 from quorate.api.endpoint import NDJSON
 from quorate.api.tasks import AcceptedLineInfo, RejectedLineInfo, TaskBatchInfo, TaskInfo
+from quorate.api.workflows import SIGNAL
 from quorate.client.instrumentation import PROCESS_MIDDLEWARE
 from quorate.client.protocol.failover import MAX_BACKOFF_S, TRANSIENT_STATUSES, UNKNOWN_STATUSES
 from quorate.client.protocol.messages import build_request, format_seconds, namespace_of
 from quorate.client.protocol.responses import decode_submit_line, line_error
 from quorate.client.protocol.settings import ConnectionSettings
-from quorate.client.protocol.tasks import encode_tasks, ensure_key, resolve_refs
+from quorate.client.protocol.tasks import TypedSignal, encode_tasks, ensure_key, resolve_refs
 from quorate.client.read_ahead import ReadAhead, ResultSlot
 from quorate.client.sessions.session import SessionPool
 from quorate.client.sessions.specs import task_owner
@@ -31,6 +32,8 @@ from quorate.client.transport.backend import Backend
 from quorate.client.transport.deadlocks import DeadlockGuard
 from quorate.client.transport.http import LONG_POLL_S, REOPEN_PAUSE_S, HttpTransport
 from quorate.client.transport.waiter import MAX_STREAMS, CompletionListener, TaskWaiter, WaitOutcome
+from quorate.conversion.plain import require_plain
+from quorate.conversion.untyped import encode_untyped
 from quorate.errors import OutcomeUnknownError, QuorateError, RequestRejectedError
 from quorate.platforms import register_at_fork
 from quorate.scheduling.model.hooks import Hook, apply_submit_middleware
@@ -242,6 +245,13 @@ class ClientCore:
                 return await self._read_ahead.result(slot, partial(self.wait, consistency="final"))
         finally:
             self._direct_waits -= 1
+
+    async def signal(self, task: str, signal: TypedSignal | str, value: Any, key: str) -> TaskInfo:
+        if isinstance(signal, str):
+            name, data = signal, require_plain("value", value, encode_untyped, "pass a `quorate.Signal` of its type")
+        else:
+            name, data = signal.name, signal.encode(value)
+        return await self.transport.call(SIGNAL, (task, name), body={"value": data}, key=key or self.backend.new_key())
 
     async def wait(self, task: str, consistency: str | None = None) -> TaskInfo:
         """Wait indefinitely for one task to finish."""

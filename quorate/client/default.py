@@ -25,6 +25,7 @@ from quorate.callers import EMBEDDED_PEERS
 from quorate.client.aio_handle import AsyncHandle
 from quorate.client.handle import Handle
 from quorate.client.protocol.filters import Consistency
+from quorate.client.protocol.tasks import TypedSignal
 from quorate.client.runner import BlockingRunner
 from quorate.client.sync import Client
 from quorate.conversion.converter import Converter
@@ -190,9 +191,13 @@ class CheckedHandle(Handle[T]):
     def info(self, consistency: Consistency = "linearizable") -> TaskInfo:
         return _check_handler(super().info(consistency), self._converter)
 
-    def cancel(self, reason: str = "") -> bool:
+    def cancel(self, reason: str = "", *, force: bool = False) -> bool:
         self.info()
-        return super().cancel(reason)
+        return super().cancel(reason, force=force)
+
+    def signal(self, signal: TypedSignal | str, value: Any = None, *, key: str = "") -> None:
+        self.info()
+        super().signal(signal, value, key=key)
 
     def _wait(self, timeout: float | None) -> TaskInfo:
         return _check_handler(super()._wait(timeout), self._converter)
@@ -220,8 +225,11 @@ class ThreadedHandle(AsyncHandle[T]):
     async def placement(self) -> PlacementInfo:
         return await _call_in_thread(self._handle._runner, self._handle.placement)
 
-    async def cancel(self, reason: str = "") -> bool:
-        return await _call_in_thread(self._handle._runner, lambda: self._handle.cancel(reason))
+    async def cancel(self, reason: str = "", *, force: bool = False) -> bool:
+        return await _call_in_thread(self._handle._runner, lambda: self._handle.cancel(reason, force=force))
+
+    async def signal(self, signal: TypedSignal | str, value: Any = None, *, key: str = "") -> None:
+        await _call_in_thread(self._handle._runner, lambda: self._handle.signal(signal, value, key=key))
 
     async def _wait(self, timeout: float | None) -> TaskInfo:  # noqa: ASYNC109
         if self._handle._runner.is_simulated:

@@ -17,6 +17,7 @@ from quorate.client.base import HandleBase
 from quorate.client.core import FutureListener
 from quorate.client.protocol.filters import Consistency
 from quorate.client.protocol.responses import task_error, task_result
+from quorate.client.protocol.tasks import TypedSignal
 from quorate.client.resources.tasks import AsyncTaskMethods
 from quorate.client.runner import BlockingRunner
 from quorate.client.transport.waiter import WaitOutcome
@@ -105,20 +106,26 @@ class Handle(HandleBase[R]):
         """Return the peers that can run the task, with their scores, and the reasons why the others cannot."""
         return self._runner.run(lambda core: AsyncTaskMethods(core).placement(self.id))
 
-    def cancel(self, reason: str = "") -> bool:
+    def cancel(self, reason: str = "", *, force: bool = False) -> bool:
         """Cancel the task.
 
         Args:
             reason: Explanation to record with the task.
+            force: End a workflow at once, without its cleanup.
 
         Returns:
-            True if the task is now cancelled, or False if it had already succeeded or failed.
+            True if the task is now cancelled, or is a started workflow that has been asked to cancel. Such a workflow
+            runs its cleanup first, so only `result` tells how it ended. False if the task had succeeded or failed.
         """
         try:
-            self._runner.run(lambda core: AsyncTaskMethods(core).cancel(self.id, reason))
+            self._runner.run(lambda core: AsyncTaskMethods(core).cancel(self.id, reason, force=force))
         except ConflictError:
             return False
         return True
+
+    def signal(self, signal: TypedSignal | str, value: Any = None, *, key: str = "") -> None:
+        """Send a signal to the workflow. See `Client.signal`."""
+        self._runner.run(lambda core: core.signal(self.id, signal, value, key))
 
     def future(self) -> "Future[TaskInfo]":
         """Return a future that resolves to the task's final details.

@@ -49,6 +49,7 @@ class BlockingRunner:
         """Run an operation and block until it returns."""
         if self._is_closed:
             raise RuntimeError("the client is closed; create a new one")
+        sys.audit("quorate.client")  # The body of a workflow must not use a connection that is already open either.
         self.core.detect_fork()
         return self._drive(operation(self.core))
 

@@ -21,6 +21,7 @@ from quorate.netsim.world.world import AttemptCallback, World
 from quorate.node.handlers.registry import HandlerRegistry
 from quorate.node.workers.interruption import CLEANUP_S, find_threads, format_stack, grace_s, timeout_error
 from quorate.node.workers.invocation import copy_variables, invoke_handler
+from quorate.node.workers.output import capture_log_records, copy_printed_lines
 from quorate.node.workers.workflows.run import invoke_workflow
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.journal import AcceptCancel, JournalPage, Restart, Suspend
@@ -143,6 +144,9 @@ class LockstepWorkers:
         run.context.started_at = run.clock.monotonic()
         run.context.hooks = self._registry.hooks
         run.context.find_handler = self._registry.get
+        if handler.is_workflow:  # As in a real worker, a replay must not repeat any output.
+            capture_log_records()
+            copy_printed_lines()
         run.outcome = copy_variables(self._variables).run(
             invoke_workflow if handler.is_workflow else invoke_handler,
             handler,

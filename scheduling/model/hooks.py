@@ -53,6 +53,8 @@ class Hook:
     def __init__(self, kind: HookKind, function: Callable[..., Any], parameters: tuple[str, ...]) -> None:
         functools.update_wrapper(self, function)
         self.kind = kind
+        self.wraps_workflows = False
+        """Whether an attempt middleware also runs around the body of a workflow. Only tracing needs that."""
         self.name: str = getattr(function, "__qualname__", repr(function))
         self.is_async = inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function)
         is_generator = inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function)
@@ -154,7 +156,8 @@ def attempt_middleware(function: Callable[[Any], Iterator[None] | AsyncIterator[
 
     The generator receives the attempt's `Context` and yields once, as with `contextlib.contextmanager`. The handler
     runs at the `yield`, where its exception is raised. A regular generator wraps every attempt, and an async generator
-    wraps only the attempts of `async def` handlers. The middleware that is defined first is the outermost.
+    wraps only the attempts of `async def` handlers. The middleware that is defined first is the outermost. In a
+    workflow, it wraps each inline step, but not the body.
 
     Args:
         function: A generator function with one parameter.

@@ -30,6 +30,21 @@ tests:
     alert_rule_test:
       - {eval_time: 27m, alertname: QuorateTaskFailureRateHigh}
 
+  - name: two workflows have diverged for 10 minutes, and are being tried again at one scrape
+    interval: 1m
+    input_series:
+      - {series: 'quorate_stalled_tasks{cluster="shop", instance="a", reason="diverged"}', values: 0x4 2x2 0 2x5 0x9}
+    alert_rule_test:
+      - {eval_time: 9m, alertname: QuorateWorkflowsDiverged}
+      - eval_time: 11m
+        alertname: QuorateWorkflowsDiverged
+        exp_alerts:
+          - exp_labels: {cluster: shop, severity: ticket}
+            exp_annotations:
+              summary: The code of 2 workflows no longer matches their journals
+              runbook: stalled-tasks.md#a-workflow-has-diverged
+      - {eval_time: 18m, alertname: QuorateWorkflowsDiverged}
+
   - name: a task waits for 20 minutes
     interval: 1m
     input_series:

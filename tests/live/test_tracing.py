@@ -360,3 +360,22 @@ def test_one_call_traces_django_backend_embedded_peer_and_client_in_handler(tmp_
     expected = ["request", *submission("shop_tasks.mail"), *submission("builtin.noop", parent=attempt)]
     assert receiver.paths(done.stdout.strip()) == sorted(expected)
     assert {span.service for span in receiver.spans} == {"web"}
+
+
+@pytest.mark.parametrize("traceparent", [None, TRACEPARENT.replace("4bf9", "5bf9")])
+def test_workflow_is_one_trace_without_repeated_spans(traced: TracedCluster, traceparent: str | None) -> None:
+    handle = traced.client.task(traced.submit("a", "traced.flow", traceparent=traceparent))
+    eventually(lambda: handle.state == "blocked", 30, "the workflow is suspended")
+    handle.signal(handlers.resume, True)
+    handle.result(30)
+    (child,) = traced.client.tasks(parent=handle.id)
+    assert child.trace_id
+    assert traceparent is None or child.trace_id in traceparent
+    attempt = "? > process traced.flow"
+    steps = [f"{attempt} > step traced.step", f"{attempt} > step traced.step > query"]
+    traced.receiver.wait_for(
+        child.trace_id,
+        [*attempts("?", "traced.flow", 2), *steps, *submission("traced.leaf", parent=attempt, operation="create")],
+    )
+    spans = traced.receiver.find(child.trace_id, "process traced.flow")
+    assert [span.attributes["quorate.outcome"] for span in spans] == ["suspended", "succeeded"]

@@ -53,3 +53,18 @@ def hang() -> None:
 def crash() -> None:
     if quorate.current().attempt == 1:
         os.kill(os.getpid(), signal.SIGKILL)
+
+
+resume = quorate.Signal("resume", bool)
+
+
+@quorate.step("traced.step")
+def step() -> None:
+    trace.get_tracer("shop").start_span("query").end()
+
+
+@quorate.workflow("traced.flow")
+def flow() -> None:
+    step()
+    resume.get()
+    quorate.current().submit_detached("traced.leaf")

@@ -38,13 +38,14 @@ from quorate.consensus.protocol.commands import Limits
 from quorate.consensus.protocol.events import Event
 from quorate.consensus.protocol.levels import OLDEST
 from quorate.scheduling.model.hlc import wall_ms_of
+from quorate.scheduling.model.lifecycle import DIVERGED
 from quorate.scheduling.model.task import State, Task, TaskId, UniqueKey, live_bytes_of, unique_key_of
 
 HELD = State.HELD
 READY = State.READY
 RUNNING = State.RUNNING
 SCHEDULED = State.SCHEDULED
-PARKED_REASONS = frozenset({"needs_intervention", "quarantined", "diverged", "journal_full"})
+PARKED_REASONS = frozenset({"needs_intervention", "quarantined", DIVERGED, "journal_full"})
 """The reasons for which the cluster, rather than a client, holds a task."""
 
 
@@ -102,8 +103,8 @@ class Store(Tables):
         self.resource_usage = ResourceUsage()
         self.namespace_counts: dict[str, NamespaceCounts] = {}
         """Task counts for each namespace that has unfinished tasks."""
-        self.parked: dict[str, set[TaskId]] = {}
-        """The held tasks that need an operator, by namespace."""
+        self.parked: dict[str, dict[TaskId, str]] = {}
+        """The reason of each held task or diverged workflow that needs an operator, by namespace."""
         self.ready = ReadyQueue(self.shares, self.weight_of)
         self.throttle_index = ThrottleIndex(self.throttles, self.ready, self.by_seq)
         self.timers = TaskTimers()
@@ -282,8 +283,8 @@ class Store(Tables):
                 self.timers.add(task)
         elif state is SCHEDULED:
             self.timers.add(task)
-        elif state is HELD and task.reason in PARKED_REASONS:
-            self.parked.setdefault(task.namespace, set()).add(task.id)
+        if task.reason in PARKED_REASONS and (state is HELD or (task.reason == DIVERGED and state is not RUNNING)):
+            self.parked.setdefault(task.namespace, {})[task.id] = task.reason
 
     def leave(self, task: Task) -> None:
         """Remove a task from the indexes for its current state. Call this before changing the state."""
@@ -314,12 +315,12 @@ class Store(Tables):
                 self.timers.remove(task)
         elif state is SCHEDULED:
             self.timers.remove(task)
-        elif state is HELD and task.namespace in self.parked:
-            self._leave_held(task)
+        if task.namespace in self.parked:
+            self._leave_parked(task)
 
-    def _leave_held(self, task: Task) -> None:
+    def _leave_parked(self, task: Task) -> None:
         parked = self.parked[task.namespace]
-        parked.discard(task.id)
+        parked.pop(task.id, None)
         if not parked:
             del self.parked[task.namespace]
 

@@ -19,6 +19,7 @@ from prometheus_client.registry import Collector
 
 from quorate.api import cluster as api
 from quorate.consensus.execution.placement import NO_LOAD
+from quorate.consensus.fsm.store.store import PARKED_REASONS
 from quorate.consensus.peer import Peer
 from quorate.node.http.cluster.task_metrics import OTHER
 from quorate.node.http.connection_limits import ConnectionLimiter
@@ -282,6 +283,13 @@ class PeerCollector(Collector):
         for reason in sorted(counts.keys() - {""}):
             waiting.add_metric([reason], counts[reason])
         yield waiting
+        stalled = GaugeMetricFamily(
+            "quorate_stalled_tasks", "Tasks and workflows that need an operator, by reason", labels=["reason"]
+        )
+        parked = machine.count_parked(machine.live_namespaces)
+        for reason in sorted(PARKED_REASONS):
+            stalled.add_metric([reason], parked[reason])
+        yield stalled
         capacity = GaugeMetricFamily(
             "quorate_resource", "Resource capacity of each live peer", labels=["peer", "resource"]
         )

@@ -25,7 +25,14 @@ OTHER: Final = "other"
 _OTHERS: Final = (OTHER, OTHER, OTHER)
 _LABELS: Final = ("namespace", "queue", "handler")
 FAILURE_EVENTS: Final = frozenset({"retrying", "failed", "failing", "parked"})
-ATTEMPT_END_EVENTS: Final = FAILURE_EVENTS | {"succeeded", "snoozed", "cancelled", "handed_back"}
+ATTEMPT_END_EVENTS: Final = FAILURE_EVENTS | {
+    "succeeded",
+    "snoozed",
+    "suspended",
+    "restarted",
+    "cancelled",
+    "handed_back",
+}
 Series = tuple[str, str, str]
 
 

@@ -15,6 +15,7 @@ from quorate.node.http.monitoring.monitor import RECENT_S, describe_clock_proble
 from quorate.node.http.overview.runbooks import DIRECTORY, RUNBOOKS
 from quorate.node.http.service import HttpService
 from quorate.node.security.authorization import Caller
+from quorate.scheduling.model.lifecycle import DIVERGED
 
 MAX_SKEW_MS: Final = 1_000
 MAX_LAG_ENTRIES: Final = LAG_READY // 10
@@ -141,8 +142,14 @@ def _check_ready_tasks(machine: StateMachine, namespace: str | None) -> Iterator
 
 def _check_interventions(machine: StateMachine, namespace: str | None) -> Iterator[Finding]:
     names = machine.live_namespaces if namespace is None else [namespace]
-    if parked := sum(map(machine.parked_in, names)):
-        yield "needs_intervention", f"The cluster is holding {_count(parked, 'task')} after errors or peer failures."
+    reasons = machine.count_parked(names)
+    if diverged := reasons.pop(DIVERGED, 0):
+        yield "workflows_diverged", f"The code of {_count(diverged, 'workflow')} no longer matches the journal."
+    if parked := reasons.total():
+        yield (
+            "needs_intervention",
+            f"The cluster is holding {_count(parked, 'task')} after errors, peer failures or a full journal.",
+        )
     if conflicts := sum(namespace in (None, item.namespace) for item in machine.reconciliation.open_conflicts()):
         yield "conflicts_open", f"Network partitions have left {_count(conflicts, 'conflict')} between task results."
 

@@ -215,6 +215,16 @@ RUNBOOKS: Final = {
             Step("Start a peer that has the handler and meets the requirements, or cancel the tasks."),
         ],
     ),
+    "workflows_diverged": Runbook(
+        "Workflows have diverged",
+        "warning",
+        "stalled-tasks.md",
+        [
+            Step("List the workflows.", "quorate task list --state-reason diverged"),
+            Step("Read which call differs, and roll back or patch that code.", "quorate task why ID"),
+            Step("Make the held workflows ready.", "quorate task bulk ready --state-reason diverged"),
+        ],
+    ),
     "needs_intervention": Runbook(
         "Tasks need intervention",
         "warning",

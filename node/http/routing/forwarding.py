@@ -45,7 +45,7 @@ async def build_request(service: HttpService, endpoint: Endpoint[Any], request: 
         headers["traceparent"] = trace
     body = await request.body()
     prefix, _, rest = endpoint.path.partition("{")
-    target = prefix + request.raw_path_param + rest.partition("}")[2]
+    target = prefix + request.raw_path_param + rest.partition("}")[2].replace("{name}", request.raw_last_param)
     if request.query_string:
         target += "?" + request.query_string
     has_deadline = "Quorate-Timeout" in received

@@ -5,7 +5,7 @@ from aiohttp import web
 from quorate.api import tasks as api
 from quorate.api.tasks import ReadyRequest, TaskCancelRequest
 from quorate.api.types import EmptyRequest
-from quorate.consensus.protocol.commands import Cancel, MakeReady
+from quorate.consensus.protocol.commands import Cancel, Command, MakeReady
 from quorate.node.admission.decode import decode
 from quorate.node.admission.errors import ProblemError
 from quorate.node.admission.tasks import to_epoch_ms
@@ -23,18 +23,21 @@ async def authorize_task(service: HttpService, request: HttpRequest) -> None:
         service.require_task(request)
 
 
+async def propose_change(service: HttpService, request: HttpRequest, command: Command, key_scope: str = "") -> int:
+    """Commit a command for the unfinished task in the request's path, and return its log index."""
+    await authorize_task(service, request)
+    try:
+        return await service.gateway.propose(make_idempotent(request, command, key_scope), request.timeout_s())
+    except ProblemError as rejection:
+        raise _refine_not_found(service, request, rejection) from rejection
+
+
 @route(api.READY)
 async def make_ready(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     check_task_id(request)
     body = decode(await request.optional_json_body(), ReadyRequest)
     not_before_ms = to_epoch_ms(body.not_before, "not_before") if body.not_before else None
-    await authorize_task(service, request)
-    try:
-        index = await service.gateway.propose(
-            make_idempotent(request, MakeReady(request.task_id, not_before_ms)), request.timeout_s()
-        )
-    except ProblemError as rejection:
-        raise _refine_not_found(service, request, rejection) from rejection
+    index = await propose_change(service, request, MakeReady(request.task_id, not_before_ms, skip=body.skip))
     return service.task_response(service.require_task(request), request, index)
 
 
@@ -43,10 +46,9 @@ async def cancel(service: HttpService, request: HttpRequest) -> web.StreamRespon
     check_task_id(request)
     body = decode(await request.optional_json_body(), TaskCancelRequest)
     await authorize_task(service, request)
+    command = Cancel(request.task_id, body.reason, body.if_unstarted, force=body.force)
     try:
-        index = await service.gateway.propose(
-            make_idempotent(request, Cancel(request.task_id, body.reason, body.if_unstarted)), request.timeout_s()
-        )
+        index = await service.gateway.propose(make_idempotent(request, command), request.timeout_s())
     except ProblemError as rejection:
         problem = _refine_not_found(service, request, rejection)
         if problem is rejection or service.require_task(request).state is not State.CANCELLED:

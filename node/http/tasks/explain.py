@@ -4,7 +4,7 @@ Invariant: explanations come from the same eligibility checks that the scheduler
 they can be computed. The wording may change, but the fields and reason codes are stable.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Final
 
@@ -15,6 +15,8 @@ from quorate.api.explain import (
     RunningAttemptInfo,
 )
 from quorate.consensus.fsm import StateMachine
+from quorate.consensus.fsm.records.workflows import WorkflowRecord
+from quorate.consensus.fsm.store.versions import versions_of
 from quorate.consensus.protocol.rejections import expand_message
 from quorate.consensus.replica.cluster_time import ClusterNow
 from quorate.node.http.serialization import format_hlc, format_time
@@ -22,6 +24,7 @@ from quorate.node.http.task_info import current_reason, has_ended, read_timeline
 from quorate.node.http.tasks.explain_ready import explain_ready
 from quorate.node.security.authorization import Caller
 from quorate.scheduling.model.hlc import wall_ms_of
+from quorate.scheduling.model.lifecycle import DIVERGED
 from quorate.scheduling.model.task import Ms, State, Task, TaskError
 
 MAX_LISTED_DEPENDENCIES: Final = 20
@@ -32,9 +35,54 @@ def explain_task(task: Task, machine: StateMachine, now: ClusterNow, caller: Cal
     info.plan = next(reversed(render_recovery(task)), None)
     info.retry = _render_retry_progress(task) if not has_ended(task) else None
     explain = partial(_explain_blocked, caller) if task.state is State.BLOCKED else _EXPLAINERS[task.state]
-    sentences = [*explain(task, machine, now, info), *_explain_time_limits(task, now)]
+    workflow = None if has_ended(task) else machine.workflows.get(task.id)
+    if workflow is not None and workflow.waiting_for is not None and task.state is not State.READY:
+        explain = partial(_explain_suspended, workflow)
+    sentences = [
+        *explain(task, machine, now, info),
+        *_explain_workflow(task, machine, workflow),
+        *_explain_time_limits(task, now),
+    ]
     info.explanation = " ".join(f"{sentence[0].upper()}{sentence[1:]}." for sentence in sentences if sentence)
     return info
+
+
+def _explain_suspended(
+    workflow: WorkflowRecord, task: Task, machine: StateMachine, now: ClusterNow, info: ExplanationInfo
+) -> Sequence[str]:
+    cause, ready = (workflow.waiting_for or "").rstrip("."), f"`quorate task ready {task.id}`"
+    if task.state is State.SCHEDULED:
+        _explain_scheduled(task, machine, now, info)  # This fills in the times.
+    children = [machine.tasks[child] for child in workflow.children[:MAX_LISTED_DEPENDENCIES] if child in machine.tasks]
+    info.waits_for = [
+        _render_dependency(child, machine, now) for child in children if child.namespace == task.namespace
+    ]
+    if workflow.hold == DIVERGED:
+        return (
+            f"the workflow has diverged from its journal, so it starts and compensates nothing: {cause}",
+            "roll the code back or guard the change with `quorate.patched`, and check it with `quorate task replay`",
+            f"then run {ready}" if task.state is State.HELD else f"the workflow is tried again at {info.until}",
+        )
+    if workflow.hold == "journal_full":
+        return (
+            f"the workflow is held, because its journal is full at {workflow.length:,} entries",
+            f"raise `limits.journal_entries` or `limits.journal_bytes`, and run {ready}",
+            "a long-lived workflow should call `quorate.restart` before its journal is full",
+        )
+    if workflow.hold:
+        return f"the workflow is held, because {cause}", f"run {ready} to repeat it, or add `--skip` to omit it"
+    return (f"the workflow holds no worker and is waiting for {cause}",)
+
+
+def _explain_workflow(task: Task, machine: StateMachine, workflow: WorkflowRecord | None) -> Iterator[str]:
+    if workflow is None:
+        return
+    if workflow.cancellation is not None:
+        yield "it was asked to cancel and ends after its cleanup, which `quorate task cancel --force` skips"
+    peers = [session.info for session in machine.sessions.values() if task.handler in session.info.handlers]
+    if workflow.version and not any(workflow.version in versions_of(peer, task.handler) for peer in peers):
+        yield f"it must continue on version {workflow.version} of {task.handler}, which no live peer has"
+        yield "deploy that version again, or cancel the workflow with `--force`"
 
 
 def _explain_held(task: Task, _machine: StateMachine, _now: ClusterNow, info: ExplanationInfo) -> Sequence[str]:

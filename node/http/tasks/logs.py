@@ -46,11 +46,12 @@ async def get_logs(service: HttpService, request: HttpRequest) -> web.StreamResp
     index, headers = await prepare_read(service, request, request.query.get("consistency"))
     task = service.require_task(request)
     records = find_attempts(task)
+    is_workflow = service.peer.machine.workflows.is_workflow(task)
     if number is not None:
         if number > task.started_attempts:
             detail = f"attempt {number} not found; task {task.id} has started {task.started_attempts} so far"
             raise ProblemError(404, "not_found", detail, field="attempt")
-        records = {number: records.get(number, AttemptRecord("", 0))}
+        records = {number: records.get(number, AttemptRecord("", wall_ms_of(task.submitted_stamp) * is_workflow))}
     # The task's record changes in place while the logs are fetched.
     ended, running = has_ended(task), task.attempt if task.state is State.RUNNING else 0
     share = min(1.0, FULL_PAGES / max(1, len(records)))
@@ -68,7 +69,9 @@ async def get_logs(service: HttpService, request: HttpRequest) -> web.StreamResp
         return AttemptLogInfo(attempt, record.peer or None, attempt == running, status, detail, lines, page.last_number)
 
     attempts = await asyncio.gather(*[fetch(attempt, record) for attempt, record in sorted(records.items())])
-    return service.responses.json(encode(TaskLogsInfo(task.id, ended, attempts)), index=index, headers=headers)
+    return service.responses.json(
+        encode(TaskLogsInfo(task.id, ended, attempts, is_workflow)), index=index, headers=headers
+    )
 
 
 @route(api.PROGRESS)
@@ -104,6 +107,8 @@ async def _fetch_page(
         for found in replies:
             if found is not None and found.page is not None and found.page.last_number:
                 return "available", "", found.page
+        if all(found and found.page and found.page.expired_until_ms < record.started_ms for found in replies):
+            return "empty", "The attempt logged nothing.", LogPage()
         detail = "The timeline no longer records which peer ran this attempt, and no reachable peer has a log for it."
         return "unavailable", detail, LogPage()
     reply = await telemetry.fetch(peer, message, TaskLogReply, timeout_s)
@@ -134,14 +139,19 @@ def _render_lines(page: LogPage) -> list[LogLineInfo]:
 
 
 async def _fetch_progress(service: HttpService, task: Task, timeout_s: float) -> ProgressInfo:
+    workflow = service.peer.machine.workflows.get(task.id)
+    stored = None
+    if workflow is not None and workflow.progress is not None:
+        done, total, text = workflow.progress
+        stored = ProgressInfo(task.id, "reported", None, None, done, total, strip_control_characters(text))
     if task.state is not State.RUNNING:
-        return ProgressInfo(task.id, "not_running")
+        return stored or ProgressInfo(task.id, "not_running")
     attempt, peer, request = task.attempt, task.peer, ProgressRequest(0, task.id, task.fence)
     reply: ProgressReply | None = ProgressReply(0, None)
     if service.telemetry is not None:
         reply = await service.telemetry.fetch(peer, request, ProgressReply, timeout_s)
     if reply is None or (progress := reply.progress) is None:
-        return ProgressInfo(task.id, "unreachable" if reply is None else "not_reported", attempt, peer)
+        return stored or ProgressInfo(task.id, "unreachable" if reply is None else "not_reported", attempt, peer)
     message, at = strip_control_characters(progress.message), format_time(progress.at_ms)
     return ProgressInfo(task.id, "reported", attempt, peer, progress.done, progress.total, message, at)
 

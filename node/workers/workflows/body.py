@@ -47,7 +47,7 @@ class SignalType(Protocol):
     @property
     def name(self) -> str: ...
 
-    def decode(self, data: Any) -> Any: ...
+    def decode(self, data: bytes) -> Any: ...
 
 
 class ChildHandle(HasOutput[Any]):
@@ -335,7 +335,7 @@ class Body:
         self.check_active()
         while unread := self.replay.signals[signal.name]:
             try:
-                return [signal.decode(msgspec.json.decode(unread[0][1]))]
+                return [signal.decode(unread[0][1])]
             except (ConversionError, msgspec.DecodeError, RecursionError) as error:
                 self.replay.take_signal(signal.name, str(error).encode(errors="replace").decode())
         return []

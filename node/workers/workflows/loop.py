@@ -23,7 +23,15 @@ from quorate.scheduling.workflows.replay import Call, Replay
 
 CLOSE_ROUNDS = 100
 _IO_EVENTS = frozenset(
-    {"socket.getaddrinfo", "socket.connect", "http.client.send", "smtplib.send", "subprocess.Popen", "os.system"}
+    {
+        "socket.getaddrinfo",
+        "socket.connect",
+        "http.client.send",
+        "smtplib.send",
+        "subprocess.Popen",
+        "os.system",
+        "quorate.client",
+    }
 )
 _IO_ADVICE = "because every replay would repeat it; move it into a @quorate.step or a task"
 

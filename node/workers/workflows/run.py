@@ -42,9 +42,16 @@ def invoke_workflow(
         return Failed(TaskError("BadArguments", problem), retry_override="fail")
     replay = Replay(attempt.task, compare_arguments=handler.compare_arguments)
     body = Body(handler, replay, Driver(replay, attempt, context, result_max_bytes, run))
-    outcome = _run_attempt(body, attempt, context, result_max_bytes)
-    if isinstance(outcome, Suspend) and outcome.hold:
-        log.error("Workflow %s (%s) cannot continue: %s", handler.name, attempt.task, outcome.reason)
+    context.workflow = body
+    with contextlib.ExitStack() as stack:
+        for middleware in context.hooks.attempt_middleware:
+            if middleware.wraps_workflows:
+                stack.enter_context(middleware(context))
+        outcome = body.driver.outcome = _run_attempt(body, attempt, context, result_max_bytes)
+    if isinstance(outcome, Suspend) and outcome.hold:  # Its reason may quote arguments, which are never logged.
+        log.error(
+            "Workflow %s cannot continue (%s); run `quorate task why %s`", handler.name, outcome.hold, attempt.task
+        )
     return outcome
 
 

@@ -35,7 +35,12 @@ def logs(connection: CliConnection, task: str, follow: bool, attempt: int | None
                     connection.output.line(record)
                 continue
             if part.attempt != shown:
-                if not shown and attempt is None and part.attempt > 1:
+                if (
+                    not shown
+                    and attempt is None
+                    and part.attempt > 1
+                    and not client.task(task).info(consistency).workflow
+                ):
                     _echo("--- Earlier attempts are not in the task's timeline. Use --attempt to show one.")
                 _echo(f"=== Attempt {part.attempt}{f' on peer {part.peer}' if part.peer else ''}")
                 shown = part.attempt
@@ -44,7 +49,7 @@ def logs(connection: CliConnection, task: str, follow: bool, attempt: int | None
             for line in part.lines:
                 _print_line(line)
     if not shown and not connection.output.is_json:
-        click.echo("The task has no attempts, so it has no logs.", err=True)
+        click.echo("The task has logged nothing.", err=True)
 
 
 def _to_records(part: "AttemptLogInfo") -> list[dict[str, Any]]:

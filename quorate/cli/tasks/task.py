@@ -3,23 +3,28 @@
 import shutil
 import sys
 from itertools import islice
-from typing import Any
+from typing import Any, NamedTuple
 
 import click
 
 from quorate.api.tasks import TaskInfo
+from quorate.cli.common.arguments import parse_value
 from quorate.cli.common.connection import CliConnection, with_connection
 from quorate.cli.common.filters import FILTERS
 from quorate.cli.common.help import examples
-from quorate.cli.common.options import CONSISTENCY, LIMIT, REASON, with_options
-from quorate.cli.common.output import format_value, to_dict
+from quorate.cli.common.options import CONSISTENCY, KEY, LIMIT, REASON, with_options
+from quorate.cli.common.output import format_field, format_value, to_dict
 from quorate.cli.tasks.bulk import bulk
 from quorate.cli.tasks.checkpoint import checkpoint
 from quorate.cli.tasks.placement import placement
+from quorate.cli.tasks.replay import replay
 from quorate.cli.tasks.wait import wait
+from quorate.conversion.plain import decode_exact
 
 COLUMNS = ("id", "state", "handler", "attempt", "peer", "submitted_at", "ended_at", "reason")
 FULL_TABLE_WIDTH = 150
+JOURNAL_ROWS = 100
+JOURNAL_DETAILS = ("error", "value", "due", "arguments", "problem", "reason", "obstacle")
 
 
 def _print_task(connection: CliConnection, info: TaskInfo) -> None:
@@ -28,10 +33,37 @@ def _print_task(connection: CliConnection, info: TaskInfo) -> None:
     if not connection.output.is_json:
         defaults = to_dict(TaskInfo(id="", state=info.state)) | {"state": None}
         fields = {name: value for name, value in fields.items() if value != defaults.get(name)}
+        fields |= fields.pop("workflow", {})
     connection.output.record(fields)
 
 
-@click.group(commands=[wait, placement, checkpoint, bulk])
+def _print_journal(connection: CliConnection, entries: list[dict[str, Any]]) -> None:
+    names = {entry["call"]: entry.get("name") for entry in entries if entry["event"] == "called"}
+    rows = [
+        entry
+        | {
+            "event": entry.get("outcome")
+            or ("compensation" if entry.get("compensates") else entry.get("kind"))
+            or entry["event"],
+            "name": entry.get("name") or names.get(entry.get("call")),
+            "detail": next((format_field(name, entry[name]) for name in JOURNAL_DETAILS if name in entry), "")[:100],
+        }
+        for entry in entries[-JOURNAL_ROWS:]
+    ]
+    click.echo("" if len(rows) == len(entries) else f"\nThese are the last {len(rows)} entries. `-o json` shows all.")
+    connection.output.rows(("number", "at", "event", "name", "call", "detail"), rows)
+
+
+class _JsonSignal(NamedTuple):
+    """A signal whose value is given as JSON text."""
+
+    name: str
+
+    def encode(self, text: str) -> Any:
+        return parse_value(text, decode_exact)
+
+
+@click.group(commands=[wait, placement, checkpoint, bulk, replay])
 def task() -> None:
     """Inspect and control tasks."""
 
@@ -41,12 +73,19 @@ def task() -> None:
 @CONSISTENCY
 @with_connection
 def show(connection: CliConnection, task_id: str, consistency: Any) -> None:
-    """Show a task.
+    """Show a task, and the journal of a workflow.
 
     Fields that have their default value appear only in JSON output.
     """
     with connection.client() as client:
-        _print_task(connection, client.task(task_id).info(consistency))
+        info = client.task(task_id).info(consistency)
+        entries = list(map(to_dict, client.journal(task_id, consistency))) if info.workflow else []
+    if entries and connection.output.is_json:
+        connection.output.document(to_dict(info) | {"journal": entries})
+        return
+    _print_task(connection, info)
+    if entries:
+        _print_journal(connection, entries)
 
 
 @task.command(
@@ -78,31 +117,55 @@ def choose_columns(tasks: list[dict[str, Any]], terminal_width: int | None) -> l
 @task.command(epilog=examples("task cancel 01JD2X5Q8ZK4M7N9P3R6T1V0WB --reason duplicate"))
 @click.argument("task_id", metavar="ID")
 @REASON
+@click.option("--force", is_flag=True, help="End a workflow at once, without its cleanup.")
 @with_connection
-def cancel(connection: CliConnection, task_id: str, reason: str) -> None:
+def cancel(connection: CliConnection, task_id: str, reason: str, force: bool) -> None:
     """Cancel a task.
 
-    If the task is running, its handler receives a cancellation signal.
+    If the task is running, its handler receives a cancellation signal. A workflow that has started is only asked to
+    cancel, and runs its cleanup first.
     """
     with connection.client() as client:
-        _print_task(connection, client.cancel(task_id, reason))
+        info = client.cancel(task_id, reason, force=force)
+    _print_task(connection, info)
+    if not info.has_ended:
+        click.echo(f"The workflow was asked to cancel. `quorate task wait {task_id}` waits for its cleanup.", err=True)
+
+
+@task.command(epilog=examples("task signal 01JD2X5Q8ZK4M7N9P3R6T1V0WB approval true"))
+@click.argument("task_id", metavar="ID")
+@click.argument("name")
+@click.argument("value", default="null")
+@KEY
+@with_connection
+def signal(connection: CliConnection, task_id: str, name: str, value: str, key: str | None) -> None:
+    """Send a signal to a workflow.
+
+    VALUE is parsed as JSON if possible and is otherwise a string. It defaults to null.
+    """
+    with connection.client() as client:
+        _print_task(connection, client.signal(task_id, _JsonSignal(name), value, key=key or ""))
 
 
 @task.command(epilog=examples("task ready 01JD2X5Q8ZK4M7N9P3R6T1V0WB"))
 @click.argument("task_id", metavar="ID")
 @click.option("--not-before", metavar="TIME", help="New earliest start time, such as 2026-11-20T18:00:00Z.")
+@click.option("--skip", is_flag=True, help="Make a workflow omit the compensation that has failed.")
 @with_connection
-def ready(connection: CliConnection, task_id: str, not_before: str | None) -> None:
-    """Allow a task that was submitted on hold to run."""
+def ready(connection: CliConnection, task_id: str, not_before: str | None, skip: bool) -> None:
+    """Allow a held task to run."""
     with connection.client() as client:
-        _print_task(connection, client.ready(task_id, not_before))
+        _print_task(connection, client.ready(task_id, not_before, skip=skip))
 
 
 @task.command(epilog=examples("task retry 01JD2X5Q8ZK4M7N9P3R6T1V0WB"))
 @click.argument("task_id", metavar="ID")
 @with_connection
 def retry(connection: CliConnection, task_id: str) -> None:
-    """Retry a failed task, and reset its retry count."""
+    """Retry a failed task, and reset its retry count.
+
+    A workflow continues from the call that failed.
+    """
     with connection.client() as client:
         _print_task(connection, client.retry(task_id))
 
@@ -112,7 +175,7 @@ def retry(connection: CliConnection, task_id: str) -> None:
 @CONSISTENCY
 @with_connection
 def progress(connection: CliConnection, task_id: str, consistency: Any) -> None:
-    """Show the latest progress of a running task."""
+    """Show the latest progress of a running task or a workflow."""
     with connection.client() as client:
         connection.output.record(to_dict(client.progress(task_id, consistency)))
 

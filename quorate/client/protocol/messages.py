@@ -8,7 +8,7 @@ from urllib.parse import quote, urlencode
 
 import msgspec
 
-from quorate.api.endpoint import JSON, PROBLEM_TYPE_PREFIX, Endpoint, RetrySafety
+from quorate.api.endpoint import JSON, PROBLEM_TYPE_PREFIX, Endpoint, PathParameter, RetrySafety
 from quorate.client.protocol.filters import DEFAULT_NAMESPACE
 from quorate.errors import RequestRejectedError, make_rejection_error
 
@@ -80,7 +80,7 @@ class RequestOptions(TypedDict, total=False):
 
 
 def build_request(
-    endpoint: Endpoint[Any], parameter: str | int = "", **options: Unpack[RequestOptions]
+    endpoint: Endpoint[Any], parameter: PathParameter = "", **options: Unpack[RequestOptions]
 ) -> ClientRequest:
     """Build a request for an endpoint, with `parameter` in place of the placeholder in its path."""
     body = options.pop("body", b"{}" if endpoint.requests else b"")

@@ -31,6 +31,15 @@ class HasId(Protocol):
     def id(self) -> str: ...
 
 
+class TypedSignal(Protocol):
+    """A `quorate.Signal`."""
+
+    @property
+    def name(self) -> str: ...
+
+    def encode(self, value: Any, /) -> Any: ...
+
+
 class SharedOptions(TypedDict, total=False):
     """The task options that `@quorate.task` declares for every task of a handler, and that a call can also set.
 

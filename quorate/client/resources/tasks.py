@@ -1,18 +1,23 @@
-"""Read, explain, cancel and retry tasks."""
+"""Read, explain, signal, cancel and retry tasks."""
 
 from collections.abc import AsyncGenerator
 from datetime import datetime
-from typing import Unpack
+from typing import Any, Unpack
 
 from quorate.api import explain as explain_api
 from quorate.api import logs as logs_api
 from quorate.api import tasks as tasks_api
+from quorate.api import workflows as workflows_api
 from quorate.api.explain import ExplanationInfo, PlacementInfo
 from quorate.api.logs import AttemptLogInfo, ProgressInfo, TaskLogsInfo
 from quorate.api.tasks import CheckpointInfo, CheckpointRestoreRequest, TaskCancelRequest, TaskInfo, TimelineEventInfo
+from quorate.api.types import MAX_PAGE_SIZE
+from quorate.api.workflows import JournalEntryInfo
 from quorate.client.core import AsyncResource
 from quorate.client.protocol.filters import Consistency, StreamFilters, TaskFilters, build_query
+from quorate.client.protocol.messages import Query
 from quorate.client.protocol.sse import Event
+from quorate.client.protocol.tasks import TypedSignal
 from quorate.client.transport.streams import AsyncStream
 
 LOG_POLL_INTERVAL_S = 0.5
@@ -55,7 +60,7 @@ class AsyncTaskMethods(AsyncResource):
 
         Args:
             task: Task ID.
-            attempt: Read only this attempt. Defaults to all attempts in the task's timeline.
+            attempt: Read only this attempt. Defaults to those in the task's timeline, or to all of a workflow.
             follow: Keep waiting for new lines until the task ends or, with `attempt`, until that attempt ends.
             consistency: "linearizable", or "stale" to look up the task's attempts without quorum.
 
@@ -78,18 +83,22 @@ class AsyncTaskMethods(AsyncResource):
 
         positions: dict[int, int] = {}
         statuses: dict[int, str] = {}
+        latest = attempt or 1
         while True:
             overview = await fetch(attempt=attempt, tail=0)
-            for summary in overview.attempts:
-                number, part = summary.attempt, summary
+            summaries = {summary.attempt: summary for summary in overview.attempts}
+            previous, latest = latest, max(summaries, default=latest)
+            # A workflow logs each line only once, so the attempts that have left its timeline matter too.
+            for number in sorted({*summaries, *(range(previous, latest) if overview.is_workflow else ())}):
+                summary = part = summaries.get(number) or (await fetch(attempt=number, tail=0)).attempts[0]
                 while part.status == "available" and positions.get(number, 0) < summary.last_line:
                     (part,) = (await fetch(attempt=number, after_line=positions.get(number, 0))).attempts
                     if not part.lines:
                         break
                     positions[number] = part.lines[-1].number
                     yield [part]
-                if part.status == "empty" and part.running and follow:
-                    continue  # The attempt may still log something.
+                if part.status == "empty" and ((part.running and follow) or (overview.is_workflow and not attempt)):
+                    continue  # The attempt may still log something, and most attempts of a workflow log nothing.
                 if part.status not in ("available", statuses.get(number)):
                     yield [part]
                 statuses[number] = part.status
@@ -98,7 +107,7 @@ class AsyncTaskMethods(AsyncResource):
             await self._backend.sleep(LOG_POLL_INTERVAL_S)
 
     async def progress(self, task: str, consistency: Consistency = "linearizable") -> ProgressInfo:
-        """Get the latest progress that a running task's handler reported with `context.progress()`.
+        """Get the latest progress that a running task or a workflow reported with `context.progress()`.
 
         Args:
             task: Task ID.
@@ -140,12 +149,50 @@ class AsyncTaskMethods(AsyncResource):
         """
         return await self._transport.call(explain_api.PLACEMENT, task)
 
-    async def ready(self, task: str, not_before: datetime | str | None = None) -> TaskInfo:
-        """Allow a task that was submitted with `held=True` to run.
+    async def signal(self, task: str, signal: TypedSignal | str, value: Any = None, *, key: str = "") -> TaskInfo:
+        """Send a signal to a workflow. It is stored until the workflow reads it, even if the workflow has not started.
+
+        Args:
+            task: Task ID of the workflow.
+            signal: A `quorate.Signal`, or its name.
+            value: The value that the workflow receives.
+            key: Idempotency key. For an hour, the workflow receives only the first signal with this key. Generated if
+                omitted.
+
+        Returns:
+            The workflow.
+
+        Raises:
+            TypeError: The value does not have the signal's type, or cannot be sent as JSON.
+            NotFoundError: The task does not exist or has expired from history.
+            ConflictError: The task has ended or is not a workflow.
+            RequestRejectedError: The value is too large, or the journal is full.
+        """
+        return await self._core.signal(task, signal, value, key)
+
+    def journal(self, task: str, consistency: Consistency = "linearizable") -> AsyncStream[JournalEntryInfo]:
+        """Read the calls that a workflow has made and the events that it has received.
+
+        Args:
+            task: Task ID of the workflow.
+            consistency: "linearizable", or "stale" to read one peer's local state without quorum.
+
+        Returns:
+            An iterator over the entries, oldest first. It is empty if the task has no journal.
+
+        Raises:
+            NotFoundError: The task does not exist or has expired from history. This is raised during iteration.
+        """
+        query: Query = {"limit": MAX_PAGE_SIZE, "consistency": consistency}
+        return self._transport.paginate(workflows_api.JOURNAL, lambda page: page.entries, query, task)
+
+    async def ready(self, task: str, not_before: datetime | str | None = None, *, skip: bool = False) -> TaskInfo:
+        """Allow a held task to run.
 
         Args:
             task: Task ID.
             not_before: New earliest start time, with a time zone.
+            skip: Make a workflow omit the compensation that has failed, instead of running it again.
 
         Returns:
             The updated task.
@@ -155,15 +202,18 @@ class AsyncTaskMethods(AsyncResource):
             ConflictError: The task is not held.
         """
         return await self._transport.call(
-            tasks_api.READY, task, body={"not_before": not_before}, key=self._backend.new_key()
+            tasks_api.READY, task, body={"not_before": not_before, "skip": skip}, key=self._backend.new_key()
         )
 
-    async def cancel(self, task: str, reason: str = "") -> TaskInfo:
+    async def cancel(self, task: str, reason: str = "", *, force: bool = False) -> TaskInfo:
         """Cancel a task. Cancelling it again has no effect.
+
+        A workflow that has started is only asked to cancel. It runs its cleanup first, and may still succeed or fail.
 
         Args:
             task: Task ID.
             reason: Explanation to record with the task.
+            force: End a workflow at once, without its cleanup.
 
         Returns:
             The updated task.
@@ -173,11 +223,11 @@ class AsyncTaskMethods(AsyncResource):
             ConflictError: The task has already succeeded or failed.
         """
         return await self._transport.call(
-            tasks_api.CANCEL, task, body=TaskCancelRequest(reason), key=self._backend.new_key()
+            tasks_api.CANCEL, task, body=TaskCancelRequest(reason, force=force), key=self._backend.new_key()
         )
 
     async def retry(self, task: str) -> TaskInfo:
-        """Run a failed task again, with a fresh retry budget.
+        """Run a failed task again, with a fresh retry budget. A workflow continues from the call that failed.
 
         Args:
             task: Task ID.
@@ -187,7 +237,7 @@ class AsyncTaskMethods(AsyncResource):
 
         Raises:
             NotFoundError: The task does not exist or has expired from history.
-            ConflictError: The task has not failed.
+            ConflictError: The task has not failed, or it is a workflow that has compensated or lost its journal.
         """
         return await self._transport.call(tasks_api.RETRY, task, key=self._backend.new_key())
 

@@ -22,8 +22,8 @@ class WaitInHandlerError(QuorateError, Fail, RuntimeError):
     def __init__(self) -> None:
         super().__init__(
             "a handler cannot wait for another task of its cluster, because the cluster would deadlock once every "
-            "worker is waiting for a subtask; express the steps as a workflow of dependent tasks instead, by "
-            "submitting the subtask and passing its handle to a follow-up task, as in total.submit(count.submit(n))"
+            "worker is waiting for a subtask; declare the handler with @quorate.workflow, or "
+            "pass the handle of the subtask to a follow-up task, as in total.submit(count.submit(n))"
         )
 
 

@@ -12,7 +12,7 @@ from typing import Protocol, TypeVar, Unpack
 import msgspec
 
 from quorate.api import events as events_api
-from quorate.api.endpoint import Endpoint
+from quorate.api.endpoint import Endpoint, PathParameter
 from quorate.api.shards import SHARD_HEADER
 from quorate.client.protocol.failover import (
     PEER_TIMEOUT_S,
@@ -80,7 +80,7 @@ class HttpTransport:
         await self.backend.close()
         self.router.reset()
 
-    async def call(self, endpoint: Endpoint[T], parameter: str | int = "", **options: Unpack[RequestOptions]) -> T:
+    async def call(self, endpoint: Endpoint[T], parameter: PathParameter = "", **options: Unpack[RequestOptions]) -> T:
         """Call an endpoint with failover and return its decoded response, or raise a `QuorateError`."""
         response = await self.send(build_request(endpoint, parameter, **options))
         return endpoint.decode(response.body)

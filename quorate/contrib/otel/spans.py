@@ -9,6 +9,7 @@ import time
 import traceback
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
+from hashlib import blake2b
 from itertools import pairwise
 from typing import Any
 
@@ -20,14 +21,35 @@ from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapProp
 from quorate.context import Context, TimelineEntry
 from quorate.contrib.otel.provider import PROVIDER
 from quorate.scheduling.model.hooks import OutboxDelivery, attempt_middleware, on_outbox_delivery, submit_middleware
+from quorate.scheduling.model.journal import AcceptCancel, Restart, Suspend
 from quorate.scheduling.model.outcomes import Snooze
+from quorate.scheduling.model.task import AttemptOutcome, Failed, Succeeded
 
 Attributes = dict[str, str | int]
 
 READY_EVENTS = frozenset(
-    {"submitted", "made_ready", "ready", "retried", "requeued", "handed_back", "withdrawn", "failing", "unquarantined"}
+    {
+        "submitted",
+        "made_ready",
+        "ready",
+        "retried",
+        "requeued",
+        "handed_back",
+        "withdrawn",
+        "failing",
+        "unquarantined",
+        "suspended",
+        "restarted",
+    }
 )
 """The timeline events after which a task can be waiting for a worker."""
+WORKFLOW_OUTCOMES: dict[type, str] = {
+    Succeeded: "succeeded",
+    Failed: "failed",
+    Suspend: "suspended",
+    Restart: "restarted",
+    AcceptCancel: "cancelled",
+}
 TEXT_MAX_CHARS = 16_000
 """Limits an exception's message and stack trace, because the SDK bounds its buffer only by the number of spans."""
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
@@ -72,11 +94,14 @@ def _send(request: dict[str, Any], operation: str) -> Iterator[None]:
 @attempt_middleware
 def trace_attempt(context: Context) -> Iterator[None]:
     """Record an attempt, its time in the queue, and the loss of the previous attempt."""
-    tracer, timeline = PROVIDER.get_tracer(), context.timeline
+    tracer, is_step = PROVIDER.get_tracer(), context.call_id != context.task
+    timeline = () if is_step else context.timeline
     task = _describe(context.handler, context.queue, context.namespace) | {"messaging.message.id": context.task}
     attributes: Attributes = {**task, "quorate.attempt": context.attempt, "quorate.phase": context.phase}
     if starts := [event for event in timeline if event.kind == "running"]:
         attributes["quorate.peer"] = starts[-1].peer
+    if not context.trace and context.workflow is not None:
+        context.trace = _derive_trace(context.task)
     parent = _extract(context.trace)
     # An attempt that starts without a quorum has no timeline, because it did not pass through the cluster's queue.
     if ready := next((event for event in reversed(timeline) if event.kind in READY_EVENTS), None):
@@ -88,8 +113,11 @@ def trace_attempt(context: Context) -> Iterator[None]:
         if not context.trace:
             parent = trace.set_span_in_context(queued, parent)
         _record_lost_attempt(tracer, parent, context.handler, task, timeline)
-    attributes |= {"messaging.operation.name": "process", "messaging.operation.type": "process"}
-    span = tracer.start_span(f"process {context.handler}", parent, SpanKind.CONSUMER, attributes)
+    if is_step:
+        span = tracer.start_span(f"step {context.handler}", attributes=attributes)
+    else:
+        attributes |= {"messaging.operation.name": "process", "messaging.operation.type": "process"}
+        span = tracer.start_span(f"process {context.handler}", parent, SpanKind.CONSUMER, attributes)
     context.trace = _format(span) or context.trace
     token = otel_context.attach(trace.set_span_in_context(span, parent))
     error: BaseException | None = None
@@ -100,8 +128,31 @@ def trace_attempt(context: Context) -> Iterator[None]:
         raise
     finally:
         otel_context.detach(token)
-        _record_outcome(span, context.stop_reason, error)
+        if context.workflow is None:
+            _record_outcome(span, context.stop_reason, error)
+        else:
+            _record_workflow_outcome(span, context.workflow.driver.outcome)
         span.end()
+
+
+trace_attempt.wraps_workflows = True
+
+
+def _derive_trace(task: str) -> str:
+    """Return the same `traceparent` in every attempt of a workflow whose submitter had none."""
+    digest, sampler = blake2b(task.encode(), digest_size=24).hexdigest(), getattr(PROVIDER.resolve(), "sampler", None)
+    is_sampled = (
+        sampler and sampler.should_sample(otel_context.Context(), int(digest[:32], 16), "").decision.is_sampled()
+    )
+    return f"00-{digest[:32]}-{digest[32:]}-{'01' if is_sampled else '00'}"
+
+
+def _record_workflow_outcome(span: Span, outcome: AttemptOutcome | None) -> None:
+    span.set_attribute("quorate.outcome", WORKFLOW_OUTCOMES.get(type(outcome), "stopped"))
+    if isinstance(outcome, Failed):
+        _set_error(span, outcome.error.type, _escape(outcome.error.message))
+    elif isinstance(outcome, Suspend) and outcome.hold:
+        _set_error(span, outcome.hold, "")  # The reason may quote arguments.
 
 
 def _record_outcome(span: Span, stop_reason: str, error: BaseException | None) -> None:

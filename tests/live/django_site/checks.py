@@ -321,6 +321,18 @@ def test_database_restart_between_tasks_fails_none(tasks, postgres):
     create_orders(tasks)
 
 
+def test_database_restart_between_the_steps_of_a_workflow_fails_none(tasks, postgres):
+    counting, adding = (get_client().submit(workflow, "step") for workflow in (tasks.count_twice, tasks.add_twice))
+    eventually(lambda: counting.state == adding.state == "blocked", 30, "both workflows wait")
+    if not connection.settings_dict["CONN_MAX_AGE"]:
+        eventually(lambda: count_connections(postgres) == 0, 30, "the steps have closed their connections")
+    postgres.restart()
+    for handle in (adding, counting):
+        handle.signal(tasks.resume, True)
+        handle.result(60)
+    assert counting.result()[1] == 2
+
+
 def test_database_restart_during_tasks_is_retried(tasks, postgres):
     handles = [get_client().submit(task) for task in (tasks.interrupted, tasks.interrupted_async)]
     eventually(lambda: count_connections(postgres, "wait_event = 'PgSleep'") == 2, 60, "both tasks are in a query")

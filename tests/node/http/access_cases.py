@@ -4,8 +4,8 @@ from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple
 
 from quorate.api import locks
-from quorate.api.endpoint import Endpoint
-from quorate.consensus.protocol.commands import SaveCheckpoint, SetResult
+from quorate.api.endpoint import Endpoint, PathParameter
+from quorate.consensus.protocol.commands import SaveCheckpoint, SendSignal, SetResult
 from quorate.scheduling.model.effects import Checkpoint, checksum_of
 from quorate.scheduling.model.limits import PrimitiveKind
 from quorate.scheduling.model.task import TaskId
@@ -23,7 +23,7 @@ SECRET = b'"confidential"'
 class Call(NamedTuple):
     """The path parameter, query and body of a request."""
 
-    parameter: str = ""
+    parameter: PathParameter = ""
     query: dict[str, str] = {}  # noqa: RUF012
     body: object = None
 
@@ -122,6 +122,16 @@ async def task_with_checkpoint(scene: Scene) -> str:
     return task
 
 
+async def signal_task(scene: Scene) -> Call:
+    task = scene.task(held=True)
+    scene.site.peer._apply(SendSignal(task, "earlier", SECRET))
+    return Call((task, "approval"), body={"value": True})
+
+
+async def signalled_task(scene: Scene) -> str:
+    return (await signal_task(scene)).parameter[0]  # type: ignore[index]
+
+
 async def wait_for_task(scene: Scene) -> Call:
     return Call(body={"ids": [await ended_task(scene)], "wait": 0})
 
@@ -205,6 +215,8 @@ CASES: dict[str, Case] = {
     "retry": by_id(failed_task),
     "checkpoints": by_id(task_with_checkpoint),
     "restore": by_id(task_with_checkpoint, {"checkpoint": 1}),
+    "signal": signal_task,
+    "journal": by_id(signalled_task),
     "wait": wait_for_task,
     "bulk": cancel_in_bulk,
     **dict.fromkeys(["outbox", "outbox_entry", "outbox_delete"], by_id(outbox_entry)),

@@ -110,6 +110,8 @@ async def test_every_operation_returns_documented_status_and_content_type(site: 
             allowed = {status for status in operation["responses"] if status.startswith("2")}
             if operation["operationId"] == "retry":
                 assert response.status == 409, "there is no failure to retry"
+            elif operation["operationId"] == "signal":
+                assert response.status == 409, "the task has been cancelled"
             elif operation["operationId"].endswith(("_force_release", "_proclaim")):
                 assert response.status == 409, "it was released just before"
             elif operation["operationId"] in MISSING_RESOURCE_OPERATIONS:

@@ -76,6 +76,20 @@ def submissions(cluster: Cluster) -> None:
     assert [task.id for task in cluster.tasks(state="cancelled")] == [second.id, first.id]
 
 
+@quorate.workflow("parity.approve")
+def approve() -> list[int]:
+    return [quorate.Signal("number", int).get() for _ in range(2)]
+
+
+@scenario
+def workflows(cluster: Cluster) -> None:
+    cluster.register(approve)
+    handle = cluster.submit(approve)
+    handle.signal("number", 1)
+    cluster.signal(handle.id, quorate.Signal("number", int), 2)
+    assert handle.result() == [entry.value for entry in cluster.journal(handle.id) if entry.value] == [1, 2]
+
+
 @scenario
 def retries_and_checkpoints(cluster: Cluster) -> None:
     handle = cluster.submit(fail_once)

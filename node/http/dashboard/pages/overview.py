@@ -22,6 +22,7 @@ RELATED_PAGES: Final[dict[str, tuple[str, dict[str, str]]]] = {
     "paused": ("queues", {}),
     "no_suitable_peer": ("tasks", {"state": "ready", "reason": "no_suitable_peer"}),
     "needs_intervention": ("tasks", {"state": "held"}),
+    "workflows_diverged": ("tasks", {"reason": "diverged"}),
     "outbox_undelivered": ("reconciliation", {}),
     "conflicts_open": ("reconciliation", {}),
 }

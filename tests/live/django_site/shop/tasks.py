@@ -122,6 +122,33 @@ async def interrupted_async() -> int:
     return await sync_to_async(sleep_in_first_attempt)()
 
 
+@quorate.step
+def count_orders(name: str) -> int:
+    return Order.objects.filter(name=name).count()
+
+
+@quorate.step
+async def add_order(name: str) -> None:
+    await Order.objects.acreate(name=name)
+
+
+resume = quorate.Signal("resume", bool)
+
+
+@quorate.workflow("shop.count")
+def count_twice(name: str) -> list[int]:
+    before = count_orders(name)
+    resume.get()
+    return [before, count_orders(name)]
+
+
+@quorate.workflow("shop.add")
+async def add_twice(name: str) -> None:
+    await add_order(name)
+    await resume
+    await add_order(name)
+
+
 @receiver([signals.task_started, signals.task_finished])
 def record_signal(sender, task_result, **kwargs):
     if task_result.task.name in ("describe", "fail", "fail_async"):

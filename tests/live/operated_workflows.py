@@ -1,0 +1,67 @@
+"""The workflows that `test_workflow_operations.py` signals, cancels, repairs and replays."""
+
+# ruff: noqa: T201
+
+import logging
+import os
+from decimal import Decimal
+from pathlib import Path
+
+import quorate
+
+approval = quorate.Signal("approval", bool)
+price = quorate.Signal("price", Decimal)
+log = logging.getLogger("shop")
+
+
+@quorate.task("operated.echo")
+def echo(value: str) -> str:
+    return value
+
+
+@quorate.task("operated.refund")
+def refund(allowed: str) -> None:
+    if not Path(allowed).exists():
+        raise quorate.Fail("the bank is closed")
+
+
+@quorate.step("operated.note")
+def note(text: str) -> str:
+    print(f"step {text}")
+    return text
+
+
+@quorate.workflow("operated.approve")
+def approve(order: str) -> bool:
+    quorate.current().progress(1, 2, "waiting")
+    echo(order if "CHANGED_CODE" not in os.environ else "other")
+    return approval.get()
+
+
+@quorate.workflow("operated.quote")
+def quote(base: Decimal) -> None:
+    echo(f"{base} {price.get()}")
+    approval.get()
+
+
+@quorate.workflow("operated.talk")
+def talk(rounds: int) -> None:
+    for number in range(rounds):
+        print(f"printed {number}")
+        log.warning("logged %d", number)
+        quorate.current().log.info(f"structured {number}")
+        note(str(number))
+        approval.get()
+
+
+@quorate.workflow("operated.book")
+def book(allowed: str) -> None:
+    with quorate.saga() as undo:
+        undo(refund, allowed)
+        approval.get()
+
+
+@quorate.workflow("operated.nap")
+def nap(seconds: float) -> bool:
+    quorate.sleep(seconds)
+    return approval.get()

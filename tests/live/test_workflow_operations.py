@@ -1,0 +1,232 @@
+"""Workflows on real peers, as clients and operators see them."""
+
+import json
+import shutil
+import sys
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import quorate
+from quorate.api.tasks import TaskInfo
+from quorate.cli import main
+from quorate.errors import ConflictError
+from tests.live import operated_workflows as flows
+from tests.live.processes import LiveCluster
+from tests.live.shards import ShardedCluster
+from tests.polling import eventually
+
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("workflow_operations")]
+
+MODULES = f"modules: [{flows.__name__}]\n"
+Cli = Callable[..., tuple[int, str]]
+
+
+@pytest.fixture(scope="module")
+def live(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveCluster]:
+    with LiveCluster(tmp_path_factory.mktemp("workflows"), more=MODULES).running() as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def client(live: LiveCluster) -> Iterator[quorate.Client]:
+    with quorate.Client([live.url(peer) for peer in live.ids]) as client:
+        yield client
+
+
+@pytest.fixture
+def cli(live: LiveCluster, capsys: pytest.CaptureFixture[str]) -> Cli:
+    def run(*arguments: str) -> tuple[int, str]:
+        code = main(["--cluster", str(live.file), *arguments])
+        return code, "".join(capsys.readouterr())
+
+    return run
+
+
+def wait_until_waiting(client: quorate.Client, task: str, text: str) -> TaskInfo:
+    def find() -> TaskInfo:
+        info = client.task(task).info()
+        assert info.workflow
+        assert info.workflow.waiting_for
+        assert text in info.workflow.waiting_for
+        return info
+
+    return eventually(find, 30.0, f"the workflow waits for {text}")
+
+
+def test_operator_sees_the_wait_and_sends_a_signal(client: quorate.Client, cli: Cli) -> None:
+    handle = client.submit(flows.approve, "o-1")
+    wait_until_waiting(client, handle.id, "approval")
+    assert "approval" in (why := cli("task", "why", handle.id)[1])
+    assert "dependencies" not in why
+    shown = cli("task", "show", handle.id)[1]
+    assert all(word in shown for word in ("waiting_for", "operated.echo", "succeeded", "o-1")), shown
+    journal = json.loads(cli("-o", "json", "task", "show", handle.id)[1])["journal"]
+    assert [entry["event"] for entry in journal] == ["started", "called", "ended"]
+    progress = client.progress(handle.id)
+    assert (progress.status, progress.done, progress.total, progress.message) == ("reported", 1, 2, "waiting")
+    assert cli("task", "signal", handle.id, "approval", "true")[0] == 0
+    assert handle.result(30) is True
+    with pytest.raises(ConflictError, match="ended"):
+        handle.signal(flows.approval, True)
+
+
+async def test_async_client_signals_and_cancels(live: LiveCluster) -> None:
+    async with quorate.AsyncClient(live.url("a")) as client:
+        first, second = await client.submit(flows.approve, "o-2"), await client.submit(flows.approve, "o-3")
+        await first.signal(flows.approval, False)
+        assert await first.result(30) is False
+        assert [entry.value async for entry in client.journal(first.id) if entry.event == "signalled"] == [False]
+        assert await second.cancel(force=True)
+        assert await second.state() == "cancelled"
+
+
+def test_each_line_is_logged_once_and_outlives_the_timeline(client: quorate.Client, live: LiveCluster) -> None:
+    rounds = 26
+    handle = client.submit(flows.talk, rounds)
+    followed = client.logs(handle.id, follow=True)
+    lines: list[str] = []
+    for number in range(rounds):
+        while f"step {number}" not in lines:
+            lines += [line.text for line in next(followed).lines]
+        wait_until_waiting(client, handle.id, "approval")
+        handle.signal(flows.approval, True)
+    assert list(followed) == []
+    kinds = ("printed", "logged", "structured", "step")
+    assert lines == [f"{kind} {number}" for number in range(rounds) for kind in kinds]
+    assert client.timeline(handle.id)[0].attempt > 1
+    assert [line.text for part in client.logs(handle.id) for line in part.lines] == lines
+    output = "".join(map(live.log, live.ids))
+    assert [output.count(f"{kind} 0 ") for kind in kinds] == [1] * len(kinds)
+
+
+def test_cancellation_is_a_request_and_a_failed_compensation_can_be_skipped(
+    client: quorate.Client, cli: Cli, live: LiveCluster, tmp_path: Path
+) -> None:
+    handle = client.submit(flows.book, str(tmp_path / "missing"))
+    wait_until_waiting(client, handle.id, "approval")
+    assert "needs_intervention" not in cli("-o", "json", "status")[1] + str(live.request("a", "GET", "/v1/health"))
+    assert "asked to cancel" in cli("task", "cancel", handle.id)[1]
+    eventually(lambda: handle.state == "held", 30.0, "the compensation fails")
+    why = client.why(handle.id).explanation
+    assert all(words in why for words in ("operated.refund", "--skip", "asked to cancel")), why
+    assert "needs_intervention" in str(live.request("a", "GET", "/v1/health"))
+    assert cli("task", "ready", "--skip", handle.id)[0] == 0
+    assert isinstance(handle.exception(30), quorate.TaskCancelledError)
+
+
+def test_replay_command_finds_divergence_and_missing_versions(
+    client: quorate.Client, cli: Cli, live: LiveCluster, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    monkeypatch.setattr("sys.path", [*sys.path])
+    scope = ("--namespace", "replayed")
+    submitter = client.options(namespace="replayed")
+    handle = submitter.submit(flows.approve, submitter.submit(flows.echo, "from a dependency").output)
+    # A float would turn these numbers into 19.9 and 0.1, which are other arguments.
+    quoted = cli("submit", "operated.quote", "base=19.90", *scope)[1].strip()
+    assert cli("task", "signal", quoted, "price", "0.10")[0] == 0
+    for task in (handle.id, quoted):
+        wait_until_waiting(client, task, "approval")
+    assert any("19.90 0.10" in entry.arguments for entry in client.journal(quoted))
+    before = list(client.journal(handle.id))
+    assert cli("task", "replay", flows.__name__, *scope) == (0, "Replayed 2 unfinished workflows, and none diverged.\n")
+
+    monkeypatch.setenv("CHANGED_CODE", "1")
+    code, output = cli("task", "replay", flows.__name__, *scope)
+    assert code == 7
+    assert all(words in output for words in (handle.id, "other", "operated_workflows.py:", "1 of 2")), output
+    assert list(client.journal(handle.id)) == before
+
+    source = "import quorate\n@quorate.workflow('operated.approve', version='2')\ndef approve(order: str): ...\n"
+    (tmp_path / "only_version_2.py").write_text(source)
+    monkeypatch.chdir(tmp_path)
+    code, output = cli("task", "replay", "only_version_2", *scope)
+    assert (code, "runs on version 1" in output) == (7, True), output
+
+
+def test_diverged_workflow_is_reported_and_continues_after_a_rollback(tmp_path: Path) -> None:
+    with LiveCluster(tmp_path, "a", MODULES).running() as cluster, quorate.Client(cluster.url("a")) as client:
+
+        def restart(**environment: str) -> None:
+            cluster.kill("a")
+            cluster.start("a", env=environment)
+            cluster.wait_until_ready()
+
+        def report() -> tuple[list[str], bool]:
+            problems = [problem["kind"] for problem in cluster.request("a", "GET", "/v1/health")[1]["problems"]]
+            metrics = cluster.request("a", "GET", "/metrics")[1].decode()
+            return problems, 'quorate_stalled_tasks{reason="diverged"} 1.0' in metrics
+
+        handle = client.submit(flows.approve, "o-1")
+        wait_until_waiting(client, handle.id, "approval")
+        assert report() == ([], False)
+        restart(CHANGED_CODE="1")
+        handle.signal(flows.approval, True)
+        eventually(lambda: client.why(handle.id).reason == "diverged", 30.0, "the workflow diverges")
+        words = ("o-1", "other", "operated_workflows.py:", "patched")
+        eventually(lambda: all(map(client.why(handle.id).explanation.count, words)), 30.0, "the cause is explained")
+        eventually(lambda: report() == (["workflows_diverged"], True), 30.0, "the divergence is reported")
+        restart()
+        assert handle.result(60) is True
+        assert report() == ([], False)
+
+
+def test_any_shard_forwards_signals_and_journal_reads(tmp_path: Path) -> None:
+    with ShardedCluster(tmp_path, {"office": "a", "north": "b"}, MODULES).running() as cluster:
+        eventually(lambda: not any(map(cluster.problems, cluster.ids)), 30.0, "all shards know the owners")
+        task = cluster.submit("a", "operated.approve", namespace="north", args=["o-1"])
+        path = f"/v1/tasks/{task}"
+        for name, value in (("shop%3Aunread", 1), ("shop%3Aunread", 1), ("approval", True)):
+            sent = cluster.send(
+                "a", "POST", f"{path}/signals/{name}", {"value": value}, headers={"Idempotency-Key": name}
+            )
+            assert (sent.status_code, sent.headers["Quorate-Forwarded-By"]) == (200, "a"), sent.text
+        ended = cluster.wait_for_task("a", task)
+        assert (ended["result"], ended["peer"], ended["workflow"]["unread_signals"]) == (True, "b", 1)
+        entries: list[dict[str, Any]] = cluster.request("a", "GET", f"{path}/journal")[1]["entries"]
+        assert [entry["name"] for entry in entries if entry["event"] == "signalled"] == ["shop:unread", "approval"]
+        (child,) = (entry["call"] for entry in entries if entry["event"] == "called")
+        assert (cluster.task("a", child)["parent"], cluster.task("a", child)["peer"]) == (task, "b")
+
+
+def test_backup_keeps_a_sleeping_workflow_and_its_unread_signal(tmp_path: Path) -> None:
+    backup = tmp_path / "monday.backup"
+    with LiveCluster(tmp_path, "a", MODULES).running() as cluster, quorate.Client(cluster.url("a")) as client:
+        sleeping, waking = client.submit(flows.nap, 86_400), client.submit(flows.nap, 5)
+        sleeping.signal(flows.approval, False)
+        waking.signal(flows.approval, True)
+        before = wait_until_waiting(client, sleeping.id, "").workflow, list(client.journal(sleeping.id))
+        client.pause("handler", "operated.nap")
+        assert main(["--cluster", str(cluster.file), "snapshot", "save", str(backup)]) == 0
+        cluster.kill("a")
+        shutil.rmtree(tmp_path / "data" / "a")
+        assert main(["snapshot", "restore", str(backup), str(cluster.file), "a"]) == 0
+        cluster.start("a")
+        cluster.wait_until_ready()
+        client.resume("handler", "operated.nap")
+        assert waking.result(60) is True
+        info = sleeping.info()
+        assert (info.workflow, list(client.journal(sleeping.id))) == before
+        assert (info.state, info.workflow and info.workflow.unread_signals) == ("scheduled", 1)
+
+
+@pytest.mark.parametrize("processes", [False, True])
+def test_embedded_peer_runs_a_workflow_and_logs_each_line_once(
+    tmp_path: Path, capfd: pytest.CaptureFixture[str], processes: bool
+) -> None:
+    cluster = LiveCluster(tmp_path, "a", MODULES)
+    with quorate.Peer(cluster.file, "a", processes=processes), quorate.Client(cluster.url("a")) as client:
+        handle = client.submit(flows.talk, 2)
+        for _ in range(2):
+            wait_until_waiting(client, handle.id, "approval")
+            handle.signal("approval", True)
+        handle.result(30)
+        lines = [line.text for part in client.logs(handle.id) for line in part.lines]
+    assert [line for line in lines if line.endswith("0") and "structured" not in line] == [
+        "printed 0",
+        "logged 0",
+        "step 0",
+    ]
+    assert capfd.readouterr().out.count("printed 0") == 1

@@ -1,0 +1,227 @@
+"""The HTTP API of workflows: admission, signals, the journal, and what `why` and the health check report."""
+
+from typing import Any, get_args
+
+import msgspec
+import pytest
+import structlog
+
+from quorate.api.workflows import JournalEntryInfo
+from quorate.cli.tasks.replay import parse_entry
+from quorate.consensus.protocol.commands import AppendJournal, Finish, OpenSession, PeerDescriptor, SetLimits
+from quorate.node.http.serialization import encode
+from quorate.node.http.settings import HttpSettings
+from quorate.node.http.tasks.workflows import render_entry
+from quorate.scheduling.model import journal
+from quorate.scheduling.model.declaration import Declaration
+from quorate.scheduling.model.islands import PartitionRule
+from quorate.scheduling.model.journal import Hold, JournalEntry, Suspend, WorkflowStatus
+from quorate.scheduling.model.task import Retry, TaskError, TaskId
+from quorate.scheduling.model.types import RaisedError
+from tests.node.http.conftest import OpenSite, Site
+from tests.node.http.fake_peer import HANDLERS, ME, SESSION_MS, START_MS
+
+FAKE_PROBLEMS = {"peer_unreachable", "clock_implausible"}
+"""The fake peer never reaches its neighbour, and its own clock does not advance."""
+FLOW = "shop.ship"
+CALL = TaskId("01JD2X5Q8ZK4M7N9P3R6T1V0WB")
+DECLARATIONS = (Declaration("shop.charge"), Declaration(FLOW, is_workflow=True))
+
+
+def declare(site: Site, **fields: Any) -> None:
+    descriptor = PeerDescriptor("", 4, HANDLERS, declared=DECLARATIONS, **fields)
+    site.peer._apply(OpenSession(ME, 1, SESSION_MS, descriptor))
+
+
+@pytest.fixture
+async def site(open_site: OpenSite) -> Site:
+    site = await open_site(HttpSettings(retry=Retry(max=3), queues={"default": PartitionRule("continue")}))
+    declare(site)
+    return site
+
+
+def suspend(site: Site, reason: str, hold: Hold = "", wake_at_ms: int | None = None) -> TaskId:
+    task = site.peer.put(handler=FLOW)
+    site.peer._apply(Finish(task, site.peer.start(task), (Suspend(WorkflowStatus(1), wake_at_ms, reason, hold),)))
+    return task
+
+
+async def explain(site: Site, task: TaskId) -> str:
+    return str((await site.get(f"/v1/tasks/{task}/why"))[1]["explanation"])
+
+
+async def problems(site: Site) -> set[str]:
+    return {problem["kind"] for problem in (await site.get("/v1/health"))[1]["problems"]} - FAKE_PROBLEMS
+
+
+# --- Admission
+
+
+@pytest.mark.parametrize(
+    ("fields", "field"),
+    [
+        ({"handler": FLOW, "retry": {"max": 1}}, "retry"),
+        ({"handler": FLOW, "throttle": {"running": 1}}, "throttle"),
+        ({"handler": FLOW, "partition": {"on_partition": "continue"}}, "partition"),
+        ({"on_failure": {"handler": FLOW}}, "on_failure.handler"),
+        ({"partition": {"on_conflict": "merge", "merge": FLOW}}, "partition.merge"),
+        ({"partition": {"island": "run", "compensate": {"handler": FLOW}}}, "partition.compensate.handler"),
+    ],
+)
+async def test_submission_rejects_what_cannot_work_for_a_workflow(site: Site, fields: Any, field: str) -> None:
+    status, problem = await site.post("/v1/tasks", {"handler": "shop.charge", **fields})
+    assert (status, problem["field"], "is a workflow" in problem["detail"]) == (400, field, True)
+
+
+async def test_schedule_rejects_a_retry_policy_for_a_workflow(site: Site) -> None:
+    body = {"rule": "0 * * * *", "task": {"handler": FLOW, "retry": {"max": 1}}}
+    async with site.http.put("/v1/schedules/hourly", json=body) as response:
+        assert (response.status, (await response.json(content_type=None))["field"]) == (400, "task.retry")
+
+
+@pytest.mark.parametrize("config", [None, "patient"])
+async def test_default_retry_and_partition_rules_do_not_apply_to_a_workflow(site: Site, config: str | None) -> None:
+    async with site.http.put("/v1/configs/patient", json={"retries": 5}) as response:
+        assert response.ok
+    task, flow = [
+        (await site.post("/v1/tasks", {"handler": name, "config": config}))[1] for name in ("shop.charge", FLOW)
+    ]
+    assert (task["retry"]["max"], "partition" in task, "workflow" in task) == (5 if config else 3, True, False)
+    assert (flow["retry"], "partition" in flow, flow["workflow"]["journal_length"]) == (None, False, 0)
+
+
+# --- Signals and the journal
+
+
+async def test_signal_is_stored_once_per_key_and_workflow_and_is_audited(site: Site) -> None:
+    first, second = suspend(site, "signal approval"), suspend(site, "signal approval")
+    with structlog.testing.capture_logs() as events:
+        for task in (first, first, second):
+            status, info = await site.post(
+                f"/v1/tasks/{task}/signals/approval", {"value": "secret"}, Idempotency_Key="k"
+            )
+            assert (status, info["state"], info["workflow"]["unread_signals"]) == (200, "ready", 1)
+    assert [(event["operation"], event["target"]) for event in events] == [
+        ("signal", t) for t in (first, first, second)
+    ]
+    assert "secret" not in str(events)
+    assert (await site.post(f"/v1/tasks/{first}/signals/approval", {"value": 2}, Idempotency_Key="k"))[0] == 422
+
+
+@pytest.mark.parametrize(
+    ("name", "body", "status", "field"),
+    [
+        ("a%20b", {}, 400, "name"),
+        ("", {}, 400, "name"),
+        ("approval/more", {}, 404, "path"),
+        ("approval", {"values": 1}, 400, "values"),
+        ("approval", {"value": "x" * 256 * 1024}, 413, "value"),
+        ("approval", {"value": msgspec.json.decode("[" * 70 + "]" * 70)}, 400, "value"),
+        ("approval", {"value": {"$quorate": "uuid", "value": "no"}}, 400, "value"),
+    ],
+)
+async def test_invalid_signal_is_rejected(site: Site, name: str, body: Any, status: int, field: str) -> None:
+    code, problem = await site.post(f"/v1/tasks/{site.peer.put(handler=FLOW)}/signals/{name}", body)
+    assert (code, problem["field"]) == (status, field)
+
+
+async def test_signal_needs_an_unfinished_workflow_with_room_in_its_journal(site: Site) -> None:
+    ended, full = site.peer.put(handler=FLOW), suspend(site, "signal approval")
+    site.peer.succeed(ended)
+    site.peer.expire_tombstones()
+    site.peer._apply(SetLimits(msgspec.structs.replace(site.peer.machine.limits, journal_entries=1)))
+    for task, status in ((ended, 409), (site.peer.put(), 409), (full, 429), (CALL, 404)):
+        assert (await site.post(f"/v1/tasks/{task}/signals/approval", {}))[0] == status
+
+
+async def test_journal_is_paged_by_count_and_by_size(site: Site) -> None:
+    task = site.peer.put(handler=FLOW)
+    for number in range(12):
+        await site.post(f"/v1/tasks/{task}/signals/part", {"value": [number, "x" * 200_000]})
+    for limit in (2, 1_000):
+        pages = [(await site.get(f"/v1/tasks/{task}/journal?limit={limit}"))[1]]
+        while cursor := pages[-1]["cursor"]:
+            pages.append((await site.get(f"/v1/tasks/{task}/journal?limit={limit}&cursor={cursor}"))[1])
+        entries = [entry for page in pages for entry in page["entries"]]
+        assert [(entry["number"], entry["value"][0]) for entry in entries] == [(n, n) for n in range(12)]
+        assert all(len(page["entries"]) <= min(limit, 6) for page in pages)
+    assert (await site.get(f"/v1/tasks/{task}/journal?cursor=99"))[1]["entries"] == []
+    assert (await site.get(f"/v1/tasks/{task}/journal?cursor=-1"))[0] == 400
+
+
+ERROR = TaskError("ExceptionGroup", "two", "7", "line 1", ("a:B",), (RaisedError("KeyError", "k"),))
+EVENTS: list[journal.JournalEvent] = [
+    journal.Started(b"\xff" * 16, (5, 6)),
+    journal.Called(CALL, "timer", "sleep", "[1]", "shop.py:3", START_MS + 1, True, 2),
+    journal.Ended(CALL, b"null", peer="a"),
+    journal.Ended(CALL, b'{"b":[1],"a":2}'),
+    journal.Ended(CALL, error=ERROR, retry_ms=0),
+    journal.Ended(CALL),
+    journal.CallCancelled(CALL),
+    journal.Patched("v2"),
+    journal.Tick(),
+    journal.Signalled("approval", b"null"),
+    journal.Signalled("approval", b"false"),
+    journal.SignalSkipped(0, "expected a boolean"),
+    journal.CancelRequested("duplicate"),
+    journal.TimedOut(),
+    journal.Released(skip=True),
+    journal.Raised((CALL,), "it has compensated"),
+    journal.Retried(),
+]
+
+
+def test_every_journal_entry_survives_the_http_api() -> None:
+    assert set(map(type, EVENTS)) == set(get_args(journal.JournalEvent))
+    for event in EVENTS:
+        entry = JournalEntry(START_MS + 7, event)
+        assert parse_entry(msgspec.json.decode(encode(render_entry(3, entry)), type=JournalEntryInfo)) == entry
+
+
+# --- Explanations and health
+
+
+@pytest.mark.parametrize("wake_at_ms", [None, START_MS + 86_400_000])
+async def test_waiting_workflow_is_explained_and_raises_no_alarm(site: Site, wake_at_ms: int | None) -> None:
+    task = suspend(site, "signal approval", wake_at_ms=wake_at_ms)
+    site.peer.advance_time(1_800)
+    assert await explain(site, task) == "The workflow holds no worker and is waiting for signal approval."
+    assert await problems(site) == set()
+
+
+@pytest.mark.parametrize(
+    ("hold", "words", "problem"),
+    [
+        ("diverged", ("the cause", "quorate.patched", "tried again at"), "workflows_diverged"),
+        ("journal_full", ("limits.journal_entries", "task ready", "quorate.restart"), "needs_intervention"),
+        ("needs_intervention", ("the cause", "task ready", "--skip"), "needs_intervention"),
+    ],
+)
+async def test_stalled_workflow_is_reported_with_its_remedy(site: Site, hold: Hold, words: Any, problem: str) -> None:
+    task = suspend(site, "the cause", hold)
+    explanation = await explain(site, task)
+    assert all(word in explanation for word in words), explanation
+    assert await problems(site) == {problem}
+    async with site.http.get("/metrics") as response:
+        assert f'quorate_stalled_tasks{{reason="{hold}"}} 1.0' in await response.text()
+    assert (await site.post(f"/v1/tasks/{task}/cancel", {"force": True}))[1]["state"] == "cancelled"
+    assert await problems(site) == set()
+
+
+async def test_missing_version_is_named_while_the_workflow_sleeps_and_when_it_wakes(site: Site) -> None:
+    task = suspend(site, "signal approval")
+    declare(site, versions={FLOW: ("2",)})
+    assert f"version 1 of {FLOW}, which no live peer has" in await explain(site, task)
+    await site.post(f"/v1/tasks/{task}/signals/approval", {})
+    assert f"version 1 of {FLOW}, which no live peer has" in await explain(site, task)
+    assert await problems(site) == {"no_suitable_peer"}
+
+
+async def test_cancellation_of_a_started_workflow_is_reported_as_a_request(site: Site) -> None:
+    task = site.peer.put(handler=FLOW)
+    status = WorkflowStatus(1, progress=(1, 4, "packing"))
+    site.peer._apply(AppendJournal(task, site.peer.start(task), 1, status, ()))
+    info = (await site.post(f"/v1/tasks/{task}/cancel", {}))[1]
+    assert (info["state"], info["workflow"]["cancel_requested"]) == ("running", True)
+    assert info["workflow"]["progress"] == {"done": 1, "total": 4, "message": "packing"}
+    assert "asked to cancel" in await explain(site, task)
