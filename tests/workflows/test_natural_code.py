@@ -98,6 +98,19 @@ def test_code_that_cannot_be_replayed_fails_with_advice(cluster: Cluster, body: 
     assert advice in failure.value.message
 
 
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+def test_call_without_await_fails_before_the_next_one_starts(cluster: Cluster) -> None:
+    async def body() -> None:
+        asyncio.create_task(nap(1)).cancel()
+        await asyncio.sleep(1)
+        double_async(1)  # type: ignore[unused-coroutine]
+        await double.submit(2)
+
+    with pytest.raises(quorate.TaskFailedError, match=r"natural.double_async at test_natural_code.py:\d+ was never"):
+        run(cluster, body)
+    assert [task.handler for task in cluster.tasks()] == ["natural.flow"]
+
+
 def test_time_random_values_and_uuids_are_the_same_in_every_replay(cluster: Cluster) -> None:
     seen: list[tuple[datetime, float, uuid.UUID]] = []
 

@@ -166,6 +166,8 @@ class Body:
         """The number of entries that earlier attempts have processed."""
         self.coroutines = weakref.WeakSet[Coroutine[Any, Any, Any]]()
         """The calls that may not have been awaited when the attempt unwinds."""
+        self._last_coroutine: tuple[weakref.ref[Any], str] | None = None
+        """The latest call and its description, until it is awaited or the function is seen to have kept it."""
         self._thread = threading.get_ident()
 
     @functools.cached_property
@@ -259,6 +261,7 @@ class Body:
 
     def _start_timer(self, due_ms: int) -> Call:
         self.check_active()
+        self.check_awaited()
         return self.replay.start_timer(due_ms, find_source_line())
 
     def sleep(self, duration: Duration) -> None:
@@ -278,6 +281,7 @@ class Body:
     ) -> Callable[[], Any]:
         """Check a call and fix its arguments. Return a function that requests it and returns its handle."""
         self.check_active()
+        self.check_awaited()
         kind: CallKind = "step" if step is not None else "detached" if is_detached else "task"
         if kind == "task" and (field := next(filter(request.get, ("key", "unique_key")), None)):
             raise TypeError(
@@ -313,7 +317,8 @@ class Body:
         """Call a task or step. Return its result or, if both it and the body are async, a coroutine."""
         start = self.prepare(request, handler if is_step else None)
         if self.loop is not None and inspect.iscoroutinefunction(handler.function):
-            coroutine: Any = _start_and_await(start)
+            coroutine: Any = self._start_and_await(start)
+            self._last_coroutine = weakref.ref(coroutine), f"{handler.name} at {find_source_line()}"
             coroutine.__qualname__ = handler.name  # Python names it if it is never awaited.
             self.coroutines.add(coroutine)
             return coroutine
@@ -327,6 +332,21 @@ class Body:
             handle.cancel()
             raise
         return handle.result()
+
+    async def _start_and_await(self, start: Callable[[], ChildHandle]) -> Any:
+        self.check_awaited()
+        return await start()
+
+    def on_callback_done(self) -> None:
+        """Stop watching a call that the function has kept. It may be cancelled before it is awaited."""
+        if self._last_coroutine is not None and self._last_coroutine[0]() is not None:
+            self._last_coroutine = None
+
+    def check_awaited(self) -> None:
+        """Raise an error if the function has discarded a call at once, for which Python would only print a warning."""
+        last, self._last_coroutine = self._last_coroutine, None
+        if last is not None and last[0]() is None:
+            raise TypeError(f"the call of {last[1]} was never awaited; use `await`, or `.submit(...)` to start a task")
 
     # --- Signals and races ---
 
@@ -350,6 +370,7 @@ class Body:
         return found[0]
 
     async def await_signal(self, signal: SignalType) -> Any:
+        self.check_awaited()
         while not (found := self._find_signal(signal)):
             await self.until(self.replay.arrivals[signal.name])
         self.replay.take_signal(signal.name)
@@ -429,10 +450,6 @@ class Body:
                 if self.replay.entries[release.position - 1].event == Released(skip=True):
                     break
                 yield (call := self.replay.repeat(call))
-
-
-async def _start_and_await(start: Callable[[], ChildHandle]) -> Any:
-    return await start()
 
 
 @contextlib.contextmanager

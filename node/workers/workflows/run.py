@@ -140,7 +140,10 @@ def _run_loop(body: Body, context: Context, coroutine: Any) -> Any:
                 body.advance()
             elif not (handle := loop.ready.popleft()).cancelled():
                 call_interruptibly(context, handle._run, (), {})
-        return main.result()
+                body.on_callback_done()
+        value = main.result()
+        body.check_awaited()
+        return value
     finally:
         body.has_ended = body.driver.outcome is None
         loop.close()
