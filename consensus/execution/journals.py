@@ -29,6 +29,8 @@ LONG_JOURNAL = 32
 """A journal with more entries than this is expensive enough to replay that its workflow may keep a needed slot."""
 PATIENT_SHARE = 4
 """Such workflows keep at most one in this many slots."""
+DELAYING_REASONS = ("too_many_", "quota", "stale_config", "wrong_shard")
+"""The prefixes of the rejections that pass with time, so that they delay a call instead of failing it."""
 
 Respond = Callable[[RpcResponse], None]
 
@@ -136,7 +138,7 @@ class JournalService:
                 respond(self._page(request.task, request.status.seen))
             elif isinstance(outcome, Refused) and outcome.reason == "stale_lookup":
                 self.append(request, respond)
-            elif isinstance(outcome, Refused) and outcome.reason.startswith(("too_many_", "quota")):
+            elif isinstance(outcome, Refused) and outcome.reason.startswith(DELAYING_REASONS):
                 respond(Refused("delayed", outcome.detail))
             else:
                 respond(outcome)

@@ -102,7 +102,7 @@ MESSAGES: Final[Mapping[str, str]] = {
     "no_session.client": "session {session} does not exist or has expired; open a new session",
     "no_session.peer": "peer {peer} has no open session for its process with restart counter {incarnation}",
     "not_a_number": "cannot increment {key!r} because its value is not an integer",
-    "not_a_workflow": "task {task} cannot receive signals, because its handler {handler} is not a workflow",
+    "not_a_workflow": "task {task} runs the handler {handler}, which is not a workflow",
     "not_ended": "task {task} has not ended; only a failed task can be retried",
     "not_failed": "task {task} has state {state}; only a failed task can be retried",
     "not_found.barrier": "{kind} {name!r} has no waiting parties",

@@ -27,7 +27,7 @@ class WorkflowQueries:
 
     def read(self, task: TaskId, start: int = 0, limit_bytes: int = PAGE_BYTES) -> JournalPage:
         """Return about `limit_bytes` of a journal, from position `start`. A missing journal is empty."""
-        store, record = self._store, self.get(task) or WorkflowRecord(task, 1, False)
+        store, record = self._store, self.get(task) or WorkflowRecord(task)
         used = journals.used_fraction(store, record)
         room = 0 if used >= 1 else store.bounds.journal_entries - record.length
         return JournalPage(

@@ -14,10 +14,8 @@ class WorkflowRecord(msgspec.Struct, array_like=True, gc=False):
     """The state of a workflow that must be known without reading its journal."""
 
     task: TaskId
-    depth: Count
+    depth: Count = 1
     """The number of workflows in the chain that ends with this one."""
-    is_failure_handler: bool
-    """Whether the workflow is the failure handler of its task."""
     length: Count = 0
     size_bytes: Count = 0
     chunks: Count = 0

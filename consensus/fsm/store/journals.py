@@ -37,10 +37,10 @@ def open_journal(store: Store, task: Task) -> WorkflowRecord:
     """Return the record of an unfinished task for changing it. Begin a journal if the task has no open one."""
     record = find_open(store, task.id)
     if record is None:
-        drop(store, task.id)
+        drop(store, task.id)  # The ID may have belonged to a task that has left the history.
         parent = None if task.lineage is None else find_open(store, task.lineage.parent)
         depth = parent.depth + 1 if parent is not None and task.id in parent.children else 1
-        record = WorkflowRecord(task.id, depth, task.runtime is not None and task.runtime.failing)
+        record = WorkflowRecord(task.id, depth)
     store.workflows.put(task.id, record)
     return record
 

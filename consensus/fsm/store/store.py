@@ -12,7 +12,6 @@ from sys import intern
 from typing import Any
 
 import msgspec
-from msgspec.structs import replace
 
 from quorate.consensus.fsm.records.barriers import BarrierIndex
 from quorate.consensus.fsm.records.breakers import BreakerIndex
@@ -387,14 +386,6 @@ class Store(Tables):
             self.retained_journals.count(record, change)
         else:
             self.live_bytes += change * record.size_bytes
-
-    def replace_current_args(self, task: Task, args: bytes) -> None:
-        """Replace the arguments of an unfinished task, or those of its failure handler if that is running."""
-        self.live_bytes += len(args) - len(task.current_args)
-        if task.options is not None and task.options.on_failure is not None and task.runtime and task.runtime.failing:
-            task.options = replace(task.options, on_failure=replace(task.options.on_failure, args=args))
-        else:
-            task.args = args
 
     def attach_failure(self, failure: PeerFailure) -> None:
         self.recovering.update(dict.fromkeys(failure.open, failure.number))

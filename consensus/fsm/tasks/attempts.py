@@ -19,12 +19,13 @@ from quorate.consensus.protocol.commands import (
     MakeReady,
     OutcomeOp,
     Refused,
+    Requeue,
     SetError,
     SetResult,
     SnoozeAttempt,
     reject,
 )
-from quorate.scheduling.model.journal import AcceptCancel, Restart, Suspend
+from quorate.scheduling.model.journal import Restart, Suspend, WorkflowOutcome
 from quorate.scheduling.model.task import State, Task, TaskError
 
 CANCELLED = State.CANCELLED
@@ -54,20 +55,22 @@ def finish(store: Store, command: Finish) -> Applied:
         failures.fail_attempt(store, task, outcome.error, outcome.retry_ms, outcome.plan)
     elif isinstance(outcome, SnoozeAttempt):
         failures.snooze(store, task, outcome)
+    elif isinstance(outcome, Requeue):
+        failures.hand_back(store, task, outcome)
+    else:
+        _finish_workflow_attempt(store, task, outcome)
+    return DONE
+
+
+def _finish_workflow_attempt(store: Store, task: Task, outcome: WorkflowOutcome) -> None:
+    record = journals.find_open(store, task.id)
+    if failures.is_in_failure_handler(task):
+        failures.fail_by_policy(store, task, TaskError("BadArguments", "a failure handler cannot be a workflow"))
     elif isinstance(outcome, Suspend):
         workflows.suspend(store, task, outcome)
     elif isinstance(outcome, Restart):
         workflows.restart(store, task, outcome)
-    elif isinstance(outcome, AcceptCancel):
-        _accept_cancellation(store, task)
-    else:
-        failures.hand_back(store, task, outcome)
-    return DONE
-
-
-def _accept_cancellation(store: Store, task: Task) -> None:
-    record = journals.find_open(store, task.id)
-    if record is not None and record.cancellation_error is not None:
+    elif record is not None and record.cancellation_error is not None:
         failures.fail_task(store, task, record.cancellation_error, "", "deadline", has_stopped=True)
     else:
         transitions.cancel(store, task, (record and record.cancellation) or "", has_stopped=True)

@@ -12,6 +12,7 @@ from quorate.consensus.fsm.records.workflows import WorkflowRecord
 from quorate.consensus.fsm.store import journals
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import effects, submit, transitions, workflows
+from quorate.consensus.fsm.tasks.failures import is_in_failure_handler
 from quorate.consensus.fsm.tasks.fence_check import check_fence
 from quorate.consensus.protocol.commands import (
     AppendJournal,
@@ -45,7 +46,9 @@ def append(store: Store, command: AppendJournal) -> Applied:
     task = check_fence(store, command.task, command.fence)
     if isinstance(task, Refused):
         return task
-    record = journals.find_open(store, task.id) or WorkflowRecord(task.id, 1, False)
+    if is_in_failure_handler(task):
+        return reject("not_a_workflow", task=task.id, handler=task.current_handler)
+    record = journals.find_open(store, task.id) or WorkflowRecord(task.id)
     if command.number < record.next_number:
         return DONE
     stage = command.tasks or NO_TASKS

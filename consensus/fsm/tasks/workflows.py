@@ -51,15 +51,17 @@ def start(store: Store, task: Task) -> WorkflowRecord:
         runtime = task.runtime = task.runtime or TaskRuntime()
         versions = versions_of(store.sessions.records[task.peer].info, task.current_handler)
         record.version = runtime.version = runtime.version or oldest_version(versions or (FIRST_VERSION,))
-        runtime.has_journal = runtime.has_journal or not runtime.failing
+        runtime.has_journal = True
         # The sequence number tells a task from an earlier one with the same ID.
-        source = f"{task.id}/{task.seq}/{record.restarts}/{runtime.failing}".encode()
+        source = f"{task.id}/{task.seq}/{record.restarts}".encode()
         seed = blake2b(store.now.id_key + source, digest_size=16, person=b"workflow").digest()
         journals.append(store, record, Started(seed, (store.bounds.journal_entries, store.bounds.journal_bytes)))
     return record
 
 
 def begin_attempt(store: Store, task: Task) -> None:
+    if task.runtime is not None and task.runtime.failing:
+        return
     record = start(store, task)
     record.next_number, record.waiting_for, record.is_cancellation_new = 0, None, False
     task.reason = ""
@@ -122,7 +124,7 @@ def restart(store: Store, task: Task, outcome: Restart) -> None:
     record_status(store, task, record, outcome.status, advanced=True)
     kept: list[JournalEntry] = []
     read = dict(outcome.status.signals_read)
-    if record.unread_signals or record.cancellation is not None:
+    if record.signals > sum(read.values()):
         for entry in journals.read(store, record, 0, record.size_bytes):
             if isinstance(entry.event, Signalled):
                 read[entry.event.name] = left = read.get(entry.event.name, 0) - 1
@@ -135,8 +137,8 @@ def restart(store: Store, task: Task, outcome: Restart) -> None:
     record.version, record.children, record.progress, record.obstacle = "", [], None, None
     record.seen = record.signals_read = 0
     transitions.stop(store, task)
-    store.replace_current_args(task, outcome.args)
-    task.state = State.READY
+    store.live_bytes += len(outcome.args) - len(task.args)
+    task.state, task.args = State.READY, outcome.args
     transitions.end_workflow_attempt(store, task, "restarted", "")
 
 
@@ -154,8 +156,8 @@ def survive(store: Store, task: Task, record: WorkflowRecord, error: TaskError) 
             transitions.requeue(store, task, "handed_back", error.message)
         else:
             transitions.quarantine(store, task, error.message)
-    elif error.type in ("BadArguments", "UnknownHandler") and record.seen:
-        _diverge(store, task, record, f"the code that started the workflow has changed: {error.message}"[:1_000])
+    elif error.type == "UnknownHandler" and record.seen:
+        _diverge(store, task, record, error.message[:TEXT_MAX])
     else:
         return False
     return True
@@ -166,11 +168,10 @@ def send_signal(store: Store, command: SendSignal) -> Applied:
     if task is None:
         return transitions.reject_not_live(store, command.task)
     record, handler = journals.find_open(store, task.id), store.handlers.records.get(task.current_handler)
-    if record is None and not store.is_workflow(task.current_handler):
-        if task.runtime is not None and task.runtime.failing:
-            return reject("already_ended.task", task=task.id, state=State.FAILED)
-        if handler is not None and handler.declared is not None:
-            return reject("not_a_workflow", task=task.id, handler=task.handler)
+    if task.runtime is not None and task.runtime.failing:
+        return reject("already_ended.task", task=task.id, state=State.FAILED)
+    if record is None and handler is not None and handler.declared is not None and not handler.declared.is_workflow:
+        return reject("not_a_workflow", task=task.id, handler=task.handler)
     if record is not None and journals.used_fraction(store, record) >= 1:
         return reject("journal_full", task=task.id)
     if store.live_bytes + len(command.value) > store.bounds.live_bytes:
@@ -192,7 +193,7 @@ def request_cancellation(store: Store, task: Task, reason: str, error: TaskError
     record = journals.find_open(store, task.id)
     if record is None or not record.version or task.runtime is None:
         return False
-    if record.cancellation is not None and task.runtime.is_cancelling:
+    if record.cancellation is not None:
         return True
     store.tasks.touch(task.id)
     store.timers.unwatch(task)
@@ -226,7 +227,7 @@ def release(store: Store, task: Task, *, skip: bool) -> None:
     record = journals.find_open(store, task.id)
     if record is not None and record.version:
         journals.append(store, record, Released(skip))
-        record.hold, record.diverged_age = "", None
+        record.hold, record.diverged_age, record.waiting_for = "", None, None
 
 
 def check_retry(store: Store, task: Task) -> Refused | None:
@@ -234,7 +235,7 @@ def check_retry(store: Store, task: Task) -> Refused | None:
     if task.runtime is None or not task.runtime.has_journal:
         return None
     record = store.workflows.records.get(task.id)
-    if record is None or record.is_failure_handler:
+    if record is None:
         return reject("not_retryable.journal", task=task.id)
     return reject("not_retryable.obstacle", task=task.id, obstacle=record.obstacle) if record.obstacle else None
 
@@ -242,8 +243,7 @@ def check_retry(store: Store, task: Task) -> Refused | None:
 def reopen(store: Store, task: Task) -> None:
     """Let a task that is being retried continue from its journal, if it has one."""
     record = store.workflows.records.get(task.id)
-    if record is None or record.is_failure_handler:
-        journals.drop(store, task.id)
+    if record is None:
         return
     store.workflows.touch(task.id)
     store.count_journal(record, -1)

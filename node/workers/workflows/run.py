@@ -199,4 +199,5 @@ def _describe(exception: BaseException) -> TaskError:
 def _fail(body: Body, context: Context, error: TaskError, exception: BaseException | None = None) -> Failed:
     body.driver.finish([body.replay.describe_failure([] if exception is None else list(find_causes(exception)))])
     log_failure(context, error, exception)
-    return Failed(error, context.elapsed_ms, "fail")
+    # The cluster never retries a workflow that has raised. Breakers and rollouts count all errors except `Fail`.
+    return Failed(error, context.elapsed_ms, "fail" if exception is None or "Fail" in error.kinds else "")

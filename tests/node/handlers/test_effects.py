@@ -5,11 +5,20 @@ from collections.abc import Callable
 import msgspec
 import pytest
 
-from quorate.consensus.protocol.commands import Done, Refused, RejectCheckpoint, SaveCheckpoint, Unknown
+from quorate.consensus.protocol.commands import (
+    AppendJournal,
+    Done,
+    Refused,
+    RejectCheckpoint,
+    SaveCheckpoint,
+    StageTasks,
+    Unknown,
+)
 from quorate.consensus.protocol.handler_rpc import (
     DefaultsReply,
     GetDefaults,
     GetValue,
+    ReadJournal,
     RpcRequest,
     RpcResponse,
     ValueReply,
@@ -18,8 +27,18 @@ from quorate.context import InvalidEffectError, OperationFailedError, OperationT
 from quorate.node.handlers.context import Context
 from quorate.node.handlers.effects import EVENTS_MAX, StagingSettings, verify_child_effects, verify_child_request
 from quorate.node.security.authorization import Permissions
-from quorate.scheduling.model.effects import CustomEvent, DeleteValue, PutValue, SavedCheckpoint, checksum_of
+from quorate.node.workers.pool import _bind_to_attempt
+from quorate.scheduling.model.effects import (
+    CustomEvent,
+    DeleteValue,
+    IncrementValue,
+    PutValue,
+    SavedCheckpoint,
+    checksum_of,
+)
 from quorate.scheduling.model.handler import Handler
+from quorate.scheduling.model.journal import WorkflowStatus
+from quorate.scheduling.model.task import NewTask, TaskId
 from tests.node.workers.harness import make_attempt
 
 SETTINGS = StagingSettings(
@@ -217,3 +236,15 @@ def test_task_of_an_unlisted_principal_has_no_access_unless_a_declared_schedule_
         context_of("schedule").put("k", 1, namespace="open")
     with pytest.raises(InvalidEffectError, match="permission denied"):
         context_of("removed").put("k", 1)
+
+
+def test_child_process_reaches_only_its_own_journal_with_the_permissions_of_its_principal() -> None:
+    attempt, other = make_attempt("t.add"), TaskId("0" * 26)
+    append = AppendJournal(other, attempt.fence + 1, 1, WorkflowStatus(0), ())
+    assert _bind_to_attempt(attempt, ReadJournal(other, 0)) == ReadJournal(attempt.task, 0)
+    assert _bind_to_attempt(attempt, append) == msgspec.structs.replace(append, task=attempt.task, fence=attempt.fence)
+    assert verify_child_request(attempt, SETTINGS, append) == ""
+    forged = StageTasks((NewTask(other, "t.add", b"{}", "shop", principal="root"),))
+    assert "principal" in verify_child_request(attempt, SETTINGS, msgspec.structs.replace(append, tasks=forged))
+    for effect in (PutValue("other", "k", b"1"), IncrementValue("other", "k", 1)):
+        assert "may not" in verify_child_request(attempt, SETTINGS, msgspec.structs.replace(append, effects=(effect,)))

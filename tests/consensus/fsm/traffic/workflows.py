@@ -60,8 +60,9 @@ def _append(
     tasks = [new_task() for _ in range(rng.choice((0, 1, 2)))]
     records: list[Record] = [Called(new.id, rng.choice(("task", "task", "detached")), new.handler) for new in tasks]
     calls = [entry.event for entry in machine.workflows.read(task.id).entries if isinstance(entry.event, Called)]
-    if calls and rng.random() < 0.3:
-        old = rng.choice(calls)
+    known = [call for call in calls if call.call in machine.tasks or call.call in machine.tombstones]
+    if known and rng.random() < 0.3:
+        old = rng.choice(known)
         tasks.append(NewTask(old.call, old.name, b"{}"))
         records.append(Called(old.call, "task", old.name, round=1))
     call = rng.choice(calls).call if calls else task.id

@@ -1,0 +1,133 @@
+"""A waiting workflow keeps its worker slot only while that saves a replay and delays no other work."""
+
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+import quorate
+from quorate.consensus.execution.journals import LONG_JOURNAL
+from quorate.consensus.fsm import StateMachine
+from quorate.consensus.protocol.commands import Command, Pause, SetNamespace
+from quorate.scheduling.model.breaker import BreakerRule
+from quorate.testing import Cluster
+
+
+@quorate.task("slots.pause")
+def pause(seconds: float = 0) -> int:
+    quorate.current().sleep(seconds)
+    return 1
+
+
+@quorate.step
+def tick(_number: int) -> None:
+    pass
+
+
+@quorate.workflow("slots.nest")
+def nest(depth: int) -> int:
+    return 1 + nest(depth - 1) if depth else pause()
+
+
+@quorate.workflow("slots.chain")
+def chain(steps: int, calls: int, seconds: float = 0) -> int:
+    for number in range(steps):
+        tick(number)
+    return sum(pause(seconds) for _ in range(calls))
+
+
+@quorate.workflow("slots.fan_out")
+def fan_out(count: int) -> int:
+    return sum(quorate.gather([pause.submit() for _ in range(count)]))
+
+
+@quorate.workflow("slots.broken", breaker=BreakerRule(failures=2, percent=50, window_ms=60_000, open_ms=60_000))
+def broken(is_refusal: bool) -> None:
+    raise quorate.Fail("bad input") if is_refusal else ValueError("a bug")
+
+
+@pytest.fixture
+def site(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
+    """One peer, with the number of slots that the test gives as the parameter."""
+    for module in ("testing.cluster", "testing.workers"):
+        monkeypatch.setattr(f"quorate.{module}.SLOTS", getattr(request, "param", 8))
+    with Cluster(peers=1) as cluster:
+        cluster.force_replays = False
+        cluster.register(pause, nest, chain, fan_out, broken)
+        cluster.run(pause)
+        yield cluster
+
+
+def machine_of(site: Cluster) -> StateMachine:
+    return site._replicas()[0].machine
+
+
+def propose(site: Cluster, command: Command) -> None:
+    peer, outcomes = site._replicas()[0], list[Any]()
+    site._world.after(0, lambda: peer.propose(command, peer.now() + 5, lambda outcome, _: outcomes.append(outcome)))
+    site.run_until(lambda: bool(outcomes))
+
+
+@pytest.mark.parametrize("site", [1], indirect=True)
+def test_nested_workflows_share_one_slot_without_waiting_for_polls(site: Cluster) -> None:
+    started = site.now
+    assert site.run(nest, 3) == 4
+    assert site.now - started < 0.9
+
+
+def test_workflow_gives_up_the_running_quota_to_its_child(site: Cluster) -> None:
+    propose(site, SetNamespace("default", running=1))
+    started = site.now
+    assert site.run(chain, LONG_JOURNAL, 3) == 3
+    assert site.now - started < 0.9
+
+
+def test_call_takes_two_entries_and_no_replay_while_slots_are_free(site: Cluster) -> None:
+    before, handle = machine_of(site).index, site.submit(chain, 0, 20)
+    assert handle.result() == 20
+    assert site.info(handle.id).attempt == 1
+    assert machine_of(site).index - before <= 2 * 20 + 4
+
+
+def test_woken_parent_is_claimed_in_the_entry_of_the_result(site: Cluster) -> None:
+    handle = site.submit(chain, 0, 1, 5)
+    site.run_until(lambda: site.info(handle.id).state == "blocked")
+    before = machine_of(site).index
+    assert handle.result() == 1
+    assert machine_of(site).index - before == 2
+
+
+@pytest.mark.parametrize(
+    ("site", "steps", "is_replayed"),
+    [(4, LONG_JOURNAL, False), (4, 0, True), (3, LONG_JOURNAL, True)],
+    indirect=["site"],
+)
+def test_only_long_journals_keep_a_quarter_of_the_slots_under_a_backlog(
+    site: Cluster, steps: int, is_replayed: bool
+) -> None:
+    handle = site.submit(chain, steps, 5, 0.02)
+    site.submit_many([pause.request(0.05) for _ in range(40)])
+    assert handle.result() == 5
+    assert (site.info(handle.id).attempt > 1) is is_replayed
+
+
+def test_draining_peer_suspends_a_waiting_workflow_at_once(site: Cluster) -> None:
+    handle = site.submit(chain, 0, 1, 60)
+    site.run_until(lambda: len(machine_of(site).running_on("a")) == 2)
+    started = site.now
+    propose(site, Pause("peer", "a", drain_ms=600_000))
+    site.run_until(lambda: site.info(handle.id).state == "blocked")
+    assert site.now - started < 0.5
+
+
+def test_quota_delays_calls_instead_of_failing_them(site: Cluster) -> None:
+    propose(site, SetNamespace("default", live=4))
+    assert site.run(fan_out, 20) == 20
+
+
+@pytest.mark.parametrize(("is_refusal", "is_open"), [(False, True), (True, False)])
+def test_breaker_counts_the_errors_of_a_workflow_except_fail(site: Cluster, is_refusal: bool, is_open: bool) -> None:
+    for _ in range(2):
+        with pytest.raises(quorate.TaskFailedError):
+            site.run(broken, is_refusal)
+    assert (("handler", "slots.broken") in machine_of(site).breakers) is is_open
