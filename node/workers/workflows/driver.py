@@ -50,6 +50,8 @@ LINGER_PER_ENTRY_MS = 10
 LINGER_MAX_MS = 10_000
 STEP_POLL_MS = 250
 """The interval at which a workflow looks for events while async steps are running."""
+PROGRESS_MS = 1_000
+"""The interval at which a waiting workflow stores its progress, if no other write carries it."""
 RESEND_S = 0.05
 CAPACITY_DELAY_MS = 1_000
 IDLE_YIELD = 0.1
@@ -97,6 +99,7 @@ class Driver:
         self._lag_ms = 0
         """How far the timestamp of the last write was behind this worker's estimate of the cluster's time."""
         self._active_at_ms = 0
+        self._written_at_ms = 0
 
     def unwind(self, outcome: AttemptOutcome) -> NoReturn:
         self.outcome = self.outcome or outcome
@@ -174,8 +177,9 @@ class Driver:
         command = AppendJournal(
             attempt.task, attempt.fence, self._writes, status, tuple(records), stage, tuple(effects)
         )
-        if (rejection := self._request(command)) is None and records:
-            self._reported, self._lag_ms = status, max(0, sent_ms - self._replay.entries[-1].at_ms)
+        if (rejection := self._request(command)) is None:
+            self._reported, self._written_at_ms = status, self._context.elapsed_ms
+            self._lag_ms = max(0, sent_ms - self._replay.entries[-1].at_ms) if records else self._lag_ms
         return rejection
 
     def _suspend(self, wake_at_ms: int | None, reason: str, hold: Hold = "") -> NoReturn:
@@ -205,12 +209,15 @@ class Driver:
                 self._suspend(0, "continuing in a new attempt")
         elif is_full:
             self._suspend(None, "the journal has reached its limit in entries or bytes", "journal_full")
-        elif replay.outbox:
+        elif replay.outbox or self._is_progress_due():
             self._append(())
         elif not may_start:
             self._suspend(0, "continuing in a new attempt")
         else:
             self._wait(due_ms)
+
+    def _is_progress_due(self) -> bool:
+        return self.progress != self._reported.progress and self._context.elapsed_ms - self._written_at_ms > PROGRESS_MS
 
     def _has_run_for(self, fraction: float) -> bool:
         return self._writes > 0 and 0 < fraction * self._attempt.timeout_ms < self._context.elapsed_ms
