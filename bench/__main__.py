@@ -14,7 +14,7 @@ import msgspec
 from bench import probes
 from bench.cases import BenchOptions, Case
 from bench.cases.backlog import backlog
-from bench.cases.bulk import bulk
+from bench.cases.bulk import bulk, map_reduce
 from bench.cases.contention import contention
 from bench.cases.cpu_bound import cpu_bound
 from bench.cases.dashboard import dashboard_history, dashboard_load
@@ -42,6 +42,7 @@ from bench.measurement import HEADER, Measurement, format_row, to_json
 
 CASES: dict[str, Case] = {
     "bulk": bulk,
+    "map-reduce": map_reduce,
     "latency": latency,
     "chain": chain,
     "slow-disk": slow_disk,

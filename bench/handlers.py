@@ -26,3 +26,8 @@ def timestamp() -> float:
 @quorate.task("bench.echo")
 def echo(number: int) -> int:
     return number
+
+
+@quorate.task("bench.total")
+def total(numbers: list[int]) -> int:
+    return sum(numbers)

@@ -145,8 +145,12 @@ class ConfiguredTask(Generic[P, R_co]):
         """
         return self._build_request(_args_field(self.handler, args, kwargs))
 
+    def to_template(self) -> dict[str, Any]:
+        """Build a task request without arguments, to which a ready-made workflow adds them."""
+        return {**_declared_fields(self.handler), **self._options}
+
     def _build_request(self, args: object) -> dict[str, Any]:
-        return add_dependencies({**_declared_fields(self.handler), **self._options, "args": args})
+        return add_dependencies({**self.to_template(), "args": args})
 
 
 class TaskFunction(ConfiguredTask[P, R_co], HandlerDefinition):

@@ -24,6 +24,8 @@ TEXT_SUFFIXES |= {".yaml", ".yml"}
 DYNAMIC_CODE: dict[str, str] = {
     "consensus/raft/core/pysyncobj_adapter.py": "the audited source of an installed package, known by its SHA-256",
     "tests/consensus/raft/stock.py": "the same source, unguarded, to show what it does",
+    "tests/examples/guide/test_workflows.py": "runs the code blocks of a guide",
+    "tests/examples/test_celery_guide.py": "runs the code blocks of a guide",
     "tests/netsim/stock/files.py": "its journal's own source, over simulated files",
     "tests/netsim/stock/peer.py": "the same source, unguarded, in the simulated world",
     "tests/platforms/missing_names.py": "evaluates the platform conditions of typeshed",

@@ -13,6 +13,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from quorate.node.handlers.builtin_http import HttpCaller
+from quorate.node.handlers.builtin_workflows import ready_made_workflows
 from quorate.node.handlers.context import current
 from quorate.node.system.environment import environment_without_tokens
 from quorate.scheduling.model.handler import Handler
@@ -36,6 +37,7 @@ def builtin_handlers(http_allow: Sequence[str], *, shell: bool) -> Iterator[Hand
     yield Handler("builtin.sleep", sleep, idempotent=True)
     yield Handler("builtin.fail", fail, idempotent=True)
     yield Handler("builtin.http", HttpCaller(http_allow).call)
+    yield from ready_made_workflows()
     if shell:
         yield Handler("builtin.shell", run_command)
 

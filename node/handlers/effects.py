@@ -84,7 +84,8 @@ class StagedHandle(HasOutput[Any]):
     def _reject(self, *_args: Any, **_kwargs: Any) -> NoReturn:
         raise RuntimeError(
             f"cannot wait for task {self.id}, read it or cancel it, because a task that a handler submits exists only "
-            "after this handler returns; pass the handle as an argument to another task, which receives the result"
+            "after this handler returns; declare the handler with @quorate.workflow and wait in its body, or pass the "
+            "handle as an argument to another task, which receives the result"
         )
 
     result = exception = done = info = placement = cancel = future = _reject

@@ -36,6 +36,7 @@ from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.workers import SLOTS, WorkObserver
 from quorate.netsim.world.world import AttemptCallback, World
 from quorate.node.handlers import builtin
+from quorate.node.handlers.builtin_workflows import ready_made_workflows
 from quorate.node.handlers.registry import Definition, HandlerRegistry
 from quorate.node.handlers.threads import track_handler_threads
 from quorate.node.http.serialization import encode
@@ -750,4 +751,5 @@ def _builtin_handlers() -> list[Handler]:
         Handler("builtin.noop", builtin.noop),
         Handler("builtin.sleep", builtin.sleep),
         Handler("builtin.fail", builtin.fail),
+        *ready_made_workflows(),
     ]

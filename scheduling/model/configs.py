@@ -74,7 +74,21 @@ def attach_config(task: NewTask, record: TaskConfigRecord) -> NewTask:
         throttle=throttle,
         checkpoint_interval_ms=config.checkpoint_interval_ms,
     )
-    return msgspec.structs.replace(task, options=options)
+    args = _add_settings(task.args, config) if task.handler in MODE_BY_HANDLER else task.args
+    return msgspec.structs.replace(task, args=args, options=options)
+
+
+def _add_settings(args: bytes, config: TaskConfig) -> bytes:
+    """Add the config to the JSON arguments of a ready-made workflow, which applies it to its tasks."""
+    retry = None if config.retries is None else {"max": config.retries}
+    options = {"timeout": config.timeout_ms / 1000, "retry": retry, "strategy": config.strategy}
+    defaults = {name: value for name, value in options.items() if value}
+    settings = {"max_parallel": config.max_parallel, "failure_tolerance": config.tolerance_percent}
+    values = {name: value for name, value in settings.items() if value} | {"defaults": defaults}
+    try:
+        return msgspec.json.encode({**msgspec.json.decode(args, type=dict[str, msgspec.Raw]), "config": values})
+    except (ValueError, RecursionError):
+        return args  # The attempt reports that they are invalid.
 
 
 def apply_config(task: NewTask, record: TaskConfigRecord, overrides: Collection[ConfigOverride]) -> NewTask:
@@ -84,6 +98,6 @@ def apply_config(task: NewTask, record: TaskConfigRecord, overrides: Collection[
         options = msgspec.structs.replace(options, strategy=config.strategy)
     timeout_ms = config.timeout_ms if config.timeout_ms and "timeout" not in overrides else task.timeout_ms
     retry = task.retry
-    if config.retries is not None and "retry" not in overrides:
+    if config.retries is not None and "retry" not in overrides and task.handler not in MODE_BY_HANDLER:
         retry = Retry(config.retries) if config.retries else None
     return attach_config(msgspec.structs.replace(task, timeout_ms=timeout_ms, retry=retry, options=options), record)

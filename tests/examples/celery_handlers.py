@@ -89,9 +89,33 @@ def spawn(depth: int, *, fail: bool = False) -> None:
         raise ValueError("failed after submitting")
 
 
-@quorate.task
-def spawn_held() -> str:
-    return add.options(held=True).submit(1, 2).id
+@quorate.workflow
+def wait_in_workflow() -> int:
+    return add.submit(add(1, 2), 10).result()
+
+
+@quorate.workflow
+def replace_with_total(count: int) -> int:
+    return total(list(range(count)))
+
+
+@quorate.workflow
+def pay(card: str, *, catch: bool) -> int:
+    try:
+        return total(quorate.gather([add.submit(1, 2), decline.submit(card)]))
+    except DeclinedError:
+        if catch:
+            return -1
+        raise
+
+
+@quorate.workflow
+def grow(first: int) -> int:
+    """Sum `first` and the numbers below it, each of which is known only when a task returns it."""
+    handles = [add.submit(first, 0)]
+    while number := handles[-1].result():
+        handles.append(add.submit(number, -1))
+    return total(quorate.gather(handles))
 
 
 @quorate.task

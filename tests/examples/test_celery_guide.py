@@ -14,6 +14,7 @@ from uuid import uuid4
 import pytest
 
 import quorate
+from quorate import patterns
 from quorate.cli import main
 from quorate.client import default
 from quorate.testing import Cluster
@@ -129,8 +130,9 @@ def test_result_raises_the_original_class(client: quorate.Client) -> None:
 
 
 @row("`result.get()` inside a task")
-def test_waiting_inside_a_handler_fails(client: quorate.Client, peers: LiveCluster) -> None:
-    with pytest.raises(quorate.TaskFailedError, match="workflow"):
+def test_only_a_workflow_can_wait(client: quorate.Client, peers: LiveCluster) -> None:
+    assert app.wait_in_workflow.submit().result(WAIT_S) == 13
+    with pytest.raises(quorate.TaskFailedError, match=r"@quorate\.workflow"):
         app.wait_for_subtask.submit(peers.url("a")).result(WAIT_S)
 
 
@@ -255,6 +257,7 @@ def test_task_of_a_lost_peer_runs_again(client: quorate.Client, peers: LiveClust
 @row("`link`, `chain`")
 def test_chain(client: quorate.Client) -> None:
     assert app.add.submit(10, y=app.add.submit(1, 2).output).result(WAIT_S) == 13
+    assert patterns.sequential([app.echo.request([1, 2]), app.total]).submit().result(WAIT_S) == 3
     dependent = app.add.submit(app.decline.submit("visa").output, 1)
     assert isinstance(dependent.exception(WAIT_S), quorate.TaskFailedError)
 
@@ -265,9 +268,12 @@ def test_failure_handler(client: quorate.Client, marks: Path) -> None:
     app.add.options(on_failure=app.alarm.request("failed-dependency")).submit(failing.output, 1)
     wait_for_mark(marks, "own-failure")
     wait_for_mark(marks, "failed-dependency")
-    last = app.add.options(on_failure=app.alarm.request("in-group")).request(1, 2)
-    client.groups.sequential([app.decline.request("visa"), last]).wait(WAIT_S)
-    assert not (marks / "in-group").exists()
+    app.pay.options(on_failure=app.alarm.request("failed-chord")).submit("visa", catch=False)
+    chain = patterns.sequential([app.decline.request("visa"), app.echo])
+    chain.options(on_failure=app.alarm.request("failed-chain")).submit()
+    wait_for_mark(marks, "failed-chord")
+    wait_for_mark(marks, "failed-chain")
+    assert app.pay.submit("visa", catch=True).result(WAIT_S) == -1
 
 
 @row("`group`")
@@ -277,18 +283,43 @@ def test_group(client: quorate.Client) -> None:
     failing, other = client.submit_many([app.decline.request("visa"), app.add.options(delay=0.5).request(1, 2)])
     assert failing.exception(WAIT_S) is not None
     assert other.result(WAIT_S) == 3
+    tasks = [app.decline.request("visa"), app.add.options(delay=0.5).request(1, 2)]
+    assert patterns.parallel(tasks, failure_tolerance=50).submit().result(WAIT_S) == [None, 3]
+    assert isinstance((strict := patterns.parallel(tasks).submit()).exception(WAIT_S), app.DeclinedError)
+    assert sorted(task.state for task in client.tasks(parent=strict.id)) == ["failed", "succeeded"]
+    assert patterns.parallel([]).submit().result(WAIT_S) == []
 
 
 @row("`chord`")
 def test_chord(client: quorate.Client) -> None:
     header = [app.add.submit(1, 2).output, app.total.submit([3, 4]).output]
     assert app.total.submit(header).result(WAIT_S) == 10
+    assert patterns.map_reduce([[1, 2], [3, 4]], app.total, app.total).submit().result(WAIT_S) == 10
 
 
-@row("`replace`, `add_to_chord`")
-def test_dependent_does_not_wait_for_children(client: quorate.Client) -> None:
-    child = app.echo.submit(app.spawn_held.submit().output).result(WAIT_S)
-    assert client.task(child).info().state == "held"
+@row("Nested canvas")
+def test_nesting(client: quorate.Client) -> None:
+    chord = patterns.map_reduce([1, 2], app.echo, app.total)
+    group = patterns.parallel([chord, app.wait_in_workflow.request(), app.add.request(2, 2)])
+    assert patterns.sequential([group, app.total]).submit().result(WAIT_S) == 20
+
+
+@row("`replace`")
+def test_dependent_receives_the_result_of_the_replacement(client: quorate.Client) -> None:
+    assert app.add.submit(app.replace_with_total.submit(4).output, 10).result(WAIT_S) == 16
+
+
+@row("`add_to_chord`")
+def test_workflow_adds_to_its_header(client: quorate.Client) -> None:
+    assert app.grow.submit(3).result(WAIT_S) == 6
+
+
+def test_code_blocks_run(cluster: Cluster) -> None:
+    task, calls, canvas = re.findall(r"```python\n(.*?)```", (ROOT / "docs/celery.md").read_text("utf-8"), re.DOTALL)
+    exec(task + canvas, names := dict[str, Any](__name__="guide"))  # noqa: S102
+    cluster.register(names["add"], names["sum_of_doubles"])
+    exec(calls, names)  # noqa: S102
+    assert cluster.run(names["sum_of_doubles"], 3) == 7
 
 
 @row("`priority`")

@@ -34,7 +34,7 @@ from quorate.consensus.protocol.commands import (
     TriggerSchedule,
 )
 from quorate.node.admission.decode import decode
-from quorate.node.admission.defaults import require_config
+from quorate.node.admission.defaults import apply_config, require_config
 from quorate.node.admission.errors import ProblemError, invalid_field, problem_from_outcome
 from quorate.node.admission.tasks import build_task
 from quorate.node.http.consistency import prepare_read
@@ -178,7 +178,8 @@ async def put_schedule(service: HttpService, request: HttpRequest) -> web.Stream
     config = body.task.config
     if config is not None:
         await refresh_configs(service, (config,), request.timeout_s())
-        require_config(config, service.peer.machine.configs, "task.config")
+        record = require_config(config, service.peer.machine.configs, "task.config")
+        apply_config(body.task, record, service.defaults)  # This checks the config's mode.
     template = _build_template(service, request, body, namespace)
     await check_handlers(service, (body.task,), ("task.",), request.timeout_s())
     first_ms = next_ms(rule, zone, service.peer.scheduling_ms())

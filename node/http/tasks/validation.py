@@ -12,6 +12,7 @@ from quorate.api.tasks import TaskRequest
 from quorate.conversion.schema import Budget
 from quorate.node.admission.errors import ProblemError, invalid_field, unknown_handler_message
 from quorate.node.http.service import HttpService
+from quorate.scheduling.model.configs import MODE_BY_HANDLER
 from quorate.scheduling.model.declaration import find_mismatch
 
 BUILTIN_HANDLERS: Final = frozenset({"builtin.echo", "builtin.sleep", "builtin.fail", "builtin.noop", "builtin.http"})
@@ -71,8 +72,20 @@ def _validate_task(service: HttpService, position: int, task: TaskRequest, budge
         if mismatch is not None:
             yield InvalidTask(position, f"{prefix}args{mismatch[0]}", mismatch[1])
             return
+    for field, name in _list_members(task):
+        if not isinstance(name, str) or (not task.allow_unknown_handler and _is_unknown(service, name)):
+            yield InvalidTask(position, field, unknown_handler_message(str(name)[:200]))
+            return
     if merge is not None and not task.allow_unknown_handler and _is_unknown(service, merge):
         yield InvalidTask(position, "partition.merge", unknown_handler_message(merge))
+
+
+def _list_members(task: TaskRequest) -> Iterator[tuple[str, Any]]:
+    """Yield the field and the handler name of each task that a ready-made workflow will submit."""
+    args = task.args if task.handler in MODE_BY_HANDLER and isinstance(task.args, Mapping) else {}
+    for field in ("steps", "tasks", "stages", "map", "combine", "reduce", "worker"):
+        for member in value if isinstance(value := args.get(field), list) else filter(None, [value]):
+            yield f"args.{field}", member.get("handler") if isinstance(member, dict) else member
 
 
 def check_strategy(service: HttpService, strategy: str) -> None:

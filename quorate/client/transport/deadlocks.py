@@ -22,8 +22,8 @@ class WaitInHandlerError(QuorateError, Fail, RuntimeError):
     def __init__(self) -> None:
         super().__init__(
             "a handler cannot wait for another task of its cluster, because the cluster would deadlock once every "
-            "worker is waiting for a subtask; declare the handler with @quorate.workflow, or "
-            "pass the handle of the subtask to a follow-up task, as in total.submit(count.submit(n))"
+            "worker is waiting for a subtask; declare the waiting function with @quorate.workflow, which holds no "
+            "worker while it waits, and call the subtask directly or use `subtask.submit(...).result()`"
         )
 
 

@@ -13,6 +13,7 @@ from quorate.node.handlers.context import Context
 from quorate.node.handlers.effects import StagingSettings
 from quorate.node.handlers.registry import HandlerRegistry
 from quorate.node.workers.invocation import invoke_handler
+from quorate.scheduling.model.configs import MODE_BY_HANDLER
 from quorate.scheduling.model.task import AttemptOutcome, Failed, Returned
 from tests.node.workers.harness import error_type, make_attempt, pool_harness, value_of
 
@@ -34,7 +35,8 @@ def message_of(outcome: AttemptOutcome) -> str:
 
 
 def test_shell_is_disabled_by_default() -> None:
-    always = ("builtin.echo", "builtin.fail", "builtin.http", "builtin.noop", "builtin.sleep")
+    tasks = ("builtin.echo", "builtin.fail", "builtin.http", "builtin.noop", "builtin.sleep")
+    always = tuple(sorted([*tasks, *MODE_BY_HANDLER, "builtin.batch"]))
     assert builtin_registry().names() == always
     assert builtin_registry(with_shell=True).names() == tuple(sorted((*always, "builtin.shell")))
 

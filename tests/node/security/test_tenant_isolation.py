@@ -181,6 +181,14 @@ def test_handler_cannot_stage_a_dependency_on_a_task_that_its_principal_may_not_
     assert tenants.wait(parent["result"])["result"] == SECRET
 
 
+def test_tasks_of_a_ready_made_workflow_have_the_permissions_of_its_submitter(tenants: Tenants, foreign: str) -> None:
+    own = tenants.run("shop", "builtin.parallel", "shop", args={"tasks": ["tenants.whoami"]})
+    assert own["result"] == ["shop"]
+    for task in ({"handler": "tenants.secret", "namespace": "bank"}, {"handler": "tenants.whoami", "after": [foreign]}):
+        denied = tenants.run("shop", "builtin.parallel", "shop", args={"tasks": [task]})
+        assert "permission denied" in denied["error"]["message"]
+
+
 def allow_every_dependency(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(authorization.Caller, "dependency_scope", property(lambda _caller: None))
 

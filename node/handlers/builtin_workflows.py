@@ -1,0 +1,209 @@
+"""The ready-made workflows, which every peer serves. They are ordinary async workflows.
+
+Invariants:
+- A large input is split among child workflows that run one after another, so that the limits on concurrency and
+  failures apply to the whole input and no journal grows beyond a few thousand entries.
+- No task is submitted once the failures exceed the tolerance. A retry can therefore repeat the failed ones.
+"""
+
+import asyncio
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field, replace
+from inspect import Parameter, signature
+from typing import Annotated, Any, TypedDict, Unpack
+
+from msgspec import Meta
+
+from quorate.conversion.converter import split_arguments
+from quorate.errors import TaskCancelledError, TaskFailedError
+from quorate.node.handlers.context import current
+from quorate.node.handlers.effects import build_request
+from quorate.scheduling.model.handler import Handler
+from quorate.scheduling.model.outcomes import Fail
+
+BATCH_TASKS = 500
+"""The number of tasks above which an input is split. It bounds the cost of a replay."""
+POOL_WORKERS = 4
+
+Task = str | dict[str, Any]
+"""A handler name or a task request."""
+
+
+class Settings(TypedDict, total=False):
+    max_parallel: Annotated[int, Meta(ge=1, le=100)]
+    failure_tolerance: Annotated[float, Meta(ge=0, le=100)]
+    fail_fast: bool
+    config: dict[str, Any]
+    """The values of the workflow's task config, which the cluster fills in."""
+
+
+@dataclass
+class Job:
+    """What to do with each item. Without `stages`, the items are tasks."""
+
+    stages: list[Task] = field(default_factory=list)
+    combine: Task | None = None
+    chunk: int = 0
+    previous: list[Any] | None = None
+    """For a sequence, the latest result, if there is one."""
+    max_parallel: int = 0
+    allowed_failures: int = 0
+    fail_fast: bool = False
+    defaults: dict[str, Any] = field(default_factory=dict)
+
+
+@dataclass
+class Outcome:
+    results: list[Any]
+    """The successful results in input order, or the combined ones. A sequence keeps only the last."""
+    failed: list[int]
+    """The positions of the items that failed, in ascending order."""
+
+    def to_list(self) -> list[Any]:
+        for position in self.failed:
+            self.results.insert(position, None)
+        return self.results
+
+
+async def sequential(*, steps: list[Task], **settings: Unpack[Settings]) -> Any:
+    outcome = await _run(_configure(Job(previous=[]), steps, settings | {"max_parallel": 1}), steps)
+    return outcome.results[-1] if outcome.results else None
+
+
+async def parallel(*, tasks: list[Task], **settings: Unpack[Settings]) -> list[Any]:
+    return (await _run(_configure(Job(), tasks, settings), tasks)).to_list()
+
+
+async def pipelined(
+    *, items: list[Any], stages: Annotated[list[Task], Meta(min_length=1, max_length=100)], **settings: Unpack[Settings]
+) -> list[Any]:
+    return (await _run(_configure(Job(stages), items, settings), items)).to_list()
+
+
+async def worker_pool(*, items: list[Any], worker: Task, **settings: Unpack[Settings]) -> list[Any]:
+    return (await _run(_configure(Job([worker], max_parallel=POOL_WORKERS), items, settings), items)).to_list()
+
+
+async def map_reduce(
+    *,
+    items: list[Any],
+    map: Task,  # noqa: A002 - public argument name
+    reduce: Task,
+    combine: Task | None = None,
+    chunk: Annotated[int, Meta(ge=2, le=BATCH_TASKS)] = 100,
+    **settings: Unpack[Settings],
+) -> Any:
+    job = _configure(Job([map], combine, chunk), items, settings)
+    try:
+        outcome = await _run(job, items, share=99)
+        result = await _submit(job, reduce, [outcome.results])
+    except TaskFailedError as error:
+        if "arguments are too large" in error.message or error.message.startswith("the result of builtin.batch is"):
+            raise Fail(f"{error.message}, or aggregate the results with `combine`", "too_large") from error
+        raise
+    _report(100, len(items), len(items), len(outcome.failed))
+    return result
+
+
+def _configure(job: Job, items: Sequence[Any], settings: Settings) -> Job:
+    given: dict[str, Any] = {**settings.get("config", {}), **settings}
+    return replace(
+        job,
+        max_parallel=given.get("max_parallel", job.max_parallel),
+        allowed_failures=int(len(items) * given.get("failure_tolerance", 0) / 100),
+        fail_fast=given.get("fail_fast", False),
+        defaults=given.get("defaults", {}),
+    )
+
+
+async def _run(job: Job, items: list[Any], share: float = 100) -> Outcome:
+    """Process all items, which account for `share` percent of the workflow's progress."""
+    size = BATCH_TASKS // max(1, len(job.stages))
+    if len(items) <= size:
+        return await run_batch(job, items, share)
+    whole = Outcome([], [])
+    for start in range(0, len(items), size):
+        _report(share, start, len(items), len(whole.failed))
+        part = Outcome(**await _submit(job, {"handler": "builtin.batch", "args": [vars(job), items[start:][:size]]}))
+        whole.results += part.results
+        whole.failed += [start + position for position in part.failed]
+        job.allowed_failures -= len(part.failed)
+        job.previous = None if job.previous is None else whole.results[-1:]
+    _report(share, len(items), len(items), len(whole.failed))
+    return whole
+
+
+async def run_batch(job: Job, items: list[Any], share: float = 100) -> Outcome:
+    """Process items as children of this workflow. Raise the error that exceeds the tolerance, if one does."""
+    results: dict[int, Any] = {}
+    errors: dict[int, Exception] = {}
+    queue = enumerate(items)
+
+    async def work() -> None:
+        for position, item in queue:
+            value = item
+            try:
+                for stage in job.stages or [item]:
+                    if len(errors) > job.allowed_failures:
+                        return
+                    is_complete = isinstance(stage, dict) and "args" in stage
+                    value = await _submit(job, stage, [value] if job.stages else None if is_complete else job.previous)
+                results[position] = value
+                job.previous = None if job.previous is None else [value]
+            except (TaskFailedError, TaskCancelledError) as error:
+                errors[position] = error
+            _report(share, len(results) + len(errors), len(items), len(errors))
+            if job.fail_fast and len(errors) > job.allowed_failures:
+                raise errors[position]
+
+    _report(share, 0, len(items), 0)
+    await asyncio.gather(*[work() for _ in items[: job.max_parallel or None]])
+    if len(errors) > job.allowed_failures:
+        raise list(errors.values())[job.allowed_failures]
+    values = [results[position] for position in sorted(results)]
+    if job.combine is not None:
+        chunks = [values[start : start + job.chunk] for start in range(0, len(values), job.chunk)]
+        combining = replace(job, stages=[job.combine], combine=None, allowed_failures=0)
+        values = (await run_batch(combining, chunks, 0)).results
+    return Outcome(values if job.previous is None else values[-1:], sorted(errors))
+
+
+@dataclass
+class _Template:
+    """A task request to which a call adds leading positional arguments."""
+
+    fields: dict[str, Any]
+
+    def request(self, /, *leading: Any) -> dict[str, Any]:
+        args, kwargs = split_arguments(self.fields.get("args", ()))
+        return self.fields | build_request(self.fields["handler"], [*leading, *args], kwargs)
+
+
+def _submit(job: Job, task: Task, leading: Sequence[Any] | None = None) -> Any:
+    fields = {"handler": task} if isinstance(task, str) else task
+    context = current()
+    handler = context.find_handler(fields["handler"], "") if job.defaults and context.find_handler else None
+    defaults = {} if handler is not None and handler.is_workflow else job.defaults  # A workflow rejects `retry`.
+    return context.submit(_Template(defaults | fields), *leading or ())
+
+
+def _report(share: float, done: int, total: int, failed: int) -> None:
+    if share:
+        current().progress(share * done / total if total else share, 100, f"{done} of {total} ended, {failed} failed")
+
+
+def ready_made_workflows() -> Iterator[Handler]:
+    settings = [
+        Parameter(name, Parameter.KEYWORD_ONLY, default=None, annotation=kind)
+        for name, kind in Settings.__annotations__.items()
+    ]
+    for function in (sequential, parallel, pipelined, map_reduce, worker_pool):
+        # With `**settings` in the signature, a submission could contain any keyword.
+        own = [
+            each
+            for each in signature(function).parameters.values()
+            if each.name not in ("settings", *Settings.__annotations__)
+        ]
+        vars(function)["__signature__"] = signature(function).replace(parameters=[*own, *settings])
+        yield Handler(f"builtin.{function.__name__}", function, is_workflow=True)
+    yield Handler("builtin.batch", run_batch, is_workflow=True)

@@ -1,0 +1,135 @@
+"""Build calls of the ready-made workflows, which every peer serves.
+
+Each function returns a `ConfiguredTask` without parameters, as in `patterns.parallel(tasks).submit()`. A task is a
+decorated function, a handler name, or a task request such as `charge.request("o-1")`. The results of decorated
+functions have their annotated types.
+"""
+
+from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
+from typing import Any, TypedDict, TypeVar, Unpack, overload
+
+from quorate.client.protocol.tasks import TaskOptions
+from quorate.conversion.converter import Converter, EncodedObject, attach
+from quorate.conversion.requests import encode_untyped_arguments, find_converter, normalize_request
+from quorate.conversion.untyped import decode_untyped
+from quorate.scheduling.model.handler import Handler
+from quorate.tasks import ConfiguredTask
+
+R = TypeVar("R")
+Task = ConfiguredTask[..., Any] | Mapping[str, Any] | str
+
+
+class Settings(TypedDict, total=False):
+    """The options of every ready-made workflow.
+
+    Attributes:
+        max_parallel: Maximum number of unfinished tasks, from 1 to 100.
+        failure_tolerance: Percentage of the input that may fail. The default is 0.
+        fail_fast: Whether to cancel the unfinished tasks when the tolerance is exceeded, instead of awaiting them.
+    """
+
+    max_parallel: int
+    failure_tolerance: float
+    fail_fast: bool
+
+
+def sequential(steps: Iterable[Task], **settings: Unpack[Settings]) -> ConfiguredTask[[], Any]:
+    """Run tasks one at a time, and return the last result. A step without `args` receives the previous result."""
+    listed = list(steps)
+    decode = _find_decoder(listed[-1]) if listed and not settings.get("failure_tolerance") else decode_untyped
+    return _Call("sequential", {"steps": [_describe(step) for step in listed], **settings}, decode)
+
+
+def parallel(tasks: Iterable[Task], **settings: Unpack[Settings]) -> ConfiguredTask[[], list[Any]]:
+    """Run tasks concurrently, and return their results in order, with None for each tolerated failure."""
+    listed = list(tasks)
+    return _Call("parallel", {"tasks": [_describe(task) for task in listed], **settings}, _decode_each(listed))
+
+
+def pipelined(
+    items: Iterable[Any], stages: Sequence[Task], **settings: Unpack[Settings]
+) -> ConfiguredTask[[], list[Any]]:
+    """Pass each item through the stages, and return the last stage's results as `parallel` does."""
+    if not stages:
+        raise ValueError("stages: got none, expected at least one task")
+    args = {"items": (encoded := _encode(items, stages[0])), "stages": [_describe(stage) for stage in stages]}
+    return _Call("pipelined", {**args, **settings}, _decode_each([stages[-1]] * len(encoded)))
+
+
+@overload
+def worker_pool(
+    items: Iterable[Any], worker: ConfiguredTask[..., Coroutine[Any, Any, R]], **settings: Unpack[Settings]
+) -> ConfiguredTask[[], list[R]]: ...
+@overload
+def worker_pool(
+    items: Iterable[Any], worker: ConfiguredTask[..., R] | Mapping[str, Any] | str, **settings: Unpack[Settings]
+) -> ConfiguredTask[[], list[R]]: ...
+def worker_pool(items: Iterable[Any], worker: Task, **settings: Unpack[Settings]) -> ConfiguredTask[[], list[Any]]:
+    """Run `worker` for each item, four at a time by default, and return the results as `parallel` does."""
+    args = {"items": (encoded := _encode(items, worker)), "worker": _describe(worker), **settings}
+    return _Call("worker_pool", args, _decode_each([worker] * len(encoded)))
+
+
+def map_reduce(
+    items: Iterable[Any],
+    map: Task,  # noqa: A002 - public argument name
+    reduce: ConfiguredTask[..., R] | Mapping[str, Any] | str,
+    *,
+    combine: Task | None = None,
+    chunk: int = 100,
+    **settings: Unpack[Settings],
+) -> ConfiguredTask[[], R]:
+    """Run `map` for each item, and return what `reduce` makes of the list of successful results.
+
+    With `combine`, that task first aggregates lists of at most `chunk` results, and `reduce` receives its results.
+    """
+    args = {"items": _encode(items, map), "map": _describe(map), "reduce": _describe(reduce), **settings}
+    combining = {} if combine is None else {"combine": _describe(combine), "chunk": chunk}
+    return _Call("map_reduce", args | combining, _find_decoder(reduce))
+
+
+class _Call(ConfiguredTask[[], Any]):
+    """A ready-made workflow with its arguments in JSON form, and with the decoder of its result."""
+
+    def __init__(self, mode: str, args: dict[str, Any], decode: Callable[[Any], Any]) -> None:
+        super().__init__(Handler(f"builtin.{mode}", lambda: None), {})
+        vars(self.handler.converter).update(decode_result=decode)
+        self._parts = mode, args, decode
+
+    def options(self, **options: Unpack[TaskOptions]) -> "_Call":
+        call = _Call(*self._parts)
+        call._options = super().options(**options)._options
+        return call
+
+    def request(self) -> dict[str, Any]:
+        return self._build_request(attach(EncodedObject(self._parts[1]), self.handler.converter))
+
+
+def _describe(task: Task) -> Mapping[str, Any] | str:
+    if isinstance(task, ConfiguredTask):
+        task = task.request() if isinstance(task, _Call) else task.to_template()
+    if not isinstance(task, Mapping | str):
+        raise TypeError(f"got {task!r:.80}, expected a @quorate.task function, a handler name or a task request")
+    return task if isinstance(task, str) else dict(normalize_request(task))
+
+
+def _find_converter(task: Task) -> Converter | None:
+    if isinstance(task, ConfiguredTask):
+        return task.handler.converter
+    return find_converter(task) if isinstance(task, Mapping) else None
+
+
+def _encode(items: Iterable[Any], receiver: Task) -> list[Any]:
+    if (converter := _find_converter(receiver)) is None:
+        return list(encode_untyped_arguments(list(items)))
+    return [converter.encode_positional(0, item) for item in items]
+
+
+def _find_decoder(task: Task) -> Callable[[Any], Any]:
+    return decode_untyped if (converter := _find_converter(task)) is None else converter.decode_result
+
+
+def _decode_each(tasks: Sequence[Task]) -> Callable[[list[Any]], list[Any]]:
+    return lambda results: [
+        None if data is None else _find_decoder(task)(data) for task, data in zip(tasks, results, strict=True)
+    ]
