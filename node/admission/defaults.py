@@ -109,10 +109,6 @@ def apply_defaults(request: TaskRequest, defaults: TaskDefaults, attempt_timeout
             ),
         )
     queue = _or_default(request.queue, queue)
-    if declaration is not None and declaration.is_workflow:  # It is never retried and never runs without a quorum.
-        return EffectiveOptions(
-            queue, _or_default(request.priority, priority), timeout_ms, None, False, (), declaration
-        )
     rules = (None if declaration is None else declaration.partition, defaults.queues.get(queue))
     return EffectiveOptions(
         queue=queue,

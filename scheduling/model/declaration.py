@@ -115,9 +115,13 @@ def apply_declaration(task: NewTask, declaration: Declaration | None) -> NewTask
     """Add a handler's declared options and labels to a task. Applying them again changes nothing.
 
     The task can add labels, resources and constraints, or replace them one by one. It cannot replace the throttle.
+    A workflow loses the retry policy and partition rule that it got from its queue, namespace or cluster.
     """
     if declaration is None:
         return task
+    if declaration.is_workflow:
+        given = task.options and msgspec.structs.replace(task.options, partition=None)
+        task = msgspec.structs.replace(task, retry=None, options=given)
     if declaration.labels:
         task = msgspec.structs.replace(task, labels=declaration.labels | (task.labels or {}))
     if (declared := declaration.options) is None:

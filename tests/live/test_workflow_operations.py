@@ -230,3 +230,15 @@ def test_embedded_peer_runs_a_workflow_and_logs_each_line_once(
         "step 0",
     ]
     assert capfd.readouterr().out.count("printed 0") == 1
+
+
+def test_body_cannot_use_the_open_connection_of_a_client(tmp_path: Path) -> None:
+    @quorate.workflow("operated.impatient")
+    def impatient() -> None:
+        client.signal(quorate.current().task, flows.approval, True)
+
+    cluster = LiveCluster(tmp_path, "a")
+    with quorate.Peer(cluster.file, "a", handlers=[impatient]), quorate.Client(cluster.url("a")) as client:
+        handle = client.submit(impatient)
+        assert "I/O (quorate.client)" in str(handle.exception(30))
+        assert "signalled" not in [entry.event for entry in client.journal(handle.id)]

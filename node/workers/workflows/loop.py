@@ -31,6 +31,7 @@ _IO_EVENTS = frozenset(
         "subprocess.Popen",
         "os.system",
         "quorate.client",
+        "quorate.django.query",
     }
 )
 _IO_ADVICE = "because every replay would repeat it; move it into a @quorate.step or a task"

@@ -24,7 +24,7 @@ from quorate.conversion.plain import decode_exact
 COLUMNS = ("id", "state", "handler", "attempt", "peer", "submitted_at", "ended_at", "reason")
 FULL_TABLE_WIDTH = 150
 JOURNAL_ROWS = 100
-JOURNAL_DETAILS = ("error", "value", "due", "arguments", "problem", "reason", "obstacle")
+JOURNAL_DETAILS = ("error", "result", "due", "arguments", "problem", "reason", "obstacle")
 
 
 def _print_task(connection: CliConnection, info: TaskInfo) -> None:
@@ -39,17 +39,11 @@ def _print_task(connection: CliConnection, info: TaskInfo) -> None:
 
 def _print_journal(connection: CliConnection, entries: list[dict[str, Any]]) -> None:
     names = {entry["call"]: entry.get("name") for entry in entries if entry["event"] == "called"}
-    rows = [
-        entry
-        | {
-            "event": entry.get("outcome")
-            or ("compensation" if entry.get("compensates") else entry.get("kind"))
-            or entry["event"],
-            "name": entry.get("name") or names.get(entry.get("call")),
-            "detail": next((format_field(name, entry[name]) for name in JOURNAL_DETAILS if name in entry), "")[:100],
-        }
-        for entry in entries[-JOURNAL_ROWS:]
-    ]
+    rows = entries[-JOURNAL_ROWS:]
+    for row in rows:
+        row["event"] = "compensation" if "compensates" in row else row.get("outcome") or row.get("kind", row["event"])
+        row["name"], row["result"] = row.get("name") or names.get(row.get("call")), row.get("value")
+        row["detail"] = " ".join(format_field(name, row.get(name)) for name in JOURNAL_DETAILS).strip()[:100]
     click.echo("" if len(rows) == len(entries) else f"\nThese are the last {len(rows)} entries. `-o json` shows all.")
     connection.output.rows(("number", "at", "event", "name", "call", "detail"), rows)
 

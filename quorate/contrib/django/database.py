@@ -5,12 +5,15 @@ Invariants:
 - A worker's async handlers use at most `DATABASE_THREADS` connections per database, however many of them run.
 """
 
-from collections.abc import AsyncIterator, Iterator
+import sys
+from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
+from typing import Any
 
 from asgiref.sync import ThreadSensitiveContext, sync_to_async
 from django.db import close_old_connections, connections, reset_queries
+from django.db.backends.signals import connection_created
 
 from quorate.context import Context
 from quorate.scheduling.model.hooks import attempt_middleware
@@ -62,6 +65,17 @@ async def manage_async_connections(_context: Context) -> AsyncIterator[None]:
                 await sync_to_async(close_old_connections)()
 
 
+def _watch_queries(connection: Any, **_: object) -> None:
+    if _announce_query not in connection.execute_wrappers:
+        connection.execute_wrappers.insert(0, _announce_query)  # Django removes its temporary wrappers from the end.
+
+
+def _announce_query(execute: Callable[..., Any], *args: Any) -> Any:
+    """Let the body of a workflow reject a query. Its guard against I/O cannot see the sockets of a C driver."""
+    sys.audit("quorate.django.query")
+    return execute(*args)
+
+
 def _prepare_connections(*, shared: bool) -> None:
     reset_queries()
     if not shared:
@@ -69,3 +83,6 @@ def _prepare_connections(*, shared: bool) -> None:
     for connection in connections.all(initialized_only=True):
         if connection.connection is not None and not connection.is_usable():
             connection.close()
+
+
+connection_created.connect(_watch_queries)

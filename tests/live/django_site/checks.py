@@ -333,6 +333,11 @@ def test_database_restart_between_the_steps_of_a_workflow_fails_none(tasks, post
     assert counting.result()[1] == 2
 
 
+def test_database_query_in_the_body_of_a_workflow_is_rejected(tasks):
+    with pytest.raises(RuntimeError, match=r"move it into a @quorate\.step"):
+        get_client().run(tasks.peek)
+
+
 def test_database_restart_during_tasks_is_retried(tasks, postgres):
     handles = [get_client().submit(task) for task in (tasks.interrupted, tasks.interrupted_async)]
     eventually(lambda: count_connections(postgres, "wait_event = 'PgSleep'") == 2, 60, "both tasks are in a query")

@@ -1,4 +1,4 @@
-"""Logs, schedules and the use of clients in the workflows of a simulated cluster."""
+"""The logs and schedules of workflows in a simulated cluster."""
 
 # ruff: noqa: T201
 
@@ -72,14 +72,15 @@ def test_waiting_workflow_overlaps_the_next_occurrence(cluster: Cluster, overlap
         cluster.cancel(run.id, force=True)
 
 
-def test_body_cannot_use_a_client(cluster: Cluster) -> None:
-    @quorate.workflow("clients.impatient")
-    def impatient() -> None:
-        talk.handle(quorate.current().task).signal(approval, True)
+def test_declared_schedule_starts_a_workflow_without_the_retry_policy_of_its_namespace(cluster: Cluster) -> None:
+    @quorate.workflow("clients.minutely", cron="* * * * *")
+    def minutely() -> None:
+        quorate.sleep(1)
 
-    cluster.register(impatient)
-    with pytest.raises(RuntimeError, match=r"move it into a @quorate\.step"):
-        cluster.run(impatient)
+    cluster.register(minutely)
+    cluster.namespaces.set("default", retry=quorate.Retry(max=3))
+    cluster.run(70 - cluster.wall_time.second)
+    assert [(run.state, run.retry) for run in cluster.tasks(handler=minutely.name)] == [("succeeded", None)]
 
 
 def test_handler_cannot_give_a_task_a_workflow_as_its_failure_handler(cluster: Cluster) -> None:

@@ -149,6 +149,11 @@ async def add_twice(name: str) -> None:
     await add_order(name)
 
 
+@quorate.workflow("shop.peek")
+def peek() -> int:
+    return Order.objects.count()
+
+
 @receiver([signals.task_started, signals.task_finished])
 def record_signal(sender, task_result, **kwargs):
     if task_result.task.name in ("describe", "fail", "fail_async"):
