@@ -62,7 +62,7 @@ $(RIVALS)/.installed: .venv/.installed bench/rivals/requirements.txt
 	@$(RIVALS)/bin/python -m pip install --quiet --disable-pip-version-check --requirement bench/rivals/requirements.txt
 	@touch $@
 
-demo: $(RUNTIME_ENV) ## process 5,000 orders while peers fail, then audit the results
+demo: $(RUNTIME_ENV) ## process 1,000 orders while peers fail, then audit the results
 	@$(BIN)/python -m examples.orders
 
 explore: $(RUNTIME_ENV) ## run the demo's cluster under a light load until Ctrl-C, to explore the dashboard

@@ -1,204 +1,116 @@
-"""The entry point of the orders demo. See README.md."""
+"""The command line of the orders demo. See README.md."""
 
 import asyncio
 import shutil
 import signal
 import sys
 import tempfile
-from functools import partial
+import time
 from pathlib import Path
 
 import click
 from rich.console import Console
+from rich.progress import BarColumn, MofNCompleteColumn, Progress, TimeElapsedColumn
 
-from examples.orders.demo import explore
-from examples.orders.demo.api import DemoError
-from examples.orders.demo.progress import open_display
-from examples.orders.demo.report import print_anomalies, print_results
-from examples.orders.demo.run import DemoResult, run
-from examples.orders.expectations import expectation_of, obstacle_of
-from examples.orders.generator import generate
-from examples.orders.order import Order, read_ndjson, write_ndjson
-from examples.orders.retail import read_retail
+from examples.orders.audit import CHECKS, Books, audit
+from examples.orders.deployment import deploy
+from examples.orders.explore import explore
+from examples.orders.partners import Partners
+from examples.orders.scenario import Scenario
+from examples.orders.shop import Order
+from examples.orders.sources import generate, read_retail
 from quorate import QuorateError
 
-INTRODUCTION = """\
-[bold]Quorate demo: order processing on three peers[/]
+ORDERS, EXPLORE_ORDERS = 1_000, 50_000
+MIN_ORDERS = 400
+"""With fewer orders, a fault would find too little work to interrupt."""
+MODULE = "examples.orders.shop"
 
-Each sale is a saga of three tasks: pay, reserve stock and ship. If a step
-fails permanently, the earlier steps are undone. The demo injects three faults:
-
-  1. The payment gateway goes down.
-  2. The leader is killed.
-  3. Another peer is frozen until its lease expires.
-
-A final audit compares the orders with the payment, stock and shipping records.
-"""
-DEFAULT_ORDERS = 5_000
-MIN_ORDERS = 300
-"""The minimum number of orders. With fewer, the demo would finish before a fault could interrupt any work."""
+console = Console(highlight=False, markup=False, soft_wrap=True)
 
 
-@click.command(help="Process orders on three peers, kill the leader, freeze another peer, and audit the results.")
-@click.option(
-    "--orders",
-    "count",
-    type=click.IntRange(MIN_ORDERS, 1_000_000),
-    envvar="ORDERS",
-    help=f"Number of orders to generate (default: {DEFAULT_ORDERS:,}, or {explore.ORDERS:,} with --explore).",
-)
-@click.option(
-    "--input",
-    "source",
-    type=click.Path(path_type=Path, exists=True, dir_okay=False),
-    envvar="INPUT",
-    help="Read orders from an NDJSON file or from the UCI Online Retail CSV file instead of generating them.",
-)
-@click.option(
-    "--seed",
-    type=int,
-    default=2011,
-    show_default=True,
-    envvar="SEED",
-    help="Seed for the orders and the gateway's faults.",
-)
-@click.option(
-    "--no-key-check",
-    is_flag=True,
-    help="Make the payment gateway ignore idempotency keys, to show that the audit detects double charges.",
-)
-@click.option(
-    "--data-dir",
-    type=click.Path(path_type=Path, file_okay=False),
-    help="New or empty directory for data and logs (default: a temporary directory).",
-)
-@click.option("--keep", is_flag=True, help="Keep the data directory after a successful run.")
-@click.option(
-    "--explore",
-    "exploring",
-    is_flag=True,
-    help="Instead of the audited run, keep the cluster under a light load until Ctrl-C, to explore the dashboard.",
-)
-def main(
-    *,
-    count: int | None,
-    source: Path | None,
-    seed: int,
-    no_key_check: bool,
-    data_dir: Path | None,
-    keep: bool,
-    exploring: bool,
-) -> None:
-    if exploring and no_key_check:
-        raise click.UsageError("--no-key-check makes the audit fail, but --explore runs no audit; omit one of them")
-    # A shell starts background commands with SIGINT ignored.
+@click.command(help="Process orders on three peers while the bank and the peers fail, and audit the results.")
+@click.option("--orders", "count", type=click.IntRange(MIN_ORDERS), envvar="ORDERS", help="Number of orders.")
+@click.option("--input", "source", type=click.Path(exists=True), envvar="INPUT", help="The Online Retail CSV file.")
+@click.option("--seed", default=2011, envvar="SEED", help="Seed for the orders and the failures of the services.")
+@click.option("--no-key-check", is_flag=True, help="Make the bank ignore idempotency keys, so that the audit fails.")
+@click.option("--keep", is_flag=True, help="Keep the data and logs after a successful run.")
+@click.option("--explore", "exploring", is_flag=True, help="Run under a light load until Ctrl-C, without an audit.")
+def main(*, count: int | None, source: str | None, seed: int, no_key_check: bool, keep: bool, exploring: bool) -> None:
+    # A shell starts background commands with SIGINT ignored. SIGTERM must also stop the peers first.
     signal.signal(signal.SIGINT, signal.default_int_handler)
-    # Treat SIGTERM like Ctrl-C, so that child processes are stopped first.
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
-    console = Console()
-    directory = _prepare_directory(data_dir)
+    orders = (
+        read(Path(source))[:count] if source else generate(count or (EXPLORE_ORDERS if exploring else ORDERS), seed)
+    )
+    partners = Partners(orders, seed, check_keys=not no_key_check)
+    directory, code = Path(tempfile.mkdtemp(prefix="quorate-orders-")), 1
     try:
-        submissions = _load_orders(console, source, count or (explore.ORDERS if exploring else DEFAULT_ORDERS), seed)
-        (directory / "orders.ndjson").write_bytes(b"".join(write_ndjson(submissions)))
-        if exploring:
-            _explore(console, submissions, directory, seed)
-            _clean_up(console, directory, keep=keep)
-            return
-        result = _run_demo(console, submissions, directory, seed, key_check=not no_key_check)
-    except KeyboardInterrupt:
-        console.print(f"\nThe demo was interrupted, and all peers were stopped. Data and logs are in {directory}")
-        sys.exit(130)
-    except (DemoError, QuorateError, ValueError, OSError) as error:
-        console.print(f"[bold red]The demo failed:[/] {error}", highlight=False)
-        console.print(f"Data and logs are in {directory}", highlight=False)
-        sys.exit(1)
-    print_results(console, result.checks)
-    ok = all(check.ok for check in result.checks)
-    console.print(_summary(result), highlight=False)
-    console.print("To explore the dashboard of a cluster that keeps running, use `make explore` (or --explore).")
-    _clean_up(console, directory, keep=keep or not ok)
-    sys.exit(0 if ok else 1)
-
-
-def _clean_up(console: Console, directory: Path, *, keep: bool) -> None:
-    if keep:
-        console.print(f"Data and logs are in {directory}", highlight=False)
+        code = asyncio.run((run_explore if exploring else run_demo)(directory, partners, orders))
+    except* KeyboardInterrupt:
+        console.print("\nThe demo was interrupted, and all peers were stopped.")
+        code = 0 if exploring else 130
+    except* (OSError, QuorateError) as errors:
+        console.print(f"The demo failed: {errors.exceptions[0]}", style="bold red")
+    if keep or code:
+        console.print(f"Data and logs are in {directory}")
     else:
         shutil.rmtree(directory)
+    sys.exit(code)
 
 
-def _prepare_directory(requested: Path | None) -> Path:
-    if requested is None:
-        return Path(tempfile.mkdtemp(prefix="quorate-orders-"))
-    requested.mkdir(parents=True, exist_ok=True)
-    if any(requested.iterdir()):
-        raise click.BadParameter(f"{requested} is not empty; choose a new or empty directory", param_hint="--data-dir")
-    return requested.resolve()
+def read(source: Path) -> list[Order]:
+    try:
+        orders, notes = read_retail(source)
+    except (ValueError, OSError) as error:
+        raise click.ClickException(str(error)) from error
+    console.print(f"In {source.name}:", *(f"{count:8,} {note}" for note, count in notes.items()), sep="\n")
+    if len(orders) < MIN_ORDERS:
+        raise click.ClickException(f"{source} contains {len(orders)} orders, but the demo needs at least {MIN_ORDERS}")
+    return orders
 
 
-def _load_orders(console: Console, source: Path | None, count: int, seed: int) -> list[Order]:
-    if source is None:
-        return list(generate(count, seed))
-    if source.suffix.lower() != ".csv":
-        with source.open("rb") as lines:
-            return list(read_ndjson(lines))
-    submissions, anomalies = read_retail(source)
-    print_anomalies(console, anomalies)
-    if not submissions:
-        raise ValueError(f"{source} contains no orders")
-    return submissions
+async def run_explore(directory: Path, partners: Partners, orders: list[Order]) -> int:
+    async with deploy(directory, partners, [MODULE, "examples.orders.back_office"]) as deployment:
+        console.print(f"Open the dashboard at {deployment.urls['a']}/ui", style="bold")
+        await explore(deployment, orders, console.print)
+    return 0
 
 
-def _run_demo(console: Console, submissions: list[Order], directory: Path, seed: int, *, key_check: bool) -> DemoResult:
-    orders = {order.number: order for order in submissions}
-    steps = sum(expectation_of(order, obstacle_of(seed, order)).attempted for order in orders.values())
-    vips = sum(order.vip for order in orders.values())
-    console.print(INTRODUCTION, highlight=False)
+async def run_demo(directory: Path, partners: Partners, orders: list[Order]) -> int:
+    total, started_s = len(partners.orders), time.monotonic()
+    console.print(f"Three peers run the workflows of examples/orders/shop.py for {total:,} orders.", style="bold")
+    columns = ("Orders", BarColumn(), MofNCompleteColumn(), TimeElapsedColumn())
+    with Progress(*columns, console=console, disable=not console.is_interactive, refresh_per_second=4) as progress:
+        bar = progress.add_task("", total=total)
+
+        def show(done: int) -> None:
+            if progress.disable and 5 * done // total > 5 * progress.tasks[bar].completed // total:
+                console.print(f"[{'#' * (20 * done // total):20}] {done:,} of {total:,} orders")
+            progress.update(bar, completed=max(done, progress.tasks[bar].completed))
+
+        async with deploy(directory, partners, [MODULE]) as deployment:
+            console.print(f"Watch them in the dashboard at {deployment.urls['a']}/ui")
+            books = await Scenario(deployment, console.print, show).run(orders)
+    return print_verdict(books, time.monotonic() - started_s)
+
+
+def print_verdict(books: Books, seconds: float) -> int:
+    """Run the audit, print its result and return the exit code."""
+    if failures := audit(books):
+        console.print(f"\nThe audit FAILED {len(failures)} of {len(CHECKS)} checks.", style="bold red")
+        for name, problems in failures.items():
+            console.print(f"{name} ({len(problems):,}):", *problems[:3], sep="\n  ")
+        return 1
+    undone = sum(task.state == "failed" for task in books.tasks.values() if task.parent is None)
+    repeated = sum(record.outcome == "repeated" for record in books.partners.records)
+    console.print("\nThe books balance. No order was lost, charged twice or left half done.", style="bold green")
     console.print(
-        (
-            f"Workload: {len(orders):,} orders ({vips:,} VIP), {len(submissions) - len(orders):,} duplicate "
-            f"submissions, about {steps:,} tasks"
-        )
-        + ("" if key_check else "; the gateway ignores idempotency keys"),
-        highlight=False,
+        f"In {seconds:.0f} s, {len(books.partners.orders) - undone:,} orders were completed and {undone:,} undone. "
+        f"{repeated:,} steps ran again without a second effect.\n"
+        f"All {len(CHECKS)} checks passed. To look around a running cluster, use `make explore`."
     )
-    display = open_display(console, len(orders), steps)
-    try:
-        return asyncio.run(run(submissions, directory, seed, display, key_check=key_check))
-    except BaseExceptionGroup as group:
-        raise _first_error(group) from group
-    finally:
-        display.close()
-
-
-def _explore(console: Console, submissions: list[Order], directory: Path, seed: int) -> None:
-    log = partial(console.print, highlight=False, soft_wrap=True)
-    try:
-        asyncio.run(explore.explore(submissions, directory, seed, log))
-    except KeyboardInterrupt:
-        log("\nAll peers were stopped.")
-    except BaseExceptionGroup as group:
-        raise _first_error(group) from group
-
-
-def _first_error(group: BaseExceptionGroup[BaseException]) -> BaseException:
-    """Return the first error in an exception group. That error made asyncio cancel the demo's other coroutines."""
-    error: BaseException = group
-    while isinstance(error, BaseExceptionGroup):
-        error = error.exceptions[0]
-    return error
-
-
-def _summary(result: DemoResult) -> str:
-    failed = [check.name for check in result.checks if not check.ok]
-    rate = result.steps / result.seconds
-    return f"Processed {result.steps:,} tasks in {result.seconds:.1f} s ({rate:,.0f} per second).\n" + _verdict(failed)
-
-
-def _verdict(failed: list[str]) -> str:
-    if failed:
-        return f"The audit FAILED: {', '.join(failed)}."
-    return "The books balance. No order was lost, charged twice or left half done."
+    return 0
 
 
 if __name__ == "__main__":

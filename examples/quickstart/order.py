@@ -1,6 +1,6 @@
 from decimal import Decimal
 
-from shop import total
+from shop import checkout
 
-handle = total.submit(price=Decimal("19.99"), quantity=3)  # connects to ports 8101-8103 by default
+handle = checkout.submit(price=Decimal("19.99"), quantity=3)  # connects to ports 8101-8103 by default
 print(repr(handle.result(timeout=30)))

@@ -1,13 +1,15 @@
 from decimal import Decimal
 
-from shop import total
+import pytest
+import shop
 
 from quorate.testing import Cluster
 
 
-def test_total_survives_leader_partition(cluster: Cluster) -> None:
-    cluster.register(total)
-    handle = total.submit(price=Decimal("19.99"), quantity=3)
-    with cluster.partition(cluster.leader):
-        cluster.run(30)  # virtual seconds
-    assert handle.result(timeout=60) == Decimal("59.97")
+@pytest.mark.quorate(crash_everywhere=True)
+def test_approved_order_survives_any_crash(cluster: Cluster) -> None:
+    cluster.register(shop)
+    handle = shop.checkout.submit(price=Decimal(500), quantity=3)
+    cluster.run(2 * 24 * 3600)  # two virtual days
+    handle.signal(shop.approval, True)
+    assert handle.result() == 1500

@@ -50,15 +50,21 @@ def peers(tmp_path: Path) -> Iterator[LiveCluster]:
 def test_code_in_documentation_pages_matches_the_example_files() -> None:
     files = [(EXAMPLE / name).read_text("utf-8") for name in ("shop.py", "order.py", "cluster.yaml", "test_shop.py")]
     assert code_blocks(TUTORIAL, "python|yaml") == files
-    assert code_blocks("README.md", "python|yaml") == files[:2]
+    workflow, *quick_start = code_blocks("README.md", "python|yaml")
+    assert f"\n\n{workflow}\n\n" in (ROOT / "examples/orders/shop.py").read_text("utf-8")
+    assert quick_start == files[:2]
     assert {name: (EXAMPLE / name).read_text("utf-8") for name in init.FILES} == init.FILES
     assert [peer.http.port for peer in load(EXAMPLE / "cluster.yaml").peers] == [8101, 8102, 8103]
 
 
 @pytest.mark.slow
 def test_tutorial_works_before_and_after_a_peer_is_killed(peers: LiveCluster) -> None:
-    assert "59.97" in run_script(peers, "".join(code_blocks(TUTORIAL, "sh")))
+    *before, approve, test = code_blocks(TUTORIAL, "sh")
+    output = run_script(peers, "".join([*before, 'echo "$id"']))
+    assert "59.97" in output
     peers.kill("a")
+    assert "1500" in run_script(peers, f"id={output.split()[-1]}\n{approve}")
+    assert "2 passed" in run_script(peers, test)
     assert run_script(peers, "python order.py") == "Decimal('59.97')\n"
     run_script(peers, "mypy --strict shop.py order.py test_shop.py")
 

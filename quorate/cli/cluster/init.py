@@ -9,14 +9,31 @@ from quorate.cli.common.errors import CommandError, ExitCode
 from quorate.cli.common.help import examples
 
 HANDLER = """\
+from datetime import timedelta
 from decimal import Decimal
 
 import quorate
+
+approval = quorate.Signal("approval", bool)
+
+
+@quorate.workflow("shop.checkout")
+def checkout(price: Decimal, quantity: int) -> Decimal:
+    amount = total(price, quantity)
+    if amount > 1000 and not approval.get(timeout=timedelta(days=3)):
+        raise quorate.Fail("the order was rejected")
+    charge(amount)
+    return amount
 
 
 @quorate.task("shop.total", retry=quorate.Retry(max=3), timeout=30)
 def total(price: Decimal, quantity: int) -> Decimal:
     return price * quantity
+
+
+@quorate.task("shop.charge", retry=quorate.Retry(max=3))
+def charge(amount: Decimal) -> None:
+    print(f"Charging {amount} with the idempotency key {quorate.current().task}")
 """
 
 CLUSTER = """\
@@ -31,33 +48,35 @@ peers:
 TEST = """\
 from decimal import Decimal
 
-from shop import total
+import pytest
+import shop
 
 from quorate.testing import Cluster
 
 
-def test_total_survives_leader_partition(cluster: Cluster) -> None:
-    cluster.register(total)
-    handle = total.submit(price=Decimal("19.99"), quantity=3)
-    with cluster.partition(cluster.leader):
-        cluster.run(30)  # virtual seconds
-    assert handle.result(timeout=60) == Decimal("59.97")
+@pytest.mark.quorate(crash_everywhere=True)
+def test_approved_order_survives_any_crash(cluster: Cluster) -> None:
+    cluster.register(shop)
+    handle = shop.checkout.submit(price=Decimal(500), quantity=3)
+    cluster.run(2 * 24 * 3600)  # two virtual days
+    handle.signal(shop.approval, True)
+    assert handle.result() == 1500
 """
 
 FILES = {"shop.py": HANDLER, "cluster.yaml": CLUSTER, "test_shop.py": TEST}
 
 NEXT_STEPS = """
-Start a development cluster, then submit a task from a second terminal:
+Start a development cluster, then start a workflow from a second terminal:
 
   quorate dev shop
-  quorate submit shop.total price=19.99 quantity=3 --wait
+  quorate submit shop.checkout price=19.99 quantity=3 --wait
 
 Run the test with `pytest`, or start three peers with `quorate up cluster.yaml`."""
 
 
 @click.command(epilog=examples("init"))
 def init() -> None:
-    """Create a handler, a cluster file and a test.
+    """Create a workflow, a cluster file and a test.
 
     The command writes shop.py, cluster.yaml and test_shop.py in the current directory. If one of them exists, it writes
     nothing.

@@ -1,1 +1,0 @@
-"""The demo's driver: setup, order submission, fault injection and output."""

@@ -1,1 +1,0 @@
-"""A simulated, unreliable payment gateway and its client."""

@@ -1,0 +1,106 @@
+"""The whole application: a shop that sells goods, takes returns and writes off losses.
+
+A step can run more than once, so the services recognize a repeated request by its action and order number.
+"""
+
+import json
+from collections import Counter
+from dataclasses import dataclass
+from datetime import timedelta
+from typing import Literal
+
+import quorate
+from examples.orders.services import Unavailable, call
+
+ROBOTS = 8
+SIGNATURE_CENTS = 250_000
+RETRY = quorate.Retry(max=12, schedule=(0.2, 0.5, 1, 2), on=Unavailable)
+BREAKER = quorate.Breaker(failures=2, window_ms=1_000, open_ms=1_000)
+
+signature = quorate.Signal("signature", bool)
+
+
+@dataclass(frozen=True)
+class Order:
+    number: str
+    kind: Literal["sell", "take_back", "write_off"]
+    country: str
+    quantity: int
+    cents: int
+    priority: int = 0
+
+
+@quorate.workflow("orders.sell")
+def sell(order: Order) -> str:
+    with quorate.saga() as undo:  # If the block fails, the compensations run in reverse order.
+        receipt = ""
+        if order.cents:
+            undo(void, order)
+            receipt = charge(order)
+        undo(notify, "warehouse.put_back", order)
+        goods = move_goods("warehouse.reserve", order, after=receipt)
+        undo(notify, "carrier.recall", order)
+        parcel = notify("carrier.ship", order, after=goods)
+        if order.cents >= SIGNATURE_CENTS and not signature.get(timeout=timedelta(days=3)):
+            raise quorate.Fail("the customer refused the parcel")
+    return parcel
+
+
+@quorate.workflow("orders.take_back")
+def take_back(order: Order) -> str:
+    parcel = notify("carrier.collect", order)
+    goods = move_goods("warehouse.restock", order, after=parcel)
+    return refund(order, after=goods) if order.cents else goods
+
+
+@quorate.workflow("orders.write_off")
+def write_off(order: Order) -> str:
+    return move_goods("warehouse.write_off", order)
+
+
+def move_goods(action: str, order: Order, after: str = "") -> str:
+    """Wait for one of the warehouse's robots, which all peers share. VIP orders go first."""
+    robots = {"key": f"robots:{order.country}", "running": ROBOTS}
+    return move.options(throttle=robots, priority=order.priority).submit(action, order, after).result()
+
+
+# A step runs inside its workflow. A task runs on any peer, and can have a circuit breaker, a throttle or a priority.
+@quorate.step("orders.notify", retry=RETRY)
+def notify(action: str, order: Order, after: str = "") -> str:
+    return call(action, order.number, order.quantity, order.country, after)
+
+
+@quorate.task("orders.move", retry=RETRY)
+def move(action: str, order: Order, after: str) -> str:
+    return call(action, order.number, order.quantity, order.country, after)
+
+
+@quorate.task("orders.charge", retry=RETRY, breaker=BREAKER)
+def charge(order: Order) -> str:
+    return call("bank.charge", order.number, order.cents, order.country)
+
+
+@quorate.task("orders.void", retry=RETRY, breaker=BREAKER)
+def void(order: Order) -> str:
+    return call("bank.void", order.number, order.cents, order.country)
+
+
+@quorate.task("orders.refund", retry=RETRY, breaker=BREAKER)
+def refund(order: Order, after: str) -> str:
+    return call("bank.refund", order.number, order.cents, order.country, after)
+
+
+@quorate.task("orders.report", retry=RETRY, priority=100)
+def report() -> str:
+    return call("office.report", quorate.current().task)
+
+
+@quorate.task("orders.statement", retry=RETRY)
+def statement(country: str) -> dict[str, int]:
+    return dict(json.loads(call("office.statement", quorate.current().task, country=country)))
+
+
+@quorate.workflow("orders.total_sales")
+def total_sales(countries: list[str]) -> dict[str, int]:
+    statements = quorate.gather([statement.submit(country) for country in countries])
+    return dict(sum(map(Counter, statements), Counter[str]()))

@@ -1,1 +1,0 @@
-"""The shop's external state: inventory, shipping, reports and the attempt log."""
