@@ -45,6 +45,9 @@ VIRTUAL_SLEEPS: dict[str, str] = {
     "tests/quorate/testing/test_hooks.py": "handlers of a simulated cluster",
     "tests/quorate/testing/test_idle_time.py": "handlers of a simulated cluster",
     "tests/quorate/testing/test_locks.py": "handlers of a simulated cluster",
+    "tests/quorate/testing/test_workflows.py": "handlers of a simulated cluster",
+    "tests/workflows/test_natural_code.py": "handlers of a simulated cluster",
+    "tests/workflows/test_scenarios.py": "handlers of a simulated cluster",
 }
 
 VAGUE_NAMES = re.compile(r"helper", re.IGNORECASE)

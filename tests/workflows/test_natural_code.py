@@ -312,14 +312,15 @@ def test_random_asyncio_program_has_one_trace(cluster: Cluster, program: int) ->
                         for coroutine in fork():
                             group.create_task(coroutine)
                 case _:
-                    done, _ = await asyncio.wait([double.submit(n, n % 2) for n in range(4)])  # type: ignore[type-var]
+                    handles: list[Any] = [double.submit(n, n % 2) for n in range(4)]
+                    done, _ = await asyncio.wait(handles)
                     trace.append([handle.result() for handle in done])
         trace.append(quorate.current().now())
         return dice.randrange(1000)
 
     async def body() -> None:
-        traces.append(trace := [])
-        await branch(trace, random.Random(program), asyncio.Lock(), 2)
+        traces.append([])
+        await branch(traces[-1], random.Random(program), asyncio.Lock(), 2)
         await asyncio.sleep(HOUR)
 
     run(cluster, body)

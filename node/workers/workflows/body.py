@@ -12,11 +12,11 @@ import copy
 import functools
 import inspect
 import math
-import random
 import threading
 import weakref
 from collections import deque
 from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator, Mapping, Sequence
+from random import Random
 from typing import Any, Protocol
 
 import msgspec
@@ -171,8 +171,8 @@ class Body:
         self._thread = threading.get_ident()
 
     @functools.cached_property
-    def random(self) -> random.Random:
-        return random.Random(self.replay.seed)
+    def random(self) -> Random:
+        return Random(self.replay.seed)
 
     @property
     def is_active(self) -> bool:
