@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 
-from quorate.netsim.live.checks.evidence import Evidence, history_lines
+from quorate.netsim.live.checks.evidence import ORDER, Evidence, history_lines
 from quorate.netsim.live.cluster.managed import ManagedCluster
 from quorate.netsim.live.harness import LiveRunSettings, prepare_cluster, start_cluster
 from quorate.netsim.live.lifecycle import LiveRunResult, Reporter, build_result, run_common_checks, run_interruptibly
@@ -23,6 +23,7 @@ CLIENTS = 8
 KEY_PREFIX = "live-"
 RUN_S = (0.0, 0.6)
 FAILURE_PROBABILITY = 0.15
+WORKFLOW_PROBABILITY = 0.2
 
 
 def run(settings: LiveRunSettings, application: str, families: Sequence[str], report: Reporter) -> LiveRunResult:
@@ -56,9 +57,11 @@ async def _run(
 
 
 def generate_task(rng: random.Random, key: str) -> dict[str, Any]:
-    """Generate a short task. Some fail once or twice before they succeed."""
+    """Generate a short task, which may fail once or twice before it succeeds, or a workflow, which may fail."""
     failures = rng.randint(1, 2) if rng.random() < FAILURE_PROBABILITY else 0
     seconds = round(rng.uniform(*RUN_S), 3)
+    if rng.random() < WORKFLOW_PROBABILITY:
+        return {"handler": ORDER, "args": {"seconds": seconds, "failures": rng.choice((0, 0, 1))}}
     return {
         "handler": "chaos.record",
         "args": {"seconds": seconds, "failures": failures},

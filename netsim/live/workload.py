@@ -1,4 +1,4 @@
-"""Clients that submit, read and cancel tasks on random peers and record every response.
+"""Clients that submit, read, signal and cancel tasks on random peers and record every response.
 
 Invariants:
 - A submission with an unknown outcome is retried with the same key. After a rejection the client sometimes gives up, so
@@ -15,7 +15,20 @@ import time
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from quorate.netsim.live.checks.evidence import CANCEL, DONE, GET, REFUSED, SUBMIT, UNKNOWN, RecordedRequest
+from quorate.netsim.live.checks.evidence import (
+    CANCEL,
+    DONE,
+    GET,
+    ORDER,
+    REFUSED,
+    REQUEST_CANCEL,
+    SIGNAL,
+    SIGNAL_NAME,
+    SIGNALS,
+    SUBMIT,
+    UNKNOWN,
+    RecordedRequest,
+)
 from quorate.netsim.live.cluster.http_client import PeerHttpClient, PeerResponse
 
 DEADLINE_S = 3.0
@@ -23,6 +36,9 @@ MAX_TRIES = 8
 RETRY_DELAY_S = (0.05, 0.4)
 """Range of the delay before a retry."""
 GIVE_UP_PROBABILITY = 0.3
+REPEAT_PROBABILITY = 0.2
+CANCEL_PROBABILITY = 0.25
+"""The fraction of workflows that their client cancels after it has sent the signals."""
 OPERATION_WEIGHTS = ((SUBMIT, 0.6), (GET, 0.3), (CANCEL, 0.1))
 
 TaskFactory = Callable[[random.Random, str], Mapping[str, Any]]
@@ -51,6 +67,7 @@ class TaskWorkload:
         self._stopped = asyncio.Event()
         self._acknowledged: list[tuple[str, str]] = []
         """The key and task ID of every acknowledged submission."""
+        self._workflows: set[str] = set()
 
     def stop(self) -> None:
         """Let in-flight requests finish and start no new ones."""
@@ -80,6 +97,7 @@ class TaskWorkload:
             else:
                 # Favour recent tasks.
                 key, task = self._acknowledged[-1 - int(len(self._acknowledged) * rng.random() ** 3)]
+                action = REQUEST_CANCEL if action == CANCEL and task in self._workflows else action
                 request = await self._request(process, rng, action, key, task, None)
                 process = self._next_process(process, request)
 
@@ -90,6 +108,11 @@ class TaskWorkload:
             process = self._next_process(process, request)
             if request.outcome == DONE:
                 self._acknowledged.append((key, request.task))
+                if body["handler"] == ORDER:
+                    self._workflows.add(request.task)
+                    await self._send_signals(process, rng, key, request.task)
+                    if rng.random() < CANCEL_PROBABILITY:
+                        await self._request(next(self._processes), rng, REQUEST_CANCEL, key, request.task, None)
                 return process
             if request.outcome == REFUSED and rng.random() < GIVE_UP_PROBABILITY:
                 return process
@@ -98,12 +121,22 @@ class TaskWorkload:
                 return process
         return process
 
+    async def _send_signals(self, process: int, rng: random.Random, key: str, task: str) -> None:
+        """Send the signals in order. Repeat each until it is acknowledged, and sometimes after that too."""
+        value = 1
+        for _ in range(MAX_TRIES):
+            request = await self._request(process, rng, SIGNAL, f"{key}/{value}", task, {"value": value})
+            value += request.outcome == DONE and rng.random() > REPEAT_PROBABILITY
+            if value > SIGNALS or request.status == 409 or self._stopped.is_set():
+                return
+            await self._pause(rng.uniform(*RETRY_DELAY_S))
+
     async def _pause(self, seconds: float) -> None:
         with contextlib.suppress(TimeoutError):
             await asyncio.wait_for(self._stopped.wait(), seconds)
 
     def _next_process(self, process: int, request: RecordedRequest) -> int:
-        return next(self._processes) if request.outcome == UNKNOWN else process
+        return next(self._processes) if request.outcome == UNKNOWN or request.action == REQUEST_CANCEL else process
 
     async def _request(
         self, process: int, rng: random.Random, action: str, key: str, task: str, body: object
@@ -112,9 +145,11 @@ class TaskWorkload:
         invoked_ns = time.monotonic_ns()
         response = PeerResponse(0, UNKNOWN, "the run ended before a response arrived", 0.0)
         try:
-            response = await self._send(via, action, task, body)
+            response = await self._send(via, action, key, task, body)
         finally:
-            data = response.body if response.outcome == DONE and isinstance(response.body, dict) else {}
+            # The response to a repeated signal is the first one, so it says nothing about the task's state.
+            is_current = response.outcome == DONE and action != SIGNAL
+            data = response.body if is_current and isinstance(response.body, dict) else {}
             request = RecordedRequest(
                 process=process,
                 via=via,
@@ -132,9 +167,12 @@ class TaskWorkload:
             self.requests.append(request)
         return request
 
-    async def _send(self, via: str, action: str, task: str, body: object) -> PeerResponse:
+    async def _send(self, via: str, action: str, key: str, task: str, body: object) -> PeerResponse:
         if action == SUBMIT:
             return await self._http.request(via, "POST", "/v1/tasks", body, timeout_s=DEADLINE_S)
-        if action == CANCEL:
+        if action == SIGNAL:
+            path = f"/v1/tasks/{task}/signals/{SIGNAL_NAME}"
+            return await self._http.request(via, "POST", path, body, timeout_s=DEADLINE_S, key=key)
+        if action in (CANCEL, REQUEST_CANCEL):
             return await self._http.request(via, "POST", f"/v1/tasks/{task}/cancel", timeout_s=DEADLINE_S)
         return await self._http.request(via, "GET", f"/v1/tasks/{task}", timeout_s=DEADLINE_S)

@@ -14,6 +14,10 @@ DONE, REFUSED, UNKNOWN = "done", "refused", "unknown"
 SUBMIT, GET, CANCEL = "submit", "get", "cancel"
 SUBMIT_LOCAL = "put"
 """The action name for a submission with `accept=local`, which a peer without a quorum may store for later delivery."""
+SIGNAL, REQUEST_CANCEL = "signal", "request_cancel"
+"""The actions on a workflow. An acknowledged cancellation of a workflow takes effect later, or never."""
+ORDER, SIGNAL_NAME, SIGNALS = "chaos.order", "answer", 3
+"""The workflow of the test. Its client sends it the signals 1 to `SIGNALS`, each after the previous one succeeded."""
 TERMINAL_STATES = ("succeeded", "failed", "cancelled")
 
 
@@ -52,6 +56,10 @@ class HandlerRun(msgspec.Struct, frozen=True, tag="started"):
     """The time at which the handler finished, or 0 if no exit was recorded."""
     outcome: str = ""
     """`succeeded` or `failed`, from the handler's point of view."""
+    label: str = ""
+    """`ORDER` for an attempt of that workflow. For one of its calls, the workflow's ID and the name of the call."""
+    seen: tuple[str, ...] = ()
+    """The outcomes that an attempt of a workflow saw. The outcome of a call is the ID of a run."""
 
 
 class HandlerExit(msgspec.Struct, frozen=True, tag="finished"):
@@ -60,6 +68,11 @@ class HandlerExit(msgspec.Struct, frozen=True, tag="finished"):
     run: str
     outcome: str
     at_ns: int
+    seen: tuple[str, ...] = ()
+
+
+class ObservedWorkflow(msgspec.Struct, frozen=True):
+    unread_signals: int = 0
 
 
 class ObservedTask(msgspec.Struct, frozen=True):
@@ -73,6 +86,7 @@ class ObservedTask(msgspec.Struct, frozen=True):
     fence: int
     result: Any = None
     error: Any = None
+    workflow: ObservedWorkflow | None = None
 
 
 class StatusSample(msgspec.Struct, frozen=True):
@@ -132,7 +146,7 @@ def read_effects(directory: Path) -> list[HandlerRun]:
     exits = {line.run: line for line in lines if isinstance(line, HandlerExit)}
     effects = sorted((line for line in lines if isinstance(line, HandlerRun)), key=lambda effect: effect.at_ns)
     return [
-        structs.replace(effect, ended_ns=handler_exit.at_ns, outcome=handler_exit.outcome)
+        structs.replace(effect, ended_ns=handler_exit.at_ns, outcome=handler_exit.outcome, seen=handler_exit.seen)
         if (handler_exit := exits.get(effect.run))
         else effect
         for effect in effects
@@ -155,11 +169,16 @@ def history_lines(evidence: Evidence) -> Iterator[dict[str, Any]]:
     """
     lines: list[tuple[int, int, dict[str, Any]]] = []
     for request in evidence.requests:
-        base = {"process": request.process, "f": request.action, "key": request.key}
+        if request.action == SIGNAL:
+            continue
+        action = CANCEL if request.action == REQUEST_CANCEL else request.action
+        base = {"process": request.process, "f": action, "key": request.key}
         lines.append((request.invoked_ns, 0, {**base, "type": "invoke", "value": None, "time": request.invoked_ns}))
         completion = {"type": _KINDS[request.outcome], "value": _value(request), "time": request.ended_ns}
         if request.action == GET and request.status == 404:
             completion["type"] = "ok"
+        elif request.action == REQUEST_CANCEL and request.outcome == DONE:
+            completion["type"] = "info"
         lines.append((request.ended_ns, 1, {**base, **completion}))
     yield from (line for _, _, line in sorted(lines, key=lambda item: item[:2]))
     last_ns = max((at_ns for at_ns, _, _ in lines), default=0)

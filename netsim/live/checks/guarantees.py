@@ -15,7 +15,10 @@ from quorate.netsim.live.checks.evidence import (
     CANCEL,
     DONE,
     GET,
+    ORDER,
     REFUSED,
+    REQUEST_CANCEL,
+    SIGNAL,
     SUBMIT,
     TERMINAL_STATES,
     Evidence,
@@ -25,6 +28,7 @@ from quorate.netsim.live.checks.evidence import (
 
 MAX_REPORTED_VIOLATIONS = 20
 """Maximum number of violations listed for one check."""
+SAGA_CALLS = ("reserve", "charge", "refund", "release")
 
 
 class LiveCheckResult(msgspec.Struct, frozen=True):
@@ -123,7 +127,8 @@ def fencing_tokens_increase(evidence: Evidence) -> Findings:
     runs: dict[str, dict[int, set[int]]] = defaultdict(lambda: defaultdict(set))
     calls: dict[tuple[str, int], list[HandlerRun]] = defaultdict(list)
     for effect in evidence.effects or ():
-        runs[effect.task][effect.attempt].add(effect.fence)
+        if effect.label in ("", ORDER):  # A step that is lost with its peer runs again under the same number.
+            runs[effect.task][effect.attempt].add(effect.fence)
         calls[effect.task, effect.fence].append(effect)
     for task, attempts in runs.items():
         fences = [sorted(found) for _, found in sorted(attempts.items())]
@@ -151,6 +156,62 @@ def results_belong_to_attempts_that_ran(evidence: Evidence) -> Findings:
                 yield None if really_ran else message
 
 
+def committed_steps_never_repeat(evidence: Evidence) -> Findings:
+    """Check that a run whose result a workflow has seen was the last run of its call."""
+    runs = {run.run: run for run in evidence.effects or ()}
+    last_fences = {run.task: run.fence for run in sorted(runs.values(), key=lambda run: run.fence)}
+    for committed in sorted({outcome for run in runs.values() for outcome in run.seen} & runs.keys()):
+        run = runs[committed]
+        yield f"call {run.label} ran again after run {committed}" if last_fences[run.task] > run.fence else None
+
+
+def replays_agree(evidence: Evidence) -> Findings:
+    for task, views in _views_of_workflows(evidence).items():
+        for view in views:
+            is_prefix = view == views[-1][: len(view)]
+            yield None if is_prefix else f"one attempt of workflow {task} saw {view}, and another saw {views[-1]}"
+
+
+def signals_are_delivered_once(evidence: Evidence) -> Findings:
+    """Check that a workflow reads its signals once and in order, and reports the other ones as unread."""
+    views, keys = _views_of_workflows(evidence), defaultdict[tuple[str, bool], set[str]](set)
+    for request in evidence.requests:
+        if request.action == SIGNAL and request.outcome != REFUSED:
+            keys[request.task, request.outcome == DONE].add(request.key)
+    for task in _ended_workflows(evidence):
+        read = [outcome for outcome in views.get(task.id, [()])[-1] if outcome.startswith(SIGNAL)]
+        unread, acknowledged = task.workflow.unread_signals if task.workflow else 0, keys[task.id, True]
+        is_valid = read == [f"{SIGNAL} {number + 1}" for number in range(len(read))]
+        is_valid &= len(acknowledged) <= len(read) + unread <= len(acknowledged | keys[task.id, False])
+        yield None if is_valid else f"workflow {task.id} read {read} of {sorted(acknowledged)}, with {unread} unread"
+
+
+def sagas_compensate(evidence: Evidence) -> Findings:
+    """Check that a workflow that did not succeed undid its calls in reverse order, and that no other did."""
+    started: dict[str, int] = {}
+    for run in evidence.effects or ():
+        started.setdefault(run.label, run.at_ns)
+    for task in _ended_workflows(evidence):
+        reserve, charge, refund, release = (started.get(f"{task.id} {call}", 0) for call in SAGA_CALLS)
+        is_undone = bool(release or not reserve) and bool(refund or not charge) and refund <= release
+        is_valid = not refund and not release if task.state == "succeeded" else is_undone
+        yield None if is_valid else f"workflow {task.id} is {task.state}; refund at {refund}, release at {release}"
+
+
+def _views_of_workflows(evidence: Evidence) -> dict[str, list[tuple[str, ...]]]:
+    """Return the outcomes that the attempts of each workflow saw, with the longest list last."""
+    views = defaultdict(list)
+    for run in sorted(evidence.effects or (), key=lambda run: len(run.seen)):
+        if run.label == ORDER:
+            views[run.task].append(run.seen)
+    return views
+
+
+def _ended_workflows(evidence: Evidence) -> list[ObservedTask]:
+    tasks = {task.id: task for reported in evidence.tasks.values() for task in reported.values()}
+    return [task for task in tasks.values() if task.handler == ORDER and task.state in TERMINAL_STATES]
+
+
 def cancelled_stays_cancelled(evidence: Evidence) -> Findings:
     for request in evidence.requests:
         if request.action == CANCEL and request.outcome == DONE:
@@ -169,7 +230,7 @@ def reads_see_acknowledged_tasks(evidence: Evidence) -> Findings:
             acknowledged_at[request.task] = min(acknowledged_at.get(request.task, request.ended_ns), request.ended_ns)
     for request in evidence.requests:
         if (
-            request.action in (GET, CANCEL)
+            request.action in (GET, CANCEL, REQUEST_CANCEL, SIGNAL)
             and acknowledged_at.get(request.task, request.invoked_ns) < request.invoked_ns
         ):
             not_found = request.status == 404
@@ -224,7 +285,7 @@ def replicas_agree(evidence: Evidence) -> Findings:
 def response_statuses_are_expected(evidence: Evidence) -> Findings:
     """Check that no valid request received a 500 or a validation error."""
     expected = {SUBMIT: {201, 503, 429, 504, 0}, GET: {200, 404, 503, 429, 504, 0}}
-    expected[CANCEL] = {200, 404, 409, 503, 429, 504, 0}
+    expected |= {action: {200, 404, 409, 503, 429, 504, 0} for action in (CANCEL, REQUEST_CANCEL, SIGNAL)}
     for request in evidence.requests:
         is_valid = request.status in expected[request.action]
         yield (
@@ -272,6 +333,10 @@ RESPONSE_CHECKS: dict[Check, str] = {
 EFFECT_CHECKS: dict[Check, str] = {
     fencing_tokens_increase: "fencing: tokens increase with each attempt and are never reused",
     results_belong_to_attempts_that_ran: "at-most-once commit: each result comes from the run with its fencing token",
+    committed_steps_never_repeat: "durable workflows: a step whose outcome was committed never runs again",
+    replays_agree: "durable workflows: every replay sees the same outcomes in the same order",
+    signals_are_delivered_once: "durable workflows: a signal is read once and in order, or reported as unread",
+    sagas_compensate: "durable workflows: a saga compensates in reverse order, and only if it does not succeed",
 }
 
 

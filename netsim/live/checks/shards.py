@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 
 import msgspec
 
-from quorate.netsim.live.checks.evidence import CANCEL, DONE, SUBMIT, Evidence
+from quorate.netsim.live.checks.evidence import DONE, SUBMIT, Evidence
 from quorate.netsim.live.checks.guarantees import Findings, LiveCheckResult, run_check
 
 
@@ -52,11 +52,11 @@ def _find_errors(evidence: Evidence, outage: ShardOutage, lost_peers: Sequence[s
             and request.ended_ns > outage.started_ns
             and request.invoked_ns < outage.ended_ns
         ):
-            # A 409 is the correct response to the cancellation of a task that has already finished.
-            is_served = request.outcome == DONE or (request.action, request.status) == (CANCEL, 409)
+            # A 409 is the correct response to a request to change a task that has already finished.
+            is_served = request.outcome == DONE or (request.action != SUBMIT and request.status == 409)
             yield None if is_served else f"{request.action} of key {request.key} via {request.via}: {request.error}"
     tasks = {task.id: task for held in evidence.tasks.values() for task in held.values()}
-    runs = [run for run in evidence.effects or () if outage.started_ns < run.at_ns < outage.ended_ns]
+    runs = [run for run in evidence.effects or () if outage.started_ns < run.at_ns < outage.ended_ns and not run.label]
     for run in runs:
         task = tasks.get(run.task)
         # The workload makes some attempts fail and cancels some tasks. Every other attempt must commit its result.

@@ -63,12 +63,12 @@ class PeerHttpClient:
         await self._session.close()
 
     async def request(
-        self, peer: str, method: str, path: str, body: object = None, *, timeout_s: float = 5.0
+        self, peer: str, method: str, path: str, body: object = None, *, timeout_s: float = 5.0, key: str = ""
     ) -> PeerResponse:
-        """Send a request. Network errors and timeouts are returned as outcomes and never raised."""
+        """Send a request. `key` is its idempotency key. Network errors and timeouts are returned as outcomes."""
         assert self._session is not None
         started_at = time.monotonic()
-        headers = {"Quorate-Timeout": f"{timeout_s:g}"}
+        headers = {"Quorate-Timeout": f"{timeout_s:g}"} | ({"Idempotency-Key": key} if key else {})
         data = None
         if body is not None:
             data = msgspec.json.encode(body)

@@ -4,24 +4,28 @@ Invariant: an attempt first appends a line to a per-process file, in a single wr
 kill and does not depend on what the cluster reports.
 """
 
+import contextlib
 import errno
 import itertools
 import os
 import threading
 import time
+from collections.abc import Iterator, Sequence
 from functools import cache
 from pathlib import Path
 
 import msgspec
 
 import quorate
+from quorate.netsim.live.checks.evidence import ORDER, SIGNAL, SIGNAL_NAME, SIGNALS, HandlerExit, HandlerRun
 
 _calls = itertools.count(1)
 _append_lock = threading.Lock()
 
 
-def _append(line: bytes) -> None:
+def _append(item: HandlerRun | HandlerExit) -> None:
     """Append a line. If the disk is full, leave the file unchanged and raise `OSError`."""
+    line = msgspec.json.encode(item) + b"\n"
     with _append_lock:
         file = _open_log()
         before = os.fstat(file).st_size
@@ -37,6 +41,21 @@ def _open_log() -> int:
     return os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o644)
 
 
+@contextlib.contextmanager
+def _logged(label: str = "", seen: Sequence[str] = ()) -> Iterator[str]:
+    """Log the start and the end of an execution, and yield an ID that is unique to it."""
+    context = quorate.current()
+    run = f"{os.getpid()}-{time.monotonic_ns()}-{next(_calls)}"
+    peer, at_ns = os.environ["QUORATE_LIVE_PEER"], time.monotonic_ns()
+    _append(HandlerRun(peer, os.getpid(), run, context.call_id, context.attempt, context.raw_fence, at_ns, label=label))
+    outcome = "failed"
+    try:
+        yield run
+        outcome = "succeeded"
+    finally:
+        _append(HandlerExit(run, outcome, time.monotonic_ns(), tuple(seen)))
+
+
 @quorate.task("chaos.record")
 def record(seconds: float, failures: int) -> dict[str, str | int]:
     """Run a test task that logs its attempt to a file, sleeps, and returns an ID that is unique to this execution.
@@ -44,27 +63,42 @@ def record(seconds: float, failures: int) -> dict[str, str | int]:
     The task's first `failures` attempts raise an error instead of returning.
     """
     context = quorate.current()
-    run = f"{os.getpid()}-{time.monotonic_ns()}-{next(_calls)}"
-    effect = {
-        "type": "started",
-        "peer": os.environ["QUORATE_LIVE_PEER"],
-        "pid": os.getpid(),
-        "run": run,
-        "task": context.task,
-        "attempt": context.attempt,
-        "fence": context.raw_fence,
-        "at_ns": time.monotonic_ns(),
-    }
-    _append(msgspec.json.encode(effect) + b"\n")
-    context.cancelled.wait(seconds)
-    fails = context.attempt <= failures
-    finish = {
-        "type": "finished",
-        "run": run,
-        "outcome": "failed" if fails else "succeeded",
-        "at_ns": time.monotonic_ns(),
-    }
-    _append(msgspec.json.encode(finish) + b"\n")
-    if fails:
-        raise RuntimeError("injected handler failure")
-    return {"run": run, "fence": context.raw_fence}
+    with _logged() as run:
+        context.cancelled.wait(seconds)
+        if context.attempt <= failures:
+            raise RuntimeError("injected handler failure")
+        return {"run": run, "fence": context.raw_fence}
+
+
+def _work(label: str, seconds: float) -> str:
+    with _logged(label) as run:
+        quorate.current().cancelled.wait(seconds)
+        return run
+
+
+_step = quorate.step("chaos.step", retry=quorate.Retry(max=50))(_work)
+_child = quorate.task("chaos.child", retry=quorate.Retry(max=50))(_work)
+_answer = quorate.Signal(SIGNAL_NAME, int)
+
+
+@quorate.workflow(ORDER)
+def order(seconds: float, failures: int) -> dict[str, str]:
+    """Run a saga that logs the outcomes that each of its attempts sees. With `failures`, it fails at the end."""
+    seen: list[str] = []
+    task = quorate.current().task
+    with _logged(ORDER, seen) as run, quorate.saga() as undo:
+        undo(_step, f"{task} release", seconds)
+        seen.append(_step(f"{task} reserve", seconds))
+        undo(_child, f"{task} refund", seconds)
+        seen.append(_child(f"{task} charge", seconds))
+        quorate.sleep(seconds * 5)
+        for _ in range(SIGNALS):
+            try:
+                seen.append(f"{SIGNAL} {_answer.get(timeout=seconds)}")
+            except TimeoutError:
+                seen.append("timeout")
+        parcels = [_child.submit(f"{task} ship {number}", seconds) for number in range(2)]
+        seen.extend(parcel.result() for parcel in quorate.as_completed(parcels))
+        if failures:
+            raise quorate.Fail("injected workflow failure")
+        return {"run": run}

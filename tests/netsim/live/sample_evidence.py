@@ -2,7 +2,15 @@
 
 from msgspec import structs
 
-from quorate.netsim.live.checks.evidence import Evidence, HandlerRun, ObservedTask, RecordedRequest, StatusSample
+from quorate.netsim.live.checks.evidence import (
+    ORDER,
+    Evidence,
+    HandlerRun,
+    ObservedTask,
+    ObservedWorkflow,
+    RecordedRequest,
+    StatusSample,
+)
 
 PEERS = ("a", "b", "c")
 
@@ -34,6 +42,18 @@ def effect(number: int, attempt: int = 1, fence: int = 1) -> HandlerRun:
     return HandlerRun("b", 17, f"run-{number}-{fence}", f"t{number}", attempt, fence, 1_000 * number + attempt)
 
 
+def workflow(state: str = "cancelled", unread_signals: int = 1) -> ObservedTask:
+    return ObservedTask("w", "kw", ORDER, state, 2, 8, workflow=ObservedWorkflow(unread_signals))
+
+
+def workflow_run(fence: int, *seen: str) -> HandlerRun:
+    return HandlerRun("b", 17, f"w-{fence}", "w", fence, fence, fence, label=ORDER, seen=seen)
+
+
+def call_run(name: str, fence: int) -> HandlerRun:
+    return HandlerRun("b", 17, f"{name}-{fence}", name, fence, fence, fence, label=f"w {name}")
+
+
 def status_sample(
     peer: str, at: float, role: str = "follower", term: int = 3, index: int = 9, state: str = "h9"
 ) -> StatusSample:
@@ -41,10 +61,10 @@ def status_sample(
 
 
 def valid_evidence() -> Evidence:
-    """Build the records of a correct run with four submissions.
+    """Build the records of a correct run with five submissions.
 
     Task `t1` succeeds, `t2` is resubmitted and runs twice, `t3` is cancelled, and the submission with key `k4` is
-    rejected.
+    rejected. Workflow `w` reads one of two signals, is cancelled and compensates its step.
     """
     requests = [
         recorded_request(0, "submit", "k1", 10, task="t1", state="running"),
@@ -57,13 +77,20 @@ def valid_evidence() -> Evidence:
         recorded_request(2, "get", "k3", 70, task="t3", state="cancelled"),
         recorded_request(3, "submit", "k4", 50, "refused"),
         recorded_request(3, "submit", "k4", 80, "refused", status=0),
+        recorded_request(6, "submit", "kw", 10, task="w", state="ready"),
+        recorded_request(6, "signal", "kw/1", 20, task="w"),
+        recorded_request(6, "signal", "kw/2", 30, task="w"),
+        recorded_request(6, "request_cancel", "kw", 40, task="w", state="ready"),
+        recorded_request(7, "get", "kw", 50, task="w", state="running", fence=8),
     ]
-    final_tasks = [task(1), task(2, attempt=2, fence=4), task(3, "cancelled", 0, 0)]
+    final_tasks = [task(1), task(2, attempt=2, fence=4), task(3, "cancelled", 0, 0), workflow()]
+    calls = [call_run("reserve", 6), call_run("reserve", 7), call_run("release", 8)]
+    attempts = [workflow_run(7, "reserve-7"), workflow_run(8, "reserve-7", "signal 1")]
     samples = [status_sample(peer, at, "leader" if peer == "a" else "follower") for at in (1.0, 2.0) for peer in PEERS]
     return Evidence(
         requests=requests,
         tasks={peer: {item.id: item for item in final_tasks} for peer in PEERS},
-        effects=[effect(1), effect(2, 1, 2), effect(2, 2, 4)],
+        effects=[effect(1), effect(2, 1, 2), effect(2, 2, 4), *calls, *attempts],
         samples=samples,
         final=[status_sample(peer, 3.0, index=12, state="h12") for peer in PEERS],
         fault_counts={"corrupt_wal": 1},

@@ -7,10 +7,27 @@ import pytest
 from msgspec import structs
 
 from quorate.netsim.live.checks import guarantees
-from quorate.netsim.live.checks.evidence import Evidence, Incident, ObservedTask, RecordedRequest, history_lines
+from quorate.netsim.live.checks.evidence import (
+    Evidence,
+    HandlerRun,
+    Incident,
+    ObservedTask,
+    RecordedRequest,
+    history_lines,
+)
 from quorate.netsim.live.checks.linearizability import NAME as LINEARIZABLE
 from quorate.netsim.live.checks.linearizability import check_history
-from tests.netsim.live.sample_evidence import PEERS, effect, recorded_request, status_sample, task, valid_evidence
+from tests.netsim.live.sample_evidence import (
+    PEERS,
+    call_run,
+    effect,
+    recorded_request,
+    status_sample,
+    task,
+    valid_evidence,
+    workflow,
+    workflow_run,
+)
 
 Tamper = Callable[[Evidence], Evidence]
 
@@ -40,6 +57,10 @@ def with_requests(evidence: Evidence, *more: RecordedRequest) -> Evidence:
 
 def with_samples(evidence: Evidence, *more: object) -> Evidence:
     return structs.replace(evidence, samples=[*evidence.samples, *more])
+
+
+def with_runs(evidence: Evidence, *more: HandlerRun) -> Evidence:
+    return structs.replace(evidence, effects=[*(evidence.effects or ()), *more])
 
 
 def incident(check: str) -> Tamper:
@@ -141,7 +162,7 @@ TAMPERED: list[tuple[str, Tamper, set[str]]] = [
     ),
     (
         "decreasing fencing tokens",
-        lambda e: structs.replace(e, effects=[effect(1), effect(2, 1, 5), effect(2, 2, 4)]),
+        lambda e: structs.replace(e, effects=[effect(1), effect(2, 1, 5), *(e.effects or [])[2:]]),
         {"fencing_tokens_increase"},
     ),
     (
@@ -153,6 +174,22 @@ TAMPERED: list[tuple[str, Tamper, set[str]]] = [
         "two runs with one fencing token",
         lambda e: structs.replace(e, effects=[*(e.effects or ()), structs.replace(effect(1), pid=18)]),
         {"fencing_tokens_increase"},
+    ),
+    ("a committed step runs again", lambda e: with_runs(e, call_run("reserve", 8)), {"committed_steps_never_repeat"}),
+    ("a replay sees another outcome", lambda e: with_runs(e, workflow_run(9, "timeout")), {"replays_agree"}),
+    (
+        "a signal is read twice",
+        lambda e: with_runs(
+            with_tasks(e, {"w": workflow(unread_signals=0)}), workflow_run(9, "reserve-7", "signal 1", "signal 1")
+        ),
+        {"signals_are_delivered_once"},
+    ),
+    ("a signal is lost", lambda e: with_tasks(e, {"w": workflow(unread_signals=0)}), {"signals_are_delivered_once"}),
+    ("a call is not compensated", lambda e: with_runs(e, call_run("charge", 7)), {"sagas_compensate"}),
+    (
+        "compensations run in the order of the calls",
+        lambda e: with_runs(e, call_run("refund", 9)),
+        {"sagas_compensate"},
     ),
 ]
 
