@@ -1,7 +1,7 @@
 # Every target runs from .venv, and first installs the packages that it needs there.
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
-.PHONY: help venv upgrade check test test-slow docs docs-serve bench bench-rivals demo explore shops up soak fuzz mutants mutate-raft stock formats clean
+.PHONY: help venv upgrade check test test-slow docs docs-serve bench bench-rivals bench-workflows demo explore shops up soak fuzz mutants mutate-raft stock formats clean
 
 BIN := .venv/bin
 RIVALS := build/rivals
@@ -55,7 +55,10 @@ bench: venv ## run the benchmarks
 bench-rivals: $(RIVALS)/.installed ## compare Quorate with Celery and Dramatiq (ARGS=--help lists the options)
 	@redis=$$(.ci/redis) && PATH="$$PATH:$$redis" exec $(RIVALS)/bin/python -m bench.rivals $(ARGS)
 
-# All three systems run from this environment. It is separate because Celery's pins conflict with the development tools.
+bench-workflows: $(RIVALS)/.installed ## compare workflows with DBOS on PostgreSQL
+	@QUORATE_TEST_POSTGRES_BIN=$$(.ci/postgres) exec $(BIN)/python -m bench workflows $(ARGS)
+
+# The rivals run from this environment. It is separate because Celery's pins conflict with the development tools.
 $(RIVALS)/.installed: .venv/.installed bench/rivals/requirements.txt
 	@$(BIN)/python -m venv --clear $(RIVALS)
 	@$(RIVALS)/bin/python -m pip install --quiet --disable-pip-version-check --constraint .ci/constraints.txt --editable .

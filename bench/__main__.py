@@ -38,6 +38,7 @@ from bench.cases.simulator import simulator
 from bench.cases.start_latency import start_latency
 from bench.cases.takeover import takeover
 from bench.cases.transfer import transfer
+from bench.cases.workflows import sleeping_workflows, workflow_length, workflows
 from bench.measurement import HEADER, Measurement, format_row, to_json
 
 CASES: dict[str, Case] = {
@@ -45,6 +46,9 @@ CASES: dict[str, Case] = {
     "map-reduce": map_reduce,
     "latency": latency,
     "chain": chain,
+    "workflows": workflows,
+    "workflow-length": workflow_length,
+    "sleeping-workflows": sleeping_workflows,
     "slow-disk": slow_disk,
     "slow-link": slow_link,
     "log-throughput": log_throughput,

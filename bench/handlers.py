@@ -1,5 +1,7 @@
 """Handlers used by the benchmarks."""
 
+import asyncio
+import functools
 import time
 
 import quorate
@@ -31,3 +33,47 @@ def echo(number: int) -> int:
 @quorate.task("bench.total")
 def total(numbers: list[int]) -> int:
     return sum(numbers)
+
+
+@quorate.step
+def increment(number: int) -> int:
+    return number + 1
+
+
+@quorate.workflow("bench.steps")
+def steps(count: int) -> int:
+    return functools.reduce(lambda number, _: increment(number), range(count), 0)
+
+
+@quorate.workflow("bench.children")
+def children(count: int) -> int:
+    return functools.reduce(lambda number, _: echo(number + 1), range(count), 0)
+
+
+@quorate.step
+async def increment_async(number: int) -> int:
+    await asyncio.sleep(0)
+    return number + 1
+
+
+@quorate.workflow("bench.parallel_steps")
+async def parallel_steps(count: int) -> int:
+    return max(await asyncio.gather(*map(increment_async, range(count))))
+
+
+@quorate.workflow("bench.parallel_children")
+def parallel_children(count: int) -> int:
+    return max(quorate.gather([echo.submit(number + 1) for number in range(count)]))
+
+
+@quorate.workflow("bench.sleeper")
+def sleeper(number: int) -> None:
+    increment(number)
+    quorate.sleep(30 * 86_400)
+
+
+@quorate.task("bench.backlog", queue="backlog")
+def backlog(seconds: float) -> None:
+    """Occupy a slot, and submit a successor so that the backlog keeps its size."""
+    time.sleep(seconds)
+    quorate.current().submit(backlog, seconds)

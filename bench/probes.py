@@ -9,7 +9,7 @@ import subprocess
 import sys
 import time
 import timeit
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
@@ -168,3 +168,13 @@ def resident_mb_of_tree(process: int) -> float:
         child for file in Path(f"/proc/{process}/task").glob("*/children") for child in file.read_text().split()
     ]
     return resident_mb(process) + sum(resident_mb_of_tree(int(child)) for child in children)
+
+
+def read_counters(roots: Sequence[int], file: str, field: str) -> Iterator[int]:
+    """Yield a field of `/proc/PID/FILE` for each of the processes and their descendants."""
+    for pid in (pid for root in roots for pid in (root, *list_descendants(root))):
+        try:
+            lines = Path(f"/proc/{pid}/{file}").read_text().splitlines()
+        except (FileNotFoundError, ProcessLookupError):
+            continue  # The process has just exited.
+        yield from (int(line.split()[1]) for line in lines if line.startswith(f"{field}:"))

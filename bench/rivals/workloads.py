@@ -3,14 +3,12 @@
 import os
 import statistics
 import time
-from collections.abc import Callable, Collection, Iterator, Sequence
-from pathlib import Path
+from collections.abc import Callable, Collection, Sequence
 from typing import Any
 
-from bench.probes import cpu_s_of_tree
+from bench.probes import cpu_s_of_tree, read_counters
 from bench.rivals.apps.work import sum_squares
 from bench.rivals.systems import System
-from quorate.launcher import list_descendants
 
 WARM_UP_TASKS = 20
 SETTLE_S = 2.0
@@ -58,12 +56,12 @@ class Workloads:
         roots = [server.pid for server in self._system.servers.values()]
         time.sleep(SETTLE_S)  # The delayed writes of the warm-up are not idle writes.
         duration_s = IDLE_S / self._divisor
-        cpu_s, written_bytes = sum(map(cpu_s_of_tree, roots)), sum(_read_counters(roots, "io", "write_bytes"))
+        cpu_s, written_bytes = sum(map(cpu_s_of_tree, roots)), sum(read_counters(roots, "io", "write_bytes"))
         time.sleep(duration_s)
         return {
-            "idle-writes": (sum(_read_counters(roots, "io", "write_bytes")) - written_bytes) / 1e3 / duration_s,
+            "idle-writes": (sum(read_counters(roots, "io", "write_bytes")) - written_bytes) / 1e3 / duration_s,
             "idle-cpu": (sum(map(cpu_s_of_tree, roots)) - cpu_s) * 100 / duration_s,
-            "idle-memory": sum(_read_counters(roots, "smaps_rollup", "Pss")) * 1024 / 1e6,
+            "idle-memory": sum(read_counters(roots, "smaps_rollup", "Pss")) * 1024 / 1e6,
         }
 
     def _latency_ms(self) -> float:
@@ -116,13 +114,3 @@ def _time_s(run: Callable[[], Sequence[object]], expected: Sequence[object]) -> 
     duration_s = time.perf_counter() - started
     check_results(results, expected)
     return duration_s
-
-
-def _read_counters(roots: Sequence[int], file: str, field: str) -> Iterator[int]:
-    """Yield a field of `/proc/PID/FILE` for each of the processes and their descendants."""
-    for pid in (pid for root in roots for pid in (root, *list_descendants(root))):
-        try:
-            lines = Path(f"/proc/{pid}/{file}").read_text().splitlines()
-        except (FileNotFoundError, ProcessLookupError):
-            continue  # The process has just exited.
-        yield from (int(line.split()[1]) for line in lines if line.startswith(f"{field}:"))

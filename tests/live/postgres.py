@@ -29,7 +29,8 @@ def find_programs() -> Path:
 class PostgresServer:
     MAX_CONNECTIONS = 50
 
-    def __init__(self) -> None:
+    def __init__(self, *, fsync: bool = False) -> None:
+        self._settings = ["-N", str(self.MAX_CONNECTIONS), "-c", f"fsync={fsync}"]
         self._programs = find_programs()
         (self.port,) = free_ports(1)
         # Other users cannot enter pytest's temporary directories.
@@ -59,8 +60,8 @@ class PostgresServer:
         shutil.rmtree(self._directory)
 
     def start(self) -> None:
-        command = [f"{self._programs}/postgres", "-D", "data", "-h", "127.0.0.1", "-p", str(self.port), "-k", "", "-F"]
-        self._process = subprocess.Popen([*command, "-N", str(self.MAX_CONNECTIONS)], **self._options)
+        command = [f"{self._programs}/postgres", "-D", "data", "-h", "127.0.0.1", "-p", str(self.port), "-k", ""]
+        self._process = subprocess.Popen([*command, *self._settings], **self._options)
         eventually(self._accepts_connections, 60, "PostgreSQL accepts connections")
 
     def stop(self) -> None:
