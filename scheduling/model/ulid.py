@@ -48,7 +48,8 @@ def derive(parent: TaskId, nth: int | str, key: bytes = b"") -> TaskId:
     the secret `key`.
     """
     digest = blake2b(f"{parent}/{nth}".encode(), digest_size=RANDOM_BITS // 8, key=key, person=b"staged").digest()
-    return with_tag(make(wall_ms_of(parent), int.from_bytes(digest, "big")), tag_of(parent))
+    bits = int.from_bytes(digest, "big")
+    return with_tag(TaskId(parent[:10] + _encode_40_bits(bits >> 40) + _encode_40_bits(bits)), tag_of(parent))
 
 
 def with_tag(task: TaskId, tag: str) -> TaskId:
