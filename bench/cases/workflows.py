@@ -1,6 +1,5 @@
 """The speed of workflows beside DBOS, their cost as they grow longer, and the cost of sleeping ones."""
 
-import os
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -16,11 +15,12 @@ from bench.measurement import Measurement
 from bench.paced_load import UsageMeter, measure_idle
 from bench.probes import monitor_host, read_counters, resident_mb
 from quorate.launcher import ProcessLauncher
+from quorate.node.system.host import default_max_threads, detect_resources
 
 RIVALS_PYTHON = Path(__file__).parents[2] / "build/rivals/bin/python"
 STEPS = 10
 WORKFLOWS = 100
-SLOTS = len(IDS) * max(16, 8 * (os.cpu_count() or 1))
+SLOTS = len(IDS) * default_max_threads(detect_resources())
 """The default number of slots in the cluster."""
 CROWD = SLOTS * 5 // 4
 SETTLE_S = 10.0
