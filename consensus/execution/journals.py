@@ -5,7 +5,7 @@ Invariants:
 - Reads come from the local replica. It has applied the attempt's claim and appends, and the state machine makes a
   workflow ready again if it suspends without having seen a later entry.
 - A waiting workflow gives up its slot as soon as other work needs it. Only workflows with long journals, whose replay
-  is expensive, keep waiting, in at most a quarter of the slots.
+  is expensive, keep waiting, in about a quarter of the slots.
 """
 
 from collections.abc import Callable
@@ -28,7 +28,7 @@ from quorate.scheduling.model.task import State, Task, TaskId
 LONG_JOURNAL = 32
 """A journal with more entries than this is expensive enough to replay that its workflow may keep a needed slot."""
 PATIENT_SHARE = 4
-"""Such workflows keep at most one in this many slots."""
+"""Such workflows keep one in this many slots. The share is rounded, so that a peer with two slots has one."""
 DELAYING_REASONS = ("too_many_", "quota", "stale_config", "wrong_shard")
 """The prefixes of the rejections that pass with time, so that they delay a call instead of failing it."""
 
@@ -90,7 +90,7 @@ class JournalService:
         slots = machine.slot_usage(session, for_async=False)
         spare = slots.workers - slots.running
         is_needed = spare < 0 or (spare == 0 and machine.ready_count > 0 and bool(machine.ready_for(session, 1)))
-        return is_needed, slots.workers // PATIENT_SHARE
+        return is_needed, (slots.workers + PATIENT_SHARE // 2) // PATIENT_SHARE
 
     def _blocks_others(self, task: Task) -> bool:
         """Return whether ready tasks may be waiting for resources, a quota or a breaker's probe that a task holds."""

@@ -99,14 +99,14 @@ def test_woken_parent_is_claimed_in_the_entry_of_the_result(site: Cluster) -> No
 
 @pytest.mark.parametrize(
     ("site", "steps", "is_replayed"),
-    [(4, LONG_JOURNAL, False), (4, 0, True), (3, LONG_JOURNAL, True)],
+    [(4, LONG_JOURNAL, False), (4, 0, True), (2, LONG_JOURNAL, False), (1, LONG_JOURNAL, True)],
     indirect=["site"],
 )
 def test_only_long_journals_keep_a_quarter_of_the_slots_under_a_backlog(
     site: Cluster, steps: int, is_replayed: bool
 ) -> None:
     handle = site.submit(chain, steps, 5, 0.02)
-    site.submit_many([pause.request(0.05) for _ in range(40)])
+    site.submit_many([pause.request(0.05) for _ in range(20)])
     assert handle.result() == 5
     assert (site.info(handle.id).attempt > 1) is is_replayed
 
