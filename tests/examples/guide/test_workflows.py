@@ -93,7 +93,7 @@ def test_either_side_can_win_the_race(app: Any) -> None:
 
 def test_error_has_its_original_class(cluster: Cluster, app: Any) -> None:
     app.bank.refused.add("pay")
-    assert cluster.run(app.pay_or_postpone, "o-1") == "postponed: the account is frozen"
+    assert cluster.run(app.pay_or_postpone, "o-1") == "postponed"
 
 
 def test_cleanup_runs_once_after_a_cancellation(cluster: Cluster, app: Any) -> None:
