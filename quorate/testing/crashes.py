@@ -29,6 +29,7 @@ class CrashPoints:
         self.crash = ""
         """A description of the crash, once it has happened."""
         self.recovers_at = -math.inf
+        self._is_recovering = False
         self._world = world
         self._outcomes: list[tuple[SimHost, int, Attempt, str]] = []
         """The reported outcomes that their peer has not applied yet, with its boot ID."""
@@ -46,7 +47,20 @@ class CrashPoints:
         world.injected["kill"] += 1
         world.kill(peer)
         world.start(peer)
+        self._is_recovering = True
         return True
+
+    def await_recovery(self) -> None:
+        """Let the peers elect a leader and catch up after the crash, because the test expects a working cluster."""
+        world = self._world
+
+        def has_recovered() -> bool:
+            peers = [host.peer for host in world.live() if host.peer is not None]
+            return world.leader() is not None and all(peer.execution.proctor.trusted(peer.now()) for peer in peers)
+
+        if self._is_recovering:
+            self._is_recovering = False
+            world.run_until(has_recovered, RECOVERY_S)
 
     def expect_commit(self, host: SimHost, attempt: Attempt, outcome: str) -> None:
         """Pass the crash point after an outcome once the attempt's peer has applied that outcome."""

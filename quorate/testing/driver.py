@@ -99,6 +99,7 @@ class Driver:
             is_met = self._skipper.run_until(condition, self._skipper.limits(timeout_s, busy_timeout_s), unmet_until)
             if not is_met and timeout_s and self.now < self._crashes.recovers_at:
                 is_met = self._world.run_until(condition, self._crashes.recovers_at - self.now)
+            self._crashes.await_recovery()
             self._after()
             return is_met
 

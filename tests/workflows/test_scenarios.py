@@ -542,14 +542,14 @@ def test_18_retry_runs_only_the_failed_call(cluster: Cluster, style: Style, kind
 @pytest.mark.quorate(peers=1)
 def test_19_fan_out_is_bounded_and_keeps_the_order_of_the_calls(cluster: Cluster, style: Style) -> None:
     @quorate.task("t.square")
-    async def square(number: int) -> int:
+    def square(number: int) -> int:
         return number * number
 
     def flow() -> list[int]:
         return quorate.gather([square.submit(number) for number in range(5_000)])
 
     async def flow_async() -> list[int]:
-        return await asyncio.gather(*map(square, range(5_000)))
+        return await asyncio.gather(*map(square.submit, range(5_000)))
 
     cluster.register(square)
     handle = style.deploy(flow, flow_async).submit()

@@ -153,3 +153,23 @@ def test_body_cannot_reach_external_systems(cluster: Cluster, operation: str) ->
     cluster.run(flow, in_step=True)
     with pytest.raises(quorate.TaskFailedError, match=r"move it into a @quorate.step"):
         cluster.run(flow, in_step=False)
+
+
+@pytest.mark.quorate(crash_everywhere=True, peers=1)
+def test_cluster_has_recovered_from_a_crash_when_a_wait_returns(cluster: Cluster) -> None:
+    @quorate.step
+    def count() -> None:
+        quorate.current().put("count", 1)
+        cluster.effect("counted")
+
+    @quorate.workflow
+    def flow() -> None:
+        count()
+
+    cluster.register(flow)
+    handle = flow.submit()
+    cluster.run_until(lambda: bool(cluster.effects("counted")))
+    assert cluster.leader
+    assert not cluster.info(handle.id).error
+    handle.result()
+    assert cluster.value("count") == 1
