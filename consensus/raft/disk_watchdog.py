@@ -9,7 +9,8 @@ Invariants:
   that write completes. A peer with a hung disk does not campaign.
 - A leader steps down after one maximum election timeout, but only if a majority of the voters has much faster disks.
   Otherwise no other leader could commit either, so slow disks on all peers cause no elections.
-- A write counts as outstanding only up to the previous check, so a frozen process does not blame its disk.
+- A write counts as outstanding only up to the previous check, and not before a long gap between two checks, so a frozen
+  process does not blame its disk.
 """
 
 from collections.abc import Callable
@@ -33,14 +34,16 @@ class DiskWatchdog:
         self._roster = core.roster
         self._wire = core.wire
         self._replication = replication
-        self._checked_at = -NEVER
+        self._checked_at = self._resumed_at = -NEVER
         self.other_write_due_at: Callable[[], float] = lambda: NEVER
         """Returns the time from which an unfinished write outside Raft counts as outstanding, or infinity."""
 
     def check(self, now: float) -> None:
         state, timeout_s = self._state, self._settings.election_max_s
         since = min(self._gate.flushing_since, self.other_write_due_at())
-        stalled_s, self._checked_at = self._checked_at - since, now
+        if now - self._checked_at > timeout_s and not state.is_disk_hung:
+            self._resumed_at = now
+        stalled_s, self._checked_at = self._checked_at - max(since, self._resumed_at), now
         state.flush_ms = int(max(self._gate.recent_flushes_s[-1], now - since) * 1000)
         if stalled_s < timeout_s:
             state.is_disk_hung = False

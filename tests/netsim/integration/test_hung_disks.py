@@ -72,6 +72,21 @@ def test_leader_steps_down_before_a_hung_history_stops_it_from_applying() -> Non
     assert world.run_until(lambda: is_ready(world, hung), 1.0)
 
 
+def test_time_spent_frozen_does_not_count_towards_a_hung_disk() -> None:
+    world = settled_cluster()
+    leader = leader_id(world)
+    frozen = others(world, leader)[0]
+    hang(world, frozen)
+    assert wait_for_reply(world, submit(world, leader, held=True))
+    freeze = world.inject(Fault(at=0.0, do="freeze", on=(frozen,)))
+    assert freeze is not None
+    world.run(7.0)
+    freeze.end()
+    raft = running(world, frozen).raft
+    assert not world.run_until(lambda: raft.is_disk_hung, 0.5)
+    assert world.run_until(lambda: raft.is_disk_hung, 3.0)
+
+
 def test_follower_with_hung_disk_is_not_ready_and_does_not_campaign() -> None:
     world = settled_cluster(5)
     leader = leader_id(world)
