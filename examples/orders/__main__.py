@@ -8,6 +8,7 @@ import tempfile
 import time
 from pathlib import Path
 
+import aiohttp
 import click
 from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TimeElapsedColumn
@@ -50,7 +51,7 @@ def main(*, count: int | None, source: str | None, seed: int, no_key_check: bool
     except* KeyboardInterrupt:
         console.print("\nThe demo was interrupted, and all peers were stopped.")
         code = 0 if exploring else 130
-    except* (OSError, QuorateError) as errors:
+    except* (OSError, QuorateError, aiohttp.ClientError) as errors:
         console.print(f"The demo failed: {errors.exceptions[0]}", style="bold red")
     if keep or code:
         console.print(f"Data and logs are in {directory}")

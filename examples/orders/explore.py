@@ -40,14 +40,15 @@ async def _create_conflict(deployment: Deployment) -> None:
     (*majority, isolated), processes = PEERS, deployment.processes
     task = back_office.count_stock.options(key="count:A-12").request("A-12")
 
-    async def has_run_offline() -> bool:
-        async with deployment.http.get(f"{deployment.urls[isolated]}/v1/outbox/1") as response:
-            return bool((await response.json()).get("offline_results"))
+    async def has(path: str, field: str) -> bool:
+        async with deployment.http.get(deployment.urls[isolated] + path) as response:
+            return bool((await response.json()).get(field))
 
     for peer in majority:
         processes.freeze(peer)
+    await deployment.wait_until(lambda: has("/v1/cluster", "island"), f"peer {isolated} notices the partition")
     async with deployment.http.post(f"{deployment.urls[isolated]}/v1/tasks?accept=local", json=task):
-        await deployment.wait_until(has_run_offline, f"peer {isolated} has run the task")
+        await deployment.wait_until(lambda: has("/v1/outbox/1", "offline_results"), f"peer {isolated} has run the task")
     # This peer must stop before the majority resumes, or it would upload its result first.
     processes.freeze(isolated)
     for peer in majority:

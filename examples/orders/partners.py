@@ -116,7 +116,10 @@ class Partners:
 
     async def serve(self, http_request: web.BaseRequest) -> web.Response:
         """Answer an HTTP request after a realistic delay. The bank is unreliable on purpose."""
-        request = msgspec.json.decode(await http_request.read(), type=Request)
+        try:
+            request = msgspec.json.decode(await http_request.read(), type=Request)
+        except ConnectionError:  # The peer was killed while it sent the request.
+            return web.Response(status=400)
         service, fault = request.action.partition(".")[0], ""
         if service == "bank":
             (fault,) = self._random.choices(list(BANK_FAULTS), list(BANK_FAULTS.values()))
