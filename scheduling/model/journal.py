@@ -64,7 +64,7 @@ class Ended(_Event, frozen=True, tag="ended"):
 
 
 class CallCancelled(_Event, frozen=True, tag="call_cancelled"):
-    """The workflow cancelled a child task, whose `Ended` entry follows."""
+    """The workflow cancelled a child task, whose `Ended` entry follows, or stopped a timer before it fired."""
 
     call: TaskId
 

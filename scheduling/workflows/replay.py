@@ -346,7 +346,7 @@ class Replay:
         self.observe(call)
         if call.record.kind == "step" and call.tries:
             self.steps[call.id] = call
-        elif call.id in self.unfinished_children and call.id not in self._cancelled:
+        elif (call.record.kind == "timer" or call.id in self.unfinished_children) and call.id not in self._cancelled:
             self.outbox.append(CallCancelled(call.id))
 
     def observe(self, call: Call) -> None:

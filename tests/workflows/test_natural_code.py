@@ -327,3 +327,18 @@ def test_random_asyncio_program_has_one_trace(cluster: Cluster, program: int) ->
     assert len(traces) > 1
     assert all(trace == traces[-1][: len(trace)] for trace in traces)
     cluster.check()
+
+
+def test_journal_records_once_that_a_timer_was_stopped_early(cluster: Cluster) -> None:
+    def body() -> None:
+        double.submit(1).result(timeout=HOUR)
+        quorate.sleep(HOUR)
+        quorate.sleep(HOUR)
+
+    workflow = quorate.workflow("natural.flow")(body)
+    cluster.register(workflow, double)
+    handle = cluster.submit(workflow)
+    handle.result()
+    entries = list(cluster.journal(handle.id))
+    stopped, *_ = [entry.call for entry in entries if entry.kind == "timer"]
+    assert [entry.call for entry in entries if entry.event == "call_cancelled"] == [stopped]

@@ -199,7 +199,7 @@ class Driver:
         may_start = not is_full and not self._has_run_for(BUSY_YIELD if self._running else IDLE_YIELD)
         if may_start and self._submit_children(room):
             return
-        if any(isinstance(record, Ended | CallCancelled) for record in replay.outbox):
+        if any(map(self._is_urgent, replay.outbox)):
             self._append(())
         elif due_ms is not None and due_ms <= self._now_ms and not is_full:
             self._append((Tick(),))
@@ -218,6 +218,11 @@ class Driver:
 
     def _is_progress_due(self) -> bool:
         return self.progress != self._reported.progress and self._context.elapsed_ms - self._written_at_ms > PROGRESS_MS
+
+    def _is_urgent(self, record: Record) -> bool:
+        """Return whether a record has an effect. The others, such as a stopped timer, wait for the next write."""
+        is_child = isinstance(record, CallCancelled) and self._replay.calls[record.call].record.kind != "timer"
+        return is_child or isinstance(record, Ended)
 
     def _has_run_for(self, fraction: float) -> bool:
         return self._writes > 0 and 0 < fraction * self._attempt.timeout_ms < self._context.elapsed_ms
