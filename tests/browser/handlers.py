@@ -37,3 +37,30 @@ def misbehave(text: str) -> None:
 @quorate.task("shop.split")
 def split(text: str) -> None:
     quorate.current().submit("builtin.echo", text=text)
+
+
+@quorate.task("shop.refund")
+def refund(order: int) -> None:
+    raise quorate.Fail(f"the account of order {order} is closed")
+
+
+@quorate.step("shop.label")
+def label(text: str) -> str:
+    print("printed a label")  # noqa: T201 - handlers may print
+    return text
+
+
+@quorate.workflow("shop.fulfil")
+def fulfil(order: int, text: str = "") -> None:
+    label(text)
+    with quorate.saga() as undo:
+        undo(refund, order)
+        quorate.current().progress(1, 4, "Labelled")
+        if not quorate.Signal("approval", bool).get(timeout=3 * 86_400):
+            raise quorate.Fail("rejected")
+    quorate.sleep(14 * 86_400)
+
+
+@quorate.workflow("shop.pay")
+def pay(order: int, approval: str) -> int:
+    return charge(order, approval)

@@ -26,7 +26,7 @@ def open_menu(page: Page, label: str) -> None:
     expect(page.get_by_role("heading", level=1)).to_contain_text(label)
 
 
-def confirm(page: Page, button: str, within: str = "main") -> None:
+def confirm(page: Page, button: str | re.Pattern[str], within: str = "main") -> None:
     page.locator(within).get_by_role("button", name=button).click()
     page.get_by_role("dialog").get_by_role("button", name="Confirm").click()
 

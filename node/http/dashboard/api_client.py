@@ -14,7 +14,7 @@ from aiohttp.web_request import BaseRequest
 from multidict import CIMultiDict, CIMultiDictProxy
 from yarl import URL
 
-from quorate.api.endpoint import JSON, Endpoint
+from quorate.api.endpoint import JSON, Endpoint, PathParameter
 from quorate.api.shards import SHARD_HEADER
 
 T = TypeVar("T")
@@ -40,10 +40,12 @@ class ApiClient:
 
     def for_shard(self, shard: str) -> "ApiClient":
         """Return a client whose requests are for one shard. If `shard` is empty, return this client."""
-        if not shard:
-            return self
+        return self.with_header(SHARD_HEADER, shard) if shard else self
+
+    def with_header(self, name: str, value: str) -> "ApiClient":
+        """Return a client that adds a header to its requests."""
         client = copy.copy(self)
-        client._headers = {**self._headers, SHARD_HEADER: shard}
+        client._headers = {**self._headers, name: value}
         return client
 
     async def get(self, endpoint: Endpoint[T], parameter: str | int = "", /, **query: QueryValue) -> T:
@@ -53,7 +55,7 @@ class ApiClient:
         return endpoint.decode(await self.call(endpoint, parameter, query=query))
 
     async def send(
-        self, endpoint: Endpoint[T], parameter: str | int = "", /, body: object = None, **query: QueryValue
+        self, endpoint: Endpoint[T], parameter: PathParameter = "", /, body: object = None, **query: QueryValue
     ) -> T:
         """Perform an operation, with an optional JSON body."""
         return endpoint.decode(await self.call(endpoint, parameter, body=body, query=query))
@@ -61,7 +63,7 @@ class ApiClient:
     async def call(
         self,
         endpoint: Endpoint[Any],
-        parameter: str | int = "",
+        parameter: PathParameter = "",
         *,
         body: object = None,
         query: Mapping[str, QueryValue] = {},

@@ -1,20 +1,25 @@
 """Renders the dashboard's templates, and formats values for them."""
 
 import json
+import re
 from collections.abc import Mapping
 from datetime import UTC, datetime
-from typing import Final
+from typing import Final, get_args
 
+import msgspec
 from jinja2 import Environment, PackageLoader, StrictUndefined, pass_context
 from jinja2.runtime import Context
 from markupsafe import Markup
 
 from quorate.node.http.dashboard.page import safe_page_url
+from quorate.scheduling.model.journal import Hold
 from quorate.scheduling.model.lifecycle import RETRYING, is_skipped
 from quorate.scheduling.model.task import State
 
 MAX_JSON_CHARS: Final = 20_000
 """The length at which arguments and results are cut off on a page."""
+MAX_PREVIEW_BYTES: Final = 120
+_HOLDS: Final = frozenset(get_args(Hold)) - {""}
 _UNITS: Final = ((86_400, "d"), (3600, "h"), (60, "min"), (1, "s"))
 
 
@@ -60,6 +65,18 @@ def format_json(value: object) -> str:
     return text
 
 
+def format_preview(value: msgspec.Raw) -> str:
+    """Return the start of a JSON value, or "" if it is empty. It is not parsed, since it can be large."""
+    data = memoryview(value)
+    text = bytes(data[:MAX_PREVIEW_BYTES]).decode(errors="ignore")
+    return "" if text in ("{}", "[]", "null") else text + ("…" if len(data) > MAX_PREVIEW_BYTES else "")
+
+
+def format_wait(text: str) -> str:
+    """Turn the list of what a workflow waits for into a phrase without task IDs."""
+    return re.sub(r" \([0-9A-Z]{26}\)", "", text).replace(", a timer", " or a timer")
+
+
 def format_count(count: int, noun: str = "") -> str:
     """Format a number with separators, followed by the singular or plural of `noun` if one is given."""
     return f"{count:,} {noun}{'' if count == 1 else 's'}" if noun else f"{count:,}"
@@ -78,10 +95,13 @@ _environment.filters.update(
     duration=format_duration,
     json=format_json,
     number=format_count,
+    preview=format_preview,
     utc=format_timestamp,
+    wait=format_wait,
     page_url=safe_page_url,
 )
 _environment.tests.update(
+    interrupted=lambda task: bool(task.workflow and task.workflow.waiting_for) and task.reason in _HOLDS,
     retrying=lambda task: task.state is State.SCHEDULED and task.reason == RETRYING,
     skipped=lambda task: is_skipped(task.state, task.reason),
 )

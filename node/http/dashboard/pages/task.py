@@ -1,26 +1,35 @@
 """The detail page of a task, and the actions on it."""
 
 import asyncio
+import re
+import secrets
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Final
 
-from quorate.api import explain, logs, tasks
+import msgspec
+
+from quorate.api import explain, logs, tasks, workflows
 from quorate.api.logs import AttemptLogInfo
-from quorate.api.tasks import TimelineEventInfo
-from quorate.node.admission.errors import ProblemError
+from quorate.api.tasks import TaskInfo, TimelineEventInfo
+from quorate.node.admission.errors import ProblemError, invalid_field
+from quorate.node.http.dashboard.journal import fetch_journal
 from quorate.node.http.dashboard.page import PageRequest, Redirect, View, action, page
 from quorate.node.http.dashboard.pages.tasks import TaskPage, fetch_page
+from quorate.scheduling.model.journal import SIGNAL_NAME_PATTERN
 
 ACTIONS: Final = {
-    "retry": (tasks.RETRY, "The task will run again."),
-    "ready": (tasks.READY, "The task is no longer held."),
-    "cancel": (tasks.CANCEL, "The task was cancelled."),
+    "retry": (tasks.RETRY, None, "The task will run again."),
+    "ready": (tasks.READY, None, "The task is no longer held."),
+    "skip": (tasks.READY, {"skip": True}, "The workflow continues without the compensation."),
+    "cancel": (tasks.CANCEL, None, "The task was cancelled."),
+    "force": (tasks.CANCEL, {"force": True}, "The workflow was cancelled without its cleanup."),
 }
 LOG_LINES: Final = 100
 PEER_TIMEOUT: Final = "0.5"
 """Seconds that the page waits for the peer that ran an attempt."""
+_AWAITED_SIGNAL: Final = re.compile(f"(?:^|, )signal ({SIGNAL_NAME_PATTERN})")
 _ATTEMPT_STARTS: Final = frozenset({"running", "reconciled"})
 _ATTEMPT_OUTCOMES: Final = {
     "succeeded": "succeeded",
@@ -55,7 +64,7 @@ async def show_task(request: PageRequest) -> View:
     timeline = await request.api.get(tasks.TIMELINE, task_id)
     attempts = list_attempts(timeline.events)
     log, progress = await asyncio.gather(
-        _fetch_log(request, task_id, attempts), request.api.get(logs.PROGRESS, task_id, peer_timeout=PEER_TIMEOUT)
+        _fetch_log(request, task, attempts), request.api.get(logs.PROGRESS, task_id, peer_timeout=PEER_TIMEOUT)
     )
     scope = task.namespace if request.caller.is_namespace_scoped else None  # Children can be in any namespace.
     return View(
@@ -71,6 +80,10 @@ async def show_task(request: PageRequest) -> View:
             "children": await _fetch_children(request, task_id, scope),
             "why": None if task.has_ended else await request.api.get(explain.WHY, task_id),
             "may_act": request.may(tasks.RETRY),
+            "journal": task.workflow and await fetch_journal(request, task, task.workflow.journal_length),
+            "may_signal": request.may(workflows.SIGNAL),
+            "awaited_signals": _AWAITED_SIGNAL.findall((task.workflow and task.workflow.waiting_for) or ""),
+            "signal_key": secrets.token_urlsafe(12),  # A double click must not send the signal twice.
         },
     )
 
@@ -85,16 +98,19 @@ async def _fetch_children(request: PageRequest, task_id: str, namespace: str | N
         return None
 
 
-async def _fetch_log(request: PageRequest, task_id: str, attempts: Sequence[Attempt]) -> AttemptLogInfo | None:
-    """Fetch the end of the latest attempt's log, or the part that the visitor has selected."""
+async def _fetch_log(request: PageRequest, task: TaskInfo, attempts: Sequence[Attempt]) -> AttemptLogInfo | None:
+    """Fetch the end of the latest attempt's log, or the part that the visitor has selected.
+
+    A workflow begins an attempt after each wait, so the logs of its attempts are joined.
+    """
     query = request.query
     if not attempts and "attempt" not in query:
         return None
     try:
         found = await request.api.get(
             logs.LOGS,
-            task_id,
-            attempt=query.get("attempt") or attempts[-1].number,
+            task.id,
+            attempt=query.get("attempt") or (None if task.workflow else attempts[-1].number),
             after_line=query.get("after_line"),
             tail=None if "after_line" in query else LOG_LINES,
             peer_timeout=PEER_TIMEOUT,
@@ -103,16 +119,33 @@ async def _fetch_log(request: PageRequest, task_id: str, attempts: Sequence[Atte
         if problem.status != 404 or "attempt" in query:
             raise
         return None  # The latest attempt was withdrawn before it started.
-    log = found.attempts[0]
-    del log.lines[LOG_LINES:]
+    log = found.attempts[-1] if found.attempts else None
+    if log is not None:
+        log.lines = [line for each in found.attempts for line in each.lines[:LOG_LINES]][-LOG_LINES:]
     return log
 
 
 @action("change-task")
 async def change_task(request: PageRequest) -> Redirect:
-    endpoint, notice = ACTIONS[request.choose("action", ACTIONS)]
-    await request.api.send(endpoint, request.require("id"))
+    name = request.choose("action", [*ACTIONS, "signal"])
+    if name == "signal":
+        return await _send_signal(request)
+    endpoint, body, notice = ACTIONS[name]
+    task = await request.api.send(endpoint, request.require("id"), body)
+    if name == "cancel" and not task.has_ended:
+        notice = "The workflow was asked to cancel, and ends after its cleanup."
     return Redirect(request.back, notice)
+
+
+async def _send_signal(request: PageRequest) -> Redirect:
+    name, text = request.require("name").strip(), request.form.get("value", "").strip() or "null"
+    try:
+        value = msgspec.json.decode(text, type=msgspec.Raw)
+    except (msgspec.DecodeError, RecursionError):
+        raise invalid_field("value", f'got {text[:40]!r}, expected JSON such as true, 5 or "text" in quotes') from None
+    api = request.api.with_header("Idempotency-Key", request.require("key"))
+    await api.send(workflows.SIGNAL, (request.require("id"), name), {"value": value})
+    return Redirect(request.back, f"The signal {name} was sent.")
 
 
 def list_attempts(events: Sequence[TimelineEventInfo]) -> list[Attempt]:

@@ -10,7 +10,7 @@ import msgspec
 from quorate.api import bulk, cluster, tasks
 from quorate.api.bulk import BulkPreviewInfo, BulkSummaryInfo, BulkTrailerInfo
 from quorate.api.shards import MergedListInfo
-from quorate.api.tasks import ErrorInfo, TaskCountsInfo
+from quorate.api.tasks import ErrorInfo, TaskCountsInfo, WorkflowInfo
 from quorate.node.admission.errors import ProblemError, invalid_field
 from quorate.node.http.dashboard.api_client import QueryValue
 from quorate.node.http.dashboard.page import PageRequest, Redirect, View, action, page
@@ -19,7 +19,6 @@ from quorate.node.http.tasks.filters import parse_labels, parse_time
 from quorate.scheduling.model.task import State
 
 PAGE_SIZE: Final = 25
-MAX_ARGUMENT_BYTES: Final = 120
 MAX_BULK_TASKS: Final = 10_000
 """The most tasks that one confirmation covers, so that the browser does not wait for long."""
 FILTERS: Final = tuple(name for name in tasks.TASK_FILTERS if name != "namespace")
@@ -42,13 +41,7 @@ class _TaskRow(msgspec.Struct):
     submitted_at: datetime
     started_at: datetime | None
     ended_at: datetime | None
-
-    @property
-    def arguments(self) -> str:
-        """The start of the arguments as JSON, or "" if there are none. They are not parsed, since they can be large."""
-        data = memoryview(self.args)
-        text = bytes(data[:MAX_ARGUMENT_BYTES]).decode(errors="ignore")
-        return "" if text in ("{}", "[]", "null") else text + ("…" if len(data) > MAX_ARGUMENT_BYTES else "")
+    workflow: WorkflowInfo | None = None
 
 
 class TaskPage(MergedListInfo):
@@ -89,7 +82,7 @@ ACTIONS: Final = {
     "cancel": BulkAction(
         "Cancel",
         "Cancelled",
-        "Running attempts are asked to stop, and dependent tasks fail. This cannot be undone.",
+        "Running attempts are asked to stop, workflows clean up, and dependent tasks fail. This cannot be undone.",
         frozenset({"held", "scheduled", "blocked", "ready", "running"}),
     ),
 }

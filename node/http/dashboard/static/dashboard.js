@@ -110,13 +110,26 @@ byId("pause")?.addEventListener("click", ({ currentTarget: button }) => {
 });
 
 document.addEventListener("pointermove", ({ target }) => {
-  aimedAt = target.closest?.("[data-action] button, tbody input") ? Date.now() : -Infinity;
+  aimedAt = target.closest?.("[data-action] button, #signal button, tbody input") ? Date.now() : -Infinity;
 });
 
 document.addEventListener("change", ({ target }) => {
   if (target.matches("[data-submit-on-change]")) target.form.submit();
   if (target.matches("[data-select-all]")) rowCheckboxes().forEach((box) => (box.checked = target.checked));
   updateSelection();
+});
+
+document.addEventListener("input", ({ target }) => {
+  if (target.id !== "signal-value") return;
+  // Assigning the name keeps a live update from replacing it after the visitor has begun to type its value.
+  const name = byId("signal-name");
+  if (name.value) name.value = name.value;
+  try {
+    JSON.parse(target.value.trim() || "null");
+    target.setCustomValidity("");
+  } catch (error) {
+    target.setCustomValidity(`Enter JSON, such as true, 5 or "text" in double quotes. ${error.message}`);
+  }
 });
 
 document.addEventListener("submit", (event) => {

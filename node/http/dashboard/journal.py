@@ -1,0 +1,147 @@
+"""Builds the timeline of a workflow from its journal, with one row for each call, signal or intervention.
+
+Invariant: the journal is read backwards, and only as far as the page's first row. The latest rows, which an open page
+requests every two seconds, therefore do not cost more in a long journal.
+"""
+
+import asyncio
+import itertools
+import math
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from datetime import datetime
+from typing import Final
+
+import msgspec
+
+from quorate.api import workflows
+from quorate.api.tasks import ErrorInfo, TaskInfo
+from quorate.api.types import MAX_PAGE_SIZE
+from quorate.api.workflows import JournalEntryInfo
+from quorate.node.admission.errors import invalid_field
+from quorate.node.http.dashboard.api_client import ApiClient, QueryValue
+from quorate.node.http.dashboard.page import PageRequest
+
+ROWS: Final = 50
+_ROW_EVENTS: Final = frozenset(
+    {"called", "signalled", "patched", "cancel_requested", "timed_out", "released", "retried"}
+)
+_WRITTEN_LATE: Final = frozenset({"called", "call_cancelled", "patched", "signal_skipped"})
+"""The events that a workflow commits with its next write. All others can make its code continue."""
+
+
+class _Entry(JournalEntryInfo):
+    value: msgspec.Raw = msgspec.Raw()  # It is not parsed, since it can be large.
+
+
+class _Page(msgspec.Struct):
+    entries: list[_Entry]
+
+
+@dataclass
+class Row:
+    """A call or an event. `end` is None while a call is unfinished."""
+
+    entry: _Entry
+    start: datetime
+    end: datetime | None
+    outcome: str = ""
+    last: _Entry | None = None
+    """The latest entry that ended the call or one of its tries, or that skipped the signal."""
+    errors: list[ErrorInfo] = field(default_factory=list)
+
+
+@dataclass(frozen=True)
+class Journal:
+    """One page of a workflow's timeline.
+
+    Attributes:
+        rows: The rows, oldest first.
+        end: The time up to which unfinished calls are drawn.
+        scale: The position of each row's start and end in the chart, from 0 to 100.
+        earlier: The value of `before` for the preceding page, or None if there is none.
+        obstacle: Why the failed workflow cannot be retried, or "" if it can.
+    """
+
+    rows: list[Row]
+    end: datetime
+    scale: dict[datetime, float]
+    earlier: int | None
+    obstacle: str
+
+
+async def fetch_journal(request: PageRequest, task: TaskInfo, length: int) -> Journal:
+    """Fetch the latest rows, or those before the entry that the query parameter `before` names."""
+    text = request.query.get("before", str(length))
+    if not (text.isascii() and text.isdigit() and len(text) <= 12):
+        raise invalid_field("before", f"got {text[:20]!r}, expected the number of a journal entry")
+    before, end = int(text), task.ended_at or request.now
+    entries = await _read_entries(request.api, task.id, length, before)
+    found = [row for row in _list_rows(entries, end) if row.entry.number < before]
+    rows, obstacle = found[-ROWS:], next((entry.obstacle for entry in reversed(entries) if entry.event == "raised"), "")
+    if task.attempt and task.has_ended and not length:
+        obstacle = "its journal has been removed"
+    return Journal(rows, end, _scale_times(rows, end), rows[0].entry.number if len(found) > ROWS else None, obstacle)
+
+
+async def _read_entries(api: ApiClient, task_id: str, length: int, before: int) -> list[_Entry]:
+    """Return the end of a journal, which includes more than `ROWS` rows before the entry `before` if there are any."""
+    entries: list[_Entry] = []
+    end, rows = length, 0
+    while end and rows <= ROWS:
+        start = max(0, end - min(4 * ROWS + len(entries), MAX_PAGE_SIZE))
+        chunk: list[_Entry] = []
+        while (cursor := start + len(chunk)) < end:  # A page is also limited in bytes.
+            query: dict[str, QueryValue] = {"cursor": cursor, "limit": end - cursor, "consistency": "stale"}
+            body = await api.call(workflows.JOURNAL, task_id, query=query)
+            if not (page := workflows.JOURNAL.decode_as(body, _Page).entries):
+                return []  # The workflow has just restarted, or its journal was removed.
+            chunk += page
+            await asyncio.sleep(0)  # A local request never yields to the peer's other work.
+        entries[:0], end = chunk, start
+        rows += sum(entry.event in _ROW_EVENTS and entry.number < before for entry in chunk)
+    return entries
+
+
+def _list_rows(entries: Sequence[_Entry], now: datetime) -> list[Row]:
+    """Pair each call with the entries that ended it. `now` is the end of the workflow if it has ended."""
+    rows: dict[int, Row] = {}
+    calls: dict[str, Row] = {}
+    resumed_at = None
+    for entry in entries:
+        if entry.event == "called":
+            # Steps and timers are recorded after they have begun, so the event before them marks their start.
+            start = resumed_at if resumed_at and entry.kind in ("step", "timer") else entry.at
+            row = rows[entry.number] = calls[entry.call] = Row(entry, start, None, "pending")
+            if entry.kind == "detached":
+                row.end, row.outcome = start, "submitted"
+            elif entry.due is not None:
+                row.end, row.outcome = (max(start, entry.due), "elapsed") if entry.due <= now else (None, "waiting")
+        elif entry.event in _ROW_EVENTS:
+            rows[entry.number] = Row(entry, entry.at, entry.at, "received" if entry.event == "signalled" else "")
+        elif entry.position in rows:
+            rows[entry.position].outcome, rows[entry.position].last = "skipped", entry
+        elif (call := calls.get(entry.call)) is not None:
+            _apply(call, entry)
+        resumed_at = resumed_at if entry.event in _WRITTEN_LATE else entry.at
+    return list(rows.values())
+
+
+def _apply(row: Row, entry: _Entry) -> None:
+    if entry.event == "call_cancelled":
+        row.end, row.outcome = (entry.at, "ended_early") if row.entry.kind == "timer" else (None, "cancelling")
+        return
+    row.last = entry
+    row.errors += [entry.error] if entry.error else []
+    if entry.retry_s is None:
+        row.end, row.outcome = entry.at, entry.outcome or ""
+    else:
+        row.outcome = "retrying" if entry.error else "snoozed"
+
+
+def _scale_times(rows: Sequence[Row], now: datetime) -> dict[datetime, float]:
+    """Make the gaps logarithmic, so that a wait of days leaves room for the steps of milliseconds around it."""
+    times = sorted({time for row in rows for time in (row.start, row.end or now)})
+    gaps = [math.log1p((later - earlier).total_seconds() * 20) for earlier, later in itertools.pairwise(times)]
+    offsets = list(itertools.accumulate(gaps, initial=0.0))
+    return {time: round(100 * offset / (offsets[-1] or 1), 2) for time, offset in zip(times, offsets, strict=False)}
