@@ -8,6 +8,7 @@ Invariants:
   is expensive, keep waiting, in about a quarter of the slots.
 """
 
+import re
 from collections.abc import Callable
 from functools import partial
 from typing import NamedTuple
@@ -29,8 +30,8 @@ LONG_JOURNAL = 32
 """A journal with more entries than this is expensive enough to replay that its workflow may keep a needed slot."""
 PATIENT_SHARE = 4
 """Such workflows keep one in this many slots. The share is rounded, so that a peer with two slots has one."""
-DELAYING_REASONS = ("too_many_", "quota", "stale_config", "wrong_shard")
-"""The prefixes of the rejections that pass with time, so that they delay a call instead of failing it."""
+DELAYING_REASONS = re.compile("too_many_.*|quota|quota_rate|namespace_closed|wrong_shard")
+"""The rejections that pass with time, so that they delay a call instead of failing it."""
 
 Respond = Callable[[RpcResponse], None]
 
@@ -138,7 +139,7 @@ class JournalService:
                 respond(self._page(request.task, request.status.seen))
             elif isinstance(outcome, Refused) and outcome.reason == "stale_lookup":
                 self.append(request, respond)
-            elif isinstance(outcome, Refused) and outcome.reason.startswith(DELAYING_REASONS):
+            elif isinstance(outcome, Refused) and DELAYING_REASONS.fullmatch(outcome.reason):
                 respond(Refused("delayed", outcome.detail))
             else:
                 respond(outcome)

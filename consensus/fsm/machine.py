@@ -440,7 +440,8 @@ class StateMachine:
 
     def results_for(self, task: Task) -> dict[TaskId, bytes]:
         """Return the JSON results of the task's successful dependencies."""
-        tombstones = [self.tombstones.get(dependency) for dependency in task.after]
+        omitted = self.workflows.failed_dependencies(task.id) if task.after else ()
+        tombstones = [self.tombstones.get(dependency) for dependency in task.after if dependency not in omitted]
         return {
             tombstone.id: tombstone.result
             for tombstone in tombstones

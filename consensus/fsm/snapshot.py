@@ -243,6 +243,6 @@ _INDEXERS: dict[type, Callable[[Store, Any], None]] = {
     ConflictRecord: restore_conflict,
     PeerFailure: Store.attach_failure,
     WorkflowRecord: lambda store, record: store.count_journal(record, 1),
-    AbandonedChildren: lambda store, record: store.abandoning.add(record.parent),
+    AbandonedChildren: lambda store, record: store.abandoning.add(record.parent) if record.to_cancel else None,
 }
 """For each record type, the function that adds a restored record to the in-memory indexes."""

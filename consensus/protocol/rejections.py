@@ -169,8 +169,8 @@ MESSAGES: Final[Mapping[str, str]] = {
         "{size} more bytes would exceed the key-value store's limit of {limit} bytes; delete unused keys"
     ),
     "too_many_bytes.workflows": (
-        "new workflows are refused while more than half of limits.live_bytes ({limit}) is used, so that the started "
-        "ones can finish; retry later"
+        "new workflows are refused while more than half of limits.live_bytes ({limit}) or limits.live_tasks ({tasks}) "
+        "is used, so that the started ones can finish; retry later"
     ),
     "too_many_configs": "the limit of {limit} configs is reached; delete unused configs",
     "too_many_conflicts": (

@@ -40,6 +40,8 @@ class JournalEntryInfo(msgspec.Struct, omit_defaults=True):
         error: The error of a call that failed.
         retry_s: Seconds after which the failed step runs again.
         peer: The peer that ran the call.
+        namespace: The child's namespace, if it differs from the workflow's. Without the `read` permission there, the
+            entry has no `value`, `error` or `peer`.
         position: The `number` of the signal that was skipped.
         problem: Why the value of that signal does not have the signal's type.
         reason: The reason for the cancellation request.
@@ -66,6 +68,7 @@ class JournalEntryInfo(msgspec.Struct, omit_defaults=True):
     error: ErrorInfo | None = None
     retry_s: float | None = None
     peer: str = ""
+    namespace: str = ""
     position: int | None = None
     problem: str = ""
     reason: str = ""

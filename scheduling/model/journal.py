@@ -61,6 +61,8 @@ class Ended(_Event, frozen=True, tag="ended"):
     retry_ms: Ms | None = None
     """If set, the step runs again this long after the entry."""
     peer: Text = ""
+    namespace: Text = ""
+    """The child's namespace, if it differs from the workflow's."""
 
 
 class CallCancelled(_Event, frozen=True, tag="call_cancelled"):

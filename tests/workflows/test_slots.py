@@ -12,6 +12,8 @@ from quorate.consensus.protocol.commands import Command, Pause, SetNamespace
 from quorate.scheduling.model.breaker import BreakerRule
 from quorate.testing import Cluster
 
+STAGED: list[int] = []
+
 
 @quorate.task("slots.pause")
 def pause(seconds: float = 0) -> int:
@@ -41,6 +43,19 @@ def fan_out(count: int) -> int:
     return sum(quorate.gather([pause.submit() for _ in range(count)]))
 
 
+@quorate.step
+def stage(count: int) -> None:
+    STAGED.append(count)
+    for _ in range(count):
+        pause.submit(5)
+
+
+@quorate.workflow("slots.stager")
+def stager(*counts: int) -> None:
+    for count in counts:
+        stage(count)
+
+
 @quorate.workflow("slots.broken", breaker=BreakerRule(failures=2, percent=50, window_ms=60_000, open_ms=60_000))
 def broken(is_refusal: bool) -> None:
     raise quorate.Fail("bad input") if is_refusal else ValueError("a bug")
@@ -53,7 +68,8 @@ def site(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Ite
         monkeypatch.setattr(f"quorate.{module}.SLOTS", getattr(request, "param", 8))
     with Cluster(peers=1) as cluster:
         cluster.force_replays = False
-        cluster.register(pause, nest, chain, fan_out, broken)
+        cluster.register(pause, nest, chain, fan_out, stager, broken)
+        STAGED.clear()
         cluster.run(pause)
         yield cluster
 
@@ -123,6 +139,41 @@ def test_draining_peer_suspends_a_waiting_workflow_at_once(site: Cluster) -> Non
 def test_quota_delays_calls_instead_of_failing_them(site: Cluster) -> None:
     propose(site, SetNamespace("default", live=4))
     assert site.run(fan_out, 20) == 20
+
+
+@pytest.mark.parametrize("site", [1, 8], indirect=True)
+def test_quota_delays_the_side_effects_of_a_step(site: Cluster, request: pytest.FixtureRequest) -> None:
+    propose(site, SetNamespace("default", live=4))
+    site.run(stager, 3, 2)
+    keeps_slot = request.node.callspec.params["site"] > 1
+    assert (STAGED == [3, 2]) is keeps_slot
+    with pytest.raises(quorate.TaskFailedError, match="rejected"):
+        site.run(stager, 5)
+
+
+def test_delayed_step_can_be_cancelled(site: Cluster) -> None:
+    propose(site, SetNamespace("default", live=2))
+    handle = site.submit(stager, 2)
+    site.run(10)
+    handle.cancel()
+    assert isinstance(handle.exception(2), quorate.TaskCancelledError)
+
+
+def test_workflows_that_fill_the_quota_still_finish(site: Cluster) -> None:
+    propose(site, SetNamespace("default", live=4))
+    handles = site.submit_many([nest.request(2), nest.request(1), fan_out.request(5), fan_out.request(3)])
+    assert [handle.result(60) for handle in handles] == [3, 2, 5, 3]
+
+
+def test_closed_namespace_delays_calls_with_a_backoff(site: Cluster) -> None:
+    handle = site.submit(chain, 0, 2, 5)
+    site.run(1)
+    propose(site, SetNamespace("default", closed=True))
+    site.run(600)
+    assert "is closed" in site.why(handle.id).explanation
+    assert handle.info().attempt < 50
+    propose(site, SetNamespace("default"))
+    assert handle.result(60) == 2
 
 
 @pytest.mark.parametrize(("is_refusal", "is_open"), [(False, True), (True, False)])

@@ -25,6 +25,10 @@ class WorkflowQueries:
         has_journal = task.runtime is not None and task.runtime.has_journal
         return has_journal or task.id in self._store.workflows.records or self._store.is_workflow(task.handler)
 
+    def failed_dependencies(self, task: TaskId) -> tuple[TaskId, ...]:
+        record = journals.find_open(self._store, task)
+        return () if record is None else record.failed_dependencies
+
     def read(self, task: TaskId, start: int = 0, limit_bytes: int = PAGE_BYTES) -> JournalPage:
         """Return about `limit_bytes` of a journal, from position `start`. A missing journal is empty."""
         store, record = self._store, self.get(task) or WorkflowRecord(task)

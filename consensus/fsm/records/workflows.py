@@ -3,7 +3,7 @@
 import msgspec
 
 from quorate.consensus.fsm.records.sorted_index import SortedIndex
-from quorate.scheduling.model.journal import Hold
+from quorate.scheduling.model.journal import Ended, Hold
 from quorate.scheduling.model.types import Count, Instant, TaskError, TaskId
 
 RECORD_BYTES = 512
@@ -48,6 +48,8 @@ class WorkflowRecord(msgspec.Struct, array_like=True, gc=False):
     until_elapsed: Instant = 0
     """The cluster monotonic time at which the journal expires, or 0 until the workflow ends."""
     has_succeeded: bool = False
+    failed_dependencies: tuple[TaskId, ...] = ()
+    """The dependencies without a result at the start. A replay must not see the result of a later retry."""
 
     @property
     def unread_signals(self) -> int:
@@ -65,10 +67,14 @@ class JournalChunk(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class AbandonedChildren(msgspec.Struct, array_like=True, gc=False):
-    """The children of a failed or cancelled workflow that housekeeping has yet to cancel."""
+    """The children of a failed or cancelled workflow, until they and their descendants have stopped."""
 
     parent: TaskId
-    children: list[TaskId]
+    children: list[TaskId] = []
+    to_cancel: list[TaskId] = []
+    """Those that housekeeping has yet to cancel."""
+    call: tuple[TaskId, Ended] | None = None
+    """The workflow that waits for `parent`, and the outcome that it receives once no children are left."""
 
 
 class RetainedJournals:

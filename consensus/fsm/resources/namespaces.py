@@ -68,17 +68,21 @@ def _tokens(store: Store, namespace: NamespaceRecord) -> int:
     )
 
 
-def check_quotas(store: Store, tasks: Iterable[NewTask]) -> Refused | None:
-    """Return a rejection if the new tasks would exceed a quota of any of their namespaces."""
+def check_quotas(store: Store, tasks: Iterable[NewTask], *, is_only_child: bool = False) -> Refused | None:
+    """Return a rejection if the new tasks would exceed a quota of any of their namespaces.
+
+    If started workflows alone fill the `live` quota, none of them could ever make a call and end. The only child of a
+    workflow is then accepted beyond it.
+    """
     for name, count in sorted(Counter([task.namespace for task in tasks]).items()):
         namespace = store.namespaces.records.get(name)
-        rejection = _check_quota(store, namespace, count) if namespace is not None else None
+        rejection = _check_quota(store, namespace, count, is_only_child) if namespace is not None else None
         if rejection is not None:
             return rejection
     return None
 
 
-def _check_quota(store: Store, namespace: NamespaceRecord, count: int) -> Refused | None:
+def _check_quota(store: Store, namespace: NamespaceRecord, count: int, is_only_child: bool) -> Refused | None:
     if namespace.closed:
         return reject("namespace_closed", field="namespace", namespace=namespace.name)
     if namespace.live and count > namespace.live:
@@ -86,7 +90,8 @@ def _check_quota(store: Store, namespace: NamespaceRecord, count: int) -> Refuse
             "quota_burst.live", field="namespace", count=count, limit=namespace.live, namespace=namespace.name
         )
     live = store.live_in(namespace.name)
-    if namespace.live and live + count > namespace.live:
+    is_exempt = is_only_child and live and store.namespace_counts[namespace.name].workflows >= namespace.live
+    if namespace.live and live + count > namespace.live and not is_exempt:
         return reject(
             "quota", field="namespace", namespace=namespace.name, live=live, count=count, limit=namespace.live
         )

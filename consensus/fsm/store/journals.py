@@ -100,10 +100,9 @@ def close(store: Store, task: Task, *, has_succeeded: bool) -> None:
     if record.obstacle is None and record.cancellation is not None:
         record.obstacle = "it was ended during its cleanup"
     if record.children and not has_succeeded:
-        earlier = store.abandoned.records.get(task.id)
-        store.abandoned.put(
-            task.id, AbandonedChildren(task.id, record.children + (earlier.children if earlier else []))
-        )
+        earlier = store.abandoned.records.get(task.id) or AbandonedChildren(task.id)
+        children, to_cancel = record.children + earlier.children, record.children + earlier.to_cancel
+        store.abandoned.put(task.id, AbandonedChildren(task.id, children, to_cancel))
         store.abandoning.add(task.id)
     if record.unread_signals:
         task.runtime = task.runtime or TaskRuntime()

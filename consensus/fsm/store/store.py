@@ -54,6 +54,8 @@ class NamespaceCounts(msgspec.Struct, gc=False):
     live: int = 0
     ready: int = 0
     running: int = 0
+    workflows: int = 0
+    """How many of them are workflows that have started."""
     by_queue: dict[str, int] = {}
     """Task counts, keyed by the state name concatenated with the queue name.
 
@@ -118,7 +120,7 @@ class Store(Tables):
         self.checkpoint_index = CheckpointIndex()
         self.retained_journals = RetainedJournals()
         self.abandoning: UniqueSortedIndex[TaskId] = UniqueSortedIndex()
-        """The keys of the `abandoned` table."""
+        """The keys of the `abandoned` records that have children to cancel."""
         self.lock_index = LockIndex()
         self.barrier_index = BarrierIndex()
         self.vote_index = VoteIndex()
@@ -198,6 +200,7 @@ class Store(Tables):
         if counts is None:
             counts = self.namespace_counts[task.namespace] = NamespaceCounts()
         counts.live += 1
+        counts.workflows += task.runtime is not None and task.runtime.has_journal
         if task.key:
             self.keys[task.namespace, task.key] = task.id
         if task.options is None:
@@ -235,6 +238,7 @@ class Store(Tables):
             self.keys.discard_hash(task)
         counts = self.namespace_counts[task.namespace]
         counts.live -= 1
+        counts.workflows -= task.runtime is not None and task.runtime.has_journal
         if not counts.live:
             del self.namespace_counts[task.namespace]
         if task.options is None:

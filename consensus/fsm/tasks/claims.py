@@ -56,7 +56,8 @@ def claim(store: Store, command: Claim) -> Applied:
         if version:
             override_version(store, task, version)
         declared = None if handler is None else handler.declaration_on(session.peer)
-        if (declared is not None and declared.is_workflow) or pinned_version(store, task):
+        is_workflow = declared is not None and declared.is_workflow and not is_in_failure_handler(task)
+        if is_workflow or pinned_version(store, task):
             workflows.begin_attempt(store, task)
         fences.append(str(task.fence))
     return Done(fences)

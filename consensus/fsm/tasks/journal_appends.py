@@ -67,7 +67,7 @@ def append(store: Store, command: AppendJournal) -> Applied:
     if isinstance(validated, effects.RejectedEffect):
         return validated.rejection
     if stage.tasks:
-        plan = _plan_tasks(store, stage, repeated)
+        plan = _plan_tasks(store, stage, repeated, len(children) == len(stage.tasks) == 1 and not record.children)
         if isinstance(plan, Refused):
             return plan
         validated.tasks = plan
@@ -102,8 +102,10 @@ def _check_children(store: Store, record: WorkflowRecord, children: list[NewTask
 def _find_repeated(store: Store, command: AppendJournal, calls: list[TaskId]) -> dict[TaskId, Task] | Refused:
     """Return the ended tasks of the calls that a retried workflow makes again. Omit those that no longer exist."""
     found: dict[TaskId, Task] = {}
+    abandoned = store.abandoned.records.get(command.task)
+    stopping = () if abandoned is None else {*abandoned.children, *abandoned.to_cancel}
     for call in calls:
-        if call in store.tasks.records or call in store.stopping.records or command.task in store.abandoned.records:
+        if call in store.tasks.records or call in store.stopping.records or call in stopping:
             return reject("delayed.unfinished", task=call)
         lookup_index = (command.tasks or NO_TASKS).lookup_index
         task = submit.find_ended(store, RetryTask(call, command.history.get(call, b""), lookup_index))
@@ -121,7 +123,9 @@ def _find_repeated(store: Store, command: AppendJournal, calls: list[TaskId]) ->
     return found
 
 
-def _plan_tasks(store: Store, stage: StageTasks, repeated: dict[TaskId, Task]) -> submit.SubmissionPlan | Refused:
+def _plan_tasks(
+    store: Store, stage: StageTasks, repeated: dict[TaskId, Task], is_only_child: bool
+) -> submit.SubmissionPlan | Refused:
     succeeded = {call: old for call, old in repeated.items() if old.state is State.SUCCEEDED}
     found = [FinishedDependency(old.id, old.state, old.result, old.producer) for old in succeeded.values()]
     return submit.plan_submission(
@@ -130,6 +134,7 @@ def _plan_tasks(store: Store, stage: StageTasks, repeated: dict[TaskId, Task]) -
         stage.lookup_index,
         (*stage.found, *found),
         repeated={call: old for call, old in repeated.items() if call not in succeeded},
+        is_only_child=is_only_child,
     )
 
 

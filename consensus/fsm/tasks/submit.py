@@ -71,6 +71,8 @@ class SubmissionPlan(msgspec.Struct):
     """Dependencies that have ended and left the replicated state, as found in the proposing peer's task history."""
     repeated: dict[TaskId, Task] | None = None
     """If a started workflow submits the tasks, those among them that have ended before and now run again."""
+    is_only_child: bool = False
+    """Whether a workflow without unfinished children submits one."""
 
 
 def submit(store: Store, command: Submit) -> Applied:
@@ -89,12 +91,13 @@ def plan_submission(
     *,
     ending: TaskId = NO_TASK,
     repeated: dict[TaskId, Task] | None = None,
+    is_only_child: bool = False,
 ) -> SubmissionPlan | Refused:
     """Validate new tasks without changing the state.
 
     `ending` is the task whose result is committed together with the new tasks, if any. Its unique key counts as free.
     """
-    plan = SubmissionPlan(repeated=repeated)
+    plan = SubmissionPlan(repeated=repeated, is_only_child=is_only_child)
     stale = lookup_index < store.now.lookup_floor
     return (
         (check_owned(store, [task.namespace for task in tasks]) if store.shard.records else None)
@@ -228,8 +231,8 @@ def _resolve_dependency(
 
 
 def _check_limits(store: Store, plan: SubmissionPlan) -> Refused | None:
-    bounds = store.bounds
-    if len(store.tasks.records) + len(plan.new) > bounds.live_tasks and plan.new:
+    bounds, count = store.bounds, len(store.tasks.records) + len(plan.new)
+    if count > bounds.live_tasks and plan.new:
         return reject("too_many_tasks", count=len(plan.new), limit=bounds.live_tasks)
     size = sum([live_bytes_of(task) if task.options or task.labels else len(task.args) for task in plan.new.values()])
     size += sum([len(known.result or b"") for known in plan.found.values()])
@@ -239,12 +242,12 @@ def _check_limits(store: Store, plan: SubmissionPlan) -> Refused | None:
             return reject("namespace_closed", field="namespace", namespace=task.namespace)
     if size > 0 and store.live_bytes + size > bounds.live_bytes:
         return reject("too_many_bytes", limit=bounds.live_bytes)
-    uses_reserve = plan.repeated is None and 2 * (store.live_bytes + size) > bounds.live_bytes
-    if uses_reserve and any(store.is_workflow(task.handler) for task in plan.new.values()):
-        return reject("too_many_bytes.workflows", limit=bounds.live_bytes)
+    uses_reserve = 2 * (store.live_bytes + size) > bounds.live_bytes or 2 * count > bounds.live_tasks
+    if uses_reserve and plan.repeated is None and any(store.is_workflow(task.handler) for task in plan.new.values()):
+        return reject("too_many_bytes.workflows", limit=bounds.live_bytes, tasks=bounds.live_tasks)
     rejection = store.throttle_index.check_capacity(plan.with_options) if plan.with_options else None
     if rejection is None and store.namespaces.records:
-        rejection = namespaces.check_quotas(store, plan.new.values())
+        rejection = namespaces.check_quotas(store, plan.new.values(), is_only_child=plan.is_only_child)
     return rejection
 
 

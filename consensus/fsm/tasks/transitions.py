@@ -11,7 +11,7 @@ import msgspec
 
 from quorate.consensus.fsm.records.core import NotifyState, StoppingAttempt, Tombstone
 from quorate.consensus.fsm.records.locks import attempt_lease
-from quorate.consensus.fsm.records.workflows import WorkflowRecord
+from quorate.consensus.fsm.records.workflows import AbandonedChildren, WorkflowRecord
 from quorate.consensus.fsm.resources.breakers import end_probe, start_probe
 from quorate.consensus.fsm.resources.priority import find_overtaken, promote, record_run_time, update_boost
 from quorate.consensus.fsm.resources.rollouts import assign_variants
@@ -294,24 +294,53 @@ def deliver(store: Store, record: WorkflowRecord, event: JournalEvent) -> None:
 
 def outcome_of(task: Task) -> Ended:
     """Describe an ended task for the journal of its workflow."""
-    return Ended(task.id, task.result, task.error if task.state is FAILED else None, None, task.peer[:TEXT_MAX])
+    namespace = "" if task.lineage is None or task.lineage.parent_namespace == task.namespace else task.namespace
+    error = task.error if task.state is FAILED else None
+    return Ended(task.id, task.result, error, None, task.peer[:TEXT_MAX], namespace[:TEXT_MAX])
 
 
 def end_call(store: Store, parent: TaskId, outcome: Ended) -> None:
     """Give the outcome of a task to its parent, if that is a workflow that waits for it.
 
-    While the task's handler is still running, the outcome is withheld, so that no compensation overtakes the handler.
+    The outcome is withheld while the task's handler or one of its abandoned descendants may still run, so that no
+    compensation overtakes them.
     """
-    record = store.workflows.records.get(parent)
-    if record is None or outcome.call not in record.children:
-        return
-    if (attempt := store.stopping.records.get(outcome.call)) is not None:
-        store.stopping.touch(outcome.call)
-        attempt.call = (parent, outcome)
-        return
-    store.workflows.touch(parent)
-    record.children.remove(outcome.call)
-    deliver(store, record, outcome)
+    call: tuple[TaskId, Ended] | None = (parent, outcome)
+    while call is not None:
+        parent, child = call[0], call[1].call
+        record, abandoned = store.workflows.records.get(parent), store.abandoned.records.get(parent)
+        is_awaited = record is not None and child in record.children
+        if not is_awaited and (abandoned is None or child not in abandoned.children):
+            return
+        if withhold_outcome(store, child, call):
+            return
+        if record is not None and is_awaited:
+            store.workflows.touch(parent)
+            record.children.remove(child)
+            deliver(store, record, call[1])
+        call = None if abandoned is None else _forget_abandoned(store, abandoned, child)
+
+
+def withhold_outcome(store: Store, task: TaskId, call: tuple[TaskId, Ended] | None) -> bool:
+    """Store an outcome with whatever a task has left running, or clear it. Return False if nothing is left."""
+    for table in (store.stopping, store.abandoned):
+        if task in table.records:
+            table.touch(task)
+            table.records[task].call = call
+            if call is not None:
+                return True
+    return False
+
+
+def _forget_abandoned(store: Store, abandoned: AbandonedChildren, child: TaskId) -> tuple[TaskId, Ended] | None:
+    """Note that a child has stopped. If it was the last one, return the withheld outcome of its workflow."""
+    store.abandoned.touch(abandoned.parent)
+    abandoned.children = [each for each in abandoned.children if each != child]
+    if abandoned.children:
+        return None
+    if abandoned.to_cancel:
+        store.abandoning.remove(abandoned.parent)
+    return store.abandoned.drop(abandoned.parent).call
 
 
 def reject_not_live(store: Store, task: TaskId) -> Refused:
@@ -362,7 +391,7 @@ def _end(store: Store, task: Task, state: State, detail: str) -> None:
     task.state, task.ended_stamp, task.end_seq = state, now.stamp, now.end_seq
     task.ended_age = max(0, store.age - now.adjustments.revoked_ms)
     record_event(store, task, str(state), detail)
-    if store.workflows.records:
+    if store.workflows.records or store.abandoned.records:
         journals.close(store, task, has_succeeded=state is SUCCEEDED)
         if task.lineage is not None:
             end_call(store, task.lineage.parent, outcome_of(task))

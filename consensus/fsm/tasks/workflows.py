@@ -49,9 +49,12 @@ def start(store: Store, task: Task) -> WorkflowRecord:
     if not record.version:
         store.tasks.touch(task.id)
         runtime = task.runtime = task.runtime or TaskRuntime()
-        versions = versions_of(store.sessions.records[task.peer].info, task.current_handler)
+        versions = versions_of(store.sessions.records[task.peer].info, task.handler)
         record.version = runtime.version = runtime.version or oldest_version(versions or (FIRST_VERSION,))
+        store.namespace_counts[task.namespace].workflows += not runtime.has_journal
         runtime.has_journal = True
+        ended = store.tombstones.records
+        record.failed_dependencies = tuple([each for each in task.after if each not in ended or not ended[each].result])
         # The sequence number tells a task from an earlier one with the same ID.
         source = f"{task.id}/{task.seq}/{record.restarts}".encode()
         seed = blake2b(store.now.id_key + source, digest_size=16, person=b"workflow").digest()
@@ -60,8 +63,6 @@ def start(store: Store, task: Task) -> WorkflowRecord:
 
 
 def begin_attempt(store: Store, task: Task) -> None:
-    if task.runtime is not None and task.runtime.failing:
-        return
     record = start(store, task)
     record.next_number, record.waiting_for, record.is_cancellation_new = 0, None, False
     task.reason = ""
@@ -167,7 +168,7 @@ def send_signal(store: Store, command: SendSignal) -> Applied:
     task = store.tasks.records.get(command.task)
     if task is None:
         return transitions.reject_not_live(store, command.task)
-    record, handler = journals.find_open(store, task.id), store.handlers.records.get(task.current_handler)
+    record, handler = journals.find_open(store, task.id), store.handlers.records.get(task.handler)
     if task.runtime is not None and task.runtime.failing:
         return reject("already_ended.task", task=task.id, state=State.FAILED)
     if record is None and handler is not None and handler.declared is not None and not handler.declared.is_workflow:
@@ -212,10 +213,9 @@ def cancel_one_abandoned(store: Store) -> bool:
         return False
     parent = store.abandoning.head[0]
     store.abandoned.touch(parent)
-    children = store.abandoned.records[parent].children
+    children = store.abandoned.records[parent].to_cancel
     child = store.tasks.records.get(children.pop())
     if not children:
-        store.abandoned.drop(parent)
         store.abandoning.remove(parent)
     if child is not None:
         cancel(store, child, PARENT_ENDED)
@@ -242,6 +242,7 @@ def check_retry(store: Store, task: Task) -> Refused | None:
 
 def reopen(store: Store, task: Task) -> None:
     """Let a task that is being retried continue from its journal, if it has one."""
+    transitions.withhold_outcome(store, task.id, None)  # Its parent receives the outcome of the retry instead.
     record = store.workflows.records.get(task.id)
     if record is None:
         return

@@ -2,12 +2,13 @@
 
 Invariants:
 - A submission never exceeds the namespace's quota of unfinished tasks, and starting a task never exceeds its quota of
-  running tasks. In a log entry that changes a quota, the larger value applies.
+  running tasks. In a log entry that changes a quota, the larger value applies. If started workflows alone fill the
+  first quota, each of them may have a child beyond it.
 - Tasks that share a throttle respect its concurrency limit and its start rate, measured in cluster monotonic time.
   A throttle is no longer checked once its tasks disagree on the limits, because each submission replaces them.
 """
 
-from collections import Counter, deque
+from collections import Counter, defaultdict, deque
 
 from quorate.consensus.protocol.commands import SetNamespace
 from quorate.consensus.protocol.events import TaskEvent
@@ -27,6 +28,7 @@ class QuotasEnforced(LedgerChecker):
         self._live: Counter[str] = Counter()
         self._running: Counter[str] = Counter()
         self._running_tasks: set[TaskId] = set()
+        self._workflows: defaultdict[str, set[TaskId]] = defaultdict(set)
         self._quotas: dict[str, tuple[int, int]] = {}
         """The maximum numbers of unfinished tasks and of running tasks in each namespace."""
 
@@ -42,10 +44,13 @@ class QuotasEnforced(LedgerChecker):
             self._on_event(entry.at, event, quotas.get(event.namespace))
 
     def _on_event(self, index: int, event: TaskEvent, quota: tuple[int, int] | None) -> None:
-        namespace = event.namespace
+        namespace, workflows = event.namespace, self._workflows[event.namespace]
+        if event.record.runtime is not None and event.record.runtime.has_journal:
+            (workflows.discard if event.state in TERMINAL_STATES else workflows.add)(event.task)
         if event.kind in ("submitted", "retried"):
             self._live[namespace] += 1
-            if quota is not None and event.kind == "submitted" and self._live[namespace] > quota[0]:
+            is_exempt = quota is not None and event.record.lineage is not None and len(workflows) >= quota[0]
+            if quota is not None and event.kind == "submitted" and self._live[namespace] > quota[0] and not is_exempt:
                 raise Violation(
                     self.name,
                     (

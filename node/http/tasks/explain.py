@@ -71,7 +71,9 @@ def _explain_suspended(
         )
     if workflow.hold:
         return f"the workflow is held, because {cause}", f"run {ready} to repeat it, or add `--skip` to omit it"
-    return (f"the workflow holds no worker and is waiting for {cause}",)
+    ended = next((child for child in workflow.children if child not in machine.tasks), None)
+    stopping = f"task {ended} has ended, but its handler or its children have not stopped yet" if ended else ""
+    return f"the workflow holds no worker and is waiting for {cause}", stopping
 
 
 def _explain_workflow(task: Task, machine: StateMachine, workflow: WorkflowRecord | None) -> Iterator[str]:

@@ -48,6 +48,9 @@ async def get_journal(service: HttpService, request: HttpRequest) -> web.StreamR
     index, headers = await prepare_read(service, request, request.query.get("consistency"))
     page = service.peer.machine.workflows.read(service.require_task(request).id, int(cursor))
     entries = [render_entry(number, entry) for number, entry in enumerate(page.entries[:limit], int(cursor))]
+    for entry in entries:
+        if entry.namespace and not request.caller.allows("read", entry.namespace):
+            entry.value, entry.error, entry.peer = None, None, ""
     end = int(cursor) + len(entries)
     info = JournalInfo(request.task_id, entries, str(end) if end < page.length else None)
     return service.responses.json(encode(info), index=index, headers=headers)

@@ -54,6 +54,10 @@ PROGRESS_MS = 1_000
 """The interval at which a waiting workflow stores its progress, if no other write carries it."""
 RESEND_S = 0.05
 CAPACITY_DELAY_MS = 1_000
+CAPACITY_DELAY_MAX_MS = 30_000
+STEP_DELAY_MAX_MS = 300_000
+DELAYS = ("delayed", "stale_config")
+"""The rejections that never reach the function. After the second, the tasks must be built again."""
 IDLE_YIELD = 0.1
 """After this fraction of its timeout, an attempt in which no step is running hands over to a new attempt."""
 BUSY_YIELD = 0.5
@@ -296,8 +300,9 @@ class Driver:
         elif rejection is not None and count > 1:
             self._batch_size = count // 2  # Find the child that was rejected, or submit as many as fit.
             return True
-        elif rejection is not None and rejection.reason == "delayed":
-            self._delayed = self._now_ms + CAPACITY_DELAY_MS, rejection.detail
+        elif rejection is not None and rejection.reason in DELAYS:
+            delay_ms = min(max((self._now_ms - replay.now_ms) // 4, CAPACITY_DELAY_MS), CAPACITY_DELAY_MAX_MS)
+            self._delayed, self._buffer = (self._now_ms + delay_ms, rejection.detail), None
             return True
         elif rejection is not None:
             self._append([records[0], Ended(replay.children[0].id, error=_to_staging_error(rejection))])
@@ -367,7 +372,13 @@ class Driver:
             rejection = self._append([Ended(call.id, outcome.result)], outcome.staged, outcome.effects)
             if rejection is None:
                 return
-            outcome = Failed(_to_staging_error(rejection))
+            if rejection.reason not in DELAYS:
+                outcome = Failed(_to_staging_error(rejection))
+            elif rejection.reason == "delayed" and not call.is_cancelled and self._may_keep_slot():
+                self._run(self._record_later(call, outcome))
+                return
+            else:  # The outcome ends with the attempt, so the step has to run again.
+                outcome = Snoozed(min(2 * CAPACITY_DELAY_MS << min(len(call.tries), 10), STEP_DELAY_MAX_MS))
         if isinstance(outcome, Succeeded):
             ended = Ended(call.id, outcome.result)
         elif call.is_cancelled:
@@ -379,6 +390,14 @@ class Driver:
         else:
             self.unwind(outcome)
         self._replay.outbox.append(ended)
+
+    def _may_keep_slot(self) -> bool:
+        self._request(ReadJournal(self._attempt.task, len(self._replay.entries), 1))
+        return not (self.page.should_suspend or self._has_run_for(BUSY_YIELD))
+
+    async def _record_later(self, call: Call, outcome: AttemptOutcome) -> None:
+        """Treat a step whose side effects wait for capacity as running, so that it need not be repeated."""
+        self._running[call] = asyncio.create_task(asyncio.sleep(CAPACITY_DELAY_MS / 1000, outcome))
 
     def _timeout_error(self, call: Call) -> TaskError:
         limit_s = self._attempt.timeout_ms / 1000

@@ -237,13 +237,18 @@ def hash_of_all(tables: Tables) -> bytes:
 def check_journals(machine: StateMachine) -> None:
     """Assert that the chunks match the records, and that no workflow waits for something that will never come."""
     store = machine._store
+
+    def is_pending(child: TaskId) -> bool:
+        return child in machine.tasks or child in machine.stopping or child in store.abandoned.records
+
+    assert all(each.children and all(map(is_pending, each.children)) for each in store.abandoned.records.values())
     records = store.workflows.records.values()
     assert set(store.journal_chunks.records) == {(one.task, number) for one in records for number in range(one.chunks)}
     for record in records:
         entries = machine.workflows.read(record.task, 0, 1 << 40).entries
         assert (record.length, record.size_bytes) == (len(entries), sum([len(canonical(one)) for one in entries]))
         assert record.until_elapsed or record.task in machine.tasks, "the journal of an ended task is open"
-        assert all(child in machine.tasks or child in machine.stopping for child in record.children)
+        assert all(map(is_pending, record.children))
 
 
 def check_invariants(machine: StateMachine) -> None:

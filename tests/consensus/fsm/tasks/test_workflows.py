@@ -313,6 +313,65 @@ def test_outcome_of_a_cancelled_child_waits_until_its_handler_has_stopped(
     assert (log.state(1), log.events()[-1]) == ("ready", Ended(id_of(2), peer="b"))
 
 
+def start_chain(log: WorkflowHarness) -> int:
+    """Let workflows 1, 2 and 3 call each other, and the last one the task 4. Return the fencing token of that task."""
+    log.start()
+    for number in (1, 2, 3):
+        log.call(number, new(number + 1, handler="flow" if number < 3 else "h"))
+        log.claim(number + 1)
+    log.suspend()
+    return log.task(4).fence
+
+
+@pytest.mark.parametrize("is_forced", [True, False])
+def test_outcome_of_a_child_workflow_waits_until_its_descendants_have_stopped(
+    log: WorkflowHarness, is_forced: bool
+) -> None:
+    fence = start_chain(log)
+    if is_forced:
+        log.suspend(2)
+        log.done(Cancel(id_of(2), force=True))
+    else:
+        log.raise_error(2)
+    ended = log.ended(2)
+    log.done(PurgeTasks(((ended.id, ended.end_seq),), log.machine.index))
+    assert log.state(1) == "blocked"
+    log.end(3, AcceptCancel())
+    check_invariants(log.machine)
+    assert (log.state(1), log.state(4)) == ("blocked", "cancelled")
+    log.done(ReportStop(id_of(4), fence, "", True))
+    assert (log.state(1), log.events()[-1]) == ("ready", Ended(ended.id, error=ended.error, peer=ended.peer))
+
+
+def test_manual_retry_voids_the_withheld_outcome_of_a_child(log: WorkflowHarness) -> None:
+    start_chain(log)
+    log.raise_error(2)
+    log.done(RetryTask(id_of(2)))
+    log.succeed(4)
+    log.end(3, AcceptCancel())
+    assert log.state(1) == "blocked"
+    log.run(2)
+    assert log.events()[-1] == Ended(id_of(2), b"1", peer="a")
+
+
+def test_replay_does_not_see_the_result_of_a_dependency_that_was_retried(log: WorkflowHarness) -> None:
+    log.submit(new(2), new(3), new(1, handler="flow", after=(2, 3), run_after_failure=True))
+    log.claim(2)
+    log.fail(2)
+    log.run(3)
+    log.claim(1)
+    log.done(RetryTask(id_of(2)))
+    log.run(2)
+    assert log.machine.results_for(log.task(1)) == {id_of(3): b"1"}
+
+
+def test_second_half_of_the_task_limit_is_reserved_for_started_workflows(log: WorkflowHarness) -> None:
+    log.done(SetLimits(Limits(live_tasks=2)))
+    log.start()
+    log.rejected(Submit((new(2, handler="flow"),)), "too_many_bytes")
+    log.call(1, new(2, handler="flow"))
+
+
 def test_suspended_parent_is_a_successor_of_its_child(log: WorkflowHarness) -> None:
     log.start()
     log.call(1, new(2))

@@ -8,15 +8,24 @@ import structlog
 
 from quorate.api.workflows import JournalEntryInfo
 from quorate.cli.tasks.replay import parse_entry
-from quorate.consensus.protocol.commands import AppendJournal, Finish, OpenSession, PeerDescriptor, SetLimits
+from quorate.consensus.protocol.commands import (
+    AppendJournal,
+    Finish,
+    OpenSession,
+    PeerDescriptor,
+    SetLimits,
+    SetResult,
+    StageTasks,
+)
 from quorate.node.http.serialization import encode
 from quorate.node.http.settings import HttpSettings
 from quorate.node.http.tasks.workflows import render_entry
+from quorate.node.security.authorization import Permissions
 from quorate.scheduling.model import journal
 from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.islands import PartitionRule
 from quorate.scheduling.model.journal import Hold, JournalEntry, Suspend, WorkflowStatus
-from quorate.scheduling.model.task import Retry, TaskError, TaskId
+from quorate.scheduling.model.task import NewTask, Retry, TaskError, TaskId
 from quorate.scheduling.model.types import RaisedError
 from tests.node.http.conftest import OpenSite, Site
 from tests.node.http.fake_peer import HANDLERS, ME, SESSION_MS, START_MS
@@ -132,6 +141,20 @@ async def test_signal_needs_an_unfinished_workflow_with_room_in_its_journal(site
     site.peer._apply(SetLimits(msgspec.structs.replace(site.peer.machine.limits, journal_entries=1)))
     for task, status in ((ended, 409), (site.peer.put(), 409), (full, 429), (CALL, 404)):
         assert (await site.post(f"/v1/tasks/{task}/signals/approval", {}))[0] == status
+
+
+@pytest.mark.parametrize(("namespaces", "value"), [({"default"}, None), ({"default", "bank"}, "secret")])
+async def test_journal_hides_the_result_of_a_child_in_an_unreadable_namespace(
+    open_site: OpenSite, namespaces: set[str], value: str | None
+) -> None:
+    site = await open_site(HttpSettings(principals={"anonymous": Permissions(frozenset(namespaces))}))
+    declare(site)
+    task = site.peer.put(handler=FLOW)
+    called, child = journal.Called(CALL, "task", "shop.charge"), NewTask(CALL, "shop.charge", b"{}", "bank")
+    site.peer._apply(AppendJournal(task, site.peer.start(task), 0, WorkflowStatus(1), (called,), StageTasks((child,))))
+    site.peer._apply(Finish(CALL, site.peer.start(CALL), (SetResult(b'"secret"'),)))
+    ended = (await site.get(f"/v1/tasks/{task}/journal"))[1]["entries"][-1]
+    assert (ended["outcome"], ended.get("value")) == ("succeeded", value)
 
 
 async def test_journal_is_paged_by_count_and_by_size(site: Site) -> None:
