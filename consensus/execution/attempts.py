@@ -104,7 +104,6 @@ def build_attempt(machine: StateMachine, task: Task, fence: int, now: float) -> 
         seq=task.seq,
         priority=sort_priority(task),
         failure=_failure_handled_by(task),
-        config="" if options is None else options.config.partition("@")[0],
         checkpoint_interval_ms=0 if options is None else options.checkpoint_interval_ms,
         schedule="" if options is None else options.schedule,
         occurrence_ms=0 if options is None else options.occurrence_ms,

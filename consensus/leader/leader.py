@@ -288,9 +288,7 @@ class Leader:
         replica = self._replica
         now = replica.now()  # Read both clocks together, because the step may have started a while ago.
         self.skew_ms = self._skew.own_from_median_ms(replica.ports.clock.wall_ms(), now, len(replica.raft.voters))
-        return abs(self.skew_ms) > replica.settings.max_skew_ms and self.transfer_policy.transfer(
-            now, "the leader's clock is skewed"
-        )
+        return abs(self.skew_ms) > replica.settings.max_skew_ms and self.transfer_policy.transfer(now)
 
     def _is_clock_in_sync(self, other: PeerId) -> bool:
         replica = self._replica

@@ -64,8 +64,6 @@ class TransferPolicy:
         self._leads_since: float | None = None
         self._check_at = float("-inf")
         self._was_leaving = False
-        self.last_transfer = ""
-        """The target and the reason of the last leadership transfer that this peer started."""
 
     @property
     def leaving(self) -> bool:
@@ -96,16 +94,14 @@ class TransferPolicy:
         self._check_at = now + CHECK_INTERVAL_S
         if leaving:
             self._check_at = now + LEAVING_RETRY_S
-            self.transfer(now, "the leader is stopping or draining")
+            self.transfer(now)
         elif now - self._leads_since >= self._rules.min_tenure_s:
             self._transfer_if_better_exists(now)
 
-    def transfer(self, now: float, reason: str) -> bool:
+    def transfer(self, now: float) -> bool:
         """Transfer leadership to the best candidate. Return False if there is none or a transfer is in progress."""
         candidates = list(filter(self._is_clock_in_sync, self.candidates())) or self.candidates()
-        return self._transfer_to_best(
-            [peer for peer in candidates if not self._is_slow(peer, now)] or candidates, reason
-        )
+        return self._transfer_to_best([peer for peer in candidates if not self._is_slow(peer, now)] or candidates)
 
     def candidates(self) -> list[PeerId]:
         """Return the connected, undrained voters that are nearly caught up."""
@@ -126,13 +122,13 @@ class TransferPolicy:
                     for peer in self._healthy_candidates(now, STABLE_S)
                     if self._samples[peer].slowness <= threshold
                 ]
-                self._transfer_to_best(healthier, "the leader's disk or event loop is slow")
+                self._transfer_to_best(healthier)
             return
         rank = self._region_rank(me)
         preferred = [
             peer for peer in self._healthy_candidates(now, self._rules.min_tenure_s) if self._region_rank(peer) < rank
         ]
-        self._transfer_to_best(preferred, "another region is preferred")
+        self._transfer_to_best(preferred)
 
     def _healthy_candidates(self, now: float, for_s: float) -> list[PeerId]:
         """Return the candidates that have been healthy for at least `for_s` seconds."""
@@ -154,14 +150,11 @@ class TransferPolicy:
         region = "" if session is None else session.info.region
         return regions.index(region) if region in regions else len(regions)
 
-    def _transfer_to_best(self, peers: Iterable[PeerId], reason: str) -> bool:
+    def _transfer_to_best(self, peers: Iterable[PeerId]) -> bool:
         """Transfer to the most up-to-date peer in the most preferred region."""
         raft = self._replica.raft
         best = min(peers, key=lambda peer: (self._region_rank(peer), -raft.match_index(peer)), default=None)
-        if best is None or not raft.transfer(best):
-            return False
-        self.last_transfer = f"to {best}: {reason}"
-        return True
+        return best is not None and raft.transfer(best)
 
 
 MAX_PENDING = 64
@@ -257,7 +250,7 @@ class ManualTransfers:
         if not raft.accepting:
             return "a leadership transfer is already in progress"
         if not to:
-            return "" if self._policy.transfer(now, "requested by an operator") else "no other voter can become leader"
+            return "" if self._policy.transfer(now) else "no other voter can become leader"
         if to in self._policy.candidates() and raft.transfer(to):
             return ""
         if to not in raft.connected_peers():

@@ -281,6 +281,5 @@ def _recovery(
         snapshot_chunks=snapshot_chunks(arguments.disk, contents),
         last_index=last_index,
         incarnation=identity.incarnation,
-        dropped_tail_bytes=contents.log.dropped_bytes,
         warning=contents.warning,
     )

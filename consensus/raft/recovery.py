@@ -44,8 +44,6 @@ class StartupRecovery(msgspec.Struct, frozen=True):
     snapshot_chunks: Iterator[bytes]
     last_index: int
     incarnation: int
-    dropped_tail_bytes: int
-    """The size of a discarded torn write, which was never acknowledged."""
     warning: str
     """A description of corruption that did not prevent recovery, or ""."""
 

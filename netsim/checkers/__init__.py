@@ -6,7 +6,6 @@ checker must detect at least one deliberate bug in `tests/netsim/checkers/test_i
 
 from quorate.netsim.checkers.coordination import coordination_checkers
 from quorate.netsim.checkers.coordination.holders import OneElected
-from quorate.netsim.checkers.coordination.kv import KvLinearizable
 from quorate.netsim.checkers.coordination.outages import SessionsSurviveOutage
 from quorate.netsim.checkers.coordination.session_loss import LossReportedOnce
 from quorate.netsim.checkers.core.checker import Checker
@@ -73,7 +72,7 @@ from quorate.netsim.checkers.tasks.handlers import (
 )
 from quorate.netsim.checkers.tasks.leases import LeaseSafety
 from quorate.netsim.checkers.tasks.lineage import LineageRecorded
-from quorate.netsim.checkers.tasks.linearizability import Linearizable
+from quorate.netsim.checkers.tasks.linearizability import KvLinearizable, Linearizable
 from quorate.netsim.checkers.tasks.peer_failures import RecoveryTracked
 from quorate.netsim.checkers.tasks.purge import PermanentPurge
 from quorate.netsim.checkers.tasks.responses import OneResponse

@@ -1,4 +1,4 @@
-"""Parses the page size of list endpoints, and the pagination cursor of the endpoints that sort by name."""
+"""Parses integer parameters, the page size of list endpoints, and the cursor of the endpoints that sort by name."""
 
 import binascii
 from base64 import urlsafe_b64decode, urlsafe_b64encode
@@ -7,14 +7,14 @@ from quorate.api.types import DEFAULT_PAGE_SIZE, MAX_NAME_LENGTH, MAX_PAGE_SIZE
 from quorate.node.admission.errors import ProblemError, invalid_field
 
 
-def parse_limit(text: str | None) -> int:
-    if text is None:
-        return DEFAULT_PAGE_SIZE
-    if not (text.isascii() and text.isdigit() and len(text) <= 6 and 1 <= int(text) <= MAX_PAGE_SIZE):
-        raise invalid_field(
-            "limit", f"invalid page size: got {text[:20]!r}, expected an integer from 1 to {MAX_PAGE_SIZE}"
-        )
+def parse_integer(text: str, field: str, minimum: int = 0, maximum: int = 10**15) -> int:
+    if not (text.isascii() and text.isdigit() and len(text) <= 20 and minimum <= int(text) <= maximum):
+        raise invalid_field(field, f"got {text[:20]!r}, expected an integer from {minimum} to {maximum}")
     return int(text)
+
+
+def parse_limit(text: str | None) -> int:
+    return DEFAULT_PAGE_SIZE if text is None else parse_integer(text, "limit", 1, MAX_PAGE_SIZE)
 
 
 def invalid_cursor() -> ProblemError:

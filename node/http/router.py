@@ -1,6 +1,9 @@
-"""Matches request paths to routes."""
+"""Matches request paths to routes.
 
-from typing import Final
+Importing a handler module registers its routes, so every such module must be imported here.
+"""
+
+# ruff: noqa: F401
 
 from quorate.node.http import openapi
 from quorate.node.http.cluster import (
@@ -42,50 +45,6 @@ from quorate.node.http.tasks import (
     wait,
     workflows,
 )
-
-HANDLER_MODULES: Final = (
-    backup,
-    events,
-    health,
-    join_tokens,
-    members,
-    metrics,
-    operations,
-    peer_failures,
-    revocations,
-    acquire,
-    barriers,
-    batch_acquire,
-    grants,
-    limiters,
-    queries,
-    sessions,
-    votes,
-    breakers,
-    configs,
-    kv,
-    namespaces,
-    outbox,
-    pauses,
-    queues,
-    reconciliation,
-    rollouts,
-    schedules,
-    actions,
-    bulk,
-    checkpoints,
-    get,
-    logs,
-    placement,
-    search,
-    submit,
-    wait,
-    workflows,
-    overview,
-    shards,
-    openapi,
-)
-"""Importing these modules registers their routes. Add new handler modules here."""
 
 
 class Router:

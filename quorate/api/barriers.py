@@ -220,7 +220,6 @@ LIST: Final[Mapping[BarrierKind, Endpoint[BarrierListInfo]]] = {
         f"List the {plural} in use",
         BarrierListInfo,
         permission="read",
-        retry=RetrySafety.READ_ONLY,
         query=("namespace", "all_namespaces", "prefix", "limit", "cursor", "consistency"),
         namespaced=True,
     )
@@ -234,7 +233,6 @@ GET: Final[Mapping[BarrierKind, Endpoint[BarrierInfo]]] = {
         f"Get the state and arrivals of a {kind}",
         BarrierInfo,
         permission="read",
-        retry=RetrySafety.READ_ONLY,
         query=("namespace", "consistency"),
         namespaced=True,
     )

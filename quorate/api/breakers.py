@@ -98,7 +98,6 @@ LIST: Final = Endpoint(
     "List circuit breakers that are not closed or have recent failures",
     BreakerListInfo,
     permission="read",
-    retry=RetrySafety.READ_ONLY,
     query=("consistency",),
 )
 RESET: Final = Endpoint(

@@ -303,7 +303,6 @@ STATUS: Final = Endpoint(
     "Get the cluster status as seen by this peer",
     ClusterInfo,
     permission="read",
-    retry=RetrySafety.READ_ONLY,
     query=("local",),
     headers=(),
     response_headers=("Quorate-Stale-Seconds",),
@@ -316,7 +315,6 @@ ACTIVITY: Final = Endpoint(
     "Get the broken links, and the recent elections and restarts, as seen by this peer",
     ClusterActivityInfo,
     permission="read",
-    retry=RetrySafety.READ_ONLY,
     headers=(),
 )
 PEERS: Final = Endpoint(
@@ -326,7 +324,6 @@ PEERS: Final = Endpoint(
     "List the HTTP addresses of the members",
     PeerListInfo,
     permission=ANY_PERMISSION,
-    retry=RetrySafety.READ_ONLY,
     headers=(),
 )
 ADD_MEMBER: Final = Endpoint(
@@ -386,7 +383,6 @@ BACKUP: Final = Endpoint(
     "Download a backup of the cluster",
     bytes,
     permission="admin",
-    retry=RetrySafety.READ_ONLY,
     content_type="application/octet-stream",
     response_headers=("Content-Disposition",),
 )
@@ -397,7 +393,6 @@ LIVEZ: Final = Endpoint(
     "Check that the process is alive",
     bytes,
     permission=None,
-    retry=RetrySafety.READ_ONLY,
     content_type="text/plain",
     variants=(ResponseVariant(503, "text/plain", "A check failed; the body lists every check"),),
     response_headers=("Quorate-Peer-Key", "Quorate-Shard-Group"),
@@ -412,7 +407,6 @@ READYZ: Final = Endpoint(
     "Check that this peer is ready to serve requests",
     bytes,
     permission=None,
-    retry=RetrySafety.READ_ONLY,
     content_type="text/plain",
     variants=(ResponseVariant(503, "text/plain", "A check failed; the body lists every check"),),
     query=("verbose", "exclude"),
@@ -426,7 +420,6 @@ METRICS: Final = Endpoint(
     "Get Prometheus metrics",
     bytes,
     permission="metrics",
-    retry=RetrySafety.READ_ONLY,
     content_type="text/plain",
     variants=(ResponseVariant(200, "application/openmetrics-text", "OpenMetrics, if `Accept` requests it"),),
     headers=(),
@@ -438,7 +431,6 @@ OPENAPI: Final = Endpoint(
     "Get this OpenAPI document",
     bytes,
     permission="read",
-    retry=RetrySafety.READ_ONLY,
     headers=(),
     namespaced=True,
 )

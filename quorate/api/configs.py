@@ -96,7 +96,6 @@ LIST: Final = Endpoint(
     "List task configs",
     ConfigListInfo,
     permission="read",
-    retry=RetrySafety.READ_ONLY,
     query=("consistency",),
     namespaced=True,
 )
@@ -107,7 +106,6 @@ GET: Final = Endpoint(
     "Get a task config",
     ConfigInfo,
     permission="read",
-    retry=RetrySafety.READ_ONLY,
     query=("consistency",),
     response_headers=("ETag",),
     namespaced=True,

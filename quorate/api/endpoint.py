@@ -83,7 +83,7 @@ class Endpoint(Generic[ResponseT]):
         public: Whether the operation is available without authentication.
         namespaced: Whether principals that are restricted to some namespaces may call the operation. Its handler
             must then check every namespace that it accesses.
-        retry: Whether a client may safely repeat the request.
+        retry: Whether a client may safely repeat the request. `GET` and `HEAD` are always read-only.
     """
 
     method: str
@@ -93,7 +93,7 @@ class Endpoint(Generic[ResponseT]):
     response: type[ResponseT]
     _: KW_ONLY
     permission: Permission | Literal["any"] | None
-    retry: RetrySafety
+    retry: RetrySafety = RetrySafety.NOT_IDEMPOTENT
     requests: tuple[type[msgspec.Struct], ...] = ()
     body_required: bool = False
     accepts_any_json: bool = False
@@ -108,6 +108,10 @@ class Endpoint(Generic[ResponseT]):
     headers: tuple[str, ...] = TIMEOUT_HEADERS
     public: bool = False
     namespaced: bool = False
+
+    def __post_init__(self) -> None:
+        if self.method in ("GET", "HEAD"):
+            object.__setattr__(self, "retry", RetrySafety.READ_ONLY)
 
     def format_path(self, parameter: PathParameter = "") -> str:
         """Return the request path, with the percent-encoded parameter or parameters in place of the placeholders."""

@@ -5,7 +5,7 @@ from typing import Any, Final
 
 import msgspec
 
-from quorate.api.endpoint import NDJSON, SSE, TIMEOUT_HEADERS, Endpoint, ResponseVariant, RetrySafety
+from quorate.api.endpoint import NDJSON, SSE, TIMEOUT_HEADERS, Endpoint, ResponseVariant
 from quorate.api.tasks import EVENT_FILTERS
 from quorate.scheduling.model.task import State
 
@@ -259,7 +259,6 @@ STREAM: Final = Endpoint(
     "Stream cluster events as server-sent events or NDJSON",
     TaskEventInfo,
     permission="read",
-    retry=RetrySafety.READ_ONLY,
     content_type=SSE,
     other_responses=_OTHER_EVENTS,
     variants=(

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 import msgspec
 
-from quorate.api.endpoint import Endpoint, RetrySafety
+from quorate.api.endpoint import Endpoint
 from quorate.api.pauses import PauseInfo
 from quorate.api.tasks import RecoveryPlanInfo
 from quorate.scheduling.model.task import State
@@ -252,7 +252,6 @@ WHY: Final = Endpoint(
     "Explain why a task is in its current state",
     ExplanationInfo,
     permission="read",
-    retry=RetrySafety.READ_ONLY,
     query=("consistency",),
     namespaced=True,
 )
@@ -263,7 +262,6 @@ PLACEMENT: Final = Endpoint(
     "Rank the peers for a task and list unmet requirements",
     PlacementInfo,
     permission="read",
-    retry=RetrySafety.READ_ONLY,
     query=("consistency",),
     namespaced=True,
 )

@@ -150,7 +150,6 @@ LIST: Final = Endpoint(
     "List join tokens and the peers that used them",
     JoinTokenListInfo,
     permission="admin",
-    retry=RetrySafety.READ_ONLY,
     query=("consistency",),
 )
 REVOKE: Final = Endpoint(
@@ -170,7 +169,6 @@ AUTHORITIES: Final = Endpoint(
     "Get the cluster's CA certificates (PEM)",
     bytes,
     permission=None,
-    retry=RetrySafety.READ_ONLY,
     content_type="application/x-pem-file",
     headers=(),
     public=True,

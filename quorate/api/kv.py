@@ -115,7 +115,6 @@ LIST: Final = Endpoint(
     "List key-value entries",
     KeyValueListInfo,
     permission="read",
-    retry=RetrySafety.READ_ONLY,
     query=("namespace", "prefix", "limit", "cursor", "consistency"),
     namespaced=True,
 )
@@ -126,7 +125,6 @@ GET: Final = Endpoint(
     "Get a key-value entry; the ETag is its version",
     KeyValueHistoryInfo,
     permission="read",
-    retry=RetrySafety.READ_ONLY,
     query=("namespace", "previous", "consistency"),
     response_headers=("ETag",),
     namespaced=True,

@@ -312,7 +312,6 @@ LIST: Final[Mapping[PrimitiveKind, Endpoint[PrimitiveListInfo]]] = {
         f"List the {kind}s in use",
         PrimitiveListInfo,
         permission="read",
-        retry=RetrySafety.READ_ONLY,
         query=("namespace", "all_namespaces", "prefix", "limit", "cursor", "consistency"),
         namespaced=True,
     )
@@ -326,7 +325,6 @@ GET: Final[Mapping[PrimitiveKind, Endpoint[PrimitiveInfo]]] = {
         f"Get the {kind}'s holders and waiters",
         PrimitiveInfo,
         permission="read",
-        retry=RetrySafety.READ_ONLY,
         query=("namespace", "consistency"),
         namespaced=True,
     )

@@ -5,7 +5,7 @@ from typing import Final, Literal
 
 import msgspec
 
-from quorate.api.endpoint import Endpoint, RetrySafety
+from quorate.api.endpoint import Endpoint
 
 MAX_TAIL: Final = 1_000
 MAX_NUMBER: Final = 1 << 48
@@ -111,7 +111,6 @@ LOGS: Final = Endpoint(
     "Get the lines that the attempts of a task printed or logged",
     TaskLogsInfo,
     permission="read",
-    retry=RetrySafety.READ_ONLY,
     query=("attempt", "after_line", "tail", "peer_timeout", "consistency"),
     namespaced=True,
 )
@@ -122,7 +121,6 @@ PROGRESS: Final = Endpoint(
     "Get the latest progress of a running task",
     ProgressInfo,
     permission="read",
-    retry=RetrySafety.READ_ONLY,
     query=("peer_timeout", "consistency"),
     namespaced=True,
 )

@@ -94,7 +94,6 @@ LIST: Final = Endpoint(
     "List namespaces with their settings and usage",
     NamespaceListInfo,
     permission="read",
-    retry=RetrySafety.READ_ONLY,
     query=("limit", "cursor", "consistency"),
     namespaced=True,
 )
@@ -105,7 +104,6 @@ GET: Final = Endpoint(
     "Get the settings and usage of a namespace",
     NamespaceInfo,
     permission="read",
-    retry=RetrySafety.READ_ONLY,
     query=("consistency",),
     namespaced=True,
 )

@@ -76,7 +76,6 @@ LIST: Final = Endpoint(
     "List the entries in this peer's outbox",
     OutboxInfo,
     permission="read",
-    retry=RetrySafety.READ_ONLY,
     query=("limit", "cursor"),
     headers=(),
     namespaced=True,
@@ -88,7 +87,6 @@ GET: Final = Endpoint(
     "Get an outbox entry",
     OutboxEntryInfo,
     permission="read",
-    retry=RetrySafety.READ_ONLY,
     headers=(),
     namespaced=True,
 )

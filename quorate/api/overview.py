@@ -8,7 +8,7 @@ from typing import Final, Literal
 
 import msgspec
 
-from quorate.api.endpoint import Endpoint, RetrySafety
+from quorate.api.endpoint import Endpoint
 
 Window = Literal["5m", "1h", "24h"]
 Severity = Literal["critical", "warning"]
@@ -172,7 +172,6 @@ STATISTICS: Final = Endpoint(
     "Get recent throughput, failures, latency and queue depth",
     StatisticsInfo,
     permission="read",
-    retry=RetrySafety.READ_ONLY,
     query=("namespace", "window"),
     headers=(),
     namespaced=True,
@@ -184,7 +183,6 @@ FAILURES: Final = Endpoint(
     "Count recently failed tasks by handler and error type",
     FailureSummaryInfo,
     permission="read",
-    retry=RetrySafety.READ_ONLY,
     query=("namespace",),
     headers=(),
     namespaced=True,
@@ -196,7 +194,6 @@ HEALTH: Final = Endpoint(
     "List current health problems with their runbooks",
     HealthInfo,
     permission="read",
-    retry=RetrySafety.READ_ONLY,
     query=("namespace",),
     headers=(),
     namespaced=True,

@@ -71,7 +71,6 @@ LIST: Final = Endpoint(
     "List active pauses",
     PauseListInfo,
     permission="read",
-    retry=RetrySafety.READ_ONLY,
     query=("consistency",),
 )
 PAUSE: Final = Endpoint(

@@ -6,7 +6,7 @@ from typing import Final
 
 import msgspec
 
-from quorate.api.endpoint import Endpoint, RetrySafety
+from quorate.api.endpoint import Endpoint
 
 
 class FailureAssessmentInfo(msgspec.Struct):
@@ -96,6 +96,5 @@ LIST: Final = Endpoint(
     "List peer failures and their recovery, newest first",
     PeerFailureListInfo,
     permission="read",
-    retry=RetrySafety.READ_ONLY,
     query=("consistency",),
 )

@@ -6,7 +6,7 @@ from typing import Final
 
 import msgspec
 
-from quorate.api.endpoint import Endpoint, RetrySafety
+from quorate.api.endpoint import Endpoint
 from quorate.api.pauses import PauseInfo
 from quorate.api.shards import MergedListInfo
 
@@ -56,7 +56,6 @@ LIST: Final = Endpoint(
     "List queues with their unfinished tasks by state",
     QueueListInfo,
     permission="read",
-    retry=RetrySafety.READ_ONLY,
     query=("namespace", "limit", "cursor", "consistency"),
     namespaced=True,
 )

@@ -182,7 +182,6 @@ LIST: Final = Endpoint(
     "List the uploads of task results that peers produced during network partitions, newest first",
     ReconciliationListInfo,
     permission="read",
-    retry=RetrySafety.READ_ONLY,
     query=("peer", "phase", "limit", "cursor", "consistency"),
 )
 GET: Final = Endpoint(
@@ -192,7 +191,6 @@ GET: Final = Endpoint(
     "Get one peer's upload of the task results that it produced during a network partition",
     ReconciliationInfo,
     permission="read",
-    retry=RetrySafety.READ_ONLY,
     query=("consistency",),
 )
 LIST_CONFLICTS: Final = Endpoint(
@@ -202,7 +200,6 @@ LIST_CONFLICTS: Final = Endpoint(
     "List conflicts over tasks that both sides of a network partition handled, newest first",
     ConflictListInfo,
     permission="read",
-    retry=RetrySafety.READ_ONLY,
     query=("reconciliation", "phase", "namespace", "handler", "task", "limit", "cursor", "consistency"),
     namespaced=True,
 )
@@ -213,7 +210,6 @@ GET_CONFLICT: Final = Endpoint(
     "Get what each side of a network partition did with a task, and how the conflict is resolved",
     ConflictInfo,
     permission="read",
-    retry=RetrySafety.READ_ONLY,
     query=("consistency",),
     namespaced=True,
 )

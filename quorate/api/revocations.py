@@ -137,7 +137,6 @@ LIST: Final = Endpoint(
     "List revoked tokens, certificates and peer identities",
     RevocationListInfo,
     permission="admin",
-    retry=RetrySafety.READ_ONLY,
     query=("consistency",),
 )
 DELETE: Final = Endpoint(

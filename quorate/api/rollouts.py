@@ -170,7 +170,6 @@ LIST: Final = Endpoint(
     "List rollouts",
     RolloutListInfo,
     permission="read",
-    retry=RetrySafety.READ_ONLY,
     query=("consistency",),
 )
 GET: Final = Endpoint(
@@ -180,7 +179,6 @@ GET: Final = Endpoint(
     "Get a rollout with statistics for both variants",
     RolloutInfo,
     permission="read",
-    retry=RetrySafety.READ_ONLY,
     query=("consistency",),
 )
 PUT: Final = Endpoint(

@@ -175,7 +175,6 @@ LIST: Final = Endpoint(
     "List schedules",
     ScheduleListInfo,
     permission="read",
-    retry=RetrySafety.READ_ONLY,
     query=("namespace", "limit", "cursor", "consistency"),
     namespaced=True,
 )
@@ -186,7 +185,6 @@ GET: Final = Endpoint(
     "Get a schedule",
     ScheduleInfo,
     permission="read",
-    retry=RetrySafety.READ_ONLY,
     query=("namespace", "consistency"),
     namespaced=True,
 )
@@ -223,7 +221,6 @@ NEXT: Final = Endpoint(
     "List the upcoming occurrences of a schedule",
     OccurrenceListInfo,
     permission="read",
-    retry=RetrySafety.READ_ONLY,
     query=("namespace", "n", "consistency"),
     namespaced=True,
 )

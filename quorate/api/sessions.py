@@ -163,7 +163,6 @@ GET: Final = Endpoint(
     "Get a session and the locks that it holds or waits for",
     SessionDetailInfo,
     permission="read",
-    retry=RetrySafety.READ_ONLY,
     query=("consistency",),
     namespaced=True,
 )

@@ -5,7 +5,7 @@ from typing import Final, Literal
 
 import msgspec
 
-from quorate.api.endpoint import ANY_PERMISSION, Endpoint, RetrySafety
+from quorate.api.endpoint import ANY_PERMISSION, Endpoint
 from quorate.scheduling.model.shards import ShardMap
 from quorate.scheduling.model.task import State
 
@@ -186,7 +186,6 @@ MAP: Final = Endpoint(
     "List the shards, their peers and their namespaces",
     ShardMapInfo,
     permission=ANY_PERMISSION,
-    retry=RetrySafety.READ_ONLY,
     headers=(),
 )
 OWNERSHIP: Final = Endpoint(
@@ -196,6 +195,5 @@ OWNERSHIP: Final = Endpoint(
     "Get the owners of namespaces as recorded in this shard's log",
     OwnershipInfo,
     permission="admin",
-    retry=RetrySafety.READ_ONLY,
     query=("newer_in",),
 )

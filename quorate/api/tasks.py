@@ -803,7 +803,6 @@ LIST: Final = Endpoint(
     "List tasks, newest first",
     TaskListInfo,
     permission="read",
-    retry=RetrySafety.READ_ONLY,
     query=(*TASK_FILTERS, "counts", "limit", "cursor", "consistency"),
     namespaced=True,
 )
@@ -828,7 +827,6 @@ GET: Final = Endpoint(
     "Get a task, optionally waiting for it to finish",
     TaskInfo,
     permission="read",
-    retry=RetrySafety.READ_ONLY,
     query=("wait", "consistency"),
     headers=WAIT_HEADERS,
     namespaced=True,
@@ -840,7 +838,6 @@ EXISTS: Final = Endpoint(
     "Check whether a task exists",
     bytes,
     permission="read",
-    retry=RetrySafety.READ_ONLY,
     query=("consistency",),
     namespaced=True,
 )
@@ -851,7 +848,6 @@ TIMELINE: Final = Endpoint(
     "Get the timeline of a task",
     TimelineInfo,
     permission="read",
-    retry=RetrySafety.READ_ONLY,
     query=("consistency",),
     variants=(ResponseVariant(200, NDJSON, "One event per line, if `Accept` requests NDJSON", (TimelineEventInfo,)),),
     namespaced=True,
@@ -899,7 +895,6 @@ CHECKPOINTS: Final = Endpoint(
     "List the checkpoints of a task",
     CheckpointListInfo,
     permission="read",
-    retry=RetrySafety.READ_ONLY,
     query=("consistency",),
     namespaced=True,
 )

@@ -151,7 +151,6 @@ LIST: Final = Endpoint(
     "List open and recently decided votes",
     VoteListInfo,
     permission="read",
-    retry=RetrySafety.READ_ONLY,
     query=("namespace", "prefix", "limit", "cursor", "consistency"),
     namespaced=True,
 )
@@ -162,7 +161,6 @@ GET: Final = Endpoint(
     "Get a vote, optionally waiting for the decision",
     VoteInfo,
     permission="read",
-    retry=RetrySafety.READ_ONLY,
     query=("namespace", "wait", "consistency"),
     headers=WAIT_HEADERS,
     namespaced=True,

@@ -112,7 +112,6 @@ JOURNAL: Final = Endpoint(
     "Get the journal of a workflow",
     JournalInfo,
     permission="read",
-    retry=RetrySafety.READ_ONLY,
     query=("limit", "cursor", "consistency"),
     namespaced=True,
 )

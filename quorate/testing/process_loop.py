@@ -12,14 +12,13 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import Context
-from typing import Any, TypeVar, TypeVarTuple
+from typing import Any, TypeVarTuple
 
 from quorate.netsim.world.clock import VirtualClock
 from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.timeline import periodic
 from quorate.netsim.world.world import World
 
-T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 
 

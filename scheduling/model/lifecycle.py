@@ -12,97 +12,46 @@ HELD, SCHEDULED, BLOCKED, READY, RUNNING, SUCCEEDED, FAILED, CANCELLED = State
 INITIAL_STATES = (HELD, SCHEDULED, BLOCKED, READY)
 """The states in which a task can start, depending on `held`, `not_before` and its dependencies."""
 
-TRANSITIONS: dict[State | None, dict[str, tuple[State, ...]]] = {
-    None: {
-        "submitted": INITIAL_STATES,
-    },
-    HELD: {
+
+def _unfinished(state: State) -> dict[str, tuple[State, ...]]:
+    """Return the transitions that every unfinished state has. Some events leave the state as it is."""
+    return dict.fromkeys(("escalated", "prioritized", "cancel_requested", "restoring"), (state,)) | {
         "reconciled": (RUNNING,),
-        "made_ready": (SCHEDULED, BLOCKED, READY),
         "parked": (HELD,),
         "failing": (READY,),
+        "failed": (FAILED,),
+        "cancelled": (CANCELLED,),
+    }
+
+
+TRANSITIONS: dict[State | None, dict[str, tuple[State, ...]]] = {
+    None: {"submitted": INITIAL_STATES},
+    HELD: {
+        **_unfinished(HELD),
+        "made_ready": (SCHEDULED, BLOCKED, READY),
         "unquarantined": (READY,),
         "ready": (READY,),
-        "escalated": (HELD,),
-        "prioritized": (HELD,),
-        "cancel_requested": (HELD,),
-        "restoring": (HELD,),
-        "failed": (FAILED,),
-        "cancelled": (CANCELLED,),
     },
-    SCHEDULED: {
-        "reconciled": (RUNNING,),
-        "parked": (HELD,),
-        "failing": (READY,),
-        "ready": (READY,),
-        "escalated": (SCHEDULED,),
-        "prioritized": (SCHEDULED,),
-        "debounced": (SCHEDULED, READY),
-        "cancel_requested": (SCHEDULED,),
-        "restoring": (SCHEDULED,),
-        "failed": (FAILED,),
-        "cancelled": (CANCELLED,),
-    },
-    BLOCKED: {
-        "reconciled": (RUNNING,),
-        "parked": (HELD,),
-        "failing": (READY,),
-        "ready": (READY,),
-        "scheduled": (SCHEDULED,),
-        "escalated": (BLOCKED,),
-        "prioritized": (BLOCKED,),
-        "debounced": (BLOCKED,),
-        "cancel_requested": (BLOCKED,),
-        "restoring": (BLOCKED,),
-        "failed": (FAILED,),
-        "cancelled": (CANCELLED,),
-    },
-    READY: {
-        "reconciled": (RUNNING,),
-        "parked": (HELD,),
-        "failing": (READY,),
-        "running": (RUNNING,),
-        "escalated": (READY,),
-        "prioritized": (READY,),
-        "debounced": (SCHEDULED, READY),
-        "cancel_requested": (READY,),
-        "restoring": (READY,),
-        "failed": (FAILED,),
-        "cancelled": (CANCELLED,),
-    },
+    SCHEDULED: {**_unfinished(SCHEDULED), "ready": (READY,), "debounced": (SCHEDULED, READY)},
+    BLOCKED: {**_unfinished(BLOCKED), "ready": (READY,), "scheduled": (SCHEDULED,), "debounced": (BLOCKED,)},
+    READY: {**_unfinished(READY), "running": (RUNNING,), "debounced": (SCHEDULED, READY)},
     RUNNING: {
-        "reconciled": (RUNNING,),
+        **_unfinished(RUNNING),
         "succeeded": (SUCCEEDED,),
-        "escalated": (RUNNING,),
-        "prioritized": (RUNNING,),
-        "cancel_requested": (RUNNING,),
-        "restoring": (RUNNING,),
         "event": (RUNNING,),
         "checkpoint_rejected": (RUNNING,),
         "retrying": (SCHEDULED,),
         "snoozed": (SCHEDULED,),
         "suspended": (HELD, SCHEDULED, BLOCKED, READY),
         "restarted": (READY,),
-        "failing": (READY,),
-        "parked": (HELD,),
-        "failed": (FAILED,),
         "requeued": (READY, SCHEDULED),
         "handed_back": (READY,),
         "withdrawn": (READY,),
         "quarantined": (HELD,),
-        "cancelled": (CANCELLED,),
     },
-    SUCCEEDED: {
-        "reconciled": (RUNNING,),
-    },
-    FAILED: {
-        "reconciled": (RUNNING,),
-        "retried": (SCHEDULED, BLOCKED, READY),
-    },
-    CANCELLED: {
-        "reconciled": (RUNNING,),
-        "retried": (SCHEDULED, BLOCKED, READY),
-    },
+    SUCCEEDED: {"reconciled": (RUNNING,)},
+    FAILED: {"reconciled": (RUNNING,), "retried": (SCHEDULED, BLOCKED, READY)},
+    CANCELLED: {"reconciled": (RUNNING,), "retried": (SCHEDULED, BLOCKED, READY)},
 }
 """Maps the current state (None for a new task) and a timeline event to the possible next states."""
 

@@ -163,8 +163,6 @@ class TaskRuntime(msgspec.Struct, omit_defaults=True, gc=False):
 
     failing: bool = False
     """Whether the task has failed for good, so that further attempts run its `on_failure` handler instead."""
-    main_failures: Count = 0
-    """Number of failed attempts before the failure handler took over."""
     handled: bytes | None = None
     """The JSON result of the failure handler."""
     handling_error: TaskError | None = None

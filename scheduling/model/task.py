@@ -366,8 +366,6 @@ class Attempt(msgspec.Struct, frozen=True):
     """Checkpoints from which the attempt can resume, in order of preference."""
     failure: TaskError | None = None
     """The task's error if this attempt runs its failure handler, and otherwise None."""
-    config: str = ""
-    """Name of the task config that the task was submitted with, if any."""
     checkpoint_interval_ms: Ms = 0
     """Time between checkpoints, or 0 to use the handler's default."""
     schedule: str = ""

@@ -177,7 +177,7 @@ def reset_for_retry(task: Task) -> None:
     """Clear a task's failure state and expiry for a manual retry, but keep its past recovery decisions."""
     runtime = task.runtime
     if runtime is not None:
-        runtime.failing, runtime.main_failures, runtime.snoozes = False, 0, 0
+        runtime.failing, runtime.snoozes = False, 0
         runtime.handled = runtime.handling_error = runtime.throttle = None
         runtime.is_cancelling, runtime.unread_signals = False, 0
         runtime.island_stamp = runtime.expires_at_ms = runtime.expires_at_age = 0
@@ -229,7 +229,7 @@ def _start_failure_handler(store: Store, task: Task, error: TaskError) -> None:
     if task.options is not None:
         store.timers.unwatch(task)
     runtime = _ensure_runtime(task)
-    runtime.failing, runtime.main_failures, runtime.total_due = True, task.failures, 0
+    runtime.failing, runtime.total_due = True, 0
     task.failures = task.pending_dependencies = 0
     task.error = error
     if task.options is not None:

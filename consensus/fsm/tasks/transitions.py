@@ -225,13 +225,18 @@ def stop(store: Store, task: Task) -> None:
     task.due_ms, task.due_by_age = 0, False
 
 
+def _leave_peer(store: Store, task: Task, kind: str, detail: str) -> None:
+    """Index a task in its new state, and clear its peer once the timeline event has recorded it."""
+    store.enter(task)
+    record_event(store, task, kind, detail)
+    task.peer, task.incarnation = "", 0
+
+
 def requeue(store: Store, task: Task, kind: str, detail: str) -> None:
     """Put a running task back in the ready queue, at the position that it had before it started."""
     stop(store, task)
     task.state = READY
-    store.enter(task)
-    record_event(store, task, kind, detail)
-    task.peer, task.incarnation = "", 0
+    _leave_peer(store, task, kind, detail)
 
 
 def requeue_later(store: Store, task: Task, delay_ms: int, detail: str) -> None:
@@ -243,9 +248,7 @@ def quarantine(store: Store, task: Task, detail: str) -> None:
     """Hold a running task that is suspected of crashing peers."""
     stop(store, task)
     task.state, task.reason = HELD, "quarantined"
-    store.enter(task)
-    record_event(store, task, "quarantined", detail)
-    task.peer, task.incarnation = "", 0
+    _leave_peer(store, task, "quarantined", detail)
 
 
 def reschedule(store: Store, task: Task, delay_ms: int, detail: str) -> None:
@@ -262,27 +265,21 @@ def _schedule_attempt(store: Store, task: Task, delay_ms: int, kind: str, detail
     stop(store, task)
     task.state, task.due_ms, task.due_by_age = SCHEDULED, store.age + delay_ms, True
     task.reason = "" if kind == "snoozed" else RETRYING
-    store.enter(task)
-    record_event(store, task, kind, detail)
-    task.peer, task.incarnation = "", 0
+    _leave_peer(store, task, kind, detail)
 
 
 def park(store: Store, task: Task, detail: str) -> None:
     """Hold an unfinished task until an operator intervenes."""
     stop(store, task)
     task.state, task.reason = HELD, NEEDS_INTERVENTION
-    store.enter(task)
-    record_event(store, task, "parked", detail)
-    task.peer, task.incarnation = "", 0
+    _leave_peer(store, task, "parked", detail)
 
 
 def end_workflow_attempt(store: Store, task: Task, kind: str, detail: str) -> None:
     """Complete a suspension or restart. The caller must have called `stop` and then set the task's state."""
     if task.state is READY:
         _mark_ready(store, task)
-    store.enter(task)
-    record_event(store, task, kind, detail)
-    task.peer, task.incarnation = "", 0
+    _leave_peer(store, task, kind, detail)
 
 
 def deliver(store: Store, record: WorkflowRecord, event: JournalEvent) -> None:
@@ -355,9 +352,7 @@ def start_failure_handler(store: Store, task: Task, detail: str) -> None:
     journals.close(store, task, has_succeeded=False)
     task.reason = ""
     _mark_ready(store, task)
-    store.enter(task)
-    record_event(store, task, "failing", detail)
-    task.peer, task.incarnation = "", 0
+    _leave_peer(store, task, "failing", detail)
 
 
 def succeed(store: Store, task: Task, result: bytes) -> None:

@@ -11,14 +11,14 @@ Invariants:
 """
 
 from quorate.consensus.protocol.events import BarrierEvent
-from quorate.netsim.checkers.core.checker import CheckTrigger
+from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
 from quorate.netsim.checkers.core.coordination_record import CoordinationRecord, ObservedArrival
 from quorate.netsim.checkers.core.event_log import MergedEventLog
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.host import SimHost
 
 
-class AtomicBarriers:
+class AtomicBarriers(Checker):
     name = "atomic_barriers"
     trigger = CheckTrigger.COORDINATION_EVENTS
 

@@ -3,21 +3,16 @@
 Invariant: n distinct increments of a counter return exactly the values 1 to n.
 """
 
-from quorate.netsim.checkers.core.checker import CheckTrigger
+from quorate.netsim.checkers.core.checker import Checker
 from quorate.netsim.checkers.core.coordination_record import CoordinationRecord
 from quorate.netsim.scenario.violation import Violation
-from quorate.netsim.world.host import SimHost
 
 
-class IdempotentIncrements:
+class IdempotentIncrements(Checker):
     name = "idempotent_increments"
-    trigger = CheckTrigger.END
 
     def __init__(self, record: CoordinationRecord) -> None:
         self._increments = record.increments
-
-    def step(self, host: SimHost) -> None:
-        """Do nothing. This checker runs only once, at the end of the simulation."""
 
     def end(self) -> None:
         returned: dict[str, list[int]] = {}

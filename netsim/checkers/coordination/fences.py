@@ -11,14 +11,14 @@ acquired.
 from collections import Counter
 
 from quorate.consensus.protocol.events import LockEvent
-from quorate.netsim.checkers.core.checker import CheckTrigger
+from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
 from quorate.netsim.checkers.core.coordination_record import CoordinationRecord, FencedWrite, PrimitiveKey
 from quorate.netsim.checkers.core.event_log import MergedEventLog
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.host import SimHost
 
 
-class FencedWrites:
+class FencedWrites(Checker):
     name = "fenced_writes"
     trigger = CheckTrigger.EVENTS
 

@@ -13,7 +13,7 @@ Invariants:
 from typing import TypeGuard
 
 from quorate.consensus.protocol.events import ClientSessionEvent, Event, LockEvent
-from quorate.netsim.checkers.core.checker import CheckTrigger
+from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
 from quorate.netsim.checkers.core.coordination_record import CoordinationRecord, PrimitiveKey
 from quorate.netsim.checkers.core.event_log import MergedEventLog
 from quorate.netsim.scenario.violation import Violation
@@ -26,7 +26,7 @@ def _is_grant(event: Event) -> TypeGuard[LockEvent]:
     return isinstance(event, LockEvent) and event.kind == "granted"
 
 
-class MutualExclusion:
+class MutualExclusion(Checker):
     name = "mutual_exclusion"
     trigger = CheckTrigger.COORDINATION_EVENTS
 
@@ -68,11 +68,8 @@ class MutualExclusion:
                 (f"log entry {index} grants {granted} to session {event.lease}, but it is still in use by {holders}"),
             )
 
-    def end(self) -> None:
-        """Do nothing. This checker has nothing left to verify when the simulation ends."""
 
-
-class AtomicAcquire:
+class AtomicAcquire(Checker):
     name = "atomic_acquire"
     trigger = CheckTrigger.EVENTS
 
@@ -93,11 +90,8 @@ class AtomicAcquire:
                     ),
                 )
 
-    def end(self) -> None:
-        """Do nothing. This checker has nothing left to verify when the simulation ends."""
 
-
-class OneElected:
+class OneElected(Checker):
     name = "one_elected"
     trigger = CheckTrigger.COORDINATION_EVENTS
 
@@ -131,6 +125,3 @@ class OneElected:
                     ),
                 )
             self._leaders[address], self._fences[address] = event, event.fence
-
-    def end(self) -> None:
-        """Do nothing. This checker has nothing left to verify when the simulation ends."""

@@ -4,21 +4,16 @@ Invariant: in any time interval, a limiter grants at most `burst + rate * interv
 the monotonic time that leaders record in log entries.
 """
 
-from quorate.netsim.checkers.core.checker import CheckTrigger
+from quorate.netsim.checkers.core.checker import Checker
 from quorate.netsim.checkers.core.coordination_record import CoordinationRecord, ObservedPermit
 from quorate.netsim.scenario.violation import Violation
-from quorate.netsim.world.host import SimHost
 
 
-class RateLimitsEnforced:
+class RateLimitsEnforced(Checker):
     name = "rate_limits_enforced"
-    trigger = CheckTrigger.END
 
     def __init__(self, record: CoordinationRecord) -> None:
         self._permits = record.permits
-
-    def step(self, host: SimHost) -> None:
-        """Do nothing. This checker runs only once, at the end of the simulation."""
 
     def end(self) -> None:
         by_limiter: dict[str, list[ObservedPermit]] = {}

@@ -9,7 +9,7 @@ Waiters of equal priority are served in arrival order.
 from typing import NamedTuple
 
 from quorate.consensus.protocol.events import LockEvent
-from quorate.netsim.checkers.core.checker import CheckTrigger
+from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
 from quorate.netsim.checkers.core.coordination_record import CoordinationRecord, PrimitiveKey
 from quorate.netsim.checkers.core.event_log import MergedEventLog
 from quorate.netsim.scenario.violation import Violation
@@ -30,7 +30,7 @@ class _TokenGrant(NamedTuple):
         return (*other_rank, number) < (*own_rank, self.number)
 
 
-class TokenRotation:
+class TokenRotation(Checker):
     name = "token_rotation"
     trigger = CheckTrigger.COORDINATION_EVENTS
 
@@ -63,6 +63,3 @@ class TokenRotation:
         if event.kind == "granted":
             previous_priority = grants[-1].priority if grants else 0
             grants.append(_TokenGrant(index, event.number, acquisition.priority, previous_priority))
-
-    def end(self) -> None:
-        """Do nothing. This checker has nothing left to verify when the simulation ends."""

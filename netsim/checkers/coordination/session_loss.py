@@ -4,13 +4,13 @@ Invariant: after the cluster has settled, no session that has ended still holds 
 """
 
 from quorate.consensus.protocol.events import ClientSessionEvent, LockEvent
-from quorate.netsim.checkers.core.checker import CheckTrigger
+from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
 from quorate.netsim.checkers.core.event_log import MergedEventLog
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.host import SimHost
 
 
-class LossReportedOnce:
+class LossReportedOnce(Checker):
     name = "loss_reported_once"
     trigger = CheckTrigger.COORDINATION_EVENTS
 

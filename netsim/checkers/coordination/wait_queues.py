@@ -6,7 +6,7 @@ waiter.
 """
 
 from quorate.consensus.protocol.events import LockEvent
-from quorate.netsim.checkers.core.checker import CheckTrigger
+from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
 from quorate.netsim.checkers.core.coordination_record import CoordinationRecord, ObservedAcquisition, PrimitiveKey
 from quorate.netsim.checkers.core.event_log import MergedEventLog
 from quorate.netsim.scenario.violation import Violation
@@ -15,7 +15,7 @@ from quorate.netsim.world.host import SimHost
 MAX_PRIORITY = 100
 
 
-class WaitQueueOrder:
+class WaitQueueOrder(Checker):
     name = "wait_queue_order"
     trigger = CheckTrigger.COORDINATION_EVENTS
 
@@ -52,6 +52,3 @@ class WaitQueueOrder:
         if event.kind == "granted":
             priority = acquisition.priority if len(acquisition.names) == 1 else MAX_PRIORITY
             served[priority] = max(served.get(priority, 0), event.number)
-
-    def end(self) -> None:
-        """Do nothing. This checker has nothing left to verify when the simulation ends."""

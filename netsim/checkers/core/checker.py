@@ -1,7 +1,6 @@
-"""The interface that every checker implements."""
+"""The base class of all checkers."""
 
 from enum import Enum
-from typing import Protocol
 
 from quorate.netsim.world.host import SimHost
 
@@ -22,12 +21,12 @@ class CheckTrigger(Enum):
     END = "only at the end of the run"
 
 
-class Checker(Protocol):
-    """Verifies an invariant from the observable behavior of peers."""
+class Checker:
+    """Verifies an invariant from the observable behavior of peers. Subclasses override `step`, `end` or both."""
 
     name: str
     """The name used in reports and in `Violation.check`."""
-    trigger: CheckTrigger
+    trigger = CheckTrigger.END
 
     def step(self, host: SimHost) -> None:
         """Check the cluster after the peer on `host` has run one iteration of its event loop.

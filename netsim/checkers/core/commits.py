@@ -8,7 +8,7 @@ from functools import partial
 from typing import NamedTuple
 
 from quorate.consensus.protocol.members import RaftConfig
-from quorate.netsim.checkers.core.checker import CheckTrigger
+from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
 from quorate.netsim.checkers.core.durable_log import FIRST_INDEX, UNCHANGED, DurableLog, DurableLogs
 from quorate.netsim.checkers.core.progress import ProgressTracker
 from quorate.netsim.scenario.violation import Violation
@@ -23,7 +23,7 @@ class CommittedEntry(NamedTuple):
     in_term: int
 
 
-class CommitTracker:
+class CommitTracker(Checker):
     """Records the entry committed at each index and checks that it never changes."""
 
     name = "stable_commits"
@@ -76,11 +76,8 @@ class CommitTracker:
             if first is not None and not log.holds(index, first.term):
                 raise Violation(self.name, f"peer {host.id} truncated committed log entry {index}")
 
-    def end(self) -> None:
-        """Do nothing. This checker has nothing left to verify when the simulation ends."""
 
-
-class FlushedMajority:
+class FlushedMajority(Checker):
     name = "flushed_majority"
     trigger = CheckTrigger.STATE_CHANGE
 
@@ -116,6 +113,3 @@ class FlushedMajority:
                     f"flushed on {', '.join(sorted(holders)) or 'no disk'}"
                 ),
             )
-
-    def end(self) -> None:
-        """Do nothing. This checker has nothing left to verify when the simulation ends."""

@@ -21,7 +21,7 @@ from quorate.consensus.protocol.events import (
     ValueEvent,
 )
 from quorate.consensus.replica.reactor import IndexedEvent
-from quorate.netsim.checkers.core.checker import CheckTrigger
+from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
 from quorate.netsim.checkers.core.client_record import EventSummary
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.host import SimHost
@@ -56,7 +56,7 @@ def _index(indexed: IndexedEvent) -> int:
     return indexed.at
 
 
-class MergedEventLog:
+class MergedEventLog(Checker):
     name = "equal_events"
     trigger = CheckTrigger.STATE_CHANGE
 
@@ -125,6 +125,3 @@ class MergedEventLog:
         first = self._summaries.get(index)
         if first is not None and first != [summarize_event(indexed.event) for indexed in events]:
             raise Violation(self.name, f"peer {peer} emitted different events for log entry {index} than another peer")
-
-    def end(self) -> None:
-        """Do nothing. This checker has nothing left to verify when the simulation ends."""

@@ -52,7 +52,7 @@ from quorate.consensus.protocol.commands import (
 )
 from quorate.consensus.protocol.commands.entry import NO_ADJUSTMENTS, ClockAdjustments, Expiry
 from quorate.consensus.protocol.events import Event, TaskEvent
-from quorate.netsim.checkers.core.checker import CheckTrigger
+from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
 from quorate.netsim.checkers.core.commits import CommitTracker
 from quorate.netsim.checkers.core.durable_log import FIRST_INDEX, DurableLogs
 from quorate.netsim.checkers.core.event_log import MergedEventLog
@@ -131,11 +131,8 @@ class LedgerEntry(NamedTuple):
     """The task events among `events`."""
 
 
-class LedgerChecker(ABC):
+class LedgerChecker(Checker, ABC):
     """Base class for checkers that examine each applied log entry, with its commands and events, in log order."""
-
-    name: str
-    trigger = CheckTrigger.END
 
     def __init__(self, ledger: "Ledger") -> None:
         ledger.readers.append(self.read)
@@ -143,12 +140,6 @@ class LedgerChecker(ABC):
     @abstractmethod
     def read(self, entry: LedgerEntry) -> None:
         """Check one log entry. Raises `Violation` on failure."""
-
-    def step(self, host: SimHost) -> None:  # noqa: B027 - optional hook
-        """Do nothing. This kind of checker does its work in `read`, which is called for each applied log entry."""
-
-    def end(self) -> None:  # noqa: B027 - optional hook
-        """Run the final check. Does nothing unless a subclass overrides it."""
 
 
 class _ProposerState:
@@ -164,7 +155,7 @@ _read_entry = msgspec.msgpack.Decoder(_RawEntry).decode
 _read_command = msgspec.msgpack.Decoder(Command).decode
 
 
-class Ledger:
+class Ledger(Checker):
     name = "monotonic_time"
     trigger = CheckTrigger.STATE_CHANGE
 
@@ -263,9 +254,6 @@ class Ledger:
             return False
         proposer.seen.add(op.number)
         return True
-
-    def end(self) -> None:
-        """Do nothing. This checker has nothing left to verify when the simulation ends."""
 
 
 def _tag(op: Op) -> bytes:

@@ -4,7 +4,7 @@ The runner advances the simulation until every liveness condition holds, for at 
 the final checks.
 """
 
-from quorate.netsim.checkers.core.checker import CheckTrigger
+from quorate.netsim.checkers.core.checker import Checker
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.world import World
@@ -35,11 +35,8 @@ def detect_busy_loop(world: World) -> None:
     world.watchers.append(count)
 
 
-class LivenessChecker:
+class LivenessChecker(Checker):
     """Base class for conditions that must eventually hold after all faults have ended."""
-
-    name: str
-    trigger = CheckTrigger.END
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -47,9 +44,6 @@ class LivenessChecker:
     def outstanding(self) -> str:
         """Describe the condition that this checker is still waiting for, or return an empty string if it holds."""
         return ""
-
-    def step(self, host: SimHost) -> None:
-        """Do nothing. Progress is not required while faults are active."""
 
     def end(self) -> None:
         outstanding = self.outstanding()

@@ -7,7 +7,7 @@ from collections import defaultdict
 
 from quorate.consensus.fsm import StateMachine
 from quorate.consensus.peer import Peer
-from quorate.netsim.checkers.core.checker import CheckTrigger
+from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.host import SimHost
 
@@ -46,7 +46,7 @@ class HostProgress:
         self.term = self.commit = self.commit_before = self.applied = self.applied_before = 0
 
 
-class ProgressTracker:
+class ProgressTracker(Checker):
     name = "monotonic_progress"
     trigger = CheckTrigger.STATE_CHANGE
 
@@ -91,6 +91,3 @@ class ProgressTracker:
         progress.applied_before, progress.applied = progress.applied, applied
         state = host.peer.machine
         progress.restored, progress.state = state is not progress.state, state
-
-    def end(self) -> None:
-        """Do nothing. This checker has nothing left to verify when the simulation ends."""

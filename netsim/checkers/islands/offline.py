@@ -13,7 +13,7 @@ from collections.abc import Collection
 from typing import NamedTuple
 
 from quorate.consensus.protocol.members import majority_of
-from quorate.netsim.checkers.core.checker import CheckTrigger
+from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
 from quorate.netsim.checkers.core.client_record import ClientRecord
 from quorate.netsim.checkers.core.liveness import LivenessChecker
 from quorate.netsim.scenario.violation import Violation
@@ -98,7 +98,7 @@ class ObservedIsland(NamedTuple):
     since: float
 
 
-class IslandRunsOnce:
+class IslandRunsOnce(Checker):
     name = "island_runs_once"
     trigger = CheckTrigger.PERIODIC
 
@@ -167,11 +167,8 @@ class IslandRunsOnce:
                 ),
             )
 
-    def end(self) -> None:
-        """Do nothing. This checker has nothing left to verify when the simulation ends."""
 
-
-class PartitionDetected:
+class PartitionDetected(Checker):
     name = "partition_detected"
     trigger = CheckTrigger.PERIODIC
 
@@ -207,9 +204,6 @@ class PartitionDetected:
             if other.peer is not None and not (other.freezes or outgoing.blocked or incoming.blocked):
                 reachable += other.id in voters
         return reachable >= majority_of(voters)
-
-    def end(self) -> None:
-        """Do nothing. This checker has nothing left to verify when the simulation ends."""
 
 
 def island_checkers(world: World, record: ClientRecord) -> tuple[OutboxDelivered, IslandRunsOnce, PartitionDetected]:

@@ -5,7 +5,7 @@ reports a Raft safety violation (two leaders in one term, or a leader that contr
 takes a new disk ID unless its disk was reverted.
 """
 
-from quorate.netsim.checkers.core.checker import CheckTrigger
+from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.host import SimHost
 
@@ -13,7 +13,7 @@ SAFETY_COUNTERS = ("two_leaders", "committed_conflicts")
 """The names of the counters in which a peer reports Raft safety violations. They must stay at zero."""
 
 
-class NoFalseAlarm:
+class NoFalseAlarm(Checker):
     name = "no_false_alarm"
     trigger = CheckTrigger.PERIODIC
 
@@ -36,6 +36,3 @@ class NoFalseAlarm:
                 raise Violation(
                     self.name, f"peer {host.id} reports a Raft safety violation: its counter {name} is not zero"
                 )
-
-    def end(self) -> None:
-        """Do nothing. This checker has nothing left to verify when the simulation ends."""

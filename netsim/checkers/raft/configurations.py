@@ -9,13 +9,13 @@ Invariants:
 from quorate.consensus.protocol.members import RaftConfig
 from quorate.consensus.raft import Raft
 from quorate.consensus.raft.core.log import CONFIG, decode_config
-from quorate.netsim.checkers.core.checker import CheckTrigger
+from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
 from quorate.netsim.checkers.core.commits import CommitTracker
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.host import SimHost
 
 
-class ConfigurationInForce:
+class ConfigurationInForce(Checker):
     name = "configuration_in_force"
     trigger = CheckTrigger.STEP
 
@@ -65,6 +65,3 @@ class ConfigurationInForce:
             if index <= upto and committed is not None and committed.term == term:
                 return self._appended[index, term]
         return None
-
-    def end(self) -> None:
-        """Do nothing. This checker has nothing left to verify when the simulation ends."""

@@ -20,7 +20,7 @@ from quorate.consensus.protocol.messages import (
 )
 from quorate.consensus.raft import Raft
 from quorate.consensus.raft.core.log import REGULAR
-from quorate.netsim.checkers.core.checker import CheckTrigger
+from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
 from quorate.netsim.checkers.core.client_record import ClientRecord
 from quorate.netsim.checkers.core.commits import CommitTracker
 from quorate.netsim.checkers.raft.durability import SentMessages
@@ -29,7 +29,7 @@ from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.world import World
 
 
-class LeadershipConfirmed:
+class LeadershipConfirmed(Checker):
     name = "leadership_confirmed"
     trigger = CheckTrigger.STATE_CHANGE
 

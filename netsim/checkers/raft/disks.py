@@ -4,7 +4,7 @@ from functools import partial
 from typing import NamedTuple
 
 from quorate.consensus.protocol.members import majority_of
-from quorate.netsim.checkers.core.checker import CheckTrigger
+from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.world import World
@@ -16,7 +16,7 @@ SAVE_COMMIT_S = 0.2
 """How long an idle peer may take to start writing its commit index."""
 
 
-class HungDiskNoticed:
+class HungDiskNoticed(Checker):
     """A peer whose flush hangs is not ready, and does not lead if a healthy majority could take over."""
 
     name = "hung_disk_noticed"
@@ -66,9 +66,6 @@ class HungDiskNoticed:
             )
         )
 
-    def end(self) -> None:
-        """Do nothing. This checker has nothing left to verify when the simulation ends."""
-
 
 class _SeenCommit(NamedTuple):
     boot_id: int
@@ -76,7 +73,7 @@ class _SeenCommit(NamedTuple):
     since: float
 
 
-class CommitsRemembered:
+class CommitsRemembered(Checker):
     """A restarted peer knows without a leader what it had committed before its disk last fell idle."""
 
     name = "commits_remembered"
@@ -103,6 +100,3 @@ class CommitsRemembered:
             self._seen[host.id] = _SeenCommit(host.boot_id, commit, now)
         elif now - seen.since > SAVE_COMMIT_S and host.disk.flushing_since > now:
             self._stored[host.id] = commit
-
-    def end(self) -> None:
-        """Do nothing. This checker has nothing left to verify when the simulation ends."""

@@ -15,7 +15,7 @@ from quorate.consensus.protocol.messages import (
     SnapshotReply,
 )
 from quorate.consensus.raft import Raft
-from quorate.netsim.checkers.core.checker import CheckTrigger
+from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
 from quorate.netsim.checkers.core.durable_log import DurableLogs
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.host import SimHost
@@ -43,7 +43,7 @@ def _acknowledged_index(message: AppendEntriesReply | SnapshotReply) -> int:
     return message.index if message.received < 0 else 0
 
 
-class DurableClaims:
+class DurableClaims(Checker):
     """A flushed index, an acknowledgement and a vote describe what is on the disk."""
 
     name = "durable_claims"
@@ -91,11 +91,8 @@ class DurableClaims:
         if stored[0] <= term and stored != (term, candidate):
             raise Violation(self.name, f"peer {voter} votes for {candidate} in term {term}, but has not flushed that")
 
-    def end(self) -> None:
-        """Do nothing. This checker has nothing left to verify when the simulation ends."""
 
-
-class EarnedQuorums:
+class EarnedQuorums(Checker):
     """A leader counts only votes and acknowledgements of its own term, and commits only entries of that term."""
 
     name = "earned_quorums"
@@ -145,6 +142,3 @@ class EarnedQuorums:
             if progress is not None and progress.match > self._acknowledged.get((peer, disk, raft.term), 0):
                 text = f"leader {host.id} counts log entry {progress.match} for {peer}, which has not acknowledged it"
                 raise Violation(self.name, f"{text} in term {raft.term}")
-
-    def end(self) -> None:
-        """Do nothing. This checker has nothing left to verify when the simulation ends."""

@@ -3,7 +3,7 @@
 A stale leader that has not yet seen a newer term is legal. It need not have the entries committed in later terms.
 """
 
-from quorate.netsim.checkers.core.checker import CheckTrigger
+from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
 from quorate.netsim.checkers.core.commits import CommitTracker
 from quorate.netsim.checkers.core.durable_log import DurableLogs
 from quorate.netsim.checkers.core.progress import ProgressTracker
@@ -11,7 +11,7 @@ from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.host import SimHost
 
 
-class OneLeader:
+class OneLeader(Checker):
     name = "one_leader"
     trigger = CheckTrigger.ROLE_CHANGE
 
@@ -27,11 +27,8 @@ class OneLeader:
         if first != host.id:
             raise Violation(self.name, f"peers {first} and {host.id} are both leaders in term {current.term}")
 
-    def end(self) -> None:
-        """Do nothing. This checker has nothing left to verify when the simulation ends."""
 
-
-class LeaderCompleteness:
+class LeaderCompleteness(Checker):
     name = "leader_completeness"
     trigger = CheckTrigger.ROLE_CHANGE
 
@@ -57,6 +54,3 @@ class LeaderCompleteness:
                         f"{committed.term}, which was committed in term {committed.in_term}"
                     ),
                 )
-
-    def end(self) -> None:
-        """Do nothing. This checker has nothing left to verify when the simulation ends."""

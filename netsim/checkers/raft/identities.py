@@ -6,13 +6,13 @@ Invariants:
 - No peer accepts a clone while it is connected to the original, or after it has recognized the clone.
 """
 
-from quorate.netsim.checkers.core.checker import CheckTrigger
+from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.world import World
 
 
-class RollbacksDetected:
+class RollbacksDetected(Checker):
     name = "rollbacks_detected"
     trigger = CheckTrigger.PERIODIC
 
@@ -31,19 +31,12 @@ class RollbacksDetected:
                     self.name, f"peer {host.id} kept its disk ID after a rollback that peer {witness} could detect"
                 )
 
-    def end(self) -> None:
-        """Do nothing. This checker has nothing left to verify when the simulation ends."""
 
-
-class ClonesRejected:
+class ClonesRejected(Checker):
     name = "clones_rejected"
-    trigger = CheckTrigger.END
 
     def __init__(self, world: World) -> None:
         self._world = world
-
-    def step(self, host: SimHost) -> None:
-        """Do nothing. The `clone` fault records the handshakes."""
 
     def end(self) -> None:
         if self._world.admitted_clones:

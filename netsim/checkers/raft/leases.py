@@ -11,7 +11,7 @@ from functools import partial
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.events import ClientSessionEvent, SessionEvent
 from quorate.consensus.raft.core.log import RaftLog
-from quorate.netsim.checkers.core.checker import CheckTrigger
+from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
 from quorate.netsim.checkers.core.client_record import ClientRecord, LeaseGrant
 from quorate.netsim.checkers.core.event_log import MergedEventLog
 from quorate.netsim.checkers.core.liveness import LivenessChecker
@@ -23,7 +23,7 @@ SessionKey = tuple[bool, str]
 """Whether a session belongs to a peer, and its name."""
 
 
-class LeasesHonored:
+class LeasesHonored(Checker):
     name = "leases_honored"
     trigger = CheckTrigger.STEP
 
@@ -111,9 +111,6 @@ class LeasesHonored:
             if (early_s := grant.until - host.clock.world_time(leader.now() + left_s)) > 0:
                 text = f"the timer of leader {host.id} for session {grant.session} ends {early_s:.3f} s before a lease"
                 raise Violation(self.name, text)
-
-    def end(self) -> None:
-        """Do nothing. This checker has nothing left to verify when the simulation ends."""
 
 
 class SessionsSettle(LivenessChecker):

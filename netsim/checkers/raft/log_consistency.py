@@ -4,15 +4,13 @@ Invariant: entries with the same index and term have the same content and the sa
 entry ever flushed, including entries that were later truncated.
 """
 
-from quorate.netsim.checkers.core.checker import CheckTrigger
+from quorate.netsim.checkers.core.checker import Checker
 from quorate.netsim.checkers.core.durable_log import DurableLog, DurableLogs
 from quorate.netsim.scenario.violation import Violation
-from quorate.netsim.world.host import SimHost
 
 
-class LogMatching:
+class LogMatching(Checker):
     name = "log_matching"
-    trigger = CheckTrigger.END
 
     def __init__(self, logs: DurableLogs) -> None:
         self._seen: dict[tuple[int, int], tuple[int, int | None, str]] = {}
@@ -39,9 +37,3 @@ class LogMatching:
                     f"{first[2]}, but term {before} on {log.host.id}"
                 ),
             )
-
-    def step(self, host: SimHost) -> None:
-        """Do nothing. `on_append` checks entries as they are flushed."""
-
-    def end(self) -> None:
-        """Do nothing. This checker has nothing left to verify when the simulation ends."""

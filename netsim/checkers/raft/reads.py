@@ -5,7 +5,7 @@ index of the serving replica are at least the index of that write.
 """
 
 from quorate.consensus.protocol.commands import Done
-from quorate.netsim.checkers.core.checker import CheckTrigger
+from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
 from quorate.netsim.checkers.core.client_record import ClientRecord, ObservedRead
 from quorate.netsim.checkers.core.event_log import MergedEventLog
 from quorate.netsim.scenario.violation import Violation
@@ -13,7 +13,7 @@ from quorate.netsim.world.host import SimHost
 from quorate.scheduling.model.task import TaskId
 
 
-class ReadsSeeAcknowledged:
+class ReadsSeeAcknowledged(Checker):
     name = "reads_see_acknowledged"
     trigger = CheckTrigger.EVENTS
 

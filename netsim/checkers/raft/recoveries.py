@@ -9,7 +9,7 @@ from itertools import pairwise
 
 from quorate.consensus.protocol.lineage import ClusterRecovery
 from quorate.consensus.protocol.ports import PeerId
-from quorate.netsim.checkers.core.checker import CheckTrigger
+from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.world import World
@@ -19,7 +19,7 @@ ORIGINAL = ClusterRecovery(0, "", "")
 """Stands for the creation of the original cluster, which precedes all recoveries."""
 
 
-class FencesAcrossRecoveries:
+class FencesAcrossRecoveries(Checker):
     name = "fences_across_recoveries"
     trigger = CheckTrigger.PERIODIC
 
@@ -50,11 +50,8 @@ class FencesAcrossRecoveries:
                     f"issued {earlier}",
                 )
 
-    def end(self) -> None:
-        """Do nothing. This checker has nothing left to verify when the simulation ends."""
 
-
-class SupersededPeersIdle:
+class SupersededPeersIdle(Checker):
     name = "superseded_peers_idle"
     trigger = CheckTrigger.PERIODIC
 
@@ -76,6 +73,3 @@ class SupersededPeersIdle:
         for activity, is_active in activities.items():
             if is_active:
                 raise Violation(self.name, f"{host.id} knows that its cluster was superseded, but {activity}")
-
-    def end(self) -> None:
-        """Do nothing. This checker has nothing left to verify when the simulation ends."""

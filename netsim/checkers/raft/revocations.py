@@ -11,13 +11,13 @@ Invariants:
 from collections import defaultdict
 
 from quorate.consensus.protocol.members import RaftConfig
-from quorate.netsim.checkers.core.checker import CheckTrigger
+from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.world import World
 
 
-class RevocationsHold:
+class RevocationsHold(Checker):
     name = "revocations_hold"
     trigger = CheckTrigger.STATE_CHANGE
 

@@ -11,7 +11,7 @@ import msgspec
 from xxhash import xxh3_64_intdigest, xxh3_128_intdigest
 
 from quorate.consensus.fsm import StateMachine
-from quorate.netsim.checkers.core.checker import CheckTrigger
+from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
 from quorate.netsim.checkers.core.progress import ProgressTracker
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.host import SimHost
@@ -34,7 +34,7 @@ def hash_of_records(dump: bytes) -> bytes:
     return (total % (1 << 8 * HASH_BYTES)).to_bytes(HASH_BYTES, "big")
 
 
-class EqualStates:
+class EqualStates(Checker):
     name = "equal_states"
     trigger = CheckTrigger.STATE_CHANGE
 
@@ -62,11 +62,8 @@ class EqualStates:
                 ),
             )
 
-    def end(self) -> None:
-        """Do nothing. This checker has nothing left to verify when the simulation ends."""
 
-
-class FullStates:
+class FullStates(Checker):
     name = "full_states"
     trigger = CheckTrigger.STATE_CHANGE
 

@@ -10,7 +10,7 @@ Invariants:
 """
 
 from quorate.consensus.leader.clock import MAX_DOWNTIME_MS, MAX_JUMP_WAIT_MS, jump_wait_ms
-from quorate.netsim.checkers.core.checker import CheckTrigger
+from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
 from quorate.netsim.scenario.operations import RATE_BOUND
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.host import SimHost
@@ -25,7 +25,7 @@ ELECTIONS_MS = 10_000
 """Allowance for the leader changes after the faults have ended. Each restarts the wait for a jump ahead."""
 
 
-class BoundedTimestamps:
+class BoundedTimestamps(Checker):
     name = "bounded_timestamps"
     trigger = CheckTrigger.STATE_CHANGE
 
@@ -62,11 +62,8 @@ class BoundedTimestamps:
                 ),
             )
 
-    def end(self) -> None:
-        """Do nothing. This checker has nothing left to verify when the simulation ends."""
 
-
-class ClusterTimeFollows:
+class ClusterTimeFollows(Checker):
     name = "cluster_time_follows"
     trigger = CheckTrigger.PERIODIC
 

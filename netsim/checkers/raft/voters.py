@@ -9,7 +9,7 @@ Invariants:
 from typing import NamedTuple
 
 from quorate.consensus.protocol.members import RaftConfig
-from quorate.netsim.checkers.core.checker import CheckTrigger
+from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
 from quorate.netsim.checkers.core.commits import CommitTracker
 from quorate.netsim.checkers.core.durable_log import FIRST_INDEX, DurableLogs
 from quorate.netsim.scenario.violation import Violation
@@ -50,7 +50,7 @@ class DiskTracker:
         return self._seen.get(host.id) == (host.disk.wipes, disk)
 
 
-class VotersOverlap:
+class VotersOverlap(Checker):
     name = "voters_overlap"
     trigger = CheckTrigger.PERIODIC
 
@@ -97,9 +97,6 @@ class VotersOverlap:
         term = log.term_at(index)
         return term is not None and (term, index) <= last
 
-    def end(self) -> None:
-        """Do nothing. This checker has nothing left to verify when the simulation ends."""
-
 
 def _same_cluster(host: SimHost, other: SimHost) -> bool:
     """Return whether both peers are in the same cluster.
@@ -120,7 +117,7 @@ def _format_voters(electorate: Electorate) -> str:
     return ", ".join(sorted(peer for peer, _ in electorate.supporters))
 
 
-class VotersCaughtUp:
+class VotersCaughtUp(Checker):
     name = "voters_caught_up"
     trigger = CheckTrigger.PERIODIC
 
@@ -161,6 +158,3 @@ class VotersCaughtUp:
                         "earlier"
                     ),
                 )
-
-    def end(self) -> None:
-        """Do nothing. This checker has nothing left to verify when the simulation ends."""

@@ -13,7 +13,7 @@ Invariants:
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import ShardGroup
 from quorate.consensus.protocol.events import Event, LockEvent, TaskEvent, ValueEvent
-from quorate.netsim.checkers.core.checker import CheckTrigger
+from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
 from quorate.netsim.checkers.core.client_record import ClientRecord
 from quorate.netsim.checkers.core.event_log import MergedEventLog
 from quorate.netsim.scenario.scenario import LOCAL_SHARD
@@ -21,7 +21,7 @@ from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.host import SimHost
 
 
-class NamespaceOwnership:
+class NamespaceOwnership(Checker):
     name = "namespace_ownership"
     trigger = CheckTrigger.STATE_CHANGE
 

@@ -10,7 +10,7 @@ Invariants:
 """
 
 from quorate.consensus.protocol.events import SessionEvent, TaskEvent
-from quorate.netsim.checkers.core.checker import CheckTrigger
+from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
 from quorate.netsim.checkers.core.event_log import MergedEventLog
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.host import SimHost
@@ -23,7 +23,7 @@ LOST = ("requeued", "quarantined")
 """Event kinds for an attempt that ended because its peer's session ended."""
 
 
-class IncreasingFences:
+class IncreasingFences(Checker):
     name = "increasing_fences"
     trigger = CheckTrigger.EVENTS
 
@@ -65,7 +65,7 @@ class IncreasingFences:
                 raise Violation(self.name, f"the fencing tokens of task {task} do not increase: {ordered}")
 
 
-class IncreasingAttempts:
+class IncreasingAttempts(Checker):
     name = "increasing_attempts"
     trigger = CheckTrigger.EVENTS
 
@@ -84,11 +84,8 @@ class IncreasingAttempts:
                 text = f"log entry {index} lowers the attempt of task {event.task} from {highest} to {lowest}"
                 raise Violation(self.name, text)
 
-    def end(self) -> None:
-        """Do nothing. This checker has nothing left to verify when the simulation ends."""
 
-
-class OneHolder:
+class OneHolder(Checker):
     name = "one_holder"
     trigger = CheckTrigger.EVENTS
 
@@ -149,11 +146,8 @@ class OneHolder:
             )
         self._holder[event.task] = session
 
-    def end(self) -> None:
-        """Do nothing. This checker has nothing left to verify when the simulation ends."""
 
-
-class WithdrawnNeverStarted:
+class WithdrawnNeverStarted(Checker):
     name = "withdrawn_never_started"
     trigger = CheckTrigger.EVENTS
 

@@ -6,7 +6,7 @@ in contact with a working leader, is caught up, and has a valid session and a fr
 
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.members import majority_of
-from quorate.netsim.checkers.core.checker import CheckTrigger
+from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.world import World
@@ -19,7 +19,7 @@ MAX_CONTACT_AGE_S = 0.5
 """Maximum time since a leader last heard from a quorum, or a follower from its leader."""
 
 
-class ClaimedInTime:
+class ClaimedInTime(Checker):
     name = "claimed_in_time"
     trigger = CheckTrigger.PERIODIC
 
@@ -90,6 +90,3 @@ class ClaimedInTime:
                     ),
                 )
         self._ready_since[host.id] = since
-
-    def end(self) -> None:
-        """Do nothing. This checker has nothing left to verify when the simulation ends."""

@@ -5,14 +5,14 @@ tolerates failures. A manually retried dependency counts as unfinished again, ex
 unblocked.
 """
 
-from quorate.netsim.checkers.core.checker import CheckTrigger
+from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
 from quorate.netsim.checkers.core.event_log import MergedEventLog
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.host import SimHost
 from quorate.scheduling.model.task import TERMINAL_STATES, State, Task, TaskId
 
 
-class DependencyOrder:
+class DependencyOrder(Checker):
     name = "dependency_order"
     trigger = CheckTrigger.EVENTS
 
@@ -68,6 +68,3 @@ class DependencyOrder:
         self._released.update(other.id for other in waiting if self._ended.issuperset(other.after))
         self._released.discard(task)
         self._ended.discard(task)
-
-    def end(self) -> None:
-        """Do nothing. This checker has nothing left to verify when the simulation ends."""

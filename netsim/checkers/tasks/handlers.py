@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 from quorate.consensus.fsm.store.throttles import key_of
 from quorate.consensus.protocol.events import SessionEvent, TaskEvent
-from quorate.netsim.checkers.core.checker import CheckTrigger
+from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
 from quorate.netsim.checkers.core.event_log import MergedEventLog
 from quorate.netsim.checkers.core.progress import ProgressTracker
 from quorate.netsim.scenario.violation import Violation
@@ -36,7 +36,7 @@ class ObservedGrant(NamedTuple):
     after: tuple[TaskId, ...]
 
 
-class ValidStart:
+class ValidStart(Checker):
     name = "valid_start"
     trigger = CheckTrigger.STATE_CHANGE
 
@@ -157,7 +157,7 @@ class ValidStart:
             )
 
 
-class SuspectsIsolated:
+class SuspectsIsolated(Checker):
     name = "suspects_isolated"
     trigger = CheckTrigger.STATE_CHANGE
 
@@ -190,7 +190,7 @@ class SuspectsIsolated:
                 )
 
 
-class HandlersStopped:
+class HandlersStopped(Checker):
     name = "handlers_stopped"
     trigger = CheckTrigger.STATE_CHANGE
 
@@ -211,11 +211,8 @@ class HandlersStopped:
                     ),
                 )
 
-    def end(self) -> None:
-        """Do nothing. This checker has nothing left to verify when the simulation ends."""
 
-
-class NoOverlap:
+class NoOverlap(Checker):
     name = "no_overlap"
     trigger = CheckTrigger.STATE_CHANGE
 
@@ -260,11 +257,8 @@ class NoOverlap:
         if current < self._limits[throttle] <= len(sharing):
             raise Violation(self.name, f"task {task.id} was claimed while running handlers filled its throttle")
 
-    def end(self) -> None:
-        """Do nothing. This checker has nothing left to verify when the simulation ends."""
 
-
-class HandlersWarned:
+class HandlersWarned(Checker):
     name = "handlers_warned"
     trigger = CheckTrigger.PERIODIC
 
@@ -285,6 +279,3 @@ class HandlersWarned:
         before = self._valid_sessions.pop(host.id, None)
         if before == (host.boot_id, work.lease_losses):
             raise Violation(self.name, f"peer {host.id} lost its session, but did not notify its handlers")
-
-    def end(self) -> None:
-        """Do nothing. This checker has nothing left to verify when the simulation ends."""

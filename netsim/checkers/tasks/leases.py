@@ -4,14 +4,14 @@ Invariant: by the time any replica applies the expiry, the peer that owns the se
 """
 
 from quorate.consensus.protocol.events import SessionEvent
-from quorate.netsim.checkers.core.checker import CheckTrigger
+from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
 from quorate.netsim.checkers.core.event_log import MergedEventLog
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.world import World
 
 
-class LeaseSafety:
+class LeaseSafety(Checker):
     name = "lease_safety"
     trigger = CheckTrigger.EVENTS
 
@@ -31,6 +31,3 @@ class LeaseSafety:
                     self.name,
                     (f"log entry {index} expired the session of peer {event.peer} while that peer considered it valid"),
                 )
-
-    def end(self) -> None:
-        """Do nothing. This checker has nothing left to verify when the simulation ends."""

@@ -1,50 +1,61 @@
-"""Check that the clients' task operations are linearizable, separately for each idempotency key.
+"""Check that the clients' operations are linearizable, separately for each key, including unanswered requests."""
 
-Requests that were never answered are included. Tasks that are purged or that a time limit may cancel are excluded,
-because the sequential specification has neither purges nor deadlines. Other checkers cover those tasks.
-"""
+from collections.abc import Iterable
 
-from quorate.netsim.checkers.core.checker import CheckTrigger
-from quorate.netsim.checkers.core.client_record import ClientRecord
-from quorate.netsim.linearizability import SUBMISSIONS, OperationHistory, SearchBudget, check
+from quorate.netsim.checkers.core.checker import Checker
+from quorate.netsim.checkers.core.client_record import ClientHistoryEntry, ClientRecord
+from quorate.netsim.linearizability import (
+    CAS_REGISTER,
+    SUBMISSIONS,
+    OperationHistory,
+    SearchBudget,
+    SequentialModel,
+    check,
+)
 from quorate.netsim.linearizability.operation import Json
 from quorate.netsim.scenario.violation import Violation
-from quorate.netsim.world.host import SimHost
 
 
-class Linearizable:
+class Linearizable(Checker):
+    """Checks the operations on tasks, by idempotency key.
+
+    Tasks that are purged or that a time limit may cancel are excluded, because the sequential specification has neither
+    purges nor deadlines. Other checkers cover those tasks.
+    """
+
     name = "linearizable"
-    trigger = CheckTrigger.END
 
     def __init__(self, record: ClientRecord) -> None:
         self._record = record
-        self._checked = 0
-
-    def step(self, host: SimHost) -> None:
-        """Do nothing. This checker runs only once, at the end of the simulation."""
 
     def end(self) -> None:
-        entries = self._record.history
-        if len(entries) == self._checked:
-            return
-        self._checked = len(entries)
-        history = OperationHistory(SUBMISSIONS)
         excluded = self._record.purged_keys | self._record.self_cancelling_keys
+        entries = (entry for entry in self._record.history if entry.f in SUBMISSIONS.signatures)
+        self._check(SUBMISSIONS, (entry for entry in entries if entry.key not in excluded))
+
+    def _check(self, model: SequentialModel, entries: Iterable[ClientHistoryEntry]) -> None:
+        history = OperationHistory(model)
         for entry in entries:
-            if entry.f in SUBMISSIONS.signatures and entry.key not in excluded:
-                value: Json = [*entry.value] if isinstance(entry.value, tuple) else entry.value
-                history.record(entry.process, entry.type, entry.f, value, entry.key)
-        verdict = check(history.operations(), SUBMISSIONS, SearchBudget())
+            value: Json = [*entry.value] if isinstance(entry.value, tuple) else entry.value
+            history.record(entry.process, entry.type, entry.f, value, entry.key)
+        verdict = check(history.operations(), model, SearchBudget())
         if verdict.result != "linearizable":
-            counterexample = (
-                "; ".join(str(operation) for operation in verdict.counterexample.operations)
-                if verdict.counterexample
-                else ""
-            )
+            counterexample = "; ".join(map(str, verdict.counterexample.operations)) if verdict.counterexample else ""
             raise Violation(
                 self.name,
-                (
-                    f"the linearizability check of the operations on key {verdict.key!r} returned "
-                    f"{verdict.result!r}: {counterexample}"
-                ),
+                f"the linearizability check of the operations on key {verdict.key!r} returned "
+                f"{verdict.result!r}: {counterexample}",
             )
+
+
+class KvLinearizable(Linearizable):
+    """Checks that the key-value store behaves like a set of compare-and-set registers.
+
+    The store compares version numbers, whereas the register model compares values. The history therefore replaces each
+    version number with the value that the key had at that version.
+    """
+
+    name = "kv_linearizable"
+
+    def end(self) -> None:
+        self._check(CAS_REGISTER, self._record.kv_history)

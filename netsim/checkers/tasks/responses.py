@@ -6,7 +6,7 @@ that allowance starts when it resumes.
 
 import heapq
 
-from quorate.netsim.checkers.core.checker import CheckTrigger
+from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
 from quorate.netsim.checkers.core.client_record import ClientRecord, ObservedRequest
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.host import SimHost
@@ -17,7 +17,7 @@ PAUSE_S = 2.0
 """A peer whose event loop has not run for this long is considered to have been frozen."""
 
 
-class OneResponse:
+class OneResponse(Checker):
     name = "one_response"
     trigger = CheckTrigger.PERIODIC
 
@@ -53,6 +53,3 @@ class OneResponse:
             _, _, request = heapq.heappop(waiting)
             if not request.response_count and request.boot_id == host.boot_id:
                 raise Violation(self.name, f"peer {host.id} did not answer the request '{request}' by its deadline")
-
-    def end(self) -> None:
-        """Do nothing. This checker has nothing left to verify when the simulation ends."""

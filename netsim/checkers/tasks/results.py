@@ -10,7 +10,7 @@ Invariants:
 from typing import NamedTuple
 
 from quorate.consensus.protocol.events import TaskEvent
-from quorate.netsim.checkers.core.checker import CheckTrigger
+from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
 from quorate.netsim.checkers.core.client_record import ClientRecord
 from quorate.netsim.checkers.core.event_log import MergedEventLog
 from quorate.netsim.scenario.violation import Violation
@@ -27,7 +27,7 @@ class CommittedResult(NamedTuple):
     ended_stamp: int
 
 
-class OneResult:
+class OneResult(Checker):
     name = "one_result"
     trigger = CheckTrigger.EVENTS
 

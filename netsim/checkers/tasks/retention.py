@@ -6,7 +6,7 @@ Invariants:
 """
 
 from quorate.consensus.fsm.tasks.tombstones import MIN_TOMBSTONE_MS, TOMBSTONE_MS
-from quorate.netsim.checkers.core.checker import CheckTrigger
+from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.world import World
@@ -15,7 +15,7 @@ GRACE_MS = 1_000
 """Housekeeping may spread its work over several log entries."""
 
 
-class RetentionBounded:
+class RetentionBounded(Checker):
     name = "retention_bounded"
     trigger = CheckTrigger.PERIODIC
 

@@ -9,7 +9,7 @@ Invariants:
 from collections import Counter
 
 from quorate.consensus.protocol.events import TaskEvent
-from quorate.netsim.checkers.core.checker import CheckTrigger
+from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
 from quorate.netsim.checkers.core.event_log import MergedEventLog
 from quorate.netsim.checkers.tasks.attempts import LOST
 from quorate.netsim.scenario.violation import Violation
@@ -22,7 +22,7 @@ EXTERNAL_ERRORS = frozenset({"TotalTimeout", "DependencyFailed"})
 """Errors with which the cluster itself fails a task, such as its total timeout. They never cause a retry."""
 
 
-class RetriesEnforced:
+class RetriesEnforced(Checker):
     name = "retries_enforced"
     trigger = CheckTrigger.EVENTS
 
@@ -88,6 +88,3 @@ class RetriesEnforced:
             raise Violation(
                 self.name, f"log entry {index} fails task {event.task} after only {retried} of {max_retries} retries"
             )
-
-    def end(self) -> None:
-        """Do nothing. This checker has nothing left to verify when the simulation ends."""

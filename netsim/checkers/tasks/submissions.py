@@ -9,7 +9,7 @@ Invariants:
 
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import Done, Refused
-from quorate.netsim.checkers.core.checker import CheckTrigger
+from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
 from quorate.netsim.checkers.core.client_record import ClientRecord
 from quorate.netsim.checkers.core.event_log import MergedEventLog
 from quorate.netsim.checkers.core.progress import ProgressTracker
@@ -19,7 +19,7 @@ from quorate.netsim.world.world import World
 from quorate.scheduling.model.task import TaskId
 
 
-class TaskDurability:
+class TaskDurability(Checker):
     name = "task_durability"
     trigger = CheckTrigger.STATE_CHANGE
 
@@ -105,7 +105,7 @@ class TaskDurability:
             self._check_peer(host.peer)
 
 
-class RejectedNeverApplied:
+class RejectedNeverApplied(Checker):
     name = "rejected_never_applied"
     trigger = CheckTrigger.EVENTS
 
@@ -146,7 +146,7 @@ class RejectedNeverApplied:
         self._read_responses()
 
 
-class NoDuplicates:
+class NoDuplicates(Checker):
     name = "no_duplicates"
     trigger = CheckTrigger.EVENTS
 

@@ -6,7 +6,7 @@ that the task has ended. If the snapshot lacks the outcome, the peer learns it, 
 
 from collections.abc import Callable
 
-from quorate.netsim.checkers.core.checker import CheckTrigger
+from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
 from quorate.netsim.checkers.core.event_log import MergedEventLog
 from quorate.netsim.checkers.core.progress import ProgressTracker
 from quorate.netsim.scenario.violation import Violation
@@ -17,7 +17,7 @@ SAMPLE_EVERY = 4
 """The checker samples one in this many accepted tasks, and waits on every peer for those tasks to finish."""
 
 
-class WaitersWoken:
+class WaitersWoken(Checker):
     name = "waiters_woken"
     trigger = CheckTrigger.STATE_CHANGE
 
@@ -93,6 +93,3 @@ class WaitersWoken:
                     self.name, f"a client waiting on peer {host.id} for task {task} was notified before the task ended"
                 )
             del waits[task]  # The task ended and was retried within one step.
-
-    def end(self) -> None:
-        """Do nothing. This checker has nothing left to verify when the simulation ends."""

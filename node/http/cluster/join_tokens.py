@@ -25,11 +25,11 @@ from quorate.api.join_tokens import (
     NewJoinTokenInfo,
 )
 from quorate.consensus.fsm.records.join_tokens import JoinTokenRecord
-from quorate.consensus.protocol.commands import CreateJoinToken, Done, Join, RevokeJoinToken
+from quorate.consensus.protocol.commands import CreateJoinToken, Join, RevokeJoinToken
 from quorate.consensus.protocol.members import ConfChange
 from quorate.node.admin.join_bundle import JoinBundleIssuer, JoinRejectedError
 from quorate.node.admission.decode import decode
-from quorate.node.admission.errors import ProblemError, problem_from_outcome
+from quorate.node.admission.errors import ProblemError
 from quorate.node.http.consistency import prepare_read
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
@@ -51,9 +51,7 @@ async def create_join_token(service: HttpService, request: HttpRequest) -> web.S
     command = CreateJoinToken(
         name, _hash_secret(secret), body.uses, round(body.ttl * 1_000), body.role, request.principal
     )
-    outcome = await service.gateway.try_propose(command, request.timeout_s())
-    if not isinstance(outcome, Done):
-        raise problem_from_outcome(outcome)
+    outcome = await service.gateway.commit(command, request.timeout_s())
     fingerprint = issuer.fingerprint()
     info = NewJoinTokenInfo(
         id=name,
@@ -130,9 +128,7 @@ async def join(service: HttpService, request: HttpRequest) -> web.StreamResponse
         issuer.issue(requested_id, body.raft, body.http, body.csr, members.values())
     except JoinRejectedError as error:
         raise ProblemError(400, "bad_field", str(error), field=error.field) from error
-    outcome = await service.gateway.try_propose(Join(name, secret, peer_hash, requested_id), request.timeout_s())
-    if not isinstance(outcome, Done):
-        raise problem_from_outcome(outcome)
+    outcome = await service.gateway.commit(Join(name, secret, peer_hash, requested_id), request.timeout_s())
     peer, role = outcome.value
     member = members.get(peer)  # On a retry the peer is already a member, and its role may have changed.
     role = role if member is None else member.role

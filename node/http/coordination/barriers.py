@@ -24,9 +24,9 @@ from quorate.api.barriers import (
 from quorate.api.types import MAX_WAIT_S
 from quorate.consensus.fsm.records.barriers import BarrierArrival, BarrierGeneration
 from quorate.consensus.fsm.records.locks import Address
-from quorate.consensus.protocol.commands import Arrive, Command, CreateLatch, Depart, Done, ResolveBarrier
+from quorate.consensus.protocol.commands import Arrive, Command, CreateLatch, Depart, ResolveBarrier
 from quorate.node.admission.decode import decode
-from quorate.node.admission.errors import ProblemError, problem_from_outcome
+from quorate.node.admission.errors import ProblemError
 from quorate.node.http.consistency import prepare_read
 from quorate.node.http.coordination.listing import parse_listing
 from quorate.node.http.coordination.owners import authorize_session, parse_address
@@ -151,9 +151,7 @@ async def release(kind: BarrierKind, service: HttpService, request: HttpRequest)
     _, namespace, name = parse_address(request, kind)
     body = decode(await request.optional_json_body(), BarrierReleaseRequest)
     command = ResolveBarrier(kind, namespace, name, body.outcome, body.reason, request.principal)
-    outcome = await service.gateway.try_propose(command, request.timeout_s())
-    if not isinstance(outcome, Done):
-        raise problem_from_outcome(outcome)
+    outcome = await service.gateway.commit(command, request.timeout_s())
     info = BarrierReleaseInfo(int(outcome.value[0]))
     return service.responses.json(encode(info), index=service.peer.machine.index)
 
@@ -168,9 +166,7 @@ def _to_ms(seconds: float) -> int:
 
 
 async def _propose(service: HttpService, request: HttpRequest, command: Command) -> _GenerationStatus:
-    outcome = await service.gateway.try_propose(command, request.timeout_s())
-    if not isinstance(outcome, Done):
-        raise problem_from_outcome(outcome)
+    outcome = await service.gateway.commit(command, request.timeout_s())
     number, state, detail = outcome.value
     return _GenerationStatus(int(number), state, detail)
 

@@ -18,14 +18,13 @@ from quorate.api.locks import (
 from quorate.consensus.protocol.commands import (
     CloseClientSession,
     Command,
-    Done,
     ForceRelease,
     Proclaim,
     Release,
     Withdraw,
 )
 from quorate.node.admission.decode import decode
-from quorate.node.admission.errors import ProblemError, invalid_field, problem_from_outcome
+from quorate.node.admission.errors import ProblemError, invalid_field
 from quorate.node.admission.locks import encode_value
 from quorate.node.http.coordination.owners import ResolvedOwner, no_session, parse_address, resolve_owner
 from quorate.node.http.coordination.sessions import expires_in
@@ -92,9 +91,7 @@ async def release(kind: PrimitiveKind, service: HttpService, request: HttpReques
 async def _propose_release(
     service: HttpService, request: HttpRequest, owner: ResolvedOwner, command: Command
 ) -> web.StreamResponse:
-    outcome = await service.gateway.try_propose(command, request.timeout_s())
-    if not isinstance(outcome, Done):
-        raise problem_from_outcome(outcome)
+    outcome = await service.gateway.commit(command, request.timeout_s())
     if isinstance(command, Withdraw) and not command.key and not outcome.value:
         detail = (
             f"there is nothing to release: this owner neither holds nor waits for {command.kind} {command.names[0]!r}"
@@ -123,8 +120,6 @@ async def force_release(kind: PrimitiveKind, service: HttpService, request: Http
     _, namespace, name = parse_address(request, kind)
     body = decode(await request.optional_json_body(), ForceReleaseRequest)
     command = ForceRelease(kind, namespace, name, body.fence or 0, body.reason, request.principal, body.immediate)
-    outcome = await service.gateway.try_propose(command, request.timeout_s())
-    if not isinstance(outcome, Done):
-        raise problem_from_outcome(outcome)
+    outcome = await service.gateway.commit(command, request.timeout_s())
     info = RevokedFencesInfo([int(fence) for fence in outcome.value])
     return service.responses.json(encode(info), index=service.peer.machine.index)

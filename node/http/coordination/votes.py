@@ -14,10 +14,10 @@ from quorate.api import votes as api
 from quorate.api.types import MAX_WAIT_S, EmptyRequest
 from quorate.api.votes import BallotRequest, ProposalRequest, VoteInfo, VoteListInfo
 from quorate.consensus.fsm.records.votes import OPEN, VoteRecord
-from quorate.consensus.protocol.commands import CastVote, CloseVote, Command, Done, OpenVote
+from quorate.consensus.protocol.commands import CastVote, CloseVote, Command, OpenVote
 from quorate.consensus.protocol.commands.votes import Voter
 from quorate.node.admission.decode import decode
-from quorate.node.admission.errors import ProblemError, invalid_field, problem_from_outcome
+from quorate.node.admission.errors import ProblemError, invalid_field
 from quorate.node.admission.locks import encode_value
 from quorate.node.http.consistency import prepare_read
 from quorate.node.http.coordination.owners import parse_address
@@ -69,9 +69,7 @@ async def close(service: HttpService, request: HttpRequest) -> web.StreamRespons
 
 async def _apply_and_respond(service: HttpService, request: HttpRequest, command: Command) -> web.StreamResponse:
     """Commit a change to a vote and respond with its state. With `Prefer: wait`, first wait until it is decided."""
-    outcome = await service.gateway.try_propose(command, request.timeout_s())
-    if not isinstance(outcome, Done):
-        raise problem_from_outcome(outcome)
+    outcome = await service.gateway.commit(command, request.timeout_s())
     number, wait_s = int(outcome.value[0]), request.preferred_wait_s()
     if wait_s and outcome.value[1] == OPEN:
         await service.waiters.wait_for_result(number, request.clamp_wait_s(wait_s))

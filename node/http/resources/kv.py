@@ -27,7 +27,13 @@ from quorate.node.admission.errors import ProblemError, invalid_field, problem_f
 from quorate.node.handlers.effects import KEY_DESCRIPTION, KEY_PATTERN
 from quorate.node.http.consistency import prepare_read
 from quorate.node.http.coordination.owners import resolve_session
-from quorate.node.http.pagination import decode_name_cursor, encode_name_cursor, invalid_cursor, parse_limit
+from quorate.node.http.pagination import (
+    decode_name_cursor,
+    encode_name_cursor,
+    invalid_cursor,
+    parse_integer,
+    parse_limit,
+)
 from quorate.node.http.request import HttpRequest, make_idempotent, parse_flag, parse_namespace, parse_seconds
 from quorate.node.http.route import route
 from quorate.node.http.serialization import encode, format_hlc
@@ -78,7 +84,7 @@ async def put_value(service: HttpService, request: HttpRequest) -> web.StreamRes
     query = request.query
     namespace, key, expect = parse_namespace(request), _parse_key(request), expected_version(request)
     ttl_ms = round(parse_seconds(query.get("ttl", "0"), "ttl", 0, MAX_TTL_S) * 1_000)
-    keep_versions = _parse_integer(query.get("keep_versions", "0"), "keep_versions", PREVIOUS_VERSIONS_MAX)
+    keep_versions = parse_integer(query.get("keep_versions", "0"), "keep_versions", 0, PREVIOUS_VERSIONS_MAX)
     value = _normalize_value(await request.json_body(), service.peer.machine.limits.kv_value_bytes)
     session = await resolve_session(service, request, query["session"]) if "session" in query else ""
     change = PutValue(namespace, key, value, expect, ttl_ms, session, keep_versions)
@@ -117,12 +123,6 @@ async def _propose_change(
             problem.field = "If-None-Match" if change.expect == 0 else "If-Match"
         raise problem
     return outcome.value
-
-
-def _parse_integer(text: str, field: str, maximum: int) -> int:
-    if not (text.isascii() and text.isdigit() and len(text) <= len(str(maximum)) and int(text) <= maximum):
-        raise invalid_field(field, f"got {text[:20]!r}, expected an integer from 0 to {maximum}")
-    return int(text)
 
 
 def _parse_key(request: HttpRequest) -> str:

@@ -29,7 +29,7 @@ from quorate.consensus.protocol.rejections import expand_message
 from quorate.node.admission.decode import decode
 from quorate.node.admission.errors import ProblemError, invalid_field
 from quorate.node.http.consistency import prepare_read
-from quorate.node.http.pagination import parse_limit
+from quorate.node.http.pagination import parse_integer, parse_limit
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
 from quorate.node.http.serialization import encode, format_hlc, format_optional_hlc, format_time
@@ -158,7 +158,7 @@ async def list_conflicts(service: HttpService, request: HttpRequest) -> web.Stre
     query = request.query
     phase, namespace = _parse_choice("phase", query.get("phase"), ("open", *get_args(Phase))), query.get("namespace")
     request.authorize(namespace)
-    number = None if "reconciliation" not in query else _parse_integer("reconciliation", query["reconciliation"])
+    number = None if "reconciliation" not in query else parse_integer(query["reconciliation"], "reconciliation")
     limit, below = parse_limit(query.get("limit")), _parse_cursor(query.get("cursor"))
     index, headers = await prepare_read(service, request, query.get("consistency"))
     records = service.peer.machine.reconciliation
@@ -246,17 +246,11 @@ def _parse_choice(field: str, text: str | None, choices: tuple[str, ...]) -> str
 
 
 def _parse_cursor(text: str | None) -> int | None:
-    return None if text is None else _parse_integer("cursor", text)
-
-
-def _parse_integer(field: str, text: str) -> int:
-    if not (text.isascii() and text.isdigit() and len(text) <= 15):
-        raise invalid_field(field, f"got {text[:40]!r}, expected a non-negative integer")
-    return int(text)
+    return None if text is None else parse_integer(text, "cursor")
 
 
 def _number_from_path(request: HttpRequest) -> int:
-    return _parse_integer("number", request.path_param)
+    return parse_integer(request.path_param, "number")
 
 
 def _not_found(resource: str, number: int) -> ProblemError:

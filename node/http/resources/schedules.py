@@ -27,7 +27,6 @@ from quorate.consensus.fsm.records.schedules import ScheduleRecord
 from quorate.consensus.protocol.commands import (
     Command,
     DeleteSchedule,
-    Done,
     PauseSchedule,
     ResumeSchedule,
     SetSchedule,
@@ -35,7 +34,7 @@ from quorate.consensus.protocol.commands import (
 )
 from quorate.node.admission.decode import decode
 from quorate.node.admission.defaults import apply_config, require_config
-from quorate.node.admission.errors import ProblemError, invalid_field, problem_from_outcome
+from quorate.node.admission.errors import ProblemError, invalid_field
 from quorate.node.admission.tasks import build_task
 from quorate.node.http.consistency import prepare_read
 from quorate.node.http.fanout.listing import merge_shards
@@ -245,9 +244,7 @@ async def trigger_schedule(service: HttpService, request: HttpRequest) -> web.St
     key = request.idempotency_key()
     body = decode(await request.optional_json_body(), TriggerRequest)
     command = TriggerSchedule(namespace, name, service.peer.new_id(), body.force, key)
-    outcome = await service.gateway.try_propose(command, request.timeout_s())
-    if not isinstance(outcome, Done):
-        raise problem_from_outcome(outcome)
+    outcome = await service.gateway.commit(command, request.timeout_s())
     info = TriggerInfo(outcome.value[0] or None)
     return service.responses.json(encode(info), status=201, index=service.peer.machine.index)
 

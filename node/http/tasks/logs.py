@@ -11,6 +11,7 @@ from quorate.consensus.protocol.messages import ProgressReply, ProgressRequest, 
 from quorate.consensus.protocol.telemetry import MAX_PAGE_BYTES, MAX_PAGE_LINES, LogPage
 from quorate.node.admission.errors import ProblemError, invalid_field
 from quorate.node.http.consistency import prepare_read
+from quorate.node.http.pagination import parse_integer
 from quorate.node.http.request import HttpRequest, parse_seconds
 from quorate.node.http.route import route
 from quorate.node.http.serialization import encode, format_time
@@ -158,11 +159,7 @@ async def _fetch_progress(service: HttpService, task: Task, timeout_s: float) ->
 
 def _parse_number(request: HttpRequest, name: str, minimum: int, maximum: int) -> int | None:
     text = request.query.get(name)
-    if text is None:
-        return None
-    if not (text.isascii() and text.isdigit() and len(text) <= 20 and minimum <= int(text) <= maximum):
-        raise invalid_field(name, f"invalid number: got {text[:20]!r}, expected an integer from {minimum} to {maximum}")
-    return int(text)
+    return None if text is None else parse_integer(text, name, minimum, maximum)
 
 
 def _parse_peer_timeout(request: HttpRequest) -> float:

@@ -16,7 +16,7 @@ from quorate.api.outbox import OfflineResultInfo, OutboxEntryInfo, OutboxInfo
 from quorate.consensus.islands.outbox import OutboxEntry, RemoteSubmission
 from quorate.consensus.protocol.commands import Done, OfflineResult, SetError, SetResult
 from quorate.node.admission.errors import ProblemError, invalid_field, problem_from_outcome
-from quorate.node.http.pagination import parse_limit
+from quorate.node.http.pagination import parse_integer, parse_limit
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
 from quorate.node.http.serialization import OMITTED, encode, format_time
@@ -57,7 +57,7 @@ async def submit_to_outbox(
 async def list_entries(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     query = request.query
     limit = parse_limit(query.get("limit"))
-    after = _parse_number(query["cursor"], "cursor") if "cursor" in query else 0
+    after = parse_integer(query["cursor"], "cursor") if "cursor" in query else 0
     readable = [entry for entry in service.peer.islands.outbox.entries.values() if _may_read(request, entry)]
     waiting = sum(entry.state == "waiting" for entry in readable)
     found = list(islice((entry for entry in readable if entry.number > after), limit + 1))
@@ -94,12 +94,6 @@ async def delete_entry(service: HttpService, request: HttpRequest) -> web.Stream
     return service.responses.json(b"", status=204)
 
 
-def _parse_number(text: str, field: str) -> int:
-    if not (text.isascii() and text.isdigit() and len(text) <= 12):
-        raise invalid_field(field, f"got {text[:40]!r}, expected an outbox entry number")
-    return int(text)
-
-
 def _namespaces_of(entry: OutboxEntry) -> tuple[str, ...]:
     """Return the entry's namespaces. A corrupt entry gets a name that no namespace-scoped principal can have."""
     return entry.namespaces or ("",)
@@ -110,7 +104,7 @@ def _may_read(request: HttpRequest, entry: OutboxEntry) -> bool:
 
 
 def _require_entry(service: HttpService, request: HttpRequest) -> OutboxEntry:
-    entry = service.peer.islands.outbox.entries.get(_parse_number(request.path_param, "number"))
+    entry = service.peer.islands.outbox.entries.get(parse_integer(request.path_param, "number"))
     if entry is not None:
         return entry
     detail = (

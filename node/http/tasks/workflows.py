@@ -13,7 +13,7 @@ from quorate.node.admission.decode import decode
 from quorate.node.admission.errors import invalid_field
 from quorate.node.admission.tasks import encode_signal
 from quorate.node.http.consistency import prepare_read
-from quorate.node.http.pagination import invalid_cursor, parse_limit
+from quorate.node.http.pagination import parse_integer, parse_limit
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
 from quorate.node.http.serialization import encode, format_optional_time, format_time
@@ -42,16 +42,14 @@ async def send_signal(service: HttpService, request: HttpRequest) -> web.StreamR
 @route(api.JOURNAL)
 async def get_journal(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     check_task_id(request)
-    limit, cursor = parse_limit(request.query.get("limit")), request.query.get("cursor", "0")
-    if not (cursor.isascii() and cursor.isdigit() and len(cursor) <= 12):
-        raise invalid_cursor()
+    limit, cursor = parse_limit(request.query.get("limit")), parse_integer(request.query.get("cursor", "0"), "cursor")
     index, headers = await prepare_read(service, request, request.query.get("consistency"))
-    page = service.peer.machine.workflows.read(service.require_task(request).id, int(cursor))
-    entries = [render_entry(number, entry) for number, entry in enumerate(page.entries[:limit], int(cursor))]
+    page = service.peer.machine.workflows.read(service.require_task(request).id, cursor)
+    entries = [render_entry(number, entry) for number, entry in enumerate(page.entries[:limit], cursor)]
     for entry in entries:
         if entry.namespace and not request.caller.allows("read", entry.namespace):
             entry.value, entry.error, entry.peer = None, None, ""
-    end = int(cursor) + len(entries)
+    end = cursor + len(entries)
     info = JournalInfo(request.task_id, entries, str(end) if end < page.length else None)
     return service.responses.json(encode(info), index=index, headers=headers)
 

@@ -7,11 +7,10 @@ import msgspec
 import pytest
 
 from quorate.api.endpoint import Endpoint
+from quorate.node.http import router  # noqa: F401 - registers the routes
 from quorate.node.http.route import ROUTES
-from quorate.node.http.router import HANDLER_MODULES
 from quorate.node.http.routing.subjects import Subjects, find_subjects, find_wait_s
 
-assert HANDLER_MODULES
 ENDPOINTS = {route.endpoint.name: route.endpoint for route in ROUTES}
 PER_SHARD = {
     *("cluster", "config", "configs", "conflict", "conflict_resolve", "namespaces", "openapi"),
