@@ -233,6 +233,8 @@ def test_embedded_peer_runs_a_workflow_and_logs_each_line_once(
 
 
 def test_body_cannot_use_the_open_connection_of_a_client(tmp_path: Path) -> None:
+    client: quorate.Client
+
     @quorate.workflow("operated.impatient")
     def impatient() -> None:
         client.signal(quorate.current().task, flows.approval, True)

@@ -87,7 +87,9 @@ def run_more_than_the_quota(patch: Patcher) -> None:
 def accept_more_than_the_quota(patch: Patcher) -> None:
     """Check a namespace's quota without counting the tasks that are being submitted."""
     original = namespaces._check_quota
-    patch.setattr(namespaces, "_check_quota", lambda store, space, count: original(store, space, min(count, 0)))
+    patch.setattr(
+        namespaces, "_check_quota", lambda store, space, count, *rest: original(store, space, min(count, 0), *rest)
+    )
 
 
 def ignore_throttle_concurrency(patch: Patcher) -> None:
