@@ -33,7 +33,7 @@ from quorate.tasks import (
 
 if TYPE_CHECKING:
     from quorate.node.workers.workflows.body import Body
-    from quorate.scheduling.workflows.replay import Call, Trigger
+    from quorate.scheduling.workflows.replay import Trigger
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -163,7 +163,7 @@ def patched(name: str) -> bool:
     if not 0 < len(name) <= TEXT_MAX:
         raise ValueError(f"name: got {name!r:.80}, expected a string of 1 to {TEXT_MAX} characters")
     (body := _require_workflow("quorate.patched")).check_active()
-    return body.replay.patched(name)
+    return body.replay.patched(name, body.replayed)
 
 
 def restart(*args: Any, **kwargs: Any) -> NoReturn:
@@ -242,6 +242,10 @@ class Signal(Generic[T]):
     def __bool__(self) -> NoReturn:
         raise TypeError(f"a signal has no truth value; read it with `.get()` or `await` (signal {self.name})")
 
+    def add_done_callback(self, _callback: object) -> NoReturn:
+        """Reject a signal that was passed to `asyncio.wait`."""
+        raise TypeError(f"asyncio.wait needs a task for the signal {self.name}; pass `asyncio.ensure_future(signal)`")
+
     @property
     def _workflow(self) -> "Body":
         return _require_workflow(f"waiting for the signal {self.name}")
@@ -252,7 +256,7 @@ class Saga:
 
     def __init__(self) -> None:
         self._body = _require_workflow("quorate.saga")
-        self._calls: list[Call] | None = None
+        self._calls: list[Any] | None = None
         self._starts: list[Callable[[], Any]] = []
 
     def __call__(self, function: ConfiguredTask[P, Any] | Step[P, Any], /, *args: P.args, **kwargs: P.kwargs) -> None:
@@ -266,11 +270,8 @@ class Saga:
         self._starts.append(self._body.prepare(task.request(*args, **kwargs), inline, compensates=True))
 
     def _leave(self, error: BaseException | None) -> "Iterator[Trigger]":
-        calls, self._calls = self._calls or [], None
-        self._body.exit_saga(calls)
-        is_restart = isinstance(error, RestartRequested)
-        if error is not None and self._body.is_active and not is_restart:
-            yield from self._body.compensate(calls, self._starts)
+        yield from self._body.exit_saga(self._calls or [], self._starts, error)
+        self._calls = None
 
     def __enter__(self) -> Self:
         self._body.require_sync("`with quorate.saga()`", "`async with quorate.saga()`")

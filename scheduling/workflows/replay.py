@@ -384,10 +384,12 @@ class Replay:
         if problem and position not in self._skipped:
             self.outbox.append(SignalSkipped(position, problem[:TEXT_MAX]))
 
-    def patched(self, name: str) -> bool:
-        """Return False if an earlier attempt passed this point without the patch."""
+    def patched(self, name: str, seen: int = 0) -> bool:
+        """Return False if an earlier attempt passed this point without the patch. They processed `seen` entries."""
         if name not in self._patches:
-            self._patches[name] = not any(map(self._is_unrequested, self.entries[self.cursor :]))
+            rest = self.entries[self.cursor :]
+            was_passed = self.position <= seen and not any(isinstance(entry.event, Retried) for entry in rest)
+            self._patches[name] = not was_passed and not any(map(self._is_unrequested, rest))
             if self._patches[name]:
                 self.outbox.append(Patched(name))
         return self._patches[name]

@@ -28,19 +28,16 @@ from quorate.conversion.requests import find_converter, normalize_request
 from quorate.conversion.untyped import decode_untyped
 from quorate.errors import TaskCancelledError, TaskFailedError
 from quorate.node.handlers.effects import StagedHandle
-from quorate.node.workers.errors import to_task_error
+from quorate.node.workers.errors import flatten_group, to_task_error
 from quorate.node.workers.workflows.driver import Driver, StepPayload
-from quorate.node.workers.workflows.loop import WorkflowLoop, find_source_line
+from quorate.node.workers.workflows.loop import SAGAS, WorkflowLoop, end_tasks, find_source_line
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.journal import CallKind, Released, Suspend
-from quorate.scheduling.model.outcomes import Cancelled
+from quorate.scheduling.model.outcomes import Cancelled, RestartRequested
 from quorate.scheduling.model.task import Failed
 from quorate.scheduling.model.types import TaskError, TaskId
 from quorate.scheduling.workflows.replay import Call, DivergenceError, Replay, Trigger, describe_call
 from quorate.task_errors import make_task_error
-
-_SAGAS = contextvars.ContextVar[tuple[list[Call], ...]]("quorate_sagas", default=())
-"""For each enclosing saga, the calls that were made inside it."""
 
 
 class SignalType(Protocol):
@@ -102,7 +99,7 @@ class ChildHandle(HasOutput[Any]):
         try:
             yield from self._workflow.until(self._call).__await__()
         except asyncio.CancelledError:
-            if self._workflow.is_active:
+            if self._workflow.is_active and not self._workflow.has_returned:
                 self.cancel()
             raise
         return self.result()
@@ -160,6 +157,9 @@ class Body:
         self.loop = WorkflowLoop(replay, self._start_timer) if inspect.iscoroutinefunction(handler.function) else None
         self.is_in_body = False
         """Whether the application's code is running, and not the driver."""
+        self.main: asyncio.Task[Any] | None = None
+        self.has_returned = False
+        """Whether an async function has returned or restarted, so that the children of its other tasks run on."""
         self.has_ended = False
         self.has_seen_cancellation = False
         self.replayed = 0
@@ -224,9 +224,10 @@ class Body:
         """Block until one of the triggers has fired. Unless the wait is shielded, raise `Cancelled` once."""
         self.check_active()
         while not any(trigger.has_fired for trigger in triggers):
-            if self.replay.cancellation.has_fired and not (self.has_seen_cancellation or is_shielded or self.loop):
+            is_due = self.replay.cancellation.has_fired and not (self.has_seen_cancellation or is_shielded)
+            if is_due and (self.loop is None or asyncio.current_task() is self.main):
                 self.has_seen_cancellation = True
-                raise Cancelled
+                raise Cancelled if self.loop is None else asyncio.CancelledError
             self.advance()
 
     async def until(self, trigger: Trigger) -> None:
@@ -301,7 +302,7 @@ class Body:
             call.payload = payload
             if kind == "detached":
                 return StagedHandle(call.id)
-            for calls in () if compensates else _SAGAS.get():
+            for calls in () if compensates else SAGAS.get():
                 calls.append(call)
             return ChildHandle(self, call, decode_untyped if converter is None else converter.decode_result)
 
@@ -328,7 +329,7 @@ class Body:
         handle = start()
         try:
             self.block(handle._call)
-        except Cancelled:
+        except (Cancelled, asyncio.CancelledError):
             handle.cancel()
             raise
         return handle.result()
@@ -423,19 +424,21 @@ class Body:
 
     # --- Sagas ---
 
-    def enter_saga(self) -> list[Call]:
-        """Return a list that collects the calls which the current asyncio task and its children make from now on."""
+    def enter_saga(self) -> list[Any]:
+        """Return a list that collects the calls and tasks which the current asyncio task and its children start."""
         self.check_active()
-        calls: list[Call] = []
-        _SAGAS.set((*_SAGAS.get(), calls))
-        return calls
+        SAGAS.set((*SAGAS.get(), []))
+        return SAGAS.get()[-1]
 
-    def exit_saga(self, calls: list[Call]) -> None:
-        _SAGAS.set(tuple([each for each in _SAGAS.get() if each is not calls]))
-
-    def compensate(self, calls: Sequence[Call], starts: Sequence[Callable[[], ChildHandle]]) -> Iterator[Trigger]:
-        """End the calls, and run the compensations in reverse. The caller must wait for each trigger."""
-        for call in calls:
+    def exit_saga(
+        self, started: list[Any], starts: Sequence[Callable[[], ChildHandle]], raised: BaseException | None
+    ) -> Iterator[Trigger]:
+        """After an exception, end what was started and compensate in reverse. The caller must wait for each trigger."""
+        SAGAS.set(tuple([each for each in SAGAS.get() if each is not started]))
+        if raised is None or not self.is_active or find_restart(raised):
+            return
+        yield from end_tasks(started)
+        for call in (calls := [each for each in started if isinstance(each, Call)]):
             self.replay.cancel(call)
         yield from calls
         for start in reversed(starts):
@@ -474,6 +477,11 @@ def _to_seconds(duration: Duration) -> float:
 
 def _to_fields(error: TaskError) -> dict[str, Any]:
     return {**msgspec.structs.asdict(error), "members": [msgspec.structs.asdict(each) for each in error.members]}
+
+
+def find_restart(error: BaseException) -> RestartRequested | None:
+    first, *others = flatten_group(error)
+    return first if isinstance(first, RestartRequested) and not others else None
 
 
 def find_causes(error: BaseException, seen: set[int] | None = None) -> Iterator[TaskId]:

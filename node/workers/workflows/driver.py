@@ -9,6 +9,8 @@ Invariants:
 import asyncio
 import contextvars
 import itertools
+import sys
+from collections import deque
 from collections.abc import Coroutine, Sequence
 from typing import Any, NamedTuple, NoReturn
 
@@ -32,6 +34,7 @@ from quorate.scheduling.model.journal import (
     Ended,
     Hold,
     JournalPage,
+    Patched,
     Record,
     Suspend,
     Tick,
@@ -107,7 +110,7 @@ class Driver:
 
     def unwind(self, outcome: AttemptOutcome) -> NoReturn:
         self.outcome = self.outcome or outcome
-        raise Unwind
+        raise GeneratorExit if isinstance(sys.exception(), GeneratorExit) else Unwind  # Python would report an error.
 
     def check_active(self) -> None:
         if self.outcome is not None or (reason := self._context.find_stop_reason()):
@@ -197,7 +200,9 @@ class Driver:
         replay, due_ms = self._replay, self._replay.next_due_ms
         for call in [call for call in replay.steps.values() if call.is_cancelled or call.has_timed_out]:
             del replay.steps[call.id]
-            self._record_step(call, Failed(self._timeout_error(call)) if call.has_timed_out else Returned("cancelled"))
+            if call not in self._running:
+                error = self._timeout_error(call)
+                self._record_step(call, Failed(error) if call.has_timed_out else Returned("cancelled"))
         room = self.page.room - sum([isinstance(record, Called) for record in replay.outbox])
         is_full = room < (1 if replay.children else 0) or (bool(replay.steps) and not self.page.room)
         may_start = not is_full and not self._has_run_for(BUSY_YIELD if self._running else IDLE_YIELD)
@@ -226,7 +231,7 @@ class Driver:
     def _is_urgent(self, record: Record) -> bool:
         """Return whether a record has an effect. The others, such as a stopped timer, wait for the next write."""
         is_child = isinstance(record, CallCancelled) and self._replay.calls[record.call].record.kind != "timer"
-        return is_child or isinstance(record, Ended)
+        return is_child or isinstance(record, Ended | Patched)
 
     def _has_run_for(self, fraction: float) -> bool:
         return self._writes > 0 and 0 < fraction * self._attempt.timeout_ms < self._context.elapsed_ms
@@ -263,16 +268,17 @@ class Driver:
         return ", ".join(parts) or "nothing that the journal can deliver"
 
     def finish(self, records: Sequence[Record] = ()) -> None:
-        """Write what the function has left behind when it ended. Without `records`, submit its remaining children."""
+        """Write what the function has left behind when it ended. With `records`, submit only detached tasks."""
         replay = self._replay
         self.stop_steps()
-        while replay.children and not records:
+        replay.children = deque(call for call in replay.children if not records or call.record.kind == "detached")
+        while replay.children:
             self.work()
             replay.finish("")
         status = self.status
         is_reported = (status.signals_read, status.progress) == (self._reported.signals_read, self._reported.progress)
         if self.page.room < len(replay.outbox):  # Only steps and timers that were never waited for are lost.
-            replay.outbox = type(replay.outbox)(record for record in replay.outbox if not isinstance(record, Called))
+            replay.outbox = deque(record for record in replay.outbox if not isinstance(record, Called))
         if records or replay.outbox or not is_reported:
             self._append(records)
 

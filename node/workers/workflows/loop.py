@@ -14,12 +14,12 @@ import math
 import sys
 import traceback
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Iterator
 from types import FrameType
 from typing import Any, NoReturn
 
 from quorate.node.handlers.context import current_or_none
-from quorate.scheduling.workflows.replay import Call, Replay
+from quorate.scheduling.workflows.replay import Call, Replay, Trigger
 
 CLOSE_ROUNDS = 100
 _IO_EVENTS = frozenset(
@@ -35,6 +35,9 @@ _IO_EVENTS = frozenset(
     }
 )
 _IO_ADVICE = "because every replay would repeat it; move it into a @quorate.step or a task"
+
+SAGAS = contextvars.ContextVar[tuple[list[Any], ...]]("quorate_sagas", default=())
+"""For each enclosing saga, the calls and the asyncio tasks that were started inside it."""
 
 log = logging.getLogger("quorate.worker")
 
@@ -61,11 +64,11 @@ class _Loop:
 
     def __init__(self, replay: Replay, start_timer: Callable[[int], Call]) -> None:
         self.ready: deque[asyncio.Handle] = deque()
+        self.tasks: dict[asyncio.Task[Any], None] = {}
         self._loop: Any = self
         self._replay = replay
         self._start_timer = start_timer
         self._numbers = itertools.count()
-        self._tasks: dict[asyncio.Task[Any], None] = {}
         self._timers: dict[int, Call] = {}
         self._is_closing = False
 
@@ -97,9 +100,15 @@ class _Loop:
 
     def create_task(self, coro: Any, *, name: str | None = None, context: Any = None, **_: Any) -> asyncio.Task[Any]:
         task = _Task(next(self._numbers), coro, loop=self, name=name, context=context)
-        self._tasks[task] = None
-        task.add_done_callback(self._tasks.pop, context=contextvars.Context())
+        self.tasks[task] = None
+        task.add_done_callback(self.tasks.pop, context=contextvars.Context())
+        for started in SAGAS.get():
+            started.append(task)
         return task
+
+    def finalize_generator(self, generator: AsyncGenerator[Any, Any]) -> None:
+        if not self._is_closing:
+            self.create_task(generator.aclose())
 
     def get_debug(self) -> bool:
         return False
@@ -118,12 +127,12 @@ class _Loop:
         """Unwind the remaining tasks now. The garbage collector would run their cleanup outside the workflow."""
         self._is_closing = True
         for _ in range(CLOSE_ROUNDS):
-            for task in list(self._tasks):
+            for task in list(self.tasks):
                 task.cancel()
             for _ in range(len(self.ready)):
                 if not (handle := self.ready.popleft()).cancelled():
                     handle._run()
-        for task in self._tasks:
+        for task in self.tasks:
             with contextlib.suppress(BaseException):
                 task.get_coro().close()
 
@@ -139,9 +148,23 @@ class WorkflowLoop(_Loop, type("_Rejecting", (asyncio.AbstractEventLoop,), _REJE
     """An event loop whose other methods raise an error."""
 
 
-def _create_set(items: Iterable[Any] = ()) -> set[Any]:
-    if isinstance(asyncio._get_running_loop(), WorkflowLoop):
-        return {asyncio.ensure_future(item) for item in items}
+def watch_task(task: asyncio.Task[Any]) -> Trigger:
+    """Return a trigger that fires when a task has ended."""
+    ended = Trigger()
+    task.add_done_callback(lambda _: ended.fire(1))
+    return ended
+
+
+def end_tasks(items: Collection[object]) -> Iterator[Trigger]:
+    """Cancel the other tasks among the items, after those in their cleanup. The caller must wait for each trigger."""
+    while tasks := [t for t in items if isinstance(t, _Task) and not t.done() and t is not asyncio.current_task()]:
+        yield from map(watch_task, [t for t in tasks if t.cancelling()] or [t for t in tasks if t.cancel()])
+
+
+def _create_set(items: Iterable[Any] = ()) -> Collection[Any]:
+    # Only `as_completed` passes items, except for `wait`, whose futures and handles have stable hashes.
+    if items and isinstance(asyncio._get_running_loop(), WorkflowLoop) and sys._getframe(1).f_code.co_name != "wait":
+        return dict.fromkeys(items)
     return set(items)
 
 

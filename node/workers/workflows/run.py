@@ -7,6 +7,8 @@ import asyncio
 import contextlib
 import inspect
 import logging
+import sys
+import traceback
 from collections.abc import Iterable
 from typing import Any
 
@@ -21,14 +23,14 @@ from quorate.node.workers.errors import flatten_group, skip_own_frames, to_task_
 from quorate.node.workers.interruption import call_interruptibly
 from quorate.node.workers.invocation import CoroutineRunner, log_failure, prepare_context
 from quorate.node.workers.output import finish_printed_lines
-from quorate.node.workers.workflows.body import Body, find_causes
+from quorate.node.workers.workflows.body import Body, find_causes, find_restart
 from quorate.node.workers.workflows.driver import Driver, Unwind
-from quorate.node.workers.workflows.loop import install_guards
+from quorate.node.workers.workflows.loop import end_tasks, install_guards, watch_task
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.journal import AcceptCancel, JournalEntry, Restart, Suspend
-from quorate.scheduling.model.outcomes import Cancelled, RestartRequested
+from quorate.scheduling.model.outcomes import Cancelled
 from quorate.scheduling.model.task import Attempt, AttemptOutcome, Failed, Returned, Succeeded, TaskError
-from quorate.scheduling.workflows.replay import DivergenceError, Replay
+from quorate.scheduling.workflows.replay import DivergenceError, Replay, Trigger
 
 log = logging.getLogger("quorate.worker")
 
@@ -117,6 +119,7 @@ def _call(body: Body, context: Context) -> tuple[Any, BaseException | None]:
             value.close()
             raise TypeError(f"the workflow {body.handler.name} returned a coroutine; decorate an `async def` function")
     except BaseException as exception:  # noqa: BLE001 - it becomes the outcome
+        traceback.clear_frames(exception.__traceback__)  # Open generators must not clean up outside the workflow.
         return None, exception
     finally:
         body.is_in_body, body.has_ended = False, True
@@ -128,19 +131,27 @@ def _run_loop(body: Body, context: Context, coroutine: Any) -> Any:
     assert loop is not None
 
     def cancel() -> None:
-        body.has_seen_cancellation = main.cancel()
+        body.has_seen_cancellation = body.has_seen_cancellation or main.cancel()
 
-    asyncio._set_running_loop(loop)
-    try:
-        main = loop.create_task(coroutine)
-        loop.call_soon(body.replay.cancellation.on_fire, cancel)
-        while not main.done():
+    def run_until(trigger: Trigger) -> None:
+        while not trigger.has_fired:
             body.driver.check_active()
             if not loop.ready:
                 body.advance()
             elif not (handle := loop.ready.popleft()).cancelled():
                 call_interruptibly(context, handle._run, (), {})
                 body.on_callback_done()
+
+    hooks = sys.get_asyncgen_hooks()
+    sys.set_asyncgen_hooks(None, loop.finalize_generator)
+    asyncio._set_running_loop(loop)
+    try:
+        main = body.main = loop.create_task(coroutine)
+        body.replay.cancellation.on_fire(lambda: loop.call_soon(cancel))
+        run_until(watch_task(main))
+        body.has_returned = not main.cancelled() and ((error := main.exception()) is None or bool(find_restart(error)))
+        for trigger in end_tasks(loop.tasks):  # As in `asyncio.run`, the remaining tasks can clean up.
+            run_until(trigger)
         value = main.result()
         body.check_awaited()
         return value
@@ -148,6 +159,8 @@ def _run_loop(body: Body, context: Context, coroutine: Any) -> Any:
         body.has_ended = body.driver.outcome is None
         loop.close()
         asyncio._set_running_loop(None)
+        sys.set_asyncgen_hooks(*hooks)
+        body.main = None
         for unused in list(body.coroutines) if body.driver.outcome is not None else ():
             unused.close()
 
@@ -176,7 +189,7 @@ def _conclude(
             log_failure(context, error, exception)
         driver.finish([body.replay.describe_failure(())])
         return AcceptCancel()
-    if isinstance(restart := next(iter(leaves), None), RestartRequested) and len(leaves) == 1:
+    if exception is not None and (restart := find_restart(exception)):
         driver.finish()
         return Restart(driver.status, restart.arguments)
     if error is not None:
