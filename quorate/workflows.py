@@ -4,6 +4,7 @@ import asyncio
 import functools
 import inspect
 import re
+import sys
 from collections.abc import Callable, Generator, Iterator
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, ParamSpec, Protocol, Self, TypeVar, Unpack, overload
@@ -241,6 +242,13 @@ class Signal(Generic[T]):
 
     def __bool__(self) -> NoReturn:
         raise TypeError(f"a signal has no truth value; read it with `.get()` or `await` (signal {self.name})")
+
+    def __hash__(self) -> int:
+        # `asyncio.gather` awaits equal arguments only once, so one approval would count as two.
+        caller = sys._getframe().f_back
+        if caller and caller.f_code is asyncio.gather.__code__ and caller.f_locals["coros_or_futures"].count(self) > 1:
+            raise TypeError(f"asyncio.gather would repeat one value of the signal {self.name}; await it in a loop")
+        return id(self)
 
     def add_done_callback(self, _callback: object) -> NoReturn:
         """Reject a signal that was passed to `asyncio.wait`."""

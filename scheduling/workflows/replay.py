@@ -80,7 +80,7 @@ class Trigger:
 class Call(Trigger):
     """A call that the code has requested. It fires when it ends."""
 
-    __slots__ = ("has_timed_out", "is_cancelled", "observed_at", "outcome", "payload", "record", "tries")
+    __slots__ = ("has_timed_out", "is_cancelled", "number", "observed_at", "outcome", "payload", "record", "tries")
 
     def __init__(self, record: Called) -> None:
         super().__init__()
@@ -93,6 +93,8 @@ class Call(Trigger):
         self.is_cancelled = False
         self.has_timed_out = False
         """Whether the step was due to run when an attempt timed out."""
+        self.number = 0
+        """How many calls the code had requested, including this one."""
         self.observed_at: int | None = None
         """How many calls the code had requested when it first saw the outcome or cancelled the call."""
 
@@ -127,7 +129,12 @@ class Replay:
         self.release = Trigger()
         """Fires with the next `Released` entry."""
         self.cancellation = Trigger()
+        self.last_expired: list[TaskId] = []
+        """The timer that has fired last, if any."""
         self._task = task
+        self._retried_ms = 0
+        """The time of the latest retry, until its entry is delivered."""
+        self._timer_starts_ms: dict[TaskId, int] = {}
         self._limits = (1, 1)
         self._measured = (0, 0)
         """A number of entries, and their size in bytes."""
@@ -158,6 +165,8 @@ class Replay:
                         self._unmatched[event.kind, event.name].setdefault(event.call, event)
                     if event.kind == "task":
                         self.unfinished_children.add(event.call)
+                    elif event.kind == "timer":
+                        self._timer_starts_ms[event.call] = entry.at_ms
                 case Ended():
                     self.unfinished_children.discard(event.call)
                     if event.result is not None:
@@ -174,23 +183,26 @@ class Replay:
                     self._void_failure(entry.at_ms)
 
     def _void_failure(self, retried_ms: int) -> None:
-        """Forget the calls that a retry repeats, and do not count the time until the retry against pending timers."""
+        """Forget the calls that a retry repeats, and pause its timers from the failure until the retry."""
         repeated, failed_ms = set(self.unfinished_children), retried_ms
         for entry in self.entries:
             if isinstance(entry.event, Raised):
                 repeated, failed_ms = repeated.union(entry.event.repeated) - self._succeeded, entry.at_ms
-        self._void_calls(repeated, retried_ms - failed_ms)
+        self._retried_ms = retried_ms
+        self._void_calls(repeated, failed_ms)
         for position, entry in enumerate(self.entries):
             event = entry.event
             is_repeated = isinstance(event, Called | Ended) and event.call in repeated
             if isinstance(event, CancelRequested | Raised) or is_repeated:
                 self.entries[position] = JournalEntry(entry.at_ms, Tick())
 
-    def _void_calls(self, repeated: Collection[TaskId], paused_ms: int) -> None:
+    def _void_calls(self, repeated: Collection[TaskId], failed_ms: int) -> None:
         for recorded in self._unmatched.values():
             for call in recorded.keys() & repeated:
                 if (record := recorded[call]).kind == "timer":
-                    recorded[call] = replace(record, due_ms=min(record.due_ms + max(0, paused_ms), MAX_MS))
+                    since_ms = failed_ms if record.due_ms > failed_ms else self._timer_starts_ms[call]
+                    self._timer_starts_ms[call] += (paused_ms := max(0, self._retried_ms - since_ms))
+                    recorded[call] = replace(record, due_ms=min(record.due_ms + paused_ms, MAX_MS))
                 else:
                     recorded[call] = replace(record, round=self._last_rounds[call] + 1)
         self.unfinished_children.difference_update(repeated)
@@ -223,6 +235,8 @@ class Replay:
         if (due_ms := self.next_due_ms) is not None and due_ms <= self.now_ms:
             call = heapq.heappop(self._timers)[2]
             if call.record.kind == "timer":
+                self.last_expired = [call.id]
+                self.observe(call)
                 call.fire(self.position)
             else:
                 self.steps[call.id] = call
@@ -247,6 +261,7 @@ class Replay:
                 release, self.release = self.release, Trigger()
                 release.fire(self.cursor)
             case TimedOut() | Retried():
+                self._retried_ms = 0 if entry.at_ms == self._retried_ms else self._retried_ms
                 for step in self.steps.values():
                     step.has_timed_out = isinstance(event, TimedOut)
 
@@ -311,7 +326,8 @@ class Replay:
 
     def start_timer(self, due_ms: int, line: str = "") -> Call:
         """Request a timer. If the code has changed, a timer that was already started keeps its recorded time."""
-        return self.request("timer", "timer", b"%d" % due_ms, line, due_ms=max(0, min(due_ms, MAX_MS)))
+        paused_ms = max(0, self._retried_ms - self.now_ms)
+        return self.request("timer", "timer", b"%d" % due_ms, line, due_ms=max(0, min(due_ms + paused_ms, MAX_MS)))
 
     def repeat(self, ended: Call) -> Call:
         """Request a failed call again, with the same ID."""
@@ -321,7 +337,7 @@ class Replay:
 
     def _add(self, call: Call) -> Call:
         record = self._last_requested = call.record
-        self._requests += 1
+        call.number = self._requests = self._requests + 1
         self.calls[call.id] = call
         if record.kind == "timer":
             heapq.heappush(self._timers, (record.due_ms, next(self._timer_numbers), call))
@@ -362,18 +378,31 @@ class Replay:
         return self._timers[0][0] if self._timers else None
 
     def describe_failure(self, causes: Collection[str]) -> Raised:
-        """Describe how to retry the code, which has raised an exception that resulted from the calls in `causes`."""
-        moments = [self.calls[TaskId(cause)].observed_at for cause in causes if cause in self.calls]
-        if any(call.record.compensates for call in self.calls.values()):
-            return Raised(obstacle="its compensations have run")
-        if any(moment not in (None, self._requests) for moment in (*moments, self._requests_at_cancellation)):
-            return Raised(obstacle="it made further calls after the error")
-        return Raised(tuple([call.id for call in self.calls.values() if self._is_repeatable(call)]))
+        """Describe how to retry the code, which has raised an exception that resulted from the calls in `causes`.
 
-    def _is_repeatable(self, call: Call) -> bool:
+        The calls that it has requested since it last blocked have not started, and are dropped.
+        """
+        dropped = {record.call for record in self.outbox if isinstance(record, Called)}
+        kept = [record for record in self.outbox if getattr(record, "call", None) not in dropped]
+        self.outbox.clear()
+        self.outbox.extend(kept)
+        made = [call for call in self.calls.values() if self.is_recorded(call) or call.record.kind == "detached"]
+        last = max([call.number for call in made], default=0)
+        failed = [self.calls[TaskId(cause)] for cause in causes if cause in self.calls]
+        first = min([call.number for call in failed], default=0)
+        if any(call.record.compensates and call.number >= first for call in made):
+            return Raised(obstacle="its compensations have run")
+        moments = [call.observed_at for call in failed]
+        if any(moment is not None and moment < last for moment in (*moments, self._requests_at_cancellation)):
+            return Raised(obstacle="it made further calls after the error")
+        return Raised(tuple([call.id for call in self.calls.values() if self._is_repeatable(call, last, causes)]))
+
+    def _is_repeatable(self, call: Call, last: int, causes: Collection[str]) -> bool:
         if call.record.kind == "detached" or call.id in self._succeeded or call.id not in self._last_rounds:
             return False
-        return call.observed_at in (None, self._requests) and not (call.record.kind == "timer" and call.has_fired)
+        if call.record.kind == "timer" and call.has_fired:
+            return call.id in causes
+        return call.observed_at is None or call.observed_at >= last
 
     # --- Signals and patches ---
 

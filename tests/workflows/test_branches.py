@@ -43,11 +43,20 @@ def test_wait_returns_the_handles_that_it_was_given(start: Any) -> None:
     assert start(body).result()
 
 
-def test_wait_rejects_a_signal_with_advice(start: Any) -> None:
-    async def body() -> None:
-        await asyncio.wait([approval])  # type: ignore[type-var]
+def test_cancellation_during_compensations_spares_the_cleanup_after_them(cluster: Cluster, start: Any) -> None:
+    def body() -> None:
+        try:
+            with quorate.saga() as undo:
+                undo(work, "refund", 10)
+                raise quorate.Fail
+        finally:
+            work("cleanup")
 
-    assert "asyncio.ensure_future" in str(start(body).exception())
+    handle = start(body)
+    cluster.run(5)
+    handle.cancel()
+    handle.exception()
+    assert (handle.state, Outside.calls()) == ("cancelled", ["refund", "cleanup"])
 
 
 @pytest.mark.parametrize("state", ["failed", "cancelled"])

@@ -224,11 +224,15 @@ class Body:
         """Block until one of the triggers has fired. Unless the wait is shielded, raise `Cancelled` once."""
         self.check_active()
         while not any(trigger.has_fired for trigger in triggers):
-            is_due = self.replay.cancellation.has_fired and not (self.has_seen_cancellation or is_shielded)
-            if is_due and (self.loop is None or asyncio.current_task() is self.main):
-                self.has_seen_cancellation = True
-                raise Cancelled if self.loop is None else asyncio.CancelledError
+            if not is_shielded:
+                self._check_cancellation()
             self.advance()
+
+    def _check_cancellation(self) -> None:
+        is_due = self.replay.cancellation.has_fired and not self.has_seen_cancellation
+        if is_due and (self.loop is None or asyncio.current_task() is self.main):
+            self.has_seen_cancellation = True
+            raise Cancelled if self.loop is None else asyncio.CancelledError
 
     async def until(self, trigger: Trigger) -> None:
         self.check_active()
@@ -440,6 +444,7 @@ class Body:
         yield from end_tasks(started)
         for call in (calls := [each for each in started if isinstance(each, Call)]):
             self.replay.cancel(call)
+            self.replay.observe(call)  # A retry must not repeat it after its compensation.
         yield from calls
         for start in reversed(starts):
             call = start()._call
@@ -453,6 +458,7 @@ class Body:
                 if self.replay.entries[release.position - 1].event == Released(skip=True):
                     break
                 yield (call := self.replay.repeat(call))
+        self._check_cancellation()  # It would otherwise interrupt the cleanup that follows.
 
 
 @contextlib.contextmanager
@@ -484,14 +490,15 @@ def find_restart(error: BaseException) -> RestartRequested | None:
     return first if isinstance(first, RestartRequested) and not others else None
 
 
-def find_causes(error: BaseException, seen: set[int] | None = None) -> Iterator[TaskId]:
-    """Yield the IDs of the calls whose errors led to an exception."""
+def find_causes(error: BaseException, expired: list[TaskId], seen: set[int] | None = None) -> Iterator[TaskId]:
+    """Yield the IDs of the calls whose errors led to an exception. A timeout results from the `expired` timer."""
     seen = set() if seen is None else seen
     if isinstance(error, TaskFailedError | TaskCancelledError):
         yield TaskId(error.task)
         return
     seen.add(id(error))
+    yield from expired if isinstance(error, TimeoutError) else ()
     members = error.exceptions if isinstance(error, BaseExceptionGroup) else ()
     for cause in (*members, error.__cause__ or error.__context__):
         if cause is not None and id(cause) not in seen:
-            yield from find_causes(cause, seen)
+            yield from find_causes(cause, expired, seen)

@@ -164,7 +164,7 @@ def end_tasks(items: Collection[object]) -> Iterator[Trigger]:
 def _create_set(items: Iterable[Any] = ()) -> Collection[Any]:
     # Only `as_completed` passes items, except for `wait`, whose futures and handles have stable hashes.
     if items and isinstance(asyncio._get_running_loop(), WorkflowLoop) and sys._getframe(1).f_code.co_name != "wait":
-        return dict.fromkeys(items)
+        return list(items)
     return set(items)
 
 

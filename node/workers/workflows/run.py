@@ -210,7 +210,8 @@ def _describe(exception: BaseException) -> TaskError:
 
 
 def _fail(body: Body, context: Context, error: TaskError, exception: BaseException | None = None) -> Failed:
-    body.driver.finish([body.replay.describe_failure([] if exception is None else list(find_causes(exception)))])
+    causes = set() if exception is None else set(find_causes(exception, body.replay.last_expired))
+    body.driver.finish([body.replay.describe_failure(causes)])
     log_failure(context, error, exception)
     # The cluster never retries a workflow that has raised. Breakers and rollouts count all errors except `Fail`.
     return Failed(error, context.elapsed_ms, "fail" if exception is None or "Fail" in error.kinds else "")

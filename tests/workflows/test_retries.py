@@ -1,0 +1,94 @@
+"""Which calls and waits the retry of a failed workflow repeats."""
+
+import asyncio
+import contextlib
+from typing import Any
+
+import pytest
+
+import quorate
+from quorate.testing import Cluster
+from tests.workflows.test_scenarios import DAY, HOUR, Outside, Style, approval, inline_async, style, work, work_async
+
+__all__ = ["style"]
+
+
+def retry(cluster: Cluster, handle: Any) -> Any:
+    """Wait for a failure, fix its cause a day later, and retry the workflow."""
+    assert handle.exception() is not None
+    cluster.run(DAY)
+    Outside.broken.clear()
+    cluster.retry(handle.id)
+    return cluster.task(handle.id)
+
+
+@pytest.mark.parametrize("style", ["async"], indirect=True)
+@pytest.mark.parametrize("call", [work_async, inline_async], ids=["task", "step"])
+def test_retry_continues_a_fan_out_under_a_semaphore(cluster: Cluster, style: Style, call: Any) -> None:
+    async def flow() -> list[str]:
+        async def limited(name: str) -> Any:
+            async with semaphore, asyncio.timeout(HOUR):
+                return await call(name)
+
+        semaphore = asyncio.Semaphore()
+        return await asyncio.gather(*map(limited, "abc"))
+
+    Outside.broken = {"b"}
+    assert retry(cluster, style.deploy(None, flow).submit()).result() == ["A", "B", "C"]
+    assert Outside.calls() == ["a", "b", "b", "c"]
+
+
+def test_retry_restarts_the_timeout_that_failed_the_workflow(cluster: Cluster, style: Style) -> None:
+    def flow() -> bool:
+        quorate.sleep(DAY)
+        return approval.get(timeout=HOUR)
+
+    async def flow_async() -> bool:
+        await asyncio.sleep(DAY)
+        return await asyncio.wait_for(approval, HOUR)
+
+    handle = retry(cluster, style.deploy(flow, flow_async).submit())
+    retried = cluster.now
+    assert isinstance(handle.exception(), TimeoutError)
+    assert cluster.now - retried == pytest.approx(HOUR, abs=10)
+    handle = retry(cluster, handle)
+    cluster.run(HOUR - 10)
+    handle.signal(approval, True)
+    assert handle.result() is True
+
+
+def test_timeout_that_only_the_retry_needs_starts_with_the_retry(cluster: Cluster, style: Style) -> None:
+    def flow() -> str:
+        handle = work.submit("a", 1)
+        quorate.sleep(HOUR)
+        return handle.result(timeout=60)
+
+    async def flow_async() -> str:
+        handle = work.submit("a", 1)
+        await asyncio.sleep(HOUR)
+        async with asyncio.timeout(60):
+            return await handle
+
+    Outside.broken = {"a"}
+    assert retry(cluster, style.deploy(flow, flow_async).submit()).result() == "A"
+
+
+def test_retry_leaves_an_earlier_compensated_saga_alone(cluster: Cluster, style: Style) -> None:
+    def flow() -> str:
+        with contextlib.suppress(quorate.Fail), quorate.saga() as undo:
+            undo(work, "refund")
+            work.submit("unnoticed")
+            work("charge", 2)
+        return work("mail")
+
+    async def flow_async() -> str:
+        with contextlib.suppress(quorate.Fail):
+            async with quorate.saga() as undo:
+                undo(work, "refund")
+                work.submit("unnoticed")
+                await work_async("charge", 2)
+        return await work_async("mail")
+
+    Outside.broken = {"unnoticed", "charge", "mail"}
+    assert retry(cluster, style.deploy(flow, flow_async).submit()).result() == "MAIL"
+    assert Outside.calls() == ["unnoticed", "charge", "refund", "mail", "mail"]
