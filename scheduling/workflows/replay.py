@@ -165,8 +165,6 @@ class Replay:
                         self._unmatched[event.kind, event.name].setdefault(event.call, event)
                     if event.kind == "task":
                         self.unfinished_children.add(event.call)
-                    elif event.kind == "timer":
-                        self._timer_starts_ms[event.call] = entry.at_ms
                 case Ended():
                     self.unfinished_children.discard(event.call)
                     if event.result is not None:
@@ -188,6 +186,8 @@ class Replay:
         for entry in self.entries:
             if isinstance(entry.event, Raised):
                 repeated, failed_ms = repeated.union(entry.event.repeated) - self._succeeded, entry.at_ms
+            elif isinstance(entry.event, Called) and entry.event.kind == "timer":
+                self._timer_starts_ms[entry.event.call] = entry.at_ms
         self._retried_ms = retried_ms
         self._void_calls(repeated, failed_ms)
         for position, entry in enumerate(self.entries):

@@ -76,7 +76,7 @@ def enter_saga() -> None:
         (in_async_body(approval.get), "await signal"),
         (in_async_body(lambda: double.submit(1).result()), "await handle"),
         (in_async_body(lambda: quorate.gather([double.submit(1)])), "asyncio.gather"),
-        (in_async_body(lambda: asyncio.wait([approval])), "asyncio.ensure_future"),  # type: ignore[type-var]
+        (in_async_body(lambda: asyncio.wait([approval])), "asyncio.ensure_future"),
         (in_async_body(lambda: asyncio.gather(approval, approval)), "in a loop"),
         (in_async_body(enter_saga), "async with"),
         (in_async_body(lambda: asyncio.to_thread(print)), "@quorate.step"),

@@ -25,7 +25,7 @@ def retry(cluster: Cluster, handle: Any) -> Any:
 @pytest.mark.parametrize("style", ["async"], indirect=True)
 @pytest.mark.parametrize("call", [work_async, inline_async], ids=["task", "step"])
 def test_retry_continues_a_fan_out_under_a_semaphore(cluster: Cluster, style: Style, call: Any) -> None:
-    async def flow() -> list[str]:
+    async def flow() -> Any:
         async def limited(name: str) -> Any:
             async with semaphore, asyncio.timeout(HOUR):
                 return await call(name)

@@ -137,11 +137,11 @@ class _Loop:
                 task.get_coro().close()
 
 
-def _reject(method: str, *_args: object, **_kwargs: object) -> NoReturn:
+def _reject(_loop: object, method: str, *_args: object, **_kwargs: object) -> NoReturn:
     raise RuntimeError(f"a workflow cannot use threads or I/O (the event loop's `{method}`), {_IO_ADVICE}")
 
 
-_REJECTED = {name: functools.partial(_reject, name) for name in vars(asyncio.AbstractEventLoop) if name[0] != "_"}
+_REJECTED = {name: functools.partialmethod(_reject, name) for name in vars(asyncio.AbstractEventLoop) if name[0] != "_"}
 
 
 class WorkflowLoop(_Loop, type("_Rejecting", (asyncio.AbstractEventLoop,), _REJECTED)):  # type: ignore[misc]
