@@ -22,7 +22,7 @@ class ConnectionOwner(Protocol):
     def certificate_of(self, transport: asyncio.BaseTransport) -> Certificate | None:
         """Return the remote peer's certificate, or None without TLS. Raises WireError for other certificates."""
 
-    def deliver(self, peer: PeerId, frames: list[bytes], size_bytes: int) -> None: ...
+    def deliver(self, peer: PeerId, frames: list[bytes]) -> None: ...
 
     def reject(self, connection: "InboundConnection", code: str, detail: str) -> None: ...
 
@@ -98,4 +98,4 @@ class InboundConnection(asyncio.Protocol):
     def _deliver(self, peer: PeerId, data: bytes) -> None:
         frames = self._frames.feed(data)
         if frames:
-            self._listener.deliver(peer, frames, len(data))
+            self._listener.deliver(peer, frames)

@@ -8,7 +8,6 @@ Invariants:
 import asyncio
 import errno
 import socket
-from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
 
@@ -51,8 +50,6 @@ class PeerListener:
         self._pending: dict[InboundConnection, tuple[int, asyncio.TimerHandle]] = {}
         self._established: dict[PeerId, InboundConnection] = {}
         self._sockets: list[socket.socket] = []
-        self.received_frames: Counter[PeerId] = Counter()
-        self.received_bytes: Counter[PeerId] = Counter()
 
     # --- Listening sockets ---
 
@@ -179,9 +176,7 @@ class PeerListener:
         if connection is not None:
             connection.close()
 
-    def deliver(self, peer: PeerId, frames: list[bytes], size_bytes: int) -> None:
-        self.received_frames[peer] += len(frames)
-        self.received_bytes[peer] += size_bytes
+    def deliver(self, peer: PeerId, frames: list[bytes]) -> None:
         self._callbacks.on_frames(peer, frames)
 
     def reject(self, connection: InboundConnection, code: str, detail: str) -> None:

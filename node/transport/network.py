@@ -11,8 +11,6 @@ import functools
 from collections import Counter
 from collections.abc import Callable, Coroutine, Mapping
 
-import msgspec
-
 from quorate.consensus.protocol.ports import PeerId
 from quorate.node.transport.listener import PeerListener
 from quorate.node.transport.outbound import OutboundLink
@@ -20,20 +18,6 @@ from quorate.node.transport.rejections import RejectionLog
 from quorate.node.transport.settings import Address, PeerTls, TransportCallbacks, TransportSettings
 
 DRAIN_TIMEOUT_S = 0.5
-
-
-class LinkState(msgspec.Struct, frozen=True):
-    """Connection status and traffic counters for one remote peer."""
-
-    peer: PeerId
-    outbound_up: bool
-    inbound_up: bool
-    queued_bytes: int
-    sent_frames: int
-    sent_bytes: int
-    dropped_frames: int
-    received_frames: int
-    received_bytes: int
 
 
 class Transport:
@@ -124,23 +108,6 @@ class Transport:
         if any(link.is_up for link in self._links.values()):
             return ""
         return next((link.rejection_reason for link in self._links.values() if link.rejection_reason), "")
-
-    def links(self) -> list[LinkState]:
-        inbound = self._listener.connected()
-        return [
-            LinkState(
-                peer=peer,
-                outbound_up=link.is_up,
-                inbound_up=peer in inbound,
-                queued_bytes=link.queued_bytes,
-                sent_frames=link.sent_frames,
-                sent_bytes=link.sent_bytes,
-                dropped_frames=link.dropped_frames,
-                received_frames=self._listener.received_frames[peer],
-                received_bytes=self._listener.received_bytes[peer],
-            )
-            for peer, link in self._links.items()
-        ]
 
     def _is_peer_address(self, address: str) -> bool:
         return any(link.remote_ip == address for link in self._links.values())

@@ -59,9 +59,6 @@ class OutboundLink:
         """The peer's last known IP address, or "" if it is unknown."""
         self.rejection_reason = ""
         """The reason that the peer gave if it rejected the last handshake."""
-        self.sent_frames = 0
-        self.sent_bytes = 0
-        self.dropped_frames = 0
 
     @property
     def _address(self) -> Address:
@@ -84,19 +81,9 @@ class OutboundLink:
     def is_up(self) -> bool:
         return self._connection is not None
 
-    @property
-    def queued_bytes(self) -> int:
-        return 0 if self._connection is None else self._connection.queued_bytes()
-
     def send(self, frame: bytes) -> bool:
         """Queue a frame. Return False if the link is down or full. Raises ValueError above MAX_FRAME_BYTES."""
-        size_bytes = 0 if self._connection is None else self._connection.send(frame)
-        if size_bytes == 0:
-            self.dropped_frames += 1
-            return False
-        self.sent_frames += 1
-        self.sent_bytes += size_bytes
-        return True
+        return self._connection is not None and self._connection.send(frame)
 
     def skip_backoff(self) -> None:
         """Reconnect immediately, for example because the peer has just connected to this one."""
@@ -212,17 +199,16 @@ class OutboundConnection(asyncio.Protocol):
 
     # --- Sending ---
 
-    def send(self, frame: bytes) -> int:
-        """Queue a frame and return its encoded size, or 0 if the queue is full.
+    def send(self, frame: bytes) -> bool:
+        """Queue a frame. Return False if the queue is full.
 
         The frame is written at once if possible, so that the remote peer can work while this one finishes its step.
         """
         if self.queued_bytes() + len(frame) > self._settings.buffer_bytes:
-            return 0
-        size_bytes = append_frame(self._chunks, frame, self._compress_above_bytes)
-        self._chunks_bytes += size_bytes
+            return False
+        self._chunks_bytes += append_frame(self._chunks, frame, self._compress_above_bytes)
         self._flush()
-        return size_bytes
+        return True
 
     def queued_bytes(self) -> int:
         return self._chunks_bytes + (0 if self._transport is None else self._transport.get_write_buffer_size())

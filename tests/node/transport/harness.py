@@ -34,10 +34,10 @@ class TransportHarness:
         self.transport = Transport(settings, addresses, self.callbacks, tls, random.Random(1).random)
 
     def sends_to(self, peer: str) -> bool:
-        return any(link.peer == peer and link.outbound_up for link in self.transport.links())
+        return (link := self.transport._links.get(peer)) is not None and link.is_up
 
     def receives_from(self, peer: str) -> bool:
-        return any(link.peer == peer and link.inbound_up for link in self.transport.links())
+        return peer in self.transport._listener.connected()
 
 
 @asynccontextmanager

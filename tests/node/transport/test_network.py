@@ -45,8 +45,6 @@ async def test_frames_arrive_in_order_in_both_directions(ports: dict[str, int]) 
         assert b.frames == [("a", frame) for frame in sent]
         assert a.frames == [("b", b"answer")]
         assert not a.transport.send("unknown", b"x")
-        assert a.transport.links()[0].sent_frames == len(sent)
-        assert b.transport.links()[0].received_frames == len(sent)
 
 
 async def test_reconnects_after_peer_restart(ports: dict[str, int]) -> None:
@@ -90,7 +88,6 @@ async def test_frozen_peer_causes_dropped_frames_and_reconnect(ports: dict[str, 
             accepted += 1
             assert accepted < 200
         assert accepted >= 60
-        assert a.transport.links()[0].dropped_frames == 1
         await wait_until(lambda: len(dials) > 1, 15)
         assert a.events[:2] == ["+b", "-b"]
         for writer in dials:
@@ -159,7 +156,7 @@ async def test_unusable_advertised_address_is_not_dialled(ports: dict[str, int],
     a = TransportHarness("a", {"a": ports["a"]})
     async with running(a):
         a.transport.set_peers({"b": address})
-        assert a.transport.links() == []
+        assert not a.transport._links
 
 
 async def test_on_hello_callback_can_reject_peer(ports: dict[str, int]) -> None:
