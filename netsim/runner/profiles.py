@@ -479,8 +479,3 @@ PROFILES = {
     )
 }
 """All profiles, by name."""
-
-
-def with_duration(profile: Profile, seconds: float) -> Profile:
-    """Return a copy of a profile with a different duration."""
-    return replace(profile, seconds=seconds)

@@ -37,7 +37,6 @@ class DirectoryLock:
         """Acquire the lock. Raises DirectoryInUseError if it is held, or OSError if the directory is not writable."""
         import fcntl
 
-        self._directory = directory
         self._descriptor = open_private(directory / LOCK_NAME, os.O_RDWR)
         try:
             fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)

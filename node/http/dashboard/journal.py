@@ -18,9 +18,9 @@ from quorate.api import workflows
 from quorate.api.tasks import ErrorInfo, TaskInfo
 from quorate.api.types import MAX_PAGE_SIZE
 from quorate.api.workflows import JournalEntryInfo
-from quorate.node.admission.errors import invalid_field
 from quorate.node.http.dashboard.api_client import ApiClient, QueryValue
 from quorate.node.http.dashboard.page import PageRequest
+from quorate.node.http.pagination import parse_integer
 
 ROWS: Final = 50
 _ROW_EVENTS: Final = frozenset(
@@ -72,10 +72,7 @@ class Journal:
 
 async def fetch_journal(request: PageRequest, task: TaskInfo, length: int) -> Journal:
     """Fetch the latest rows, or those before the entry that the query parameter `before` names."""
-    text = request.query.get("before", str(length))
-    if not (text.isascii() and text.isdigit() and len(text) <= 12):
-        raise invalid_field("before", f"got {text[:20]!r}, expected the number of a journal entry")
-    before, end = int(text), task.ended_at or request.now
+    before, end = parse_integer(request.query.get("before", str(length)), "before"), task.ended_at or request.now
     entries = await _read_entries(request.api, task.id, length, before)
     found = [row for row in _list_rows(entries, end) if row.entry.number < before]
     rows, obstacle = found[-ROWS:], next((entry.obstacle for entry in reversed(entries) if entry.event == "raised"), "")

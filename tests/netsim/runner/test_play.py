@@ -10,7 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from quorate.netsim.runner.play import play, run
-from quorate.netsim.runner.profiles import PROFILES, with_duration
+from quorate.netsim.runner.profiles import PROFILES
 from quorate.netsim.runner.swarm import expand_load, generate_scenario
 from quorate.netsim.scenario.scenario import Fault, Operation, Scenario, TaskFlow
 from quorate.netsim.scenario.trace import Trace
@@ -19,11 +19,12 @@ from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.world import World
 from tests.consensus.fsm.store.test_task_records import pack_after_every_entry
 
-SHORT = with_duration(PROFILES["all-faults"], 3.0)
+SHORT = replace(PROFILES["all-faults"], seconds=3.0)
 PROGRAM = """
 from quorate.netsim.runner.play import run
-from quorate.netsim.runner.profiles import PROFILES, with_duration
-print(run(7, with_duration(PROFILES["all-faults"], 3.0)).digest)
+from quorate.netsim.runner.profiles import PROFILES
+from msgspec.structs import replace
+print(run(7, replace(PROFILES["all-faults"], seconds=3.0)).digest)
 """
 OTHERS = [f"python3.{minor}" for minor in range(11, 16) if minor != sys.version_info.minor]
 

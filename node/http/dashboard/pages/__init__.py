@@ -1,5 +1,7 @@
 """The pages of the dashboard and their actions. Importing this package registers them."""
 
+# ruff: noqa: F401
+
 from quorate.node.http.dashboard.pages import (
     breakers,
     cluster,
@@ -11,15 +13,3 @@ from quorate.node.http.dashboard.pages import (
     task,
     tasks,
 )
-
-__all__ = [
-    "breakers",
-    "cluster",
-    "locks",
-    "overview",
-    "queues",
-    "reconciliation",
-    "schedules",
-    "task",
-    "tasks",
-]
