@@ -102,11 +102,11 @@ def _safe_getattr(source: object, name: str) -> object:
         return None
 
 
-def skip_own_frames(trace: TracebackType | None, own_file: str) -> TracebackType | None:
-    """Return the part of a traceback that follows the last frame in `own_file`, which called the user's code."""
+def skip_own_frames(trace: TracebackType | None, *own_files: str) -> TracebackType | None:
+    """Return the part of a traceback that follows the last frame in `own_files`, which called the user's code."""
     start = trace
     while trace is not None:
-        if trace.tb_frame.f_code.co_filename == own_file and trace.tb_next is not None:
+        if trace.tb_frame.f_code.co_filename in own_files and trace.tb_next is not None:
             start = trace.tb_next
         trace = trace.tb_next
     return start

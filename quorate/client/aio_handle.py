@@ -11,7 +11,7 @@ from quorate.client.base import HandleBase
 from quorate.client.core import ClientCore, FutureListener
 from quorate.client.protocol.filters import Consistency
 from quorate.client.protocol.responses import task_error, task_result
-from quorate.client.protocol.tasks import TypedSignal
+from quorate.client.protocol.tasks import TypedSignal, V_contra
 from quorate.conversion.converter import Converter
 from quorate.conversion.durations import Duration, to_seconds
 from quorate.errors import ConflictError, TaskCancelledError, TaskFailedError
@@ -112,7 +112,9 @@ class AsyncHandle(HandleBase[R]):
             return False
         return True
 
-    async def signal(self, signal: TypedSignal | str, value: Any = None, *, key: str = "") -> None:
+    async def signal(
+        self, signal: TypedSignal[V_contra] | str, value: V_contra | None = None, *, key: str = ""
+    ) -> None:
         """Send a signal to the workflow. See `Client.signal`."""
         await self._core.signal(self.id, signal, value, key)
 

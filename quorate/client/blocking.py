@@ -46,7 +46,7 @@ from quorate.client.handle import Handle
 from quorate.client.protocol.bulk import BulkFilters, BulkReport
 from quorate.client.protocol.filters import DEFAULT_NAMESPACE, Consistency, StreamFilters, TaskFilters
 from quorate.client.protocol.sse import Event
-from quorate.client.protocol.tasks import RequestFactory, TypedSignal
+from quorate.client.protocol.tasks import RequestFactory, TypedSignal, V_contra
 from quorate.client.resources.bulk import AsyncBulk
 from quorate.client.resources.cluster import AsyncOperations, MemberRole
 from quorate.client.resources.configs import AsyncConfigs, ConfigFields
@@ -1055,7 +1055,9 @@ class Resources(BlockingWrapper[AsyncResources]):
         """
         return self._call(lambda target: target.placement(task))
 
-    def signal(self, task: str, signal: TypedSignal | str, value: Any = None, *, key: str = "") -> TaskInfo:
+    def signal(
+        self, task: str, signal: TypedSignal[V_contra] | str, value: V_contra | None = None, *, key: str = ""
+    ) -> TaskInfo:
         """Send a signal to a workflow. It is stored until the workflow reads it, even if the workflow has not started.
 
         Args:

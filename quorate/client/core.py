@@ -246,7 +246,7 @@ class ClientCore:
         finally:
             self._direct_waits -= 1
 
-    async def signal(self, task: str, signal: TypedSignal | str, value: Any, key: str) -> TaskInfo:
+    async def signal(self, task: str, signal: TypedSignal[Any] | str, value: Any, key: str) -> TaskInfo:
         if isinstance(signal, str):
             name, data = signal, require_plain("value", value, encode_untyped, "pass a `quorate.Signal` of its type")
         else:

@@ -25,7 +25,7 @@ from quorate.callers import EMBEDDED_PEERS
 from quorate.client.aio_handle import AsyncHandle
 from quorate.client.handle import Handle
 from quorate.client.protocol.filters import Consistency
-from quorate.client.protocol.tasks import TypedSignal
+from quorate.client.protocol.tasks import TypedSignal, V_contra
 from quorate.client.runner import BlockingRunner
 from quorate.client.sync import Client
 from quorate.conversion.converter import Converter
@@ -195,7 +195,7 @@ class CheckedHandle(Handle[T]):
         self.info()
         return super().cancel(reason, force=force)
 
-    def signal(self, signal: TypedSignal | str, value: Any = None, *, key: str = "") -> None:
+    def signal(self, signal: TypedSignal[V_contra] | str, value: V_contra | None = None, *, key: str = "") -> None:
         self.info()
         super().signal(signal, value, key=key)
 
@@ -228,7 +228,9 @@ class ThreadedHandle(AsyncHandle[T]):
     async def cancel(self, reason: str = "", *, force: bool = False) -> bool:
         return await _call_in_thread(self._handle._runner, lambda: self._handle.cancel(reason, force=force))
 
-    async def signal(self, signal: TypedSignal | str, value: Any = None, *, key: str = "") -> None:
+    async def signal(
+        self, signal: TypedSignal[V_contra] | str, value: V_contra | None = None, *, key: str = ""
+    ) -> None:
         await _call_in_thread(self._handle._runner, lambda: self._handle.signal(signal, value, key=key))
 
     async def _wait(self, timeout: float | None) -> TaskInfo:  # noqa: ASYNC109

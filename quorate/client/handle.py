@@ -17,12 +17,13 @@ from quorate.client.base import HandleBase
 from quorate.client.core import FutureListener
 from quorate.client.protocol.filters import Consistency
 from quorate.client.protocol.responses import task_error, task_result
-from quorate.client.protocol.tasks import TypedSignal
+from quorate.client.protocol.tasks import TypedSignal, V_contra
 from quorate.client.resources.tasks import AsyncTaskMethods
 from quorate.client.runner import BlockingRunner
 from quorate.client.transport.waiter import WaitOutcome
 from quorate.conversion.converter import Converter
 from quorate.conversion.durations import Duration, to_seconds
+from quorate.conversion.references import HasOutput
 from quorate.errors import ConflictError, TaskCancelledError, TaskFailedError
 from quorate.scheduling.model.task import State
 
@@ -123,7 +124,7 @@ class Handle(HandleBase[R]):
             return False
         return True
 
-    def signal(self, signal: TypedSignal | str, value: Any = None, *, key: str = "") -> None:
+    def signal(self, signal: TypedSignal[V_contra] | str, value: V_contra | None = None, *, key: str = "") -> None:
         """Send a signal to the workflow. See `Client.signal`."""
         self._runner.run(lambda core: core.signal(self.id, signal, value, key))
 
@@ -215,6 +216,9 @@ def iter_results(runner: BlockingRunner, handles: Sequence[Handle[R]]) -> Iterat
 
 def _find_workflow(items: Sequence[object]) -> Any:
     """Return the running workflow if the items are its children or signals."""
+    for item in items:
+        if not isinstance(item, HasOutput) and not hasattr(item, "_workflow"):
+            raise TypeError(f"got {item!r:.80}, expected a handle; `f.submit(...)` returns one, and `f(...)` a result")
     return getattr(items[0], "_workflow", None) if items else None
 
 

@@ -18,13 +18,17 @@ class NondeterminismError(QuorateError, AssertionError):
 
 
 class WorkflowMonitor:
-    """Follows the attempts of all workflows. `find` reads a task from the most up-to-date peer."""
+    """Follows the attempts of all workflows. `find` reads a task from the most up-to-date peer.
 
-    def __init__(self, find: Callable[[TaskId], Task | None]) -> None:
+    `find_unregistered` returns the handlers that have unfinished tasks and are not registered.
+    """
+
+    def __init__(self, find: Callable[[TaskId], Task | None], find_unregistered: Callable[[], set[str]]) -> None:
         self.forces_replays = True
         self.diverged: dict[TaskId, str] = {}
         """The divergences since the test last had the chance to change the code."""
         self._find = find
+        self._find_unregistered = find_unregistered
         self._waits: dict[TaskId, tuple[str, Suspend]] = {}
 
     def should_replay(self, start_length: int, length: int) -> bool:
@@ -48,7 +52,8 @@ class WorkflowMonitor:
             for task, (name, wait) in self._waits.items()
             if (found := self._find(task)) is not None and found.state in (State.HELD, State.BLOCKED, State.SCHEDULED)
         ]
-        return "".join(line for _, _, line in sorted(waits)[:DESCRIBED_MAX])
+        hints = [f"\nNo peer has the handler {n}; pass it to `cluster.register`." for n in self._find_unregistered()]
+        return "".join([line for _, _, line in sorted(waits)[:DESCRIBED_MAX]] + sorted(hints))
 
 
 def describe_wait(wait: Suspend) -> str:

@@ -87,6 +87,8 @@ def enter_saga() -> None:
         (lambda: quorate.current().lock("door"), "@quorate.step"),
         (lambda: double.options(key="k").submit(1), "submit_detached"),
         (lambda: bool(approval), ".get()"),
+        (lambda: quorate.gather([double(1)]), "got 2, expected a handle"),  # type: ignore[list-item]
+        (lambda: list(quorate.as_completed([double.submit(1), double(1)])), "got 2, expected a handle"),
         (call_from_thread, "another thread"),
         (enter_saga, "undo(refund, id)"),
     ],
@@ -344,3 +346,32 @@ def test_journal_records_once_that_a_timer_was_stopped_early(cluster: Cluster) -
     entries = list(cluster.journal(handle.id))
     stopped, *_ = [entry.call for entry in entries if entry.kind == "timer"]
     assert [entry.call for entry in entries if entry.event == "call_cancelled"] == [stopped]
+
+
+def test_traceback_of_an_async_workflow_starts_in_its_function(cluster: Cluster) -> None:
+    async def body() -> None:
+        raise ValueError("no stock")
+
+    with pytest.raises(quorate.TaskFailedError) as failure:
+        run(cluster, body)
+    assert __file__ in failure.value.traceback.splitlines()[1]
+
+
+def test_signal_of_the_wrong_type_is_rejected_by_the_sender_or_logged_once(
+    cluster: Cluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    @quorate.workflow("natural.flow")
+    def flow() -> bool:
+        return approval.get() and double(1) > 0
+
+    cluster.register(flow, double)
+    handle = flow.submit()
+    with pytest.raises(TypeError):
+        handle.signal(approval, "yes")  # type: ignore[misc]
+    with pytest.raises(TypeError):
+        cluster.signal(handle.id, approval, "yes")  # type: ignore[misc]
+    handle.signal("approval", "yes")
+    cluster.run(HOUR)
+    handle.signal(approval, True)
+    assert handle.result()
+    assert caplog.text.count("Skipped a value of the signal approval: value: expected") == 1

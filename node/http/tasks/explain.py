@@ -73,7 +73,9 @@ def _explain_suspended(
         return f"the workflow is held, because {cause}", f"run {ready} to repeat it, or add `--skip` to omit it"
     ended = next((child for child in workflow.children if child not in machine.tasks), None)
     stopping = f"task {ended} has ended, but its handler or its children have not stopped yet" if ended else ""
-    return f"the workflow holds no worker and is waiting for {cause}", stopping
+    count = workflow.unread_signals
+    unread = f"it has not read {count} of its signals; see `quorate task show {task.id}`" if count else ""
+    return f"the workflow holds no worker and is waiting for {cause}", stopping, unread
 
 
 def _explain_workflow(task: Task, machine: StateMachine, workflow: WorkflowRecord | None) -> Iterator[str]:
@@ -176,7 +178,7 @@ def _explain_succeeded(task: Task, _machine: StateMachine, _now: ClusterNow, _in
     return (f"attempt {task.attempt} succeeded{peer} at {format_hlc(task.ended_stamp)}",)
 
 
-def _explain_failed(task: Task, _machine: StateMachine, _now: ClusterNow, info: ExplanationInfo) -> Sequence[str]:
+def _explain_failed(task: Task, machine: StateMachine, _now: ClusterNow, info: ExplanationInfo) -> Sequence[str]:
     summary = f"the task failed permanently at {format_hlc(task.ended_stamp)}{_error_suffix(task.error)}"
     plan = (
         (
@@ -186,12 +188,12 @@ def _explain_failed(task: Task, _machine: StateMachine, _now: ClusterNow, info: 
         if info.plan
         else ""
     )
-    return (
-        summary,
-        plan,
-        _explain_failure_handler(task),
-        f"retry it with POST /v1/tasks/{task.id}/retry",
-    )
+    advice = f"retry it with POST /v1/tasks/{task.id}/retry"
+    if task.runtime is not None and task.runtime.has_journal:
+        workflow = machine.workflows.get(task.id)
+        obstacle = "its journal is no longer retained" if workflow is None else workflow.obstacle
+        advice = f"it cannot be retried, because {obstacle}" if obstacle else advice
+    return summary, plan, _explain_failure_handler(task), advice
 
 
 def _explain_failure_handler(task: Task) -> str:

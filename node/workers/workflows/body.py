@@ -11,6 +11,7 @@ import contextvars
 import copy
 import functools
 import inspect
+import logging
 import math
 import threading
 import weakref
@@ -38,6 +39,8 @@ from quorate.scheduling.model.task import Failed
 from quorate.scheduling.model.types import TaskError, TaskId
 from quorate.scheduling.workflows.replay import Call, DivergenceError, Replay, Trigger, describe_call
 from quorate.task_errors import make_task_error
+
+log = logging.getLogger("quorate.workflow")  # A replay drops its records, unlike those of "quorate.worker".
 
 
 class SignalType(Protocol):
@@ -362,7 +365,8 @@ class Body:
             try:
                 return [signal.decode(unread[0][1])]
             except (ConversionError, msgspec.DecodeError, RecursionError) as error:
-                self.replay.take_signal(signal.name, str(error).encode(errors="replace").decode())
+                self.replay.take_signal(signal.name, problem := str(error).encode(errors="replace").decode())
+                log.warning("Skipped a value of the signal %s: %s", signal.name, problem)
         return []
 
     def get_signal(self, signal: SignalType, timeout: Duration | None) -> Any:

@@ -179,7 +179,7 @@ def _conclude(
     driver = body.driver
     driver.check_active()
     if exception is not None:
-        trace = skip_own_frames(exception.__traceback__, call_interruptibly.__code__.co_filename)
+        trace = skip_own_frames(exception.__traceback__, __file__, call_interruptibly.__code__.co_filename)
         BaseException.with_traceback(exception, trace)
     error = None if exception is None else _describe(exception)
     _skip_rest(body, "returned" if error is None else f"raised {error.type}: {error.message}")

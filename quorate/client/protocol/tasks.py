@@ -22,6 +22,7 @@ from quorate.scheduling.policy.graph import rewrite_results
 
 P = ParamSpec("P")
 R_co = TypeVar("R_co", covariant=True)
+V_contra = TypeVar("V_contra", contravariant=True)
 
 
 class HasId(Protocol):
@@ -31,13 +32,13 @@ class HasId(Protocol):
     def id(self) -> str: ...
 
 
-class TypedSignal(Protocol):
+class TypedSignal(Protocol[V_contra]):
     """A `quorate.Signal`."""
 
     @property
     def name(self) -> str: ...
 
-    def encode(self, value: Any, /) -> Any: ...
+    def encode(self, value: V_contra, /) -> Any: ...
 
 
 class SharedOptions(TypedDict, total=False):

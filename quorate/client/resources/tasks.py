@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncGenerator
 from datetime import datetime
-from typing import Any, Unpack
+from typing import Unpack
 
 from quorate.api import explain as explain_api
 from quorate.api import logs as logs_api
@@ -17,7 +17,7 @@ from quorate.client.core import AsyncResource
 from quorate.client.protocol.filters import Consistency, StreamFilters, TaskFilters, build_query
 from quorate.client.protocol.messages import Query
 from quorate.client.protocol.sse import Event
-from quorate.client.protocol.tasks import TypedSignal
+from quorate.client.protocol.tasks import TypedSignal, V_contra
 from quorate.client.transport.streams import AsyncStream
 
 LOG_POLL_INTERVAL_S = 0.5
@@ -149,7 +149,9 @@ class AsyncTaskMethods(AsyncResource):
         """
         return await self._transport.call(explain_api.PLACEMENT, task)
 
-    async def signal(self, task: str, signal: TypedSignal | str, value: Any = None, *, key: str = "") -> TaskInfo:
+    async def signal(
+        self, task: str, signal: TypedSignal[V_contra] | str, value: V_contra | None = None, *, key: str = ""
+    ) -> TaskInfo:
         """Send a signal to a workflow. It is stored until the workflow reads it, even if the workflow has not started.
 
         Args:

@@ -173,3 +173,16 @@ def test_cluster_has_recovered_from_a_crash_when_a_wait_returns(cluster: Cluster
     assert not cluster.info(handle.id).error
     handle.result()
     assert cluster.value("count") == 1
+
+
+def test_wait_for_an_unregistered_child_says_how_to_register_it(cluster: Cluster) -> None:
+    @quorate.workflow("t.parent")
+    def parent() -> str:
+        return child("hello")
+
+    cluster.register(parent)
+    handle = parent.submit()
+    with pytest.raises(WaitLimitError, match=r"No peer has the handler t.child; pass it to `cluster.register`"):
+        handle.result()
+    cluster.register(child)
+    assert handle.result() == "hello"

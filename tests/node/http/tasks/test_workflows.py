@@ -212,6 +212,24 @@ async def test_waiting_workflow_is_explained_and_raises_no_alarm(site: Site, wak
     assert await problems(site) == set()
 
 
+async def test_explanation_of_a_wait_mentions_unread_signals(site: Site) -> None:
+    task = site.peer.put(handler=FLOW)
+    await site.post(f"/v1/tasks/{task}/signals/aproval", {})
+    site.peer._apply(Finish(task, site.peer.start(task), (Suspend(WorkflowStatus(2), None, "signal approval"),)))
+    assert f"has not read 1 of its signals; see `quorate task show {task}`" in await explain(site, task)
+
+
+@pytest.mark.parametrize("obstacle", ["", "its compensations have run"])
+async def test_explanation_of_a_failure_suggests_only_a_possible_retry(site: Site, obstacle: str) -> None:
+    task = site.peer.put(handler=FLOW)
+    raised = journal.Raised(obstacle=obstacle)
+    site.peer._apply(AppendJournal(task, site.peer.start(task), 1, WorkflowStatus(1), (raised,)))
+    site.peer.fail_running(task, "Fail")
+    explanation = await explain(site, task)
+    assert obstacle in explanation
+    assert ("Retry it with" in explanation) == ((await site.post(f"/v1/tasks/{task}/retry", {}))[0] == 200)
+
+
 @pytest.mark.parametrize(
     ("hold", "words", "problem"),
     [
