@@ -33,7 +33,7 @@ def total(price: Decimal, quantity: int) -> Decimal:
 
 @quorate.task("shop.charge", retry=quorate.Retry(max=3))
 def charge(amount: Decimal) -> None:
-    print(f"Charging {amount} with the idempotency key {quorate.current().task}")
+    print(f"Charging {amount} with the idempotency key {quorate.current().call_id}")
 """
 
 CLUSTER = """\
