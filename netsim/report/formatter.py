@@ -116,6 +116,7 @@ CONTROL_TEXT = {
     "trigger": "trigger the schedule {key}",
     "deploy": "change its declaration of the schedule {key}",
     "submit_unique": "submit {key} with a unique key",
+    "run_workflow": "run the workflow {key}",
     "set_namespace": "set the quotas of namespace {key}",
     "prioritize": "change the priority of {key}",
     "kv_put": "write the key {key}",
