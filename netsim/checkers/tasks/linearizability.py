@@ -1,6 +1,6 @@
 """Check that the clients' operations are linearizable, separately for each key, including unanswered requests."""
 
-from collections.abc import Iterable
+from collections.abc import Sequence
 
 from quorate.netsim.checkers.core.checker import Checker
 from quorate.netsim.checkers.core.client_record import ClientHistoryEntry, ClientRecord
@@ -27,13 +27,17 @@ class Linearizable(Checker):
 
     def __init__(self, record: ClientRecord) -> None:
         self._record = record
+        self._checked = 0
 
     def end(self) -> None:
         excluded = self._record.purged_keys | self._record.self_cancelling_keys
         entries = (entry for entry in self._record.history if entry.f in SUBMISSIONS.signatures)
-        self._check(SUBMISSIONS, (entry for entry in entries if entry.key not in excluded))
+        self._check(SUBMISSIONS, [entry for entry in entries if entry.key not in excluded])
 
-    def _check(self, model: SequentialModel, entries: Iterable[ClientHistoryEntry]) -> None:
+    def _check(self, model: SequentialModel, entries: Sequence[ClientHistoryEntry]) -> None:
+        if len(entries) == self._checked:
+            return  # The final checks run twice, and the search is expensive.
+        self._checked = len(entries)
         history = OperationHistory(model)
         for entry in entries:
             value: Json = [*entry.value] if isinstance(entry.value, tuple) else entry.value
