@@ -115,7 +115,8 @@ class JournalService:
         if self._running(task) is None:
             return Refused("stale_fence", f"workflow {task} is no longer running on this peer")
         page = self._replica.machine.workflows.read(task, start)
-        return replace(page, should_suspend=True) if should_suspend or self._must_leave() else page
+        must_leave = self._must_leave()
+        return replace(page, should_suspend=should_suspend or must_leave, is_draining=must_leave)
 
     def append(self, request: AppendJournal, respond: Respond, *, is_current: bool = False) -> None:
         """Propose an append. `is_current` is true after a linearizable read, so that a failed lookup is final."""

@@ -142,6 +142,8 @@ class JournalPage(msgspec.Struct, frozen=True, array_like=True, tag="journal"):
     """How many entries the workflow has processed in any attempt. Code that runs up to this point is a replay."""
     should_suspend: bool = False
     """Whether the peer needs the worker slot of a waiting workflow."""
+    is_draining: bool = False
+    """Whether the peer is draining or stopping, so that the workflow should start no more steps on it."""
 
 
 class WorkflowStatus(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
@@ -153,6 +155,8 @@ class WorkflowStatus(msgspec.Struct, frozen=True, array_like=True, forbid_unknow
     """By name, how many of the journal's signals the workflow has read or skipped."""
     progress: tuple[float, float | None, Text] | None = None
     """The arguments of the body's latest call of `Context.progress`."""
+    is_suspect: bool = False
+    """Whether one of the attempt's first steps is still running. It may have crashed the earlier attempts."""
 
 
 class Suspend(_Event, frozen=True, tag="suspend"):

@@ -238,3 +238,31 @@ def test_cancellation_compensates_despite_a_crash(cluster: Cluster, style: Style
     handle.cancel()
     assert isinstance(handle.exception(), quorate.TaskCancelledError)
     assert list(dict.fromkeys(Outside.calls())) == ["charge", "refund"]
+
+
+@pytest.mark.slow
+def test_step_that_crashes_peers_is_quarantined_although_another_branch_advances(cluster: Cluster) -> None:
+    @quorate.step
+    async def tick(is_fatal: bool) -> None:
+        await asyncio.sleep(1 if is_fatal else 0.3)
+        if is_fatal:
+            cluster.effect("crash")
+
+    async def advance() -> None:
+        while True:
+            await tick(False)
+
+    @quorate.workflow("t.poison")
+    async def flow() -> None:
+        await asyncio.gather(advance(), tick(True))
+
+    def crash(effect: Any) -> None:
+        cluster.kill(effect.peer, for_s=0.1)
+        if len(cluster.effects("crash")) < 5:
+            cluster.when("crash", crash)
+
+    cluster.register(flow)
+    cluster.when("crash", crash)
+    handle = flow.submit()
+    cluster.run_until(lambda: cluster.info(handle.id).reason == "quarantined", 30)
+    handle.cancel(force=True)

@@ -1,5 +1,6 @@
 """A waiting workflow keeps its worker slot only while that saves a replay and delays no other work."""
 
+import asyncio
 from collections.abc import Iterator
 from typing import Any
 
@@ -134,6 +135,30 @@ def test_draining_peer_suspends_a_waiting_workflow_at_once(site: Cluster) -> Non
     propose(site, Pause("peer", "a", drain_ms=600_000))
     site.run_until(lambda: site.info(handle.id).state == "blocked")
     assert site.now - started < 0.5
+
+
+def test_draining_peer_finishes_parallel_steps_and_starts_no_more(site: Cluster) -> None:
+    @quorate.step
+    async def slow(seconds: float) -> None:
+        site.effect("start")
+        await asyncio.sleep(seconds)
+        site.effect("end")
+
+    async def branch(seconds: float) -> None:
+        for _ in range(5):
+            await slow(seconds)
+
+    @quorate.workflow("slots.branches")
+    async def branches() -> None:
+        await asyncio.gather(branch(4), branch(2.9))
+
+    site.register(branches)
+    handle = site.submit(branches)
+    site.run_until(lambda: len(site.effects("start")) == 2)
+    propose(site, Pause("peer", "a", drain_ms=6_000))
+    site.run_until(lambda: site.info(handle.id).state == "ready")
+    assert len(site.effects("start")) == len(site.effects("end")) == 2
+    handle.cancel(force=True)
 
 
 def test_quota_delays_calls_instead_of_failing_them(site: Cluster) -> None:

@@ -75,7 +75,7 @@ def record_status(store: Store, task: Task, record: WorkflowRecord, status: Work
         record.signals_read = min(record.signals, sum(status.signals_read.values()))
     if advanced:
         record.timed_out, record.diverged_age, record.hold = False, None, ""
-        if task.peer_failures:
+        if task.peer_failures and not status.is_suspect:
             store.tasks.touch(task.id)
             task.peer_failures = 0
 

@@ -97,6 +97,7 @@ class Driver:
         self._run = run or self._runner.run
         self._buffer: EffectBuffer | None = None
         self._running: dict[Call, asyncio.Task[AttemptOutcome]] = {}
+        self._first_steps: Sequence[Call] = ()
         self._cancelled_steps: set[Call] = set()
         self._writes = 0
         self._reported = WorkflowStatus(0)
@@ -118,7 +119,8 @@ class Driver:
 
     @property
     def status(self) -> WorkflowStatus:
-        return WorkflowStatus(self._replay.cursor, dict(self._replay.signals_read), self.progress)
+        is_suspect = any(call in self._running for call in self._first_steps)
+        return WorkflowStatus(self._replay.cursor, dict(self._replay.signals_read), self.progress, is_suspect)
 
     @property
     def _now_ms(self) -> int:
@@ -205,7 +207,8 @@ class Driver:
                 self._record_step(call, Failed(error) if call.has_timed_out else Returned("cancelled"))
         room = self.page.room - sum([isinstance(record, Called) for record in replay.outbox])
         is_full = room < (1 if replay.children else 0) or (bool(replay.steps) and not self.page.room)
-        may_start = not is_full and not self._has_run_for(BUSY_YIELD if self._running else IDLE_YIELD)
+        is_leaving = bool(self._running) and self.page.is_draining
+        may_start = not (is_full or is_leaving or self._has_run_for(BUSY_YIELD if self._running else IDLE_YIELD))
         if may_start and self._submit_children(room):
             return
         if any(map(self._is_urgent, replay.outbox)):
@@ -342,6 +345,7 @@ class Driver:
             return
         for call in starting:
             del replay.steps[call.id]
+        self._first_steps = self._first_steps or starting
         due_in_ms = STEP_POLL_MS if (due_ms := replay.next_due_ms) is None else due_ms - self._now_ms
         self._run(self._await_steps(starting, max(1, min(due_in_ms, STEP_POLL_MS)) / 1000))
         for call, task in list(self._running.items()):
