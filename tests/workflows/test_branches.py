@@ -107,6 +107,21 @@ def test_loser_of_a_race_runs_on_after_the_return_unless_it_is_cancelled(
     assert ("slow" not in Outside.calls()) == cancels
 
 
+def test_branch_that_survived_an_earlier_cancellation_does_not_delay_the_end(start: Any) -> None:
+    async def remind() -> None:
+        with contextlib.suppress(asyncio.CancelledError):
+            await asyncio.sleep(HOUR)
+        await approval
+
+    async def body() -> None:
+        reminder = asyncio.create_task(remind())
+        await asyncio.sleep(1)
+        reminder.cancel()
+        await asyncio.sleep(1)
+
+    start(body).result(60)
+
+
 def test_cancellation_interrupts_the_sync_steps_of_an_async_body(cluster: Cluster, start: Any) -> None:
     @quorate.step
     def charge() -> None:

@@ -54,6 +54,9 @@ class _Future(_Numbered, asyncio.Future[Any]):
 
 
 class _Task(_Numbered, asyncio.Task[Any]):
+    survived = 0
+    """How many cancellations the task had received when it last waited outside of any cleanup."""
+
     def __init__(self, number: int, *args: Any, **kwargs: Any) -> None:
         self.number = number
         super().__init__(*args, **kwargs)
@@ -94,6 +97,8 @@ class _Loop:
             self._replay.cancel(timer)
 
     def create_future(self) -> asyncio.Future[Any]:
+        if isinstance(task := asyncio.current_task(self._loop), _Task) and sys.exception() is None:
+            task.survived = task.cancelling()
         future = _Future(loop=self._loop)
         future.number = next(self._numbers)
         return future
@@ -158,7 +163,9 @@ def watch_task(task: asyncio.Task[Any]) -> Trigger:
 def end_tasks(items: Collection[object]) -> Iterator[Trigger]:
     """Cancel the other tasks among the items, after those in their cleanup. The caller must wait for each trigger."""
     while tasks := [t for t in items if isinstance(t, _Task) and not t.done() and t is not asyncio.current_task()]:
-        yield from map(watch_task, [t for t in tasks if t.cancelling()] or [t for t in tasks if t.cancel()])
+        yield from map(
+            watch_task, [t for t in tasks if t.cancelling() > t.survived] or [t for t in tasks if t.cancel()]
+        )
 
 
 def _create_set(items: Iterable[Any] = ()) -> Collection[Any]:
