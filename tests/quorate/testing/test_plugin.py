@@ -96,7 +96,7 @@ def test_command_line_options_override_peers_and_seeds_set_by_pytest_marker(suit
 @pytest.mark.parametrize(
     ("mark", "message"),
     [
-        ("peer=5", "takes check, peers, seeds, start; got peer"),
+        ("peer=5", "takes check, crash_everywhere, peers, seeds, start; got peer"),
         ("peers=0", "expected 1 to 9"),
         ("check=1", "True or False"),
     ],
