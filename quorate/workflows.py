@@ -1,6 +1,5 @@
 """Durable workflows: functions that continue after any crash, because their calls are recorded in a journal."""
 
-import asyncio
 import functools
 import inspect
 import re
@@ -244,9 +243,11 @@ class Signal(Generic[T]):
         raise TypeError(f"a signal has no truth value; read it with `.get()` or `await` (signal {self.name})")
 
     def __hash__(self) -> int:
+        from asyncio import gather  # Importing asyncio would slow down `import quorate`.
+
         # `asyncio.gather` awaits equal arguments only once, so one approval would count as two.
         caller = sys._getframe().f_back
-        if caller and caller.f_code is asyncio.gather.__code__ and caller.f_locals["coros_or_futures"].count(self) > 1:
+        if caller and caller.f_code is gather.__code__ and caller.f_locals["coros_or_futures"].count(self) > 1:
             raise TypeError(f"asyncio.gather would repeat one value of the signal {self.name}; await it in a loop")
         return id(self)
 
@@ -295,16 +296,7 @@ class Saga:
         return self
 
     async def __aexit__(self, kind: object, error: BaseException | None, traceback: TracebackType | None) -> None:
-        cancellation = None
-        for trigger in self._leave(error):
-            while not trigger.has_fired:
-                try:
-                    await self._body.until(trigger)
-                except asyncio.CancelledError as caught:
-                    self._body.check_active()
-                    cancellation = caught
-        if cancellation is not None:
-            raise cancellation
+        await self._body.await_shielded(self._leave(error))
 
 
 def saga() -> Saga:

@@ -246,6 +246,19 @@ class Body:
             with _listening(trigger, lambda: None if future.done() else future.set_result(None)):
                 await future
 
+    async def await_shielded(self, triggers: Iterable[Trigger]) -> None:
+        """Wait for each trigger in turn, and only then raise a cancellation that has arrived meanwhile."""
+        cancellation = None
+        for trigger in triggers:
+            while not trigger.has_fired:
+                try:
+                    await self.until(trigger)
+                except asyncio.CancelledError as caught:
+                    self.check_active()
+                    cancellation = caught
+        if cancellation is not None:
+            raise cancellation
+
     @contextlib.contextmanager
     def timeout(self, timeout: Duration | None, problem: str) -> Iterator[Callable[[Trigger], None]]:
         """Yield a function that waits for a trigger. All its calls share one timer, which starts when one blocks."""

@@ -14,7 +14,7 @@ from quorate.testing import Cluster
 
 REFERENCE = Path(__file__).parents[3] / "docs/reference/python.md"
 SECOND = timedelta(seconds=1)
-NOT_DURATIONS = {"requires", "percent", "done", "total", "retry_after_s"}
+NOT_DURATIONS = {"requires", "percent", "done", "total", "failure_tolerance", "retry_after_s"}
 """The parameters that take a `float` for another purpose, or only from a response."""
 BUILT_BY_QUORATE = {"AttemptLock", "Barrier", "Deadline", "Election", "Lock", "Membership", "Violation"}
 """The documented classes whose constructors are not public."""
