@@ -3,7 +3,7 @@
 Invariants:
 - A submission never exceeds the namespace's quota of unfinished tasks, and starting a task never exceeds its quota of
   running tasks. In a log entry that changes a quota, the larger value applies. If started workflows alone fill the
-  first quota, each of them may have a child beyond it.
+  first quota, each of them may have one child beyond it.
 - Tasks that share a throttle respect its concurrency limit and its start rate, measured in cluster monotonic time.
   A throttle is no longer checked once its tasks disagree on the limits, because each submission replaces them.
 """
@@ -29,6 +29,8 @@ class QuotasEnforced(LedgerChecker):
         self._running: Counter[str] = Counter()
         self._running_tasks: set[TaskId] = set()
         self._workflows: defaultdict[str, set[TaskId]] = defaultdict(set)
+        self._exempt: dict[TaskId, TaskId] = {}
+        """The unfinished child that each workflow has beyond the quota."""
         self._quotas: dict[str, tuple[int, int]] = {}
         """The maximum numbers of unfinished tasks and of running tasks in each namespace."""
 
@@ -43,14 +45,22 @@ class QuotasEnforced(LedgerChecker):
         for event in entry.tasks:
             self._on_event(entry.at, event, quotas.get(event.namespace))
 
+    def _is_only_exempt_child(self, event: TaskEvent) -> bool:
+        lineage = event.record.lineage
+        return lineage is not None and self._exempt.setdefault(lineage.parent, event.task) == event.task
+
     def _on_event(self, index: int, event: TaskEvent, quota: tuple[int, int] | None) -> None:
         namespace, workflows = event.namespace, self._workflows[event.namespace]
         if event.record.runtime is not None and event.record.runtime.has_journal:
             (workflows.discard if event.state in TERMINAL_STATES else workflows.add)(event.task)
+        if event.kind == "restarted":  # Its children run on, but no longer belong to it.
+            self._exempt.pop(event.task, None)
+        if event.state in TERMINAL_STATES:
+            self._exempt = {parent: child for parent, child in self._exempt.items() if child != event.task}
         if event.kind in ("submitted", "retried"):
             self._live[namespace] += 1
-            is_exempt = quota is not None and event.record.lineage is not None and len(workflows) >= quota[0]
-            if quota is not None and event.kind == "submitted" and self._live[namespace] > quota[0] and not is_exempt:
+            is_over = quota is not None and event.kind == "submitted" and self._live[namespace] > quota[0]
+            if quota is not None and is_over and not (len(workflows) >= quota[0] and self._is_only_exempt_child(event)):
                 raise Violation(
                     self.name,
                     (
@@ -89,6 +99,10 @@ class ThrottlesEnforced(LedgerChecker):
         for event in entry.tasks:
             if (throttle := event.record.throttle) is not None:
                 self._on_event(entry, event, throttle)
+
+    def _is_only_exempt_child(self, event: TaskEvent) -> bool:
+        lineage = event.record.lineage
+        return lineage is not None and self._exempt.setdefault(lineage.parent, event.task) == event.task
 
     def _on_event(self, entry: LedgerEntry, event: TaskEvent, throttle: Throttle) -> None:
         key = (event.namespace, throttle.key)
