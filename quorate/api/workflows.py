@@ -28,7 +28,7 @@ class JournalEntryInfo(msgspec.Struct, omit_defaults=True):
         event: `started`, `called`, `ended`, `call_cancelled`, `patched`, `tick`, `signalled`, `signal_skipped`,
             `cancel_requested`, `timed_out`, `released`, `raised` or `retried`.
         call: ID of the call that an entry begins, ends or cancels. A child has this task ID.
-        kind: What was called: a child `task`, a `detached` task, an inline `step` or a `timer`.
+        kind: What was called: a child `task`, a `detached` task, an inline `step`, a `timer` or a wait for a `signal`.
         name: Name of the handler, step, patch or signal.
         arguments: The beginning of the call's JSON arguments.
         line: The place of the call in the workflow's code, as `file:line`.

@@ -18,7 +18,7 @@ CLOCK_RESET_MS = 10_000
 SIGNAL_NAME_PATTERN = r"[A-Za-z0-9_][A-Za-z0-9_.:-]{0,127}"
 
 Text = Annotated[str, msgspec.Meta(max_length=TEXT_MAX)]
-CallKind = Literal["task", "detached", "step", "timer"]
+CallKind = Literal["task", "detached", "step", "timer", "signal"]
 Hold = Literal["", "diverged", "journal_full", "needs_intervention"]
 
 
@@ -35,7 +35,7 @@ class Started(_Event, frozen=True, tag="started"):
 
 
 class Called(_Event, frozen=True, tag="called"):
-    """The workflow submitted a child task, called an inline step or started a timer."""
+    """The workflow submitted a child task, called an inline step, started a timer or stopped to wait for a signal."""
 
     call: TaskId
     """A hash of the name, the arguments and the occurrence among equal calls. A child has this task ID."""

@@ -132,6 +132,7 @@ class Replay:
         self.last_expired: list[TaskId] = []
         """The timer that has fired last, if any."""
         self._task = task
+        self._waits: dict[TaskId, Called] = {}
         self._retried_ms = 0
         """The time of the latest retry, until its entry is delivered."""
         self._timer_starts_ms: dict[TaskId, int] = {}
@@ -193,7 +194,8 @@ class Replay:
         for position, entry in enumerate(self.entries):
             event = entry.event
             is_repeated = isinstance(event, Called | Ended) and event.call in repeated
-            if isinstance(event, CancelRequested | Raised) or is_repeated:
+            is_wait = isinstance(event, Called) and event.kind == "signal"  # It may have been part of the cleanup.
+            if isinstance(event, CancelRequested | Raised) or is_repeated or is_wait:
                 self.entries[position] = JournalEntry(entry.at_ms, Tick())
 
     def _void_calls(self, repeated: Collection[TaskId], failed_ms: int) -> None:
@@ -293,6 +295,8 @@ class Replay:
     def _is_unrequested(self, entry: JournalEntry) -> bool:
         if not isinstance(event := entry.event, Called):
             return False
+        if event.kind == "signal":
+            return event.call not in self._waits
         return event.call not in self.calls or self.calls[event.call].record.round < event.round
 
     def _check_requested(self, entry: JournalEntry, how: str) -> None:
@@ -406,6 +410,20 @@ class Replay:
 
     # --- Signals and patches ---
 
+    def wait_for_signal(self, name: str, line: str = "") -> Trigger:
+        """Return a trigger that fires with the next signal of a name."""
+        wait = self._identify_wait(name)
+        self._waits[wait] = Called(wait, "signal", name, line=line[-TEXT_MAX:])
+        return self.arrivals[name]
+
+    def list_unrecorded_waits(self) -> list[Called]:
+        """List the current waits for signals. Once they are recorded, code that does not reach them has diverged."""
+        waits = [self._identify_wait(name) for name, arrival in self.arrivals.items() if arrival.callbacks]
+        return [self._waits[wait] for wait in waits if wait in self._waits and wait not in self._last_rounds]
+
+    def _identify_wait(self, name: str) -> TaskId:
+        return ulid.derive(self._task, f"signal/{name}/{self.signals_read[name]}", self.seed)
+
     def take_signal(self, name: str, problem: str = "") -> None:
         """Remove the oldest unread signal of a name. `problem` says why it is skipped instead of read."""
         position, _ = self.signals[name].popleft()
@@ -427,5 +445,6 @@ class Replay:
 def describe_call(record: Called) -> str:
     """Describe a call for an operator, as in `task shop.charge({"cents":5}) at shop.py:12`."""
     kind = "task" if record.kind == "detached" else record.kind
-    subject = "a timer" if kind == "timer" else f"{kind} {record.name}({record.arguments})"
+    subjects = {"timer": "a timer", "signal": f"a wait for the signal {record.name}"}
+    subject = subjects.get(kind, f"{kind} {record.name}({record.arguments})")
     return f"{subject} at {record.line}" if record.line else subject

@@ -375,3 +375,31 @@ def test_signal_of_the_wrong_type_is_rejected_by_the_sender_or_logged_once(
     handle.signal(approval, True)
     assert handle.result()
     assert caplog.text.count("Skipped a value of the signal approval: value: expected") == 1
+
+
+@pytest.mark.parametrize("is_async", [False, True], ids=["sync", "async"])
+def test_deploy_that_raises_before_an_unlimited_wait_compensates_nothing(cluster: Cluster, is_async: bool) -> None:
+    is_broken = False
+
+    def sync_body() -> bool:
+        with quorate.saga() as undo:
+            undo(double, 2)
+            assert double(1) and not is_broken  # noqa: PT018
+            return approval.get()
+
+    async def async_body() -> bool:
+        async with quorate.saga() as undo:
+            undo(double, 2)
+            assert await double.submit(1) and not is_broken  # noqa: PT018
+            return await approval
+
+    flow = quorate.workflow("natural.flow")(async_body if is_async else sync_body)
+    cluster.register(flow, double)
+    handle = cluster.submit(flow)
+    cluster.run(HOUR)
+    is_broken = True
+    cluster.signal(handle.id, approval, True)
+    cluster.run(60)
+    assert (handle.info().reason, len(list(cluster.tasks()))) == ("diverged", 2)
+    is_broken = False
+    assert handle.result() is True

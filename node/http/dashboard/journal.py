@@ -106,6 +106,8 @@ def _list_rows(entries: Sequence[_Entry], now: datetime) -> list[Row]:
     calls: dict[str, Row] = {}
     resumed_at = None
     for entry in entries:
+        if entry.kind == "signal":
+            continue  # The banner shows a current wait, and the signal's own row shows the end of a past one.
         if entry.event == "called":
             # Steps and timers are recorded after they have begun, so the event before them marks their start.
             start = resumed_at if resumed_at and entry.kind in ("step", "timer") else entry.at

@@ -386,7 +386,7 @@ class Body:
         self.require_sync("`signal.get()`", "`await signal`, inside `asyncio.timeout` if needed")
         with self.timeout(timeout, f"the signal {signal.name} did not arrive") as wait:
             while not (found := self._find_signal(signal)):
-                with _listening(arrival := self.replay.arrivals[signal.name], lambda: None):
+                with _listening(arrival := self.replay.wait_for_signal(signal.name, find_source_line()), lambda: None):
                     wait(arrival)
         self.replay.take_signal(signal.name)
         return found[0]
@@ -394,7 +394,7 @@ class Body:
     async def await_signal(self, signal: SignalType) -> Any:
         self.check_awaited()
         while not (found := self._find_signal(signal)):
-            await self.until(self.replay.arrivals[signal.name])
+            await self.until(self.replay.wait_for_signal(signal.name, find_source_line()))
         self.replay.take_signal(signal.name)
         return found[0]
 
@@ -430,7 +430,9 @@ class Body:
                     change = Trigger()
                     with contextlib.ExitStack() as stack:
                         for signal in signals:
-                            stack.enter_context(_listening(self.replay.arrivals[signal.name], on_change))
+                            stack.enter_context(
+                                _listening(self.replay.wait_for_signal(signal.name, find_source_line()), on_change)
+                            )
                         wait(change)
                 first = min(arrived, key=self._position_of, default=None)
                 if ended and (first is None or ended[0]._call.position <= self._position_of(first)):

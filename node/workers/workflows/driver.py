@@ -221,8 +221,8 @@ class Driver:
                 self._suspend(0, "continuing in a new attempt")
         elif is_full:
             self._suspend(None, "the journal has reached its limit in entries or bytes", "journal_full")
-        elif replay.outbox or self._is_progress_due():
-            self._append(())
+        elif (waits := replay.list_unrecorded_waits()[:room]) or replay.outbox or self._is_progress_due():
+            self._append(waits)
         elif not may_start:
             self._suspend(0, "continuing in a new attempt")
         else:
