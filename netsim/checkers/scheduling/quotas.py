@@ -100,10 +100,6 @@ class ThrottlesEnforced(LedgerChecker):
             if (throttle := event.record.throttle) is not None:
                 self._on_event(entry, event, throttle)
 
-    def _is_only_exempt_child(self, event: TaskEvent) -> bool:
-        lineage = event.record.lineage
-        return lineage is not None and self._exempt.setdefault(lineage.parent, event.task) == event.task
-
     def _on_event(self, entry: LedgerEntry, event: TaskEvent, throttle: Throttle) -> None:
         key = (event.namespace, throttle.key)
         limits = self._limits.setdefault(key, set())
