@@ -124,7 +124,12 @@ async def _run(job: Job, items: list[Any], share: float = 100) -> Outcome:
     whole = Outcome([], [])
     for start in range(0, len(items), size):
         _report(share, start, len(items), len(whole.failed))
-        part = Outcome(**await _submit(job, {"handler": "builtin.batch", "args": [vars(job), items[start:][:size]]}))
+        batch = {"handler": "builtin.batch", "args": [vars(job), items[start:][:size]]}
+        try:
+            part = Outcome(**await _submit(job, batch))
+        except TaskFailedError:
+            _report(share, start, len(items), len(whole.failed) + job.allowed_failures + 1, is_failing=True)
+            raise
         whole.results += part.results
         whole.failed += [start + position for position in part.failed]
         job.allowed_failures -= len(part.failed)
@@ -152,8 +157,9 @@ async def run_batch(job: Job, items: list[Any], share: float = 100) -> Outcome:
                 job.previous = None if job.previous is None else [value]
             except (TaskFailedError, TaskCancelledError) as error:
                 errors[position] = error
-            _report(share, len(results) + len(errors), len(items), len(errors))
-            if job.fail_fast and len(errors) > job.allowed_failures:
+            is_failing = len(errors) > job.allowed_failures
+            _report(share, len(results) + len(errors), len(items), len(errors), is_failing=is_failing)
+            if job.fail_fast and is_failing:
                 raise errors[position]
 
     _report(share, 0, len(items), 0)
@@ -187,9 +193,11 @@ def _submit(job: Job, task: Task, leading: Sequence[Any] | None = None) -> Any:
     return context.submit(_Template(defaults | fields), *leading or ())
 
 
-def _report(share: float, done: int, total: int, failed: int) -> None:
+def _report(share: float, done: int, total: int, failed: int, *, is_failing: bool = False) -> None:
+    health = "failing" if is_failing else "degraded" if failed else "healthy"
     if share:
-        current().progress(share * done / total if total else share, 100, f"{done} of {total} ended, {failed} failed")
+        message = f"{health}: {done} of {total} ended, {failed} failed"
+        current().progress(share * done / total if total else share, 100, message)
 
 
 def ready_made_workflows() -> Iterator[Handler]:

@@ -147,6 +147,19 @@ def test_tolerance_applies_to_the_whole_input_and_keeps_positions(work: Work) ->
         pool.submit().result()
 
 
+@pytest.mark.usefixtures("batches")
+@pytest.mark.parametrize(("broken", "health"), [(set(), "healthy"), ({0}, "degraded"), ({0, 9}, "failing")])
+def test_progress_has_a_health_verdict(work: Work, broken: set[int], health: str) -> None:
+    work.broken = broken
+    handle = patterns.worker_pool(range(10), work.task, failure_tolerance=10).submit()
+    handle.exception()
+    workflow = handle.info().workflow
+    assert workflow is not None
+    assert workflow.progress is not None
+    assert workflow.progress.message.startswith(f"{health}: ")
+    assert workflow.progress.message.endswith(f", {len(broken)} failed")
+
+
 @pytest.mark.parametrize(("fail_fast", "state"), [(False, "succeeded"), (True, "cancelled")])
 def test_failure_starts_nothing_new_and_cancels_siblings_only_on_request(
     cluster: Cluster, work: Work, fail_fast: bool, state: str
