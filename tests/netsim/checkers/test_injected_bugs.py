@@ -84,6 +84,7 @@ RESTARTED = one_workflow(
     "a workflow restarts with unread signals",
     WorkflowParams(actions=("signal", "sleep", "restart", "race"), run_s=2.0, signals=3),
 )
+QUICK_CHILDREN = one_workflow("children end at once", WorkflowParams(actions=("child",) * 30, run_s=0.001))
 SLEEPS = one_workflow("a workflow sleeps between steps", WorkflowParams(actions=("step", "sleep", "step")))
 LEADER_DIES = Scenario(
     name="the leader dies",
@@ -305,6 +306,7 @@ SCENARIOS = (
     MULTI_LOCK,
     SHARDED,
     WORKFLOWS,
+    QUICK_CHILDREN,
     SLOW_STEPS,
     RESTARTED,
     SLEEPS,
@@ -439,7 +441,7 @@ INJECTED_BUGS = [
     InjectedBug("signals_delivered_once", workflows.drop_unread_signals_on_restart, RESTARTED),
     InjectedBug("replays_agree", workflows.replay_at_the_current_time, SLEEPS),
     InjectedBug("descendants_end", workflows.keep_children_of_ended_workflow, WORKFLOWS),
-    InjectedBug("workflows_continue", workflows.suspend_despite_unseen_entries, WORKFLOWS),
+    InjectedBug("workflows_continue", workflows.suspend_despite_unseen_entries, QUICK_CHILDREN),
 ]
 
 DIRECTED = {
