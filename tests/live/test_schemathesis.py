@@ -37,6 +37,7 @@ BODIES: dict[str, Any] = {
     "submit": TASK,
     "bulk": {"action": "purge", "all": True},
     "restore": {"checkpoint": 1},
+    "signal": {"value": True},
     "kv_put": 1,
     "kv_increment": {"delta": 2},
     "namespace_set": {"weight": 2},
@@ -142,6 +143,8 @@ class Fuzzer:
     def _prepare_special_case(self, name: str, prefix: str, parameter: str, body: Any) -> tuple[str, Any]:
         if name == "retry":
             parameter = self._cluster.wait_for_task("a", self._cluster.submit("a", "builtin.fail"))["id"]
+        elif name in ("signal", "journal"):
+            parameter = self._cluster.submit("a", "builtin.parallel", args={"tasks": []}, held=True)
         elif prefix.startswith("/v1/tasks/"):
             parameter = self._cluster.submit("a", "builtin.noop", held=True)
             body = {"ids": [parameter], "wait": 0} if name == "wait" else body
