@@ -38,9 +38,9 @@ def plan(order: Order, obstacle: str) -> list[tuple[str, Outcome]]:
     done = actions[: actions.index(obstacle)] if obstacle in actions else actions
     steps: list[tuple[str, Outcome]] = [(action, "applied") for action in done]
     if obstacle in actions:
-        steps += [(obstacle, "refused"), (COMPENSATIONS[obstacle], "nothing to undo")]
+        steps.extend([(obstacle, "refused"), (COMPENSATIONS[obstacle], "nothing to undo")])
     if obstacle:
-        steps += [(COMPENSATIONS[action], "applied") for action in reversed(done)]
+        steps.extend((COMPENSATIONS[action], "applied") for action in reversed(done))
     return steps
 
 
