@@ -46,8 +46,12 @@ VIRTUAL_SLEEPS: dict[str, str] = {
     "tests/quorate/testing/test_idle_time.py": "handlers of a simulated cluster",
     "tests/quorate/testing/test_locks.py": "handlers of a simulated cluster",
     "tests/quorate/testing/test_workflows.py": "handlers of a simulated cluster",
+    "tests/workflows/test_branches.py": "handlers of a simulated cluster",
+    "tests/workflows/test_interactions.py": "handlers of a simulated cluster",
     "tests/workflows/test_natural_code.py": "handlers of a simulated cluster",
+    "tests/workflows/test_retries.py": "handlers of a simulated cluster",
     "tests/workflows/test_scenarios.py": "handlers of a simulated cluster",
+    "tests/workflows/test_slots.py": "handlers of a simulated cluster",
 }
 
 VAGUE_NAMES = re.compile(r"helper", re.IGNORECASE)

@@ -43,9 +43,9 @@ def test_replay_repeats_no_output(
     handle = cluster.submit(talk)
     handle.result()
     assert handle.info().attempt == 4
-    output = "".join(capsys.readouterr()) + caplog.text
+    outputs = [*capsys.readouterr(), caplog.text]  # A record reaches several if the root logger has a stream handler.
     lines = [f"{kind} {number}" for kind in ("printed", "logged", "structured", "cleaned") for number in range(3)]
-    assert {line: output.count(line) for line in lines} == dict.fromkeys(lines, 1)
+    assert {line: max(each.count(line) for each in outputs) for line in lines} == dict.fromkeys(lines, 1)
 
 
 @pytest.mark.parametrize(
