@@ -64,7 +64,8 @@ def test_operator_sees_the_wait_and_sends_a_signal(client: quorate.Client, cli: 
     shown = cli("task", "show", handle.id)[1]
     assert all(word in shown for word in ("waiting_for", "operated.echo", "succeeded", "o-1")), shown
     journal = json.loads(cli("-o", "json", "task", "show", handle.id)[1])["journal"]
-    assert [entry["event"] for entry in journal] == ["started", "called", "ended"]
+    assert [entry["event"] for entry in journal] == ["started", "called", "ended", "called"]
+    assert (journal[-1]["kind"], journal[-1]["name"]) == ("signal", "approval")
     progress = client.progress(handle.id)
     assert (progress.status, progress.done, progress.total, progress.message) == ("reported", 1, 2, "waiting")
     assert cli("task", "signal", handle.id, "approval", "true")[0] == 0
