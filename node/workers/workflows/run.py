@@ -38,7 +38,7 @@ log = logging.getLogger("quorate.worker")
 def invoke_workflow(
     handler: Handler, attempt: Attempt, context: Context, result_max_bytes: int, run: CoroutineRunner | None = None
 ) -> AttemptOutcome:
-    """Like `invoke_handler`. Middleware wraps each step, but not the body, which only decides what to call."""
+    """Like `invoke_handler`. Middleware wraps each step. Only that with `wraps_workflows` wraps the body too."""
     if attempt.failure is not None or not attempt.fence:
         problem = f"the workflow {handler.name} cannot run as a failure handler or without a quorum"
         return Failed(TaskError("BadArguments", problem), retry_override="fail")
