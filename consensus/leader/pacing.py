@@ -12,12 +12,14 @@ from quorate.consensus.replica.batch import MAX_BULK_WORK
 MAX_PAUSE_S = 1.0
 MAX_WAIT_S = 3.0
 """The leader rejects a bulk operation that would wait longer than this, well before the request times out."""
-COMMIT_DELAY_S = 0.005
+COMMIT_DELAY_S = 0.01
 """The longest time for which completions wait for a request."""
-MAX_DELAYED_WORK = 8
-"""A batch that claims or completes more tasks than this already shares the cost of its entry well enough."""
-DELAY_BACKOFF_S = 0.1
-"""How long no entry is delayed after a delay has ended without a request."""
+MAX_DELAYED_WORK = 32
+"""A batch with more claims, completions and workflow steps than this shares the cost of its entry well enough."""
+DELAY_BACKOFF_S = 0.2
+"""How long no entry is delayed after too many delays have ended without a request."""
+DELAYS_PER_MISS = 4
+"""After this many delays that a request has ended, one delay may expire without causing a backoff."""
 
 
 class BulkPacer:
@@ -48,7 +50,7 @@ class BulkPacer:
 
 
 class CommitDelay:
-    """Lets task completions wait briefly for the next client request, so that both share a log entry.
+    """Lets task completions and workflow steps wait briefly for the next client request, and share its log entry.
 
     A client that submits in a loop would otherwise need two entries per task, and each submission would wait for the
     flush of the previous completion. Like PostgreSQL's `commit_siblings`, the delay applies only under concurrent load:
@@ -60,6 +62,8 @@ class CommitDelay:
         """The end of the current delay."""
         self._expects_request = False
         self._resume_at = float("-inf")
+        self._hits = 0
+        """The number of delays that a request has ended since the last one that expired."""
         self._completions_index = 0
         """The last log entry that contained only operations from the reserved queue."""
 
@@ -76,10 +80,14 @@ class CommitDelay:
         self.until = min(self.until, now + COMMIT_DELAY_S)
         if now < self.until:
             return True
-        self._expects_request, self._resume_at = False, now + DELAY_BACKOFF_S
+        # A client in a loop is occasionally late, but a client that pauses between requests must not slow others down.
+        if self._hits < DELAYS_PER_MISS:
+            self._resume_at = now + DELAY_BACKOFF_S
+        self._expects_request, self._hits = False, 0
         return False
 
     def on_appended(self, index: int, ops: int, reserved_ops: int) -> None:
+        self._hits += ops > reserved_ops and self.until < float("inf")
         self.until = float("inf")
         if ops == reserved_ops > 0:
             self._completions_index = index

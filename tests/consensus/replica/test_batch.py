@@ -4,7 +4,14 @@ from collections.abc import Callable
 
 import pytest
 
-from quorate.consensus.leader.pacing import COMMIT_DELAY_S, DELAY_BACKOFF_S, MAX_DELAYED_WORK, BulkPacer, CommitDelay
+from quorate.consensus.leader.pacing import (
+    COMMIT_DELAY_S,
+    DELAY_BACKOFF_S,
+    DELAYS_PER_MISS,
+    MAX_DELAYED_WORK,
+    BulkPacer,
+    CommitDelay,
+)
 from quorate.consensus.protocol.commands import Claim, Command, CommitResults
 from quorate.consensus.replica.batch import ENTRY_BYTES, ENTRY_WORK, OpBatch, QueuedOp, count_work
 from tests.consensus.fsm.harness import id_of
@@ -117,3 +124,16 @@ def test_delay_that_ends_without_a_request_is_followed_by_a_backoff() -> None:
     delay.on_request(commit_index=7)
     assert not delay.should_wait(1, 1, 1, now=ended_at + DELAY_BACKOFF_S / 2)
     assert delay.should_wait(1, 1, 1, now=ended_at + DELAY_BACKOFF_S)
+
+
+@pytest.mark.parametrize(("hits", "is_delayed"), [(DELAYS_PER_MISS, True), (DELAYS_PER_MISS - 1, False)])
+def test_one_late_request_in_a_loop_causes_no_backoff(hits: int, is_delayed: bool) -> None:
+    delay, ended_at = delay_under_load(), 1.0 + COMMIT_DELAY_S
+    for _ in range(hits):
+        assert delay.should_wait(1, 1, 1, now=1.0)
+        delay.on_appended(8, ops=2, reserved_ops=1)
+    assert delay.should_wait(1, 1, 1, now=1.0)
+    assert not delay.should_wait(1, 1, 1, now=ended_at)
+    delay.on_appended(9, ops=1, reserved_ops=1)
+    delay.on_request(commit_index=8)
+    assert delay.should_wait(1, 1, 1, now=ended_at) is is_delayed
