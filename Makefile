@@ -78,7 +78,7 @@ up: $(RUNTIME_ENV) ## start the three peers of cluster.example.yaml on this mach
 	@$(BIN)/quorate up cluster.example.yaml
 
 soak: venv ## simulate new seeds, then repeat all tests with random examples, for SOAK_S seconds each
-	@$(BIN)/quorate netsim soak --seconds $(SOAK_S) --table docs/soak.json
+	@$(BIN)/python -m tests.netsim.soak --seconds $(SOAK_S) --table docs/soak.json
 	@end=$$(( $$(date +%s) + $(SOAK_S) )); \
 	while [ "$$(date +%s)" -lt "$$end" ]; do $(TESTS) -x -q --hypothesis-profile=soak || exit 1; done
 

@@ -168,7 +168,7 @@ class LiveFaultInjector:
     # --- links
 
     async def _partition(self, fault: Fault) -> None:
-        resets = fault.amount == "reset" and self._cluster.network.can_reset
+        resets = fault.amount == "reset"
         rule, mode = (
             (ResetConnections(), "connections reset") if resets else (HoldTraffic(), "traffic blocked silently")
         )

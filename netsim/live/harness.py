@@ -21,8 +21,7 @@ from quorate.netsim.live.cluster.managed import ManagedCluster, PeerExitedError
 from quorate.netsim.live.cluster.monitor import ClusterMonitor
 from quorate.netsim.live.faults import LiveFaultInjector
 from quorate.netsim.live.lifecycle import LiveWorkload, run_with_faults
-from quorate.netsim.live.network.loopback import ChaosNetwork, LoopbackNetwork
-from quorate.netsim.live.network.namespaces import NamespaceNetwork
+from quorate.netsim.live.network.loopback import LoopbackNetwork
 from quorate.netsim.live.run_log import RunLog
 from quorate.netsim.live.workload import DEADLINE_S
 from quorate.netsim.scenario.scenario import Fault, peer_names
@@ -30,24 +29,17 @@ from quorate.netsim.scenario.scenario import Fault, peer_names
 STARTUP_TIMEOUT_S = 90.0
 """Seconds to wait for the peers to become ready. It allows for several processes starting at once on a busy host."""
 
-NETWORKS: dict[str, type[LoopbackNetwork] | type[NamespaceNetwork]] = {
-    "proxies": LoopbackNetwork,
-    "namespaces": NamespaceNetwork,
-}
-
 
 class LiveRunSettings(msgspec.Struct, frozen=True):
     """Settings of a live run.
 
     Attributes:
         peers: Number of peers in each shard.
-        network: A key of `NETWORKS`.
         rate: Requests per second.
         keep: A new directory in which to keep the run's files. If None, a temporary directory is used.
     """
 
     peers: int
-    network: str
     seconds: float
     seed: int
     rate: float
@@ -66,23 +58,9 @@ def prepare_cluster(
     shards = {"": peer_names(settings.peers)}
     if settings.shards > 1:
         shards = {f"shard-{n}": tuple(f"{peer}{n}" for peer in shards[""]) for n in range(1, settings.shards + 1)}
-    with (
-        _create_network(settings.network, tuple(peer for peers in shards.values() for peer in peers)) as network,
-        _run_directory(settings.keep) as directory,
-        ProcessLauncher(directory) as processes,
-    ):
+    network = LoopbackNetwork(tuple(peer for peers in shards.values() for peer in peers))
+    with _run_directory(settings.keep) as directory, ProcessLauncher(directory) as processes:
         yield ManagedCluster(directory, shards, application, processes, network, extra_config)
-
-
-@contextlib.contextmanager
-def _create_network(kind: str, peers: tuple[str, ...]) -> Iterator[ChaosNetwork]:
-    """Yield the test cluster's network, and remove any Linux network namespaces afterwards, even on Ctrl-C."""
-    network = NETWORKS[kind](peers)
-    try:
-        yield network
-    finally:
-        if isinstance(network, NamespaceNetwork):
-            network.remove()
 
 
 @contextlib.contextmanager

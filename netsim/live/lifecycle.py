@@ -37,14 +37,6 @@ class FaultRow(msgspec.Struct, frozen=True):
     skipped: int
 
 
-class SummaryRow(msgspec.Struct, frozen=True):
-    """One row of the summary table of the shop orders workload. `cents` is None if the row has no amount."""
-
-    label: str
-    count: int
-    cents: int | None = None
-
-
 class LiveRunResult(msgspec.Struct, frozen=True, kw_only=True):
     """The result of a chaos test on real processes.
 
@@ -61,8 +53,6 @@ class LiveRunResult(msgspec.Struct, frozen=True, kw_only=True):
     """Request counts by operation and outcome."""
     tasks: int
     attempts: int | None
-    summary: list[SummaryRow] = []
-    """The summary table of the orders workload. Empty for other workloads."""
     verdicts: list[guarantees.LiveCheckResult]
     events: list[TraceEvent]
     lines: list[str]

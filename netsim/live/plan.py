@@ -43,14 +43,6 @@ FAULT_GAP_S = (0.3, 2.0)
 """The minimum and maximum number of seconds between two consecutive faults in a generated sequence."""
 FREQUENT_KINDS = frozenset(("kill", "freeze"))
 """Fault kinds that are scheduled twice as often as the others."""
-PARTITION_GAP_S = (2.0, 8.0)
-"""The minimum and maximum number of seconds between network partitions.
-
-The minimum is deliberately short, so that a partition can begin while the cluster is still merging the results from the
-previous one.
-"""
-THREE_WAY_PROBABILITY = 0.3
-"""Probability that a network partition splits the cluster into three parts instead of two."""
 FIRST_AT_S = 1.0
 END_MARGIN_S = 0.5
 
@@ -68,28 +60,6 @@ def plan(seed: int, peers: Sequence[str], seconds: float, families: Sequence[str
         for name, selected in (("peers", peer_families), ("links", network_families))
     ]
     return tuple(sorted(itertools.chain(*sequences), key=lambda fault: fault.at))
-
-
-def plan_partitions(seed: int, peers: Sequence[str], seconds: float, partition_s: float) -> tuple[Fault, ...]:
-    """Generate repeated network partitions that each isolate a minority of the peers for `partition_s` seconds.
-
-    Some partitions also cut off one more peer on its own, so that possibly no side has a majority. The last partition
-    may be scheduled to end after the test does.
-    """
-    rng = random.Random(f"live cuts {seed}")
-    schedule: list[Fault] = []
-    at = FIRST_AT_S
-    while at < seconds - END_MARGIN_S:
-        shuffled = rng.sample(list(peers), len(peers))
-        isolated = shuffled[:1] if rng.random() < THREE_WAY_PROBABILITY else []
-        rest = shuffled[len(isolated) :]
-        size = rng.randint(1, (len(peers) - 1) // 2)
-        # A peer that is listed on both sides can reach neither.
-        side, other_side = ((*isolated, *part) for part in (rest[:size], rest[size:]))
-        mode = rng.choice(["hold", "hold", "reset"])
-        schedule.append(Fault(at=round(at, 3), do="partition", on=side, to=other_side, for_s=partition_s, amount=mode))
-        at += partition_s + rng.uniform(*PARTITION_GAP_S)
-    return tuple(schedule)
 
 
 def _plan_sequence(

@@ -31,7 +31,6 @@ def run(settings: LiveRunSettings, application: str, families: Sequence[str], re
 
     Raises:
         PeerExitedError: A peer failed to start.
-        NamespacesUnavailableError: Network namespaces were requested but cannot be created.
         OSError: The cluster could not be set up in time.
         KeyboardInterrupt: The run was interrupted.
     """

@@ -3,7 +3,7 @@
 import contextlib
 import json
 import os
-import shutil
+import secrets
 import signal
 import subprocess
 import sys
@@ -13,8 +13,10 @@ from typing import Any
 
 import pytest
 
+from quorate.netsim.live.harness import LiveRunSettings
 from tests.live.processes import ROOT, LiveCluster
 from tests.live.shards import ShardedCluster
+from tests.netsim.orders.run import run as run_orders
 from tests.polling import eventually
 
 SEED = "1"
@@ -115,12 +117,12 @@ def test_interrupted_run_cleans_up_processes_and_files(tmp_path: Path, number: s
 
 
 @pytest.mark.soak  # Two partitions of up to 20 s, plus startup and recovery.
-@pytest.mark.parametrize("peers", ["3", "5"])
-def test_orders_demo_passes_its_audit_after_network_partitions(tmp_path: Path, peers: str) -> None:
-    result = run_live(tmp_path, "--workload", "orders", "--peers", peers, "--seconds", "40", "-o", "json")
-    assert result.returncode == 0, f"{result.stdout}\n{result.stderr}"
-    report = json.loads(result.stdout)
-    checks = {row["check"]: row["checked"] for row in report["checks"]}
+@pytest.mark.parametrize("peers", [3, 5])
+def test_ledger_of_orders_balances_after_network_partitions(tmp_path: Path, peers: int) -> None:
+    settings = LiveRunSettings(peers, 40.0, secrets.randbelow(1_000_000), 20.0, tmp_path / "run")
+    result = run_orders(settings, 20.0, lambda _line: None)
+    assert result.passed, "\n".join([*result.lines, *(text for row in result.verdicts for text in row.violations)])
+    checks = {row.check: row.examined or 0 for row in result.verdicts}
     assert checks["ledger_matches_order_amounts"] > 100
     assert checks["offline_runs_are_reported"] > 10
     assert not peer_pids(tmp_path)
@@ -133,47 +135,12 @@ def test_invalid_options_are_rejected_before_starting_peers(tmp_path: Path) -> N
         (["--faults", ","], "no faults given"),
         (["--peers", "2"], "--peers"),
         (["--keep", str(tmp_path)], "exists"),
-        (["--network", "namespaces", "--faults", "drop"], "with namespaces"),
-        (["--workload", "orders", "--faults", "kill"], "only partitions"),
-        (["--partition-seconds", "5"], "--workload orders"),
-        (["--shards", "2", "--workload", "orders"], "single Raft group"),
         (["--shards", "4", "--peers", "5"], "limit of 15 peers"),
     ):
         result = run_live(tmp_path, *options)
         assert result.returncode == 1, options
         assert expected in result.stderr
     assert not list(tmp_path.iterdir())
-
-
-@pytest.mark.slow  # Several seconds of partitions.
-@pytest.mark.timeout(200)
-def test_network_namespace_mode_injects_partitions_and_cleans_up(tmp_path: Path) -> None:
-    if os.geteuid() != 0 or shutil.which("ip") is None:
-        refused = run_live(tmp_path, "--network", "namespaces", "--seconds", "6")
-        assert refused.returncode == 1
-        assert "network namespaces need" in refused.stderr
-        return
-    before = links_and_namespaces()
-    options = ["--network", "namespaces", "--faults", "partition", "--seconds", "8", "--seed", SEED, "-o", "json"]
-    result = run_live(tmp_path, *options)
-    assert result.returncode == 0, f"{result.stdout}\n{result.stderr}"
-    report = json.loads(result.stdout)
-    assert "namespace" in report["mechanisms"]
-    assert sum(row["injected"] for row in report["faults"]) >= 1
-    assert report["requests"]["submit done"] > 10
-    assert links_and_namespaces() == before
-
-
-def links_and_namespaces() -> tuple[set[str], set[str]]:
-    commands = [["ip", "-br", "link"], ["ip", "netns", "list"]]
-    links, namespaces = (
-        {
-            line.split()[0]
-            for line in subprocess.run(command, capture_output=True, text=True, check=True).stdout.splitlines()
-        }
-        for command in commands
-    )
-    return links, namespaces
 
 
 # --- drills -----------------------------------------------------------------------------------------------------------

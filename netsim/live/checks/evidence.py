@@ -12,8 +12,6 @@ from msgspec import structs
 
 DONE, REFUSED, UNKNOWN = "done", "refused", "unknown"
 SUBMIT, GET, CANCEL = "submit", "get", "cancel"
-SUBMIT_LOCAL = "put"
-"""The action name for a submission with `accept=local`, which a peer without a quorum may store for later delivery."""
 SIGNAL, REQUEST_CANCEL = "signal", "request_cancel"
 """The actions on a workflow. An acknowledged cancellation of a workflow takes effect later, or never."""
 ORDER, SIGNAL_NAME, SIGNALS = "chaos.order", "answer", 3

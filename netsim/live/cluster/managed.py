@@ -13,7 +13,7 @@ import yaml
 
 from quorate.launcher import ProcessLauncher, peer_command, python_path
 from quorate.netsim.live.cluster.http_client import PeerHttpClient
-from quorate.netsim.live.network.loopback import ChaosNetwork
+from quorate.netsim.live.network.loopback import LoopbackNetwork
 
 CLUSTER = "live-chaos"
 EFFECTS_VARIABLE = "QUORATE_LIVE_EFFECTS"
@@ -40,7 +40,7 @@ class ManagedCluster:
         shards: Mapping[str, tuple[str, ...]],
         application: str,
         processes: ProcessLauncher,
-        network: ChaosNetwork,
+        network: LoopbackNetwork,
         extra_config: Mapping[str, object],
     ) -> None:
         self.directory = directory
@@ -75,8 +75,7 @@ class ManagedCluster:
         """Start a peer from this installation of Quorate, without the caller's `QUORATE_*` variables."""
         env = {name: value for name, value in os.environ.items() if not name.startswith("QUORATE_")}
         env |= {"PYTHONPATH": python_path(_package_root()), EFFECTS_VARIABLE: str(self.effects), PEER_VARIABLE: peer}
-        command = [*self.network.command_prefix(peer), *peer_command(self._config_path(peer), peer)]
-        self.processes.start(peer, command, env=env, cwd=self.directory)
+        self.processes.start(peer, peer_command(self._config_path(peer), peer), env=env, cwd=self.directory)
 
     def limit_file_size(self, peer: str, size_bytes: int | None) -> None:
         """Set the peer's soft limit on file size, or remove it if `size_bytes` is None."""
@@ -131,7 +130,6 @@ class ManagedCluster:
             ],
             "modules": [self._application],
             "workers": {"min": 2, "max": 8},
-            "insecure": not self.network.is_loopback,
             **self._extra_config,
         }
 

@@ -1,1 +1,1 @@
-"""Network fault injection with TCP proxies or Linux network namespaces."""
+"""Network fault injection with TCP proxies."""

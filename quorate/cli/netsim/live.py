@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import contextlib
 import os
 import secrets
-from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -21,13 +19,12 @@ from quorate.platforms import require_linux
 if TYPE_CHECKING:
     from quorate.netsim.live.cluster.http_client import PeerCredentials
     from quorate.netsim.live.harness import LiveRunSettings
-    from quorate.netsim.live.lifecycle import LiveRunResult, SummaryRow
+    from quorate.netsim.live.lifecycle import LiveRunResult
     from quorate.node.config import ClusterConfig
 
 PEERS, SECONDS, RATE, DRILL_RATE = 3, 60.0, 20.0, 5.0
-PARTITION_S = 20.0
 MAX_TOTAL_PEERS = 15
-APPLICATION, ORDERS_APPLICATION = "quorate.cli.netsim.live_handlers", "quorate.cli.netsim.live_orders"
+APPLICATION = "quorate.cli.netsim.live_handlers"
 ALLOWED_KEY, AUTO_RESTART_KEY = "drills.allowed", "drills.auto_restart"
 
 
@@ -44,25 +41,7 @@ ALLOWED_KEY, AUTO_RESTART_KEY = "drills.allowed", "drills.auto_restart"
 @click.option(
     "--faults",
     metavar="KIND,...",
-    help="Faults to inject: kill, freeze, partition, slow, drop, disk (default: all that are available).",
-)
-@click.option(
-    "--workload",
-    type=click.Choice(["records", "orders"]),
-    help=(
-        "Tasks to run: `records` (default) logs each execution of tasks and workflows, and `orders` processes "
-        "shop orders during long network partitions."
-    ),
-)
-@click.option(
-    "--partition-seconds",
-    type=click.FloatRange(1.0, 600.0),
-    help=f"With --workload orders: duration of each network partition (default: {PARTITION_S:g}).",
-)
-@click.option(
-    "--network",
-    type=click.Choice(["proxies", "namespaces"]),
-    help="Connect peers through TCP proxies (default) or network namespaces (requires root).",
+    help="Faults to inject: kill, freeze, partition, slow, drop, disk (default: all that the cluster allows).",
 )
 @click.option("--seed", type=click.IntRange(0), help="Seed of the fault schedule (default: random, and printed).")
 @click.option(
@@ -88,9 +67,6 @@ def live(  # noqa: PLR0917  # Click passes options by name.
     shards: int | None,
     seconds: float,
     faults: str | None,
-    workload: str | None,
-    partition_seconds: float | None,
-    network: str | None,
     seed: int | None,
     rate: float | None,
     html: Path | None,
@@ -107,9 +83,6 @@ def live(  # noqa: PLR0917  # Click passes options by name.
     With --shards, clients send each shard's requests to the peers of all shards, and every shard gets its own faults
     and checks. Before that, each shard in turn is killed and frozen as a whole, which must not affect the others.
 
-    With --workload orders, the only faults are repeated network partitions, and both sides accept orders. An external
-    ledger must then contain each order once, with all duplicate work compensated and all conflicts recorded.
-
     With --cluster, the command tests an existing cluster instead of starting one. This is called a drill, and the
     cluster file must set `drills: {allowed: true}`. A drill submits tasks to the namespace `drill` and freezes one
     local peer at a time. If the file also sets `auto_restart: true`, it kills peers too. In a sharded cluster, it
@@ -122,14 +95,7 @@ def live(  # noqa: PLR0917  # Click passes options by name.
         raise click.BadParameter(f"{str(keep)!r} already exists; choose a new directory", param_hint="--keep")
     seed = secrets.randbelow(1_000_000) if seed is None else seed
     if cluster is not None:
-        for name, given in (
-            ("--peers", peers),
-            ("--shards", shards),
-            ("--workload", workload),
-            ("--partition-seconds", partition_seconds),
-            ("--network", network),
-            ("--keep", keep),
-        ):
+        for name, given in (("--peers", peers), ("--shards", shards), ("--keep", keep)):
             if given is not None:
                 raise click.UsageError(
                     f"{name} cannot be used with --cluster, which tests an existing cluster and starts no peers"
@@ -138,12 +104,7 @@ def live(  # noqa: PLR0917  # Click passes options by name.
     else:
         from quorate.netsim.live.harness import LiveRunSettings
 
-        settings = LiveRunSettings(peers or PEERS, network or "proxies", seconds, seed, rate or RATE, keep, shards or 1)
-        outcome = (
-            _run_orders(settings, faults, partition_seconds)
-            if workload == "orders"
-            else _run_chaos(settings, faults, partition_seconds)
-        )
+        outcome = _run_chaos(LiveRunSettings(peers or PEERS, seconds, seed, rate or RATE, keep, shards or 1), faults)
     _print_outcome(outcome, resolve_output(output))
     if keep is not None:
         _log(f"Data and logs are in {keep}.")
@@ -170,8 +131,10 @@ def _parse_faults(requested: str | None, possible: tuple[str, ...], problem: str
     return names
 
 
-def _run_chaos(settings: LiveRunSettings, faults: str | None, partition_seconds: float | None) -> LiveRunResult:
-    from quorate.netsim.live.harness import NETWORKS
+def _run_chaos(settings: LiveRunSettings, faults: str | None) -> LiveRunResult:
+    from quorate.netsim.live.cluster.convergence import EvidenceUnavailableError
+    from quorate.netsim.live.cluster.managed import PeerExitedError
+    from quorate.netsim.live.plan import FAMILIES
     from quorate.netsim.live.run import run
     from quorate.netsim.live.shards import run_sharded
 
@@ -180,45 +143,14 @@ def _run_chaos(settings: LiveRunSettings, faults: str | None, partition_seconds:
             f"{settings.shards} shards of {settings.peers} peers exceed the limit of {MAX_TOTAL_PEERS} peers; "
             "reduce --shards or --peers"
         )
-    if partition_seconds is not None:
-        raise click.UsageError("--partition-seconds requires --workload orders")
-    families = _parse_faults(
-        faults, NETWORKS[settings.network].families, f"this fault is not available with {settings.network}"
-    )
-    with _translate_errors(settings.seed):
-        return (run_sharded if settings.shards > 1 else run)(settings, APPLICATION, families, _log)
-
-
-def _run_orders(settings: LiveRunSettings, faults: str | None, partition_seconds: float | None) -> LiveRunResult:
-    from quorate.netsim.live.orders.run import run
-
-    if faults is not None:
-        raise click.UsageError("--faults cannot be used with --workload orders, which injects only partitions")
-    if settings.shards > 1:
-        raise click.UsageError("--shards cannot be used with --workload orders, which tests a single Raft group")
-    with _translate_errors(settings.seed):
-        return run(settings, ORDERS_APPLICATION, partition_seconds or PARTITION_S, _log)
-
-
-@contextlib.contextmanager
-def _translate_errors(seed: int) -> Iterator[None]:
-    """Convert errors that prevent the fault injection test from completing into command errors."""
-    from quorate.netsim.live.cluster.convergence import EvidenceUnavailableError
-    from quorate.netsim.live.cluster.managed import PeerExitedError
-    from quorate.netsim.live.network.namespaces import NamespacesUnavailableError
-
+    families = _parse_faults(faults, tuple(FAMILIES), "there is no such fault")
     try:
-        yield
-    except NamespacesUnavailableError as missing:
-        raise CommandError(
-            f"{missing}.", "Omit --network to use proxies, which need no privileges.", ExitCode.REJECTED
-        ) from missing
-    except PeerExitedError as ended:
-        raise CommandError(
-            str(ended), "All peers were stopped. Fix the problem and try again.", ExitCode.REJECTED
-        ) from ended
+        return (run_sharded if settings.shards > 1 else run)(settings, APPLICATION, families, _log)
+    except PeerExitedError as error:
+        hint = "All peers were stopped. Fix the problem and try again."
+        raise CommandError(str(error), hint, ExitCode.REJECTED) from error
     except EvidenceUnavailableError as error:
-        raise CommandError(str(error), _seed_hint(seed), ExitCode.FAILED) from error
+        raise CommandError(str(error), _seed_hint(settings.seed), ExitCode.FAILED) from error
 
 
 def _run_drill(file: Path, seconds: float, faults: str | None, seed: int, rate: float) -> LiveRunResult:
@@ -330,7 +262,6 @@ def _print_outcome(outcome: LiveRunResult, output: Output) -> None:
                 "requests": outcome.requests,
                 "tasks": outcome.tasks,
                 "attempts": outcome.attempts,
-                "summary": outcome.summary,
             }
         )
         return
@@ -340,20 +271,12 @@ def _print_outcome(outcome: LiveRunResult, output: Output) -> None:
     for check in checks:
         if check["violations"]:
             click.echo("\n  ".join([f"\n{check['check']} ({check['guarantee']}):", *check["violations"]]))
-    if outcome.summary:
-        click.echo()
-        output.rows(("item", "count", "amount"), [_format_summary_row(row) for row in outcome.summary])
     requests = ", ".join(f"{count:,} {kind}" for kind, count in outcome.requests.items())
     attempts = "" if outcome.attempts is None else f", {outcome.attempts:,} attempts that ran"
     click.echo(f"\n{outcome.tasks:,} tasks{attempts}; requests: {requests}.")
     click.echo(f"Fault mechanisms: {outcome.mechanisms}.")
     click.echo("All guarantees held." if outcome.passed else "A GUARANTEE WAS VIOLATED.")
     click.echo(_seed_hint(outcome.seed))
-
-
-def _format_summary_row(row: SummaryRow) -> dict[str, str]:
-    money = "" if row.cents is None else f"{row.cents / 100:,.2f}"
-    return {"item": row.label, "count": f"{row.count:,}", "amount": money}
 
 
 def _format_verdict(checked: int | None, violations: list[str]) -> str:

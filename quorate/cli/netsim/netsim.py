@@ -5,7 +5,7 @@ import click
 from quorate.cli.common.help import LazyGroup
 
 SECTIONS = {
-    "Simulation": ("netsim.run", "netsim.replay", "netsim.soak"),
+    "Simulation": ("netsim.run", "netsim.replay"),
     "Real systems": ("netsim.live", "netsim.check"),
 }
 

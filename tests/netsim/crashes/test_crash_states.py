@@ -18,15 +18,15 @@ from quorate.consensus.storage import wal_recovery
 from quorate.consensus.storage.snapshot import snapshot_index
 from quorate.consensus.storage.wal import segment_number
 from quorate.consensus.storage.wal_recovery import CorruptWalError
-from quorate.netsim.crashes import campaign
-from quorate.netsim.crashes.directory import CrashDirectory, Inode
-from quorate.netsim.crashes.disk import crash, pick_survival_rates
-from quorate.netsim.crashes.recorder import DiskRecorder
-from quorate.netsim.crashes.recovery import open_peer, recover_state, verify_startup
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.clock import SeededEntropy
 from quorate.node.disk.directory import DirectoryDisk
 from quorate.node.disk.writer import DirectoryWriter, DiskBatch, OsFileSystem
+from tests.netsim.crashes.campaign import campaign
+from tests.netsim.crashes.directory import CrashDirectory, Inode
+from tests.netsim.crashes.disk import crash, pick_survival_rates
+from tests.netsim.crashes.recorder import DiskRecorder
+from tests.netsim.crashes.recovery import open_peer, recover_state, verify_startup
 
 pytestmark = pytest.mark.xdist_group("crash states")  # The tests share one recording.
 SETTINGS = PeerSettings(me="a", voters=("a", "b", "c"), cluster="sim")

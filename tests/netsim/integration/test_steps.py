@@ -13,11 +13,11 @@ from quorate.consensus.replica.ticker import NOW, Ticker
 from quorate.netsim.runner.loader import load_scenario
 from quorate.netsim.runner.play import play
 from quorate.netsim.runner.profiles import PROFILES
-from quorate.netsim.runner.soak import SCENARIOS_DIR
 from quorate.netsim.runner.swarm import generate_scenario
 from tests.mutation.patch import Patcher
 from tests.mutation.scenarios.harness import ScenarioCluster
 from tests.mutation.scenarios.interceptor import MessageInterceptor
+from tests.netsim.soak.table import SCENARIOS_DIR
 
 
 def test_follower_forwards_read_in_the_loop_iteration_that_receives_it() -> None:

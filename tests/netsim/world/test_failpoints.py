@@ -5,10 +5,10 @@ from collections import Counter
 import pytest
 
 from quorate.consensus.protocol.ports import Create, Remove, Rename, Sync, Write
-from quorate.netsim.runner import soak
 from quorate.netsim.runner.play import play
 from quorate.netsim.scenario.streams import FAILPOINT_ORDER
 from quorate.netsim.world.failpoints import ALL_FAILPOINTS, DISK_FAILPOINTS, Killed, SimFailpoints
+from tests.netsim.soak import table as soak
 
 
 class _World:

@@ -1,4 +1,4 @@
-"""Tests for the `quorate netsim` commands run, replay and soak."""
+"""Tests for the `quorate netsim` commands run and replay."""
 
 import json
 from collections.abc import Iterator
@@ -196,7 +196,6 @@ def test_html_option_writes_report(workspace: Workspace) -> None:
         (["replay", "7", "--profile", "plain", "--html", "absent/run.html"], "'absent' does not exist"),
         (["live", "--html", "absent/run.html"], "'absent' does not exist"),
         (["live", "--keep", "."], "choose a new directory"),
-        (["soak", "--profile", "nothing"], "plain"),
     ],
     ids=lambda value: " ".join(value) if isinstance(value, list) else "",
 )
@@ -212,48 +211,6 @@ def test_invalid_arguments_exit_1_without_simulating(
     result = workspace.run(*args)
     assert (result.code, result.out) == (1, "")
     assert message in result.error
-
-
-SOAK = ("soak", "--seconds", "0", "--jobs", "1", "--profile", "single", "--commit", "abc", "--crash-states", "0")
-
-
-def test_soak_command_continues_previous_run_and_reports_unused_fault_types(
-    workspace: Workspace, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(campaign, "generate_scenario", lambda _seed, _profile: GOOD)
-    assert workspace.run(*SOAK).code == 7
-    result = workspace.run(*SOAK, "-o", "json")
-    assert result.code == 7
-    assert "After 2 seeds of commit abc, no simulation has exercised: fault " in result.error
-    table = json.loads(result.out)
-    assert table == json.loads(Path(".soak/table.json").read_text())
-    assert table["next_seed"] == {"single": 2}
-
-
-def test_soak_stops_at_first_violation_and_saves_scenario(
-    workspace: Workspace, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(campaign, "generate_scenario", lambda _seed, _profile: BAD)
-    result = workspace.run(*SOAK, "--seconds", "1000")
-    assert result.code == 7
-    assert "single-0 violated fake_check: a peer was killed" in result.error
-    assert "quorate netsim replay netsim-failures/single-0.yaml" in result.error
-    assert Path("netsim-failures/single-0.yaml").exists()
-    monkeypatch.setattr(campaign, "generate_scenario", lambda _seed, _profile: GOOD)
-    again = workspace.run(*SOAK)
-    assert again.code == 7
-    assert "An earlier soak test of abc found violations: single-0." in again.error
-
-
-def test_soak_command_reports_remaining_seeds_only_if_a_limit_is_given(
-    workspace: Workspace, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(campaign, "generate_scenario", lambda _seed, _profile: GOOD)
-    unlimited = workspace.run(*SOAK)
-    assert "single" in unlimited.out
-    assert "remain" not in unlimited.out
-    assert "48 seeds remain to reach 50 per profile" in workspace.run(*SOAK, "--seeds", "50").out
-    assert "Every profile has reached 3 seeds." in workspace.run(*SOAK, "--seconds", "inf", "--seeds", "3").out
 
 
 @pytest.mark.parametrize("name", netsim.netsim.list_commands(click.Context(netsim.netsim)))

@@ -14,11 +14,13 @@ from collections.abc import Callable
 import msgspec
 
 from quorate.consensus.protocol.ports import PeerId
-from quorate.netsim.crashes.corruption import CorruptedFiles, flip_bit, truncate
-from quorate.netsim.crashes.directory import CrashDirectory
-from quorate.netsim.crashes.disk import RecordedBatch, crash, pick_survival_rates
-from quorate.netsim.crashes.recorder import DiskRecorder
-from quorate.netsim.crashes.recovery import (
+from quorate.netsim.scenario.violation import Violation
+from quorate.netsim.world.clock import SeededEntropy
+from tests.netsim.crashes.corruption import CorruptedFiles, flip_bit, truncate
+from tests.netsim.crashes.directory import CrashDirectory
+from tests.netsim.crashes.disk import RecordedBatch, crash, pick_survival_rates
+from tests.netsim.crashes.recorder import DiskRecorder
+from tests.netsim.crashes.recovery import (
     CHECK,
     RECOVERY_ERRORS,
     RecoveredState,
@@ -28,8 +30,6 @@ from quorate.netsim.crashes.recovery import (
     recover_state,
     verify_startup,
 )
-from quorate.netsim.scenario.violation import Violation
-from quorate.netsim.world.clock import SeededEntropy
 
 STATES_PER_RECORDING = 1_000
 FAULTS_PER_RECORDING = 10

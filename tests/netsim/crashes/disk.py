@@ -7,10 +7,10 @@ from collections.abc import Callable, Sequence
 
 from quorate.consensus.protocol.ports import DiskOp
 from quorate.consensus.storage.wal import segment_number
-from quorate.netsim.crashes.directory import CrashDirectory
-from quorate.netsim.crashes.wal_model import WalModel, WrittenRecord, records_written_by
 from quorate.netsim.world.clock import SeededEntropy
 from quorate.netsim.world.disk import CallLater, SimDisk
+from tests.netsim.crashes.directory import CrashDirectory
+from tests.netsim.crashes.wal_model import WalModel, WrittenRecord, records_written_by
 
 
 class RecordedBatch:

@@ -19,12 +19,12 @@ from quorate.consensus.raft.recovery import MissingSnapshotError, StartupRecover
 from quorate.consensus.replica.settings import PeerSettings
 from quorate.consensus.storage.snapshot import snapshot_index
 from quorate.consensus.storage.wal_recovery import CorruptWalError, Entry, ForeignWalError
-from quorate.netsim.crashes.directory import CrashDirectory
-from quorate.netsim.crashes.wal_model import WalModel, WrittenRecord
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.clock import SeededEntropy, TimeSource, VirtualClock
 from quorate.netsim.world.history import SimHistory
 from quorate.scheduling.model.task import Attempt, TaskId
+from tests.netsim.crashes.directory import CrashDirectory
+from tests.netsim.crashes.wal_model import WalModel, WrittenRecord
 
 RECOVERY_ERRORS = (CorruptWalError, ForeignWalError, MissingSnapshotError, ForeignDataDirError)
 CHECK = "crash_states"
@@ -49,7 +49,7 @@ class StaticDisk:
     def read_at(self, name: str, offset: int, size: int) -> bytes:
         return self.read(name)[offset : offset + size]
 
-    def submit(self, ticket: int, ops: Sequence[DiskOp]) -> None:  # noqa: ARG002
+    def submit(self, ticket: int, ops: Sequence[DiskOp]) -> None:
         self.submitted += ops
 
     def free_bytes(self) -> int:
@@ -150,7 +150,7 @@ def _matches(recovered: RecoveredState, expected: WalModel) -> bool:
 class _NullPorts:
     """No-op network and worker implementations for a peer that is opened but never run."""
 
-    def send(self, to: str, frame: bytes) -> bool:  # noqa: ARG002
+    def send(self, to: str, frame: bytes) -> bool:
         return False
 
     def set_peers(self, peers: Mapping[str, str]) -> None: ...

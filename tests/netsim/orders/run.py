@@ -3,6 +3,8 @@
 No other faults are injected, so any discrepancy is caused by partition handling.
 """
 
+import random
+from collections.abc import Sequence
 from pathlib import Path
 
 import msgspec
@@ -10,30 +12,60 @@ import msgspec
 from quorate.netsim.live.cluster.managed import ManagedCluster
 from quorate.netsim.live.harness import LiveRunSettings, prepare_cluster, start_cluster
 from quorate.netsim.live.lifecycle import LiveRunResult, Reporter, build_result, run_interruptibly
-from quorate.netsim.live.orders import ledger
-from quorate.netsim.live.orders.checks import run_checks
-from quorate.netsim.live.orders.evidence import ObservedPartitionState, OrderEvidence, wait_for_reconciliation
-from quorate.netsim.live.orders.index import OrderIndex
-from quorate.netsim.live.orders.order import KEY_PREFIX, QUEUE
-from quorate.netsim.live.orders.summary import summarize
-from quorate.netsim.live.orders.workload import OrderWorkload
-from quorate.netsim.live.plan import plan_partitions
+from quorate.netsim.live.plan import END_MARGIN_S, FIRST_AT_S
 from quorate.netsim.live.run_log import RunLog
+from quorate.netsim.scenario.scenario import Fault
+from tests.netsim.orders import ledger
+from tests.netsim.orders.checks import run_checks
+from tests.netsim.orders.evidence import ObservedPartitionState, OrderEvidence, wait_for_reconciliation
+from tests.netsim.orders.index import OrderIndex
+from tests.netsim.orders.order import KEY_PREFIX, QUEUE
+from tests.netsim.orders.workload import OrderWorkload
 
 QUEUE_SETTINGS = {"on_partition": "finish", "island": "run", "on_conflict": "keep_first"}
 """How tasks in the queue `order.QUEUE` behave during a network partition."""
 WORKERS = {"min": 2, "max": 32}
 """Many workers are needed because some orders sleep for a long time."""
+PARTITION_GAP_S = (2.0, 8.0)
+"""The minimum and maximum number of seconds between network partitions.
+
+The minimum is deliberately short, so that a partition can begin while the cluster is still merging the results from the
+previous one.
+"""
+THREE_WAY_PROBABILITY = 0.3
+"""Probability that a network partition splits the cluster into three parts instead of two."""
 
 
-def run(settings: LiveRunSettings, application: str, partition_s: float, report: Reporter) -> LiveRunResult:
+def plan_partitions(seed: int, peers: Sequence[str], seconds: float, partition_s: float) -> tuple[Fault, ...]:
+    """Generate repeated network partitions that each isolate a minority of the peers for `partition_s` seconds.
+
+    Some partitions also cut off one more peer on its own, so that possibly no side has a majority. The last partition
+    may be scheduled to end after the test does.
+    """
+    rng = random.Random(f"live cuts {seed}")
+    schedule: list[Fault] = []
+    at = FIRST_AT_S
+    while at < seconds - END_MARGIN_S:
+        shuffled = rng.sample(list(peers), len(peers))
+        isolated = shuffled[:1] if rng.random() < THREE_WAY_PROBABILITY else []
+        rest = shuffled[len(isolated) :]
+        size = rng.randint(1, (len(peers) - 1) // 2)
+        # A peer that is listed on both sides can reach neither.
+        side, other_side = ((*isolated, *part) for part in (rest[:size], rest[size:]))
+        mode = rng.choice(["hold", "hold", "reset"])
+        schedule.append(Fault(at=round(at, 3), do="partition", on=side, to=other_side, for_s=partition_s, amount=mode))
+        at += partition_s + rng.uniform(*PARTITION_GAP_S)
+    return tuple(schedule)
+
+
+def run(settings: LiveRunSettings, partition_s: float, report: Reporter) -> LiveRunResult:
     """Run the workload with network partitions of `partition_s` seconds.
-
-    `application` is the peers' handler module.
 
     Raises the same exceptions as `quorate.netsim.live.run.run`, and `EvidenceUnavailableError`.
     """
-    with prepare_cluster(settings, application, {"queues": {QUEUE: QUEUE_SETTINGS}, "workers": WORKERS}) as cluster:
+    with prepare_cluster(
+        settings, "tests.netsim.orders.handlers", {"queues": {QUEUE: QUEUE_SETTINGS}, "workers": WORKERS}
+    ) as cluster:
         return run_interruptibly(_run(settings, partition_s, cluster, RunLog(report)))
 
 
@@ -63,10 +95,9 @@ async def _run(
     )
     _save_evidence(cluster.directory, observed)
     orders = OrderIndex(observed)
-    outcome = build_result(
+    return build_result(
         settings.seed, cluster.peers, cluster.network.mechanisms, ("partition",), evidence, run_checks(orders), run_log
     )
-    return msgspec.structs.replace(outcome, attempts=len(observed.ledger.runs), summary=summarize(orders))
 
 
 def _describe_reconciliation(state: ObservedPartitionState) -> str:

@@ -1,7 +1,6 @@
 """Identify the revision of the simulated code, so that soak results can be attributed to it.
 
-Commits that change only documentation, tests or soak results do not change the revision. If Quorate is installed inside
-another project's Git repository, that repository's commits are not used.
+Commits that change only documentation, tests or soak results do not change the revision.
 """
 
 import subprocess
@@ -11,7 +10,7 @@ from zlib import crc32
 
 SIMULATED_PATHS = ("scheduling", "consensus", "netsim", "pyproject.toml", ":!*.md")
 """The Git paths whose changes affect simulations. `pyproject.toml` is included because it pins PySyncObj."""
-REPO_ROOT = Path(__file__).resolve().parents[2]
+REPO_ROOT = Path(__file__).resolve().parents[3]
 
 
 def code_revision(root: Path = REPO_ROOT) -> str:

@@ -1,4 +1,4 @@
-"""Order-processing handlers for `quorate netsim live --workload orders`.
+"""Order-processing handlers of the orders workload.
 
 The handlers write to an external SQLite ledger and normally check the attempt's fencing token. Attempts on the minority
 side of a network partition have no token. `charge` therefore also deduplicates by order number, and a duplicate `pack`
@@ -14,8 +14,8 @@ from pathlib import Path
 
 import quorate
 from quorate.guards import FenceRejectedError, sql
-from quorate.netsim.live.orders import ledger
-from quorate.netsim.live.orders.order import CHARGE, PACK, UNPACK
+from tests.netsim.orders import ledger
+from tests.netsim.orders.order import CHARGE, PACK, UNPACK
 
 _calls = itertools.count(1)
 

@@ -3,7 +3,8 @@
 from msgspec import structs
 
 from quorate.netsim.live.checks.evidence import Evidence, ObservedTask
-from quorate.netsim.live.orders.evidence import (
+from tests.netsim.live.sample_evidence import PEERS, recorded_request, status_sample
+from tests.netsim.orders.evidence import (
     ObservedConflict,
     ObservedConflictSide,
     ObservedOutboxEntry,
@@ -11,10 +12,9 @@ from quorate.netsim.live.orders.evidence import (
     ObservedReconciliation,
     OrderEvidence,
 )
-from quorate.netsim.live.orders.ledger import LedgerLine, LedgerRun, OrderLedger
-from quorate.netsim.live.orders.order import ShopOrder
-from quorate.netsim.live.orders.workload import OrderReceipt
-from tests.netsim.live.sample_evidence import PEERS, recorded_request, status_sample
+from tests.netsim.orders.ledger import LedgerLine, LedgerRun, OrderLedger
+from tests.netsim.orders.order import ShopOrder
+from tests.netsim.orders.workload import OrderReceipt
 
 PLAIN = ShopOrder("o1", 100, "waits", 0.1)
 DUPLICATED = ShopOrder("o2", 250, "compensated", 0.1)

@@ -6,15 +6,15 @@ verified immediately.
 
 from quorate.consensus.protocol.commands import Outcome
 from quorate.consensus.protocol.ports import PeerId
-from quorate.netsim.crashes.disk import CrashDisk, RecordedBatch
-from quorate.netsim.crashes.recovery import CHECK, RECOVERY_ERRORS, count_surviving_records, recover_state
-from quorate.netsim.crashes.wal_model import WrittenRecord
 from quorate.netsim.scenario.scenario import Conditions, Fault
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.workers import HANDLER
 from quorate.netsim.world.world import World
 from quorate.scheduling.model.task import NewTask
+from tests.netsim.crashes.disk import CrashDisk, RecordedBatch
+from tests.netsim.crashes.recovery import CHECK, RECOVERY_ERRORS, count_surviving_records, recover_state
+from tests.netsim.crashes.wal_model import WrittenRecord
 
 SEGMENT_SIZES_BYTES = (4_096, 6_144, 16_384)
 """WAL segment sizes. They are small so that a short run rotates often."""

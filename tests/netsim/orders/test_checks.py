@@ -7,13 +7,12 @@ from pathlib import Path
 import pytest
 from msgspec import structs
 
-from quorate.netsim.live.orders import checks, ledger
-from quorate.netsim.live.orders.evidence import ObservedOutboxEntry, OrderEvidence
-from quorate.netsim.live.orders.index import OrderIndex
-from quorate.netsim.live.orders.summary import summarize
-from quorate.netsim.live.plan import plan_partitions
 from tests.netsim.live.sample_evidence import PEERS, recorded_request
-from tests.netsim.live.sample_orders import (
+from tests.netsim.orders import checks, ledger
+from tests.netsim.orders.evidence import ObservedOutboxEntry, OrderEvidence
+from tests.netsim.orders.index import OrderIndex
+from tests.netsim.orders.run import plan_partitions
+from tests.netsim.orders.samples import (
     valid_evidence,
     with_line,
     with_outbox_entry,
@@ -133,12 +132,6 @@ def test_every_check_of_shop_orders_is_tested_with_corrupted_records() -> None:
     assert set().union(*(expected_checks for _, _, expected_checks in TAMPERED)) == {
         check.__name__ for check in checks.ORDER_CHECKS
     }
-
-
-def test_summary_reports_count_and_total_amount_of_orders_and_charges() -> None:
-    rows = {row.label: (row.count, row.cents) for row in summarize(OrderIndex(valid_evidence()))}
-    assert rows["orders accepted"] == rows["charges in the ledger"] == (3, 820)
-    assert rows["charges compensated"] == (2, 351)
 
 
 def test_ledger_round_trips_through_sqlite(tmp_path: Path) -> None:

@@ -5,9 +5,10 @@ from pathlib import Path
 
 import pytest
 
-from quorate.netsim.runner import campaign, soak
+from quorate.netsim.runner import campaign
 from quorate.netsim.runner.campaign import CampaignJob, JobResult
 from quorate.netsim.runner.profiles import PROFILES
+from tests.netsim.soak import table as soak
 
 
 @pytest.fixture(autouse=True)

@@ -8,8 +8,8 @@ from collections.abc import Callable, Sequence
 
 from quorate.netsim.live.checks import guarantees
 from quorate.netsim.live.checks.guarantees import Findings, LiveCheckResult, run_check
-from quorate.netsim.live.orders.index import OrderIndex, line_of, run_of
-from quorate.netsim.live.orders.workload import ACCEPTED, ACCEPTED_LOCALLY, KEY_REUSED
+from tests.netsim.orders.index import OrderIndex, line_of, run_of
+from tests.netsim.orders.workload import ACCEPTED, ACCEPTED_LOCALLY, KEY_REUSED
 
 EXPECTED_STATUSES = (ACCEPTED, ACCEPTED_LOCALLY, 429, 503, 504, 0)
 

@@ -5,7 +5,7 @@ It consists of the ledger of charges and the peers' reports on network partition
 contact the cluster.
 """
 
-import asyncio
+import contextlib
 from collections.abc import AsyncIterator
 from typing import Any
 
@@ -14,14 +14,14 @@ import msgspec
 from quorate.netsim.live.checks.evidence import Evidence
 from quorate.netsim.live.cluster.convergence import (
     PAGE_SIZE,
-    POLL_INTERVAL_S,
     REQUEST_TIMEOUT_S,
     EvidenceUnavailableError,
 )
 from quorate.netsim.live.cluster.http_client import PeerHttpClient
-from quorate.netsim.live.orders.ledger import OrderLedger
-from quorate.netsim.live.orders.order import ShopOrder
-from quorate.netsim.live.orders.workload import OrderReceipt
+from tests.netsim.orders.ledger import OrderLedger
+from tests.netsim.orders.order import ShopOrder
+from tests.netsim.orders.workload import OrderReceipt
+from tests.polling import eventually_async
 
 RECONCILIATION_TIMEOUT_S = 120.0
 
@@ -102,20 +102,17 @@ class OrderEvidence(msgspec.Struct, frozen=True, kw_only=True):
 
 
 async def wait_for_reconciliation(http: PeerHttpClient) -> ObservedPartitionState:
-    """Poll until the cluster has merged all work done during network partitions, or until the timeout.
+    """Wait until the cluster has merged all work done during network partitions, and return what the peers report.
 
-    Returns what the peers reported in the last poll.
-
-    Raises:
-        EvidenceUnavailableError: A peer did not respond successfully.
+    A timeout raises no error, because the checks report what is left.
     """
-    loop = asyncio.get_running_loop()
-    deadline = loop.time() + RECONCILIATION_TIMEOUT_S
-    while True:
-        state = await _fetch_state(http)
-        if state.is_settled or loop.time() > deadline:
-            return state
-        await asyncio.sleep(POLL_INTERVAL_S)
+
+    async def is_settled() -> bool:
+        return (await _fetch_state(http)).is_settled
+
+    with contextlib.suppress(AssertionError):
+        await eventually_async(is_settled, RECONCILIATION_TIMEOUT_S)
+    return await _fetch_state(http)
 
 
 async def _fetch_state(http: PeerHttpClient) -> ObservedPartitionState:

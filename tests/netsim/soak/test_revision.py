@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from quorate.netsim.runner.revision import code_revision
+from tests.netsim.soak.revision import code_revision
 
 pytestmark = pytest.mark.skipif(shutil.which("git") is None, reason="git is not installed")
 GIT = ("git", "-c", "user.name=test", "-c", "user.email=test@example.org", "-c", "commit.gpgsign=false")

@@ -14,11 +14,13 @@ from collections import deque
 
 import msgspec
 
-from quorate.netsim.live.checks.evidence import DONE, REFUSED, SUBMIT, SUBMIT_LOCAL, UNKNOWN, RecordedRequest
+from quorate.netsim.live.checks.evidence import DONE, REFUSED, SUBMIT, UNKNOWN, RecordedRequest
 from quorate.netsim.live.cluster.http_client import PeerHttpClient, PeerResponse
-from quorate.netsim.live.orders.order import ShopOrder, conflicting_order, generate_order
 from quorate.netsim.live.workload import DEADLINE_S, GIVE_UP_PROBABILITY, MAX_TRIES, RETRY_DELAY_S
+from tests.netsim.orders.order import ShopOrder, conflicting_order, generate_order
 
+SUBMIT_LOCAL = "put"
+"""The action name for a submission with `accept=local`, which a peer without a quorum may store for later delivery."""
 TILLS_PER_PEER = 2
 WEB_CLIENTS = 4
 DUPLICATE_PROBABILITY = 0.6

@@ -4,10 +4,10 @@ from collections import defaultdict
 from functools import cached_property
 
 from quorate.netsim.live.checks.evidence import ObservedTask
-from quorate.netsim.live.orders.evidence import ObservedOutboxEntry, OrderEvidence
-from quorate.netsim.live.orders.ledger import LedgerLine
-from quorate.netsim.live.orders.order import ShopOrder
-from quorate.netsim.live.orders.workload import OrderReceipt
+from tests.netsim.orders.evidence import ObservedOutboxEntry, OrderEvidence
+from tests.netsim.orders.ledger import LedgerLine
+from tests.netsim.orders.order import ShopOrder
+from tests.netsim.orders.workload import OrderReceipt
 
 
 class OrderIndex:

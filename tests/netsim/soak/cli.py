@@ -1,21 +1,22 @@
-"""The `quorate netsim soak` command."""
+"""The command line of the soak test."""
 
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import click
 
-from quorate.cli.common.errors import CommandError, ExitCode
+from quorate.cli.common.errors import CommandError, ExitCode, describe_error
 from quorate.cli.common.options import OUTPUT, resolve_output
 from quorate.cli.netsim.options import JOBS, PROFILE, validate_profiles
 from quorate.cli.netsim.run import print_failure, print_stats, shrink_failures
-
-if TYPE_CHECKING:
-    from quorate.netsim.runner.campaign import CampaignStats, JobResult
-    from quorate.netsim.runner.soak import SoakTable
+from quorate.netsim.runner.campaign import CampaignStats, JobResult, last_line
+from quorate.netsim.runner.failures import FAILURES_DIR
+from quorate.netsim.scenario.violation import Violation
+from tests.netsim.soak import table as soak_table
+from tests.netsim.soak.revision import code_revision
+from tests.netsim.soak.table import SoakTable, job_of, remaining_seeds, soak_crash_states
 
 SECONDS = 600.0
 CRASH_STATES = 10_000
@@ -80,15 +81,12 @@ def soak(
     Exits with code 7 if an invariant is violated, now or in an earlier soak test of the same commit. It also exits with
     code 7 if coverage is incomplete, meaning that some fault or failpoint has not occurred in any run of this commit.
     """
-    from quorate.netsim.runner import soak as runner_soak
-    from quorate.netsim.runner.revision import code_revision
-
     names = validate_profiles(profiles)
-    path = table or runner_soak.TABLE
+    path = table or soak_table.TABLE
     commit_id = commit or code_revision()
     until = time.monotonic() + seconds
     failed = None
-    runs = runner_soak.soak(path, commit_id, jobs, lambda: time.monotonic() < until, names, goal=seeds or sys.maxsize)
+    runs = soak_table.soak(path, commit_id, jobs, lambda: time.monotonic() < until, names, goal=seeds or sys.maxsize)
     for number, (result, stats) in enumerate(runs, 1):
         failed = result if result.failed else None
         if number % PROGRESS_INTERVAL == 0:
@@ -96,7 +94,7 @@ def soak(
             click.echo(f"{number:,} seeds simulated.{remaining}", err=True)
     if failed is None:
         _check_crash_states(path, commit_id, crash_states)
-    results = runner_soak.load(path)
+    results = soak_table.load(path)
     printer = resolve_output(output)
     if printer.is_json:
         printer.document(results)
@@ -115,8 +113,19 @@ def soak(
     _require_full_coverage(results.commits[commit_id], commit_id)
 
 
-def _describe_remaining(stats: "CampaignStats", profiles: tuple[str, ...], goal: int, jobs: int) -> str:
-    from quorate.netsim.runner.soak import remaining_seeds
+def main(args: Sequence[str] | None = None) -> int:
+    """Run the soak test and return its exit code."""
+    try:
+        soak.main(args, prog_name="python -m tests.netsim.soak", standalone_mode=False)
+    except (CommandError, click.ClickException) as error:
+        report = describe_error(error)
+        assert report is not None
+        click.echo(f"Error: {report.message}\n{report.hint}", err=True)
+        return report.code
+    return ExitCode.SUCCESS
+
+
+def _describe_remaining(stats: CampaignStats, profiles: tuple[str, ...], goal: int, jobs: int) -> str:
 
     left = sum(remaining_seeds(stats, profiles, goal).values())
     if not left:
@@ -127,8 +136,6 @@ def _describe_remaining(stats: "CampaignStats", profiles: tuple[str, ...], goal:
 
 
 def _check_crash_states(path: Path, commit: str, states: int) -> None:
-    from quorate.netsim.runner.soak import soak_crash_states
-    from quorate.netsim.scenario.violation import Violation
 
     try:
         for done in soak_crash_states(path, commit, states):
@@ -140,7 +147,7 @@ def _check_crash_states(path: Path, commit: str, states: int) -> None:
         ) from violation
 
 
-def _rows(results: "SoakTable") -> Iterator[dict[str, object]]:
+def _rows(results: SoakTable) -> Iterator[dict[str, object]]:
     for commit, stats in results.commits.items():
         for profile, row in stats.profiles.items():
             yield {
@@ -153,9 +160,7 @@ def _rows(results: "SoakTable") -> Iterator[dict[str, object]]:
             }
 
 
-def _violation_error(result: "JobResult") -> CommandError:
-    from quorate.netsim.runner.campaign import last_line
-    from quorate.netsim.runner.soak import job_of
+def _violation_error(result: JobResult) -> CommandError:
 
     minimized = shrink_failures([job_of(result.profile, result.seed)], [result])
     for failure in minimized:
@@ -165,10 +170,8 @@ def _violation_error(result: "JobResult") -> CommandError:
     return CommandError(message, f"To reproduce: quorate netsim replay {file}", ExitCode.FAILED)
 
 
-def _require_no_violations(stats: "CampaignStats", commit: str) -> None:
+def _require_no_violations(stats: CampaignStats, commit: str) -> None:
     """Fail if an earlier soak test of this commit found a violation, even if all later seeds passed."""
-    from quorate.netsim.runner.failures import FAILURES_DIR
-
     failed = [f"{profile}-{row.first_failed}" for profile, row in stats.profiles.items() if row.failed]
     if failed:
         raise CommandError(
@@ -178,7 +181,7 @@ def _require_no_violations(stats: "CampaignStats", commit: str) -> None:
         )
 
 
-def _require_full_coverage(stats: "CampaignStats", commit: str) -> None:
+def _require_full_coverage(stats: CampaignStats, commit: str) -> None:
     gaps = stats.coverage_gaps()
     if gaps:
         seeds = sum(row.seeds for row in stats.profiles.values())

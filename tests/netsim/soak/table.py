@@ -26,6 +26,7 @@ from quorate.netsim.runner.campaign import (
     run,
 )
 from quorate.netsim.runner.profiles import PROFILES
+from tests.netsim.crashes.campaign import campaign
 
 TABLE = Path(".soak/table.json")
 MAX_TABLE_BYTES = 64 * 1024 * 1024
@@ -34,7 +35,7 @@ SAVE_EVERY = 20
 CRASH_BATCH_SIZE = 1_000
 SCENARIOS = "scenarios"
 """The label under which results from scenario files are counted, in place of the name of a scenario profile."""
-SCENARIOS_DIR = Path(__file__).parents[1] / SCENARIOS
+SCENARIOS_DIR = Path(loader.__file__).parents[1] / SCENARIOS
 
 
 class SoakTable(msgspec.Struct):
@@ -160,8 +161,6 @@ def soak_crash_states(path: Path, commit: str, states: int) -> Iterator[int]:
     Trials run in batches. After each complete batch, this yields the number of crashes tested so far. Raises
     `Violation` on failure.
     """
-    from quorate.netsim.crashes.campaign import campaign
-
     state = load(path)
     counts = state.crashes.setdefault(commit, {})
     done = 0

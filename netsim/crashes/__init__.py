@@ -1,8 +1,0 @@
-"""Crash-consistency and corruption tests on the real on-disk formats.
-
-Invariants: flushed data survives any crash. Corruption of flushed data is either detected or harmless.
-"""
-
-from quorate.netsim.crashes.campaign import CrashReport, campaign
-
-__all__ = ["CrashReport", "campaign"]
