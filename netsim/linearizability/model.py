@@ -1,4 +1,7 @@
-"""The sequential specification that a concurrent history is checked against.
+"""The operations of a history, and the sequential specification that they are checked against.
+
+`call` and `ret` are the positions of the operation's invocation and response in the history. Operation `a` is known to
+precede operation `b` only if `a.ret < b.call`. Values are compared as JSON, so `1`, `true` and `"1"` all differ.
 
 Invariant: a model is pure, and `initial` and `step` alone determine the verdict. The optional hooks only speed up the
 search or shorten the counterexample.
@@ -10,7 +13,82 @@ from typing import Any
 
 import msgspec
 
-from quorate.netsim.linearizability.operation import HistoryOperation, Value
+NEVER = 1 << 60
+"""The return position of an operation that never returned."""
+
+Json = None | bool | int | float | str | list["Json"] | tuple["Json", ...] | dict[str, "Json"]
+"""A decoded JSON value. Arrays may be lists or tuples."""
+
+
+class UnknownValue(Enum):
+    """The result of an operation whose outcome is unknown."""
+
+    UNKNOWN = "?"
+
+
+UNKNOWN = UnknownValue.UNKNOWN
+
+Value = None | int | str | bytes | tuple["Value", ...] | UnknownValue
+"""A hashable JSON value. Arrays are tuples; objects, booleans and fractions are encoded as bytes."""
+
+
+class HistoryOperation(msgspec.Struct, frozen=True, gc=False):
+    """A call and its result. The operation is open, with result UNKNOWN, if no result was received."""
+
+    process: int | str
+    f: str
+    key: Value
+    argument: Value
+    result: Value
+    call: int
+    ret: int
+    """The position of the operation's response in the history.
+
+    It is `NEVER` if the outcome is unknown. Such an operation may take effect at any time after its call, or not at
+    all.
+    """
+
+    @property
+    def is_open(self) -> bool:
+        return self.ret == NEVER
+
+    def __str__(self) -> str:
+        parts = [self.f] if self.argument is None else [self.f, format_value(self.argument)]
+        if self.result not in (UNKNOWN, self.argument):
+            parts += ["->", format_value(self.result)]
+        return " ".join(parts)
+
+
+def normalize_value(json: Json) -> Value:
+    """Convert JSON to a hashable value that preserves JSON equality."""
+    if json is None or isinstance(json, str) or (isinstance(json, int) and not isinstance(json, bool)):
+        return json
+    if isinstance(json, list | tuple):
+        return tuple(map(normalize_value, json))
+    if isinstance(json, float) and json.is_integer():
+        return int(json)
+    return msgspec.json.encode(_normalize_numbers(json), order="sorted")
+
+
+def _normalize_numbers(json: Json) -> Json:
+    """Recursively convert integral floats such as 1.0 to integers."""
+    if isinstance(json, dict):
+        return {name: _normalize_numbers(item) for name, item in json.items()}
+    if isinstance(json, list | tuple):
+        return [_normalize_numbers(item) for item in json]
+    return int(json) if isinstance(json, float) and json.is_integer() else json
+
+
+def format_value(value: Value) -> str:
+    """Format a value as JSON, or as `?` if it is unknown."""
+    if value is UNKNOWN:
+        return "?"
+    if isinstance(value, bytes):
+        return value.decode()
+    if isinstance(value, tuple):
+        return "[" + ",".join(map(format_value, value)) + "]"
+    return msgspec.json.encode(value).decode()
+
 
 ModelState = Hashable
 
@@ -42,20 +120,8 @@ def _no_equivalence(_operation: HistoryOperation) -> None:
     return None
 
 
-def _keep_all(operations: Sequence[HistoryOperation]) -> list[HistoryOperation]:
-    return list(operations)
-
-
 def _undecided(_operations: Sequence[HistoryOperation], _start: ModelState) -> bool | None:
     return None
-
-
-def _no_faster_model(_operations: Sequence[HistoryOperation]) -> None:
-    return None
-
-
-def _remove_nothing(_chosen: Collection[int], _operations: Sequence[HistoryOperation]) -> set[int]:
-    return set()
 
 
 class SequentialModel(msgspec.Struct, frozen=True, kw_only=True):
@@ -65,8 +131,8 @@ class SequentialModel(msgspec.Struct, frozen=True, kw_only=True):
     initial: ModelState
     step: Callable[[Any, HistoryOperation], ModelState]
     """Maps (state, operation) to the next state, or to IMPOSSIBLE. An UNKNOWN result matches any result."""
-    signatures: Mapping[str, OperationSignature] = {}
-    """Signatures by operation name. If empty, every name and value is accepted."""
+    signatures: Mapping[str, OperationSignature]
+    """Signatures by operation name."""
     is_read_only: Callable[[HistoryOperation], bool] = _never
     """Returns whether an operation only reads the state.
 
@@ -78,19 +144,39 @@ class SequentialModel(msgspec.Struct, frozen=True, kw_only=True):
 
     When several interchangeable operations could come next, the search tries only the one that returned first.
     """
-    prune: Callable[[Sequence[HistoryOperation]], list[HistoryOperation]] = _keep_all
+    prune: Callable[[Sequence[HistoryOperation]], list[HistoryOperation]]
     """Drops the operations that have an unknown outcome and cannot affect the verdict."""
     decide: Callable[[Sequence[HistoryOperation], ModelState], bool | None] = _undecided
     """A shortcut that returns whether a history is linearizable, or None if a full search is needed."""
-    faster_model: Callable[[Sequence[HistoryOperation]], "SequentialModel | None"] = _no_faster_model
-    """Returns an equivalent model that is faster to search for these operations, or None."""
     wildcard_state: ModelState | None = None
     """A state that matches every state. It lets a counterexample start in the middle of a history."""
-    removal_set: Callable[[Collection[int], Sequence[HistoryOperation]], set[int]] = _remove_nothing
+    removal_set: Callable[[Collection[int], Sequence[HistoryOperation]], set[int]]
     """Chooses which operations to remove together when a counterexample is being shrunk.
 
     It receives the proposed operations, identified by the positions of their calls, and returns a set that is safe to
     remove. A set is safe if removing it can never make a linearizable history non-linearizable.
     """
-    describe: Callable[[Any], str] = str
+    describe: Callable[[Any], str]
     """Describes a state as the end of the sentence "The object ..."."""
+
+
+MAX_VALUE_CHARS = 80
+
+
+def _shorten(value: Value) -> str:
+    text = format_value(value)
+    return text if len(text) <= MAX_VALUE_CHARS else text[:MAX_VALUE_CHARS] + "..."
+
+
+def any_value(_value: Value) -> None:
+    """Accept every value."""
+    return None  # noqa: RET501
+
+
+def null_value(value: Value) -> str | None:
+    return None if value is None else f"got {_shorten(value)}, expected null"
+
+
+def old_and_new(value: Value) -> str | None:
+    is_valid = isinstance(value, tuple) and len(value) == 2
+    return None if is_valid else f"got {_shorten(value)}, expected [old value, new value]"

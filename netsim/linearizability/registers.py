@@ -10,9 +10,20 @@ observed: if it did take effect, it was overwritten before any operation depende
 from collections.abc import Collection, Hashable, Sequence
 from typing import Any, cast
 
-from quorate.netsim.linearizability import unique_registers, validators
-from quorate.netsim.linearizability.model import IMPOSSIBLE, ModelState, OperationSignature, SequentialModel
-from quorate.netsim.linearizability.operation import UNKNOWN, HistoryOperation, Value, format_value
+from quorate.netsim.linearizability import unique_registers
+from quorate.netsim.linearizability.model import (
+    IMPOSSIBLE,
+    UNKNOWN,
+    HistoryOperation,
+    ModelState,
+    OperationSignature,
+    SequentialModel,
+    Value,
+    any_value,
+    format_value,
+    null_value,
+    old_and_new,
+)
 
 READ, WRITE, CAS = "read", "write", "cas"
 ANY_VALUE: bytes = b"any value"
@@ -108,9 +119,9 @@ def describe(state: Any) -> str:
     return f"is {format_value(state)}"
 
 
-_READ_SIGNATURE = OperationSignature(argument=validators.null, result=validators.anything)
-_WRITE_SIGNATURE = OperationSignature(argument=validators.anything, result=validators.anything, echoes_argument=True)
-_CAS_SIGNATURE = OperationSignature(argument=validators.old_and_new, result=validators.anything, echoes_argument=True)
+_READ_SIGNATURE = OperationSignature(argument=null_value, result=any_value)
+_WRITE_SIGNATURE = OperationSignature(argument=any_value, result=any_value, echoes_argument=True)
+_CAS_SIGNATURE = OperationSignature(argument=old_and_new, result=any_value, echoes_argument=True)
 
 
 def _model(name: str, signatures: dict[str, OperationSignature]) -> SequentialModel:

@@ -4,9 +4,8 @@ from collections.abc import Iterator, Sequence
 
 import msgspec
 
-from quorate.netsim.linearizability.check import LinearizabilityVerdict
-from quorate.netsim.linearizability.counterexample import Counterexample
-from quorate.netsim.linearizability.operation import NEVER, UNKNOWN, HistoryOperation, Value, format_value
+from quorate.netsim.linearizability.check import Counterexample, LinearizabilityVerdict
+from quorate.netsim.linearizability.model import NEVER, UNKNOWN, HistoryOperation, Value, format_value
 
 SHOWN_OPERATIONS = 60
 SHOWN_CHARS = 120

@@ -13,9 +13,18 @@ cancelled spontaneously.
 from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
-from quorate.netsim.linearizability import validators
-from quorate.netsim.linearizability.model import IMPOSSIBLE, ModelState, OperationSignature, SequentialModel
-from quorate.netsim.linearizability.operation import UNKNOWN, HistoryOperation, Value, format_value
+from quorate.netsim.linearizability.model import (
+    IMPOSSIBLE,
+    UNKNOWN,
+    HistoryOperation,
+    ModelState,
+    OperationSignature,
+    SequentialModel,
+    Value,
+    any_value,
+    format_value,
+    null_value,
+)
 
 SUBMIT, GET, CANCEL, RETRY = "submit", "get", "cancel", "retry"
 ALIVE = "alive"
@@ -134,9 +143,9 @@ SUBMISSIONS = SequentialModel(
     step=step,
     signatures={
         SUBMIT: OperationSignature(argument=_task_id_or_null, result=_task_id),
-        GET: OperationSignature(argument=validators.null, result=_read_result),
-        CANCEL: OperationSignature(argument=_task_id_or_null, result=validators.anything),
-        RETRY: OperationSignature(argument=_task_id_or_null, result=validators.anything),
+        GET: OperationSignature(argument=null_value, result=_read_result),
+        CANCEL: OperationSignature(argument=_task_id_or_null, result=any_value),
+        RETRY: OperationSignature(argument=_task_id_or_null, result=any_value),
     },
     prune=prune,
     removal_set=removal_set,

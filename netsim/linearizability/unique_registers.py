@@ -19,7 +19,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from itertools import pairwise
 from typing import NamedTuple
 
-from quorate.netsim.linearizability.operation import NEVER, UNKNOWN, HistoryOperation, Value
+from quorate.netsim.linearizability.model import NEVER, UNKNOWN, HistoryOperation, Value
 
 BEFORE_ALL = -1
 

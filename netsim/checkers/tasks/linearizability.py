@@ -12,7 +12,7 @@ from quorate.netsim.linearizability import (
     SequentialModel,
     check,
 )
-from quorate.netsim.linearizability.operation import Json
+from quorate.netsim.linearizability.model import Json
 from quorate.netsim.scenario.violation import Violation
 
 

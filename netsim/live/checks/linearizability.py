@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from quorate.netsim.linearizability import SUBMISSIONS, OperationHistory, SearchBudget, check
-from quorate.netsim.linearizability.operation import format_value
+from quorate.netsim.linearizability.model import format_value
 from quorate.netsim.live.checks.guarantees import LiveCheckResult
 
 BUDGET_S = 60.0

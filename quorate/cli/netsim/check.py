@@ -14,10 +14,11 @@ from quorate.cli.common.output import Output
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from quorate.netsim.linearizability import HistoryOperation, LinearizabilityVerdict
+    from quorate.netsim.linearizability.check import LinearizabilityVerdict
+    from quorate.netsim.linearizability.model import HistoryOperation
 
 BUDGET_S = 60.0
-MODEL_NAMES = ("register", "lock", "cas-register", "queue", "submissions")
+MODEL_NAMES = ("register", "cas-register", "submissions")
 _CODES = {"linearizable": ExitCode.SUCCESS, "not linearizable": ExitCode.FAILED, "unknown": ExitCode.UNKNOWN}
 
 
@@ -54,16 +55,13 @@ def check(file: BinaryIO, model: str, seconds: float, output: str | None) -> int
     MODEL         f (value at invoke -> value at ok)
     register      read (-> value; initially null), write (value)
     cas-register  the same, and cas ([old, new]); fails on a mismatch
-    lock          acquire (-> fencing token, or null if unknown),
-                  release; a denied acquire fails
-    queue         enqueue (value), dequeue (-> value, or null if empty)
     submissions   submit (-> task id), get (-> null: no such task, or
                   [id, state, fence]), cancel, retry; key is the idempotency key
 
     Exit codes: 0 linearizable, 7 not linearizable, 6 unknown (the time limit was reached), 1 invalid input.
     """  # noqa: D301  # Click uses a backspace character to mark preformatted text.
-    from quorate.netsim.linearizability import MODELS, MalformedHistoryError, SearchBudget, check
-    from quorate.netsim.linearizability.parser import read_history
+    from quorate.netsim.linearizability import MODELS, SearchBudget, check
+    from quorate.netsim.linearizability.history import MalformedHistoryError, read_history
 
     try:
         operations = read_history(file, MODELS[model])

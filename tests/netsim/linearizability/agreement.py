@@ -2,8 +2,9 @@
 
 import random
 
-from quorate.netsim.linearizability import MODELS, SearchBudget, check, counterexample
-from quorate.netsim.linearizability.operation import HistoryOperation
+from quorate.netsim.linearizability import MODELS, SearchBudget, check
+from quorate.netsim.linearizability.check import sort_by_call
+from quorate.netsim.linearizability.model import HistoryOperation
 from quorate.netsim.linearizability.search import search
 from tests.netsim.linearizability import brute_force, generators
 
@@ -16,9 +17,9 @@ def disagreement(kind: str, operations: list[HistoryOperation]) -> str | None:
     model = MODELS[generators.KINDS[kind][0]]
     expected = brute_force.has_order(operations, model, [model.initial])
     whole = check(operations, model, SearchBudget()).result == "linearizable"
-    pruned = counterexample.sort_by_call(model.prune(operations))
+    pruned = sort_by_call(model.prune(operations))
     plain = search(operations, model, model.initial, SearchBudget()).order is not None
-    faster = search(pruned, model.faster_model(pruned) or model, model.initial, SearchBudget()).order is not None
+    faster = search(pruned, model, model.initial, SearchBudget()).order is not None
     if whole == plain == faster == expected:
         return None
     return f"{kind}: {whole=} {plain=} {faster=} {expected=} {[*map(str, operations)]}"

@@ -6,8 +6,7 @@ It tries every order of the operations, with and without each operation whose ou
 from collections.abc import Sequence
 from itertools import chain, combinations, permutations
 
-from quorate.netsim.linearizability.model import IMPOSSIBLE, ModelState, SequentialModel
-from quorate.netsim.linearizability.operation import HistoryOperation
+from quorate.netsim.linearizability.model import IMPOSSIBLE, HistoryOperation, ModelState, SequentialModel
 
 
 def has_order(operations: Sequence[HistoryOperation], model: SequentialModel, starts: Sequence[ModelState]) -> bool:

@@ -1,14 +1,12 @@
-"""Generate random operation histories, linearizable or not, for registers, locks, queues and other data types."""
+"""Generate random operation histories, linearizable or not, for registers and submissions."""
 
 import random
-from collections import deque
 from collections.abc import Callable, Sequence
 
 import msgspec
 from hypothesis import strategies as st
 
-from quorate.netsim.linearizability import NEVER, UNKNOWN, HistoryOperation
-from quorate.netsim.linearizability.operation import Value
+from quorate.netsim.linearizability.model import NEVER, UNKNOWN, HistoryOperation, Value
 
 CallOutcome = tuple[bool, Value]
 """Whether a call succeeded, and its result."""
@@ -29,32 +27,6 @@ class Register:
             return False, None
         self.value = argument[1]
         return True, argument
-
-
-class Lock:
-    def __init__(self) -> None:
-        self.by: int | None = None
-        self.fence = 0
-
-    def do(self, process: int, f: str, _argument: Value) -> CallOutcome:
-        if f == "acquire" and self.by is None:
-            self.by, self.fence = process, self.fence + 1
-            return True, self.fence
-        if f == "release" and self.by == process:
-            self.by = None
-            return True, None
-        return False, None
-
-
-class Queue:
-    def __init__(self) -> None:
-        self.values: deque[Value] = deque()
-
-    def do(self, _process: int, f: str, argument: Value) -> CallOutcome:
-        if f == "enqueue":
-            self.values.append(argument)
-            return True, argument
-        return True, self.values.popleft() if self.values else None
 
 
 class Submission:
@@ -105,30 +77,15 @@ def unique_cas_register_call(rng: random.Random, n: int) -> tuple[str, Value]:
     return rng.choice([("read", None), ("write", n), ("cas", (old, n))])
 
 
-def lock_call(rng: random.Random, n: int) -> tuple[str, Value]:
-    return rng.choice([("acquire", None), ("release", None)])
-
-
-def queue_call(rng: random.Random, n: int) -> tuple[str, Value]:
-    return rng.choice([("enqueue", rng.randrange(3)), ("dequeue", None)])
-
-
-def unique_queue_call(rng: random.Random, n: int) -> tuple[str, Value]:
-    return rng.choice([("enqueue", n), ("dequeue", None)])
-
-
 def submission_call(rng: random.Random, n: int) -> tuple[str, Value]:
     return rng.choice([("submit", f"t{n}"), ("get", None), ("cancel", None), ("retry", None)])
 
 
-KINDS: dict[str, tuple[str, Callable[[random.Random], Register | Lock | Queue | Submission], CallGenerator]] = {
+KINDS: dict[str, tuple[str, Callable[[random.Random], Register | Submission], CallGenerator]] = {
     "register": ("register", lambda _: Register(), register_call),
     "register, unique values": ("register", lambda _: Register(), unique_register_call),
     "cas-register": ("cas-register", lambda _: Register(), cas_register_call),
     "cas-register, unique values": ("cas-register", lambda _: Register(), unique_cas_register_call),
-    "lock": ("lock", lambda _: Lock(), lock_call),
-    "queue": ("queue", lambda _: Queue(), queue_call),
-    "queue, unique values": ("queue", lambda _: Queue(), unique_queue_call),
     "submissions": ("submissions", Submission, submission_call),
 }
 """For each kind of history: the checker's model name, a factory for the object, and a source of random calls."""
@@ -206,13 +163,6 @@ _ARBITRARY_OPERATIONS: dict[str, Callable[[random.Random, int], tuple[str, Value
             ("write", n, None),
             ("cas", (rng.choice([None, *range(4)]), n), None),
         ]
-    ),
-    "lock": lambda rng, _: rng.choice([("acquire", None, rng.choice([None, 1, 2, 3])), ("release", None, None)]),
-    "queue": lambda rng, _: rng.choice(
-        [("enqueue", rng.randrange(2), None), ("dequeue", None, rng.choice([None, 0, 1]))]
-    ),
-    "queue, unique values": lambda rng, n: rng.choice(
-        [("enqueue", n, None), ("dequeue", None, rng.choice([None, *range(4)]))]
     ),
     "submissions": lambda rng, n: rng.choice(
         [

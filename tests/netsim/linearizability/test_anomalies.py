@@ -6,7 +6,7 @@ import pytest
 
 from quorate.netsim.linearizability import MODELS, OperationHistory, SearchBudget, check
 from quorate.netsim.linearizability.history import EventType
-from quorate.netsim.linearizability.operation import Json
+from quorate.netsim.linearizability.model import Json
 
 Event = tuple[int, EventType, str, Json]
 
@@ -54,52 +54,6 @@ ANOMALIES = {
     "CAS on an overwritten value": Anomaly(
         "cas-register", [*call(1, "write", 0), *call(1, "write", 1), *call(2, "cas", [0, 2])]
     ),
-    "split-brain lock": Anomaly("lock", [*call(1, "acquire"), *call(2, "acquire")]),
-    "released by a non-holder": Anomaly("lock", [*call(1, "acquire"), *call(2, "release")]),
-    "decreasing fence": Anomaly(
-        "lock", [*call(1, "acquire", result=5), *call(1, "release"), *call(2, "acquire", result=4)]
-    ),
-    "duplicate fence": Anomaly(
-        "lock", [*call(1, "acquire", result=5), *call(1, "release"), *call(2, "acquire", result=5)]
-    ),
-    "dequeued twice": Anomaly(
-        "queue", [*call(1, "enqueue", "a"), *call(1, "dequeue", result="a"), *call(2, "dequeue", result="a")]
-    ),
-    "FIFO violation": Anomaly(
-        "queue",
-        [
-            *call(1, "enqueue", "a"),
-            *call(1, "enqueue", "b"),
-            *call(2, "dequeue", result="b"),
-            *call(2, "dequeue", result="a"),
-        ],
-    ),
-    "FIFO violation with duplicate values": Anomaly(
-        "queue",
-        [
-            *call(1, "enqueue", "a"),
-            *call(1, "enqueue", "b"),
-            *call(1, "enqueue", "b"),
-            *call(2, "dequeue", result="b"),
-            *call(2, "dequeue", result="b"),
-            *call(2, "dequeue", result="a"),
-        ],
-    ),
-    "dequeued before it was enqueued": Anomaly("queue", [*call(1, "dequeue", result="a"), *call(2, "enqueue", "a")]),
-    "non-empty queue reported as empty": Anomaly("queue", [*call(1, "enqueue", "a"), *call(2, "dequeue")]),
-    "value lost in a queue": Anomaly(
-        "queue", [*call(1, "enqueue", "a"), *call(1, "enqueue", "b"), *call(2, "dequeue", result="b")]
-    ),
-    "one unknown dequeue cannot take two": Anomaly(
-        "queue",
-        [
-            *call(1, "enqueue", "a"),
-            *call(1, "enqueue", "b"),
-            *call(1, "enqueue", "c"),
-            *open_call(3, "dequeue"),
-            *call(2, "dequeue", result="c"),
-        ],
-    ),
     "a key with two tasks": Anomaly("submissions", [*call(1, "submit", "t1", "t1"), *call(2, "submit", "t2", "t2")]),
     "an acknowledged task is gone": Anomaly("submissions", [*call(1, "submit", "t1", "t1"), *call(2, "get")]),
     "an acknowledged task is not found": Anomaly(
@@ -144,26 +98,6 @@ HARMLESS = {
         "register", [*open_call(1, "write", 1), *call(2, "write", 2), *call(2, "read", result=1)]
     ),
     "1 equals 1.0": Anomaly("register", [*call(1, "write", 1), *call(1, "read", result=1.0)]),
-    "an unknown release": Anomaly("lock", [*call(1, "acquire"), *open_call(1, "release"), *call(2, "acquire")]),
-    "an unknown dequeue removed the value": Anomaly(
-        "queue",
-        [
-            *call(1, "enqueue", "a"),
-            *call(1, "enqueue", "b"),
-            *open_call(3, "dequeue"),
-            *call(2, "dequeue", result="b"),
-        ],
-    ),
-    "concurrent enqueues in either order": Anomaly(
-        "queue",
-        [
-            (1, "invoke", "enqueue", "a"),
-            *call(2, "enqueue", "b"),
-            (1, "ok", "enqueue", None),
-            *call(2, "dequeue", result="a"),
-            *call(2, "dequeue", result="b"),
-        ],
-    ),
     "resubmission returns the first ID": Anomaly(
         "submissions", [*open_call(1, "submit", "t1"), *call(1, "submit", "t2", "t1")]
     ),

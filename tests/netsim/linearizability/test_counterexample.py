@@ -3,13 +3,12 @@
 import random
 from collections.abc import Iterator
 
-import msgspec
 import pytest
 from hypothesis import given
 
-from quorate.netsim.linearizability import MODELS, NEVER, Counterexample, SearchBudget, SequentialModel, check
-from quorate.netsim.linearizability.counterexample import check_key, since, until
-from quorate.netsim.linearizability.operation import HistoryOperation
+from quorate.netsim.linearizability import MODELS, SearchBudget, SequentialModel, check
+from quorate.netsim.linearizability.check import Counterexample, check_key, since, until
+from quorate.netsim.linearizability.model import NEVER, HistoryOperation
 from quorate.netsim.linearizability.search import search
 from tests.netsim.linearizability import brute_force, generators
 
@@ -21,12 +20,6 @@ LONGEST_FOR_BRUTE_FORCE = 5
 def relevant_states(model: SequentialModel, operations: tuple[HistoryOperation, ...]) -> Iterator[object]:
     """Yield the start states worth trying: the model's initial state and states derived from the operations."""
     yield model.initial
-    if model.name == "lock":
-        yield from (model.step(model.initial, op) for op in operations if op.f == "acquire")
-        yield from (
-            model.step(model.initial, msgspec.structs.replace(op, f="acquire", result=None)) for op in operations
-        )
-        return
     yield "some other value"
     for op in operations:
         yield from (op.argument if op.f == "cas" and isinstance(op.argument, tuple) else (op.argument, op.result))
@@ -124,7 +117,7 @@ def test_counterexample_is_marked_non_minimal_when_search_budget_runs_out() -> N
     model = MODELS["cas-register"]
     verdict = check(operations, model, SearchBudget(steps=3_000))
     assert verdict.counterexample is not None
-    from quorate.netsim.linearizability.counterexample import minimize
+    from quorate.netsim.linearizability.check import minimize
 
     unminimized = minimize(operations, operations[-1], model, SearchBudget(seconds=0.0))
     assert not unminimized.is_minimal

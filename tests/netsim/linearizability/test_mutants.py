@@ -7,22 +7,14 @@ from typing import Any
 import msgspec
 import pytest
 
-from quorate.netsim.linearizability import (
-    MODELS,
-    counterexample,
-    queues,
-    search,
-    submissions,
-    unique_queues,
-    unique_registers,
-)
-from quorate.netsim.linearizability.budget import SearchBudget
-from quorate.netsim.linearizability.model import IMPOSSIBLE, ModelState, SequentialModel
-from quorate.netsim.linearizability.operation import NEVER, HistoryOperation
+from quorate.netsim.linearizability import MODELS, search, submissions, unique_registers
+from quorate.netsim.linearizability.check import check_key
+from quorate.netsim.linearizability.model import IMPOSSIBLE, NEVER, HistoryOperation, ModelState, SequentialModel
+from quorate.netsim.linearizability.search import SearchBudget
 from tests.netsim.linearizability import agreement, generators
 
 HISTORIES = 600
-"""Maximum number of random operation histories to generate for each data type, such as a register or a queue."""
+"""Maximum number of random operation histories to generate for each data type, such as a register."""
 _search = search.search
 Patch = Callable[[pytest.MonkeyPatch], None]
 
@@ -41,7 +33,7 @@ def with_altered_operations(change: Callable[[HistoryOperation], HistoryOperatio
         return _search(seen, model, start, budget)
 
     def apply(patch: pytest.MonkeyPatch) -> None:
-        patch.setattr(counterexample, "search", changed)
+        patch.setitem(check_key.__globals__, "search", changed)
         patch.setattr(agreement, "search", changed)
 
     return apply
@@ -72,7 +64,7 @@ def omit_state_from_cache_key(patch: pytest.MonkeyPatch) -> None:
 
         return _search(operations, msgspec.structs.replace(model, step=step), AlwaysEqualState(start), budget)
 
-    patch.setattr(counterexample, "search", mutated)
+    patch.setitem(check_key.__globals__, "search", mutated)
     patch.setattr(agreement, "search", mutated)
 
 
@@ -114,22 +106,6 @@ def ignore_that_the_first_value_comes_first(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(unique_registers, "_initial_chain_is_first", lambda _: True)
 
 
-def ignore_the_order_of_a_queue(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(unique_queues, "_is_fifo", lambda _enqueues, _taken: True)
-
-
-def ignore_empty_dequeues(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(unique_queues, "_may_be_empty", lambda _empty_dequeues, _occupied: True)
-
-
-def drop_unknown_dequeues(patch: pytest.MonkeyPatch) -> None:
-    patch_model(
-        patch,
-        "queue",
-        prune=lambda operations: [op for op in queues.prune(operations) if not (op.is_open and op.f == queues.DEQUEUE)],
-    )
-
-
 MUTANTS: dict[str, Patch] = {
     "ignore real-time order": with_altered_operations(lambda op: msgspec.structs.replace(op, call=0)),
     "return at call time": with_altered_operations(
@@ -147,9 +123,6 @@ MUTANTS: dict[str, Patch] = {
     "treat task reads as read-only": treat_task_reads_as_read_only,
     "ignore that chains overlap": ignore_that_chains_overlap,
     "ignore that the first value comes first": ignore_that_the_first_value_comes_first,
-    "ignore the order of a queue": ignore_the_order_of_a_queue,
-    "ignore empty dequeues": ignore_empty_dequeues,
-    "drop unknown dequeues": drop_unknown_dequeues,
 }
 
 

@@ -4,17 +4,9 @@ import io
 
 import pytest
 
-from quorate.netsim.linearizability import (
-    MODELS,
-    NEVER,
-    UNKNOWN,
-    MalformedHistoryError,
-    OperationHistory,
-    history,
-    parser,
-)
-from quorate.netsim.linearizability.operation import Json
-from quorate.netsim.linearizability.parser import read_history
+from quorate.netsim.linearizability import MODELS, OperationHistory, history
+from quorate.netsim.linearizability.history import MalformedHistoryError, read_history
+from quorate.netsim.linearizability.model import NEVER, UNKNOWN, Json
 
 WRITE = b'{"process": 1, "type": "invoke", "f": "write", "value": 1, "key": "x", "time": 10}\n'
 DONE = b'{"process": 1, "type": "ok", "f": "write", "value": 1, "key": "x", "time": 11}\n'
@@ -65,7 +57,7 @@ MALFORMED = {
         "time",
         "sort the lines",
     ),
-    "endless line": (b" " * (parser.MAX_LINE_BYTES + 1), 1, "line", "longer than"),
+    "endless line": (b" " * (history.MAX_LINE_BYTES + 1), 1, "line", "longer than"),
 }
 
 
@@ -82,10 +74,6 @@ def test_malformed_history_error_names_line_and_field(name: str) -> None:
     ("model", "f", "value", "result"),
     [
         ("cas-register", "cas", [1], None),
-        ("queue", "enqueue", None, None),
-        ("lock", "acquire", None, "seven"),
-        ("lock", "acquire", None, -1),
-        ("lock", "acquire", 1, None),
         ("submissions", "submit", None, None),
         ("submissions", "get", None, ["t1"]),
         ("submissions", "get", None, ["t1", "sleeping"]),

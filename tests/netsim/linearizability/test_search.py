@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 
 from quorate.netsim.linearizability import MODELS, SearchBudget, check
-from quorate.netsim.linearizability.counterexample import sort_by_call
+from quorate.netsim.linearizability.check import sort_by_call
 from quorate.netsim.linearizability.search import assign_slots, search
 from tests.netsim.linearizability import brute_force, generators
 from tests.netsim.linearizability.agreement import disagreement, small_history
@@ -50,20 +50,7 @@ def test_search_returns_valid_linearization_that_respects_real_time_order(kind: 
     assert {op.call for op in operations if not op.is_open} <= {op.call for op in placed}
 
 
-@pytest.mark.parametrize("kind", ["queue", "queue, unique values"])
-@given(rng=generators.rngs())
-def test_optimized_queue_model_gives_same_verdict_as_plain_model(kind: str, rng: random.Random) -> None:
-    operations = generators.valid_history(kind, rng, rng.randrange(4, 11), 4, 0.0)
-    for _ in range(rng.randrange(3)):
-        operations = generators.mutate_result(operations, rng)
-    model = MODELS["queue"]
-    lazy = model.faster_model(operations)
-    assert lazy is not None
-    found = [search(operations, candidate, (), SearchBudget()).order is not None for candidate in (model, lazy)]
-    assert found[0] == found[1]
-
-
-@pytest.mark.parametrize("kind", ["register, unique values", "cas-register, unique values", "queue, unique values"])
+@pytest.mark.parametrize("kind", ["register, unique values", "cas-register, unique values"])
 @given(rng=generators.rngs())
 def test_fast_check_of_histories_with_unique_values_agrees_with_full_search(kind: str, rng: random.Random) -> None:
     model = MODELS[generators.KINDS[kind][0]]
@@ -71,10 +58,9 @@ def test_fast_check_of_histories_with_unique_values_agrees_with_full_search(kind
     operations = generators.mutate_result(operations, rng)
     pruned = sort_by_call(model.prune(operations))
     decided = model.decide(pruned, model.initial)
-    lazy = model.faster_model(pruned)
-    if decided is None or (model.name == "queue" and lazy is None):
+    if decided is None:
         return
-    assert (search(pruned, lazy or model, model.initial, SearchBudget()).order is not None) == decided
+    assert (search(pruned, model, model.initial, SearchBudget()).order is not None) == decided
 
 
 def test_concurrent_operations_get_different_bits_in_search_bitmask() -> None:

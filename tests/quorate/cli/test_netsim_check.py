@@ -108,7 +108,7 @@ def test_exhausted_time_budget_exits_6() -> None:
     ("args", "text", "words"),
     [
         (["-", "--model", "register"], STALE + "{}\n", "line 7, process: this required field is missing"),
-        (["-", "--model", "queue"], STALE, "line 1, f: got 'write', expected one of enqueue, dequeue"),
+        (["-", "--model", "submissions"], STALE, "line 1, f: got 'write', expected one of submit, get"),
         (["-", "--model", "stack"], STALE, "'stack' is not one of"),
         (["-"], STALE, "--model"),
         (["no such file", "--model", "register"], "", "no such file"),
