@@ -85,13 +85,14 @@ class Step(Generic[P, R]):
     def __init__(self, handler: Handler) -> None:
         functools.update_wrapper(self, handler.function)
         self.step_handler = handler
+        self._task = ConfiguredTask[P, R](handler, {})
 
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
         handler = self.step_handler
         if (body := find_workflow()) is None:
             result: R = handler.function(*args, **kwargs)
         else:
-            result = body.call(handler, ConfiguredTask[P, R](handler, {}).request(*args, **kwargs), is_step=True)
+            result = body.call(handler, self._task.request(*args, **kwargs), is_step=True)
         return result
 
 
