@@ -6,7 +6,7 @@ import threading
 import msgspec
 
 from bench.cluster import BenchCluster
-from quorate.netsim.checkers.scheduling.rounds import LoggedTaskEvent
+from tests.netsim.checkers.rounds import LoggedTaskEvent
 
 
 class _TaskEvent(msgspec.Struct):

@@ -17,7 +17,7 @@ from bench.cluster import IDS, BenchCluster, wait_until
 from bench.event_recorder import EventRecorder
 from bench.measurement import Measurement
 from bench.probes import monitor_host
-from quorate.netsim.checkers.scheduling.rounds import rounds_waited
+from tests.netsim.checkers.rounds import rounds_waited
 
 BACKLOG = 100_000
 BACKLOG_QUICK = 10_000

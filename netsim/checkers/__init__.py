@@ -4,13 +4,23 @@ Checkers observe the actions, responses and flushed bytes of peers. They do not 
 checker must detect at least one deliberate bug in `tests/netsim/checkers/test_injected_bugs.py`.
 """
 
+from quorate.netsim.checkers.attempts import (
+    CheckpointResumes,
+    FailureHandledOnce,
+    IncreasingAttempts,
+    IncreasingFences,
+    OneHolder,
+    RetriesEnforced,
+    WithdrawnNeverStarted,
+)
+from quorate.netsim.checkers.claims import ClaimedInTime, DependencyOrder, NoStarvation, PriorityOrder
 from quorate.netsim.checkers.coordination import coordination_checkers
 from quorate.netsim.checkers.coordination.holders import OneElected
 from quorate.netsim.checkers.coordination.outages import SessionsSurviveOutage
 from quorate.netsim.checkers.coordination.session_loss import LossReportedOnce
 from quorate.netsim.checkers.core.checker import Checker
 from quorate.netsim.checkers.core.client_record import ClientRecord
-from quorate.netsim.checkers.core.commits import CommitTracker, FlushedMajority
+from quorate.netsim.checkers.core.commits import CommitTracker, FlushedMajority, ProgressTracker
 from quorate.netsim.checkers.core.durable_log import DurableLogs
 from quorate.netsim.checkers.core.event_log import MergedEventLog
 from quorate.netsim.checkers.core.ledger import Ledger
@@ -22,68 +32,72 @@ from quorate.netsim.checkers.core.liveness import (
     detect_busy_loop,
 )
 from quorate.netsim.checkers.core.monitor import InvariantMonitor
-from quorate.netsim.checkers.core.progress import ProgressTracker
-from quorate.netsim.checkers.islands.conflicts import ConflictResolutionChecker
-from quorate.netsim.checkers.islands.offline import island_checkers
-from quorate.netsim.checkers.islands.reconciliation import OfflineResultsAccounted
-from quorate.netsim.checkers.raft.alarms import NoFalseAlarm
-from quorate.netsim.checkers.raft.configurations import ConfigurationInForce
-from quorate.netsim.checkers.raft.confirmations import LeadershipConfirmed
-from quorate.netsim.checkers.raft.disks import CommitsRemembered, HungDiskNoticed
-from quorate.netsim.checkers.raft.durability import DurableClaims, EarnedQuorums, SentMessages
-from quorate.netsim.checkers.raft.elections import LeaderCompleteness, OneLeader
-from quorate.netsim.checkers.raft.identities import ClonesRejected, RollbacksDetected
-from quorate.netsim.checkers.raft.leases import LeasesHonored, SessionsSettle
-from quorate.netsim.checkers.raft.log_consistency import LogMatching
-from quorate.netsim.checkers.raft.reads import ReadsSeeAcknowledged
-from quorate.netsim.checkers.raft.revocations import RevocationsHold
-from quorate.netsim.checkers.raft.states import EqualStates, FullStates
-from quorate.netsim.checkers.raft.timestamps import BoundedTimestamps, ClusterTimeFollows
-from quorate.netsim.checkers.raft.voters import DiskTracker, VotersCaughtUp, VotersOverlap
-from quorate.netsim.checkers.scheduling.arguments import ArgumentsAccepted
-from quorate.netsim.checkers.scheduling.breakers import BreakersEnforced
-from quorate.netsim.checkers.scheduling.deadlines import DeadlinesEnforced, ExpiryEnforced
-from quorate.netsim.checkers.scheduling.declared_schedules import DeclaredSchedules
-from quorate.netsim.checkers.scheduling.fairness import NoStarvation
-from quorate.netsim.checkers.scheduling.ownership import NamespaceOwnership
-from quorate.netsim.checkers.scheduling.pauses import OfflinePausesEnforced, PausesEnforced
-from quorate.netsim.checkers.scheduling.placement import PlacementEnforced
-from quorate.netsim.checkers.scheduling.priorities import PriorityOrder
-from quorate.netsim.checkers.scheduling.quotas import QuotasEnforced, ThrottlesEnforced
-from quorate.netsim.checkers.scheduling.rollouts import RolloutsEnforced
-from quorate.netsim.checkers.scheduling.schedules import OccurrenceOnce
-from quorate.netsim.checkers.tasks.attempts import (
-    IncreasingAttempts,
-    IncreasingFences,
-    OneHolder,
-    WithdrawnNeverStarted,
+from quorate.netsim.checkers.deadlines import DeadlinesEnforced, ExpiryEnforced
+from quorate.netsim.checkers.durability import (
+    ClonesRejected,
+    CommitsRemembered,
+    DurableClaims,
+    EarnedQuorums,
+    HungDiskNoticed,
+    RollbacksDetected,
+    SentMessages,
 )
-from quorate.netsim.checkers.tasks.checkpoints import CheckpointResumes
-from quorate.netsim.checkers.tasks.claims import ClaimedInTime
-from quorate.netsim.checkers.tasks.dependencies import DependencyOrder
-from quorate.netsim.checkers.tasks.effects import AtomicEffects
-from quorate.netsim.checkers.tasks.failure_handlers import FailureHandledOnce
-from quorate.netsim.checkers.tasks.handlers import (
+from quorate.netsim.checkers.handlers import (
     HandlersStopped,
     HandlersWarned,
     NoOverlap,
     SuspectsIsolated,
     ValidStart,
 )
-from quorate.netsim.checkers.tasks.leases import LeaseSafety
-from quorate.netsim.checkers.tasks.lineage import LineageRecorded
-from quorate.netsim.checkers.tasks.linearizability import KvLinearizable, Linearizable
-from quorate.netsim.checkers.tasks.peer_failures import RecoveryTracked
-from quorate.netsim.checkers.tasks.purge import PermanentPurge
-from quorate.netsim.checkers.tasks.responses import OneResponse
-from quorate.netsim.checkers.tasks.results import OneResult
-from quorate.netsim.checkers.tasks.retention import RetentionBounded
-from quorate.netsim.checkers.tasks.retries import RetriesEnforced
-from quorate.netsim.checkers.tasks.streams import EveryEventOnce, WaitResults
-from quorate.netsim.checkers.tasks.submissions import NoDuplicates, RejectedNeverApplied, TaskDurability
-from quorate.netsim.checkers.tasks.unique_keys import DebounceEnforced, DelaysEnforced, UniqueWhilePending
-from quorate.netsim.checkers.tasks.waiters import WaitersWoken
-from quorate.netsim.checkers.tasks.workflows import (
+from quorate.netsim.checkers.islands.conflicts import ConflictResolutionChecker
+from quorate.netsim.checkers.islands.offline import island_checkers
+from quorate.netsim.checkers.islands.reconciliation import OfflineResultsAccounted
+from quorate.netsim.checkers.leases import LeaseSafety, LeasesHonored, RecoveryTracked, SessionsSettle
+from quorate.netsim.checkers.limits import (
+    BreakersEnforced,
+    OfflinePausesEnforced,
+    PausesEnforced,
+    QuotasEnforced,
+    ThrottlesEnforced,
+)
+from quorate.netsim.checkers.membership import (
+    ConfigurationInForce,
+    DiskTracker,
+    RevocationsHold,
+    VotersCaughtUp,
+    VotersOverlap,
+)
+from quorate.netsim.checkers.ownership import NamespaceOwnership
+from quorate.netsim.checkers.placement import ArgumentsAccepted, PlacementEnforced, RolloutsEnforced
+from quorate.netsim.checkers.replication import (
+    EqualStates,
+    FullStates,
+    LeaderCompleteness,
+    LogMatching,
+    NoFalseAlarm,
+    OneLeader,
+)
+from quorate.netsim.checkers.requests import (
+    KvLinearizable,
+    LeadershipConfirmed,
+    Linearizable,
+    OneResponse,
+    ReadsSeeAcknowledged,
+)
+from quorate.netsim.checkers.results import AtomicEffects, LineageRecorded, OneResult
+from quorate.netsim.checkers.retention import PermanentPurge, RetentionBounded
+from quorate.netsim.checkers.schedules import DeclaredSchedules, OccurrenceOnce
+from quorate.netsim.checkers.streams import EveryEventOnce, WaitersWoken, WaitResults
+from quorate.netsim.checkers.submissions import (
+    DebounceEnforced,
+    DelaysEnforced,
+    NoDuplicates,
+    RejectedNeverApplied,
+    TaskDurability,
+    UniqueWhilePending,
+)
+from quorate.netsim.checkers.timestamps import BoundedTimestamps, ClusterTimeFollows
+from quorate.netsim.checkers.workflows import (
     DescendantsEnd,
     DivergenceHeld,
     JournalsFenced,

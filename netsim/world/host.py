@@ -90,6 +90,12 @@ class SimHost:
         self.watched_points = frozenset(TRACED_FAILPOINTS) if point is None else frozenset({point, *TRACED_FAILPOINTS})
 
     @property
+    def live_peer(self) -> Peer:
+        """The peer of a host that is known to be running."""
+        assert self.peer is not None, f"peer {self.id} is not running"
+        return self.peer
+
+    @property
     def frozen(self) -> bool:
         return self.freezes > 0
 

@@ -10,8 +10,7 @@ from pathlib import Path
 import pytest
 
 from quorate.consensus.protocol.rejections import MESSAGES
-from quorate.netsim.checkers.scheduling import deadlines
-from quorate.netsim.checkers.tasks import attempts, retries
+from quorate.netsim.checkers import attempts, deadlines
 from quorate.netsim.workload.clients import PERMANENT_REJECTIONS
 from quorate.netsim.workload.coordination.requester import TRANSIENT_REJECTIONS
 
@@ -39,7 +38,7 @@ def test_error_codes_listed_in_simulator_exist_in_production_code(production_nam
         *PERMANENT_REJECTIONS,
         *TRANSIENT_REJECTIONS,
         *attempts.LOST,
-        *retries.EXTERNAL_ERRORS,
+        *attempts.EXTERNAL_ERRORS,
         deadlines.TOTAL_TIMEOUT,
     }
     assert listed - production_names == set()

@@ -2,6 +2,7 @@
 
 from enum import Enum
 
+from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.host import SimHost
 
 
@@ -36,3 +37,7 @@ class Checker:
 
     def end(self) -> None:
         """Run the final check, after all faults have ended and the cluster is idle. Raises `Violation` on failure."""
+
+    def violation(self, text: str) -> Violation:
+        """Return the error that reports a violation of this invariant."""
+        return Violation(self.name, text)

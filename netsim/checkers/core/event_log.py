@@ -23,7 +23,6 @@ from quorate.consensus.protocol.events import (
 from quorate.consensus.replica.reactor import IndexedEvent
 from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
 from quorate.netsim.checkers.core.client_record import EventSummary
-from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.host import SimHost
 from quorate.scheduling.model.task import TaskId
 
@@ -80,8 +79,7 @@ class MergedEventLog(Checker):
 
         Subscribing later would deliver buffered events, whose task records lack fields that the checkers read.
         """
-        assert host.peer is not None
-        host.peer.subscribe((0, 0), self._sink_of(host.id))
+        host.live_peer.subscribe((0, 0), self._sink_of(host.id))
 
     def step(self, _host: SimHost) -> None:
         if self.new:
@@ -124,4 +122,4 @@ class MergedEventLog(Checker):
             return
         first = self._summaries.get(index)
         if first is not None and first != [summarize_event(indexed.event) for indexed in events]:
-            raise Violation(self.name, f"peer {peer} emitted different events for log entry {index} than another peer")
+            raise self.violation(f"peer {peer} emitted different events for log entry {index} than another peer")

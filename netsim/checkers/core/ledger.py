@@ -53,11 +53,9 @@ from quorate.consensus.protocol.commands import (
 from quorate.consensus.protocol.commands.entry import NO_ADJUSTMENTS, ClockAdjustments, Expiry
 from quorate.consensus.protocol.events import Event, TaskEvent
 from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
-from quorate.netsim.checkers.core.commits import CommitTracker
+from quorate.netsim.checkers.core.commits import CommitTracker, ProgressTracker
 from quorate.netsim.checkers.core.durable_log import FIRST_INDEX, DurableLogs
 from quorate.netsim.checkers.core.event_log import MergedEventLog
-from quorate.netsim.checkers.core.progress import ProgressTracker
-from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.host import SimHost
 
 DECODED_COMMANDS = (
@@ -174,7 +172,7 @@ class Ledger(Checker):
         self.readers: list[Callable[[LedgerEntry], None]] = []
         """Called for every log entry that has events or a command listed in `DECODED_COMMANDS`."""
 
-    def step(self, host: SimHost) -> None:  # noqa: ARG002 - the check is cluster-wide
+    def step(self, _host: SimHost) -> None:
         for at, _, event in self._event_log.new:
             self._events.setdefault(at, []).append(event)
         applied = self._progress.current.applied
@@ -230,12 +228,8 @@ class Ledger(Checker):
             self._set_back_at = index
         if entry.elapsed < self._elapsed or (entry.stamp < self._stamp and not is_settled):
             before, after = (self._elapsed, self._stamp), (entry.elapsed, entry.stamp)
-            raise Violation(
-                self.name,
-                (
-                    f"log entry {index} moves the cluster's (monotonic time, timestamp) backwards, from {before} "
-                    f"to {after}"
-                ),
+            raise self.violation(
+                f"log entry {index} moves the cluster's (monotonic time, timestamp) backwards, from {before} to {after}"
             )
         self._elapsed, self._stamp, self._adjustments = entry.elapsed, entry.stamp, entry.adjustments
         if entry.first_of_term:

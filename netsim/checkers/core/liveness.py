@@ -48,7 +48,7 @@ class LivenessChecker(Checker):
     def end(self) -> None:
         outstanding = self.outstanding()
         if outstanding:
-            raise Violation(self.name, outstanding)
+            raise self.violation(outstanding)
 
 
 class ReplicasConverge(LivenessChecker):
@@ -91,8 +91,7 @@ class TasksFinish(LivenessChecker):
 
     def outstanding(self) -> str:
         for host in self._world.live():
-            assert host.peer is not None
-            for task in host.peer.machine.tasks.values():
+            for task in host.live_peer.machine.tasks.values():
                 if task.state not in TERMINAL_STATES:
                     return f"task {task.id} has not ended on peer {host.id}: {task.state} {task.reason}".rstrip()
         return ""
@@ -115,42 +114,37 @@ class HistoriesEqual(LivenessChecker):
         super().end()
         first_rows: dict[int, Task] = {}
         for host in self._world.live():
-            assert host.peer is not None
             keys: dict[tuple[str, str], Task] = {}
-            last_seq = host.peer.machine.end_seq
+            last_seq = host.live_peer.machine.end_seq
             rows = {row.end_seq: row for row in host.history.rows_between(0, last_seq, 1 << 40)}
             for seq in range(1, last_seq + 1):
                 row = rows.get(seq)
-                if host.peer.machine.is_purged(seq):
+                if host.live_peer.machine.is_purged(seq):
                     if row is not None:
-                        raise Violation(
-                            self.name,
-                            (
-                                f"peer {host.id} still has task {row.id} in its task history (row {seq}), "
-                                "although the task was purged"
-                            ),
+                        raise self.violation(
+                            f"peer {host.id} still has task {row.id} in its task history (row {seq}), although the "
+                            "task was purged"
                         )
                     continue
                 if row is None:
-                    raise Violation(self.name, f"peer {host.id} is missing row {seq} of the task history")
+                    raise self.violation(f"peer {host.id} is missing row {seq} of the task history")
                 first = first_rows.setdefault(seq, row)
                 if first != row:
-                    raise Violation(
-                        self.name,
-                        (
-                            f"row {seq} of the task history differs between peer {host.id} and other peers: "
-                            f"{_difference(first, row)}"
-                        ),
+                    raise self.violation(
+                        f"row {seq} of the task history differs between peer {host.id} and other peers: "
+                        f"{_difference(first, row)}"
                     )
                 if row.key:
-                    self._check_key(keys.get((row.namespace, row.key), row), row, host.peer.machine.limits.history_ms)
+                    self._check_key(
+                        keys.get((row.namespace, row.key), row), row, host.live_peer.machine.limits.history_ms
+                    )
                     keys[row.namespace, row.key] = row
 
     def _check_key(self, earlier: Task, row: Task, retention_ms: int) -> None:
         lifetime_ms = wall_ms_of(row.ended_stamp) - wall_ms_of(row.submitted_stamp)
         age_ms = row.ended_age - lifetime_ms - earlier.ended_age
         if earlier.id != row.id and age_ms < retention_ms:
-            raise Violation(self.name, f"idempotency key {row.key} belongs to two tasks: {earlier.id} and {row.id}")
+            raise self.violation(f"idempotency key {row.key} belongs to two tasks: {earlier.id} and {row.id}")
 
 
 def _difference(first: Task, row: Task) -> str:

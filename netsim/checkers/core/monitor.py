@@ -8,9 +8,9 @@ Invariant: a checker is skipped only after an iteration that changed nothing tha
 from collections.abc import Callable, Sequence
 
 from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
+from quorate.netsim.checkers.core.commits import ProgressTracker
 from quorate.netsim.checkers.core.event_log import MergedEventLog
 from quorate.netsim.checkers.core.liveness import LivenessChecker
-from quorate.netsim.checkers.core.progress import ProgressTracker
 from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.world import World
 

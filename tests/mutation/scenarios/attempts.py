@@ -5,7 +5,7 @@ from msgspec.structs import replace
 from quorate.consensus.protocol.commands import Cancel, MakeReady, PurgeTasks
 from quorate.consensus.protocol.messages import AppendEntries, Forward, HistoryReply
 from quorate.consensus.protocol.ports import PeerId
-from quorate.netsim.checkers.tasks.waiters import SAMPLE_EVERY
+from quorate.netsim.checkers.streams import SAMPLE_EVERY
 from quorate.netsim.runner.play import run_until_tombstones_deleted
 from quorate.netsim.world.workers import HANDLER
 from quorate.scheduling.model.task import NewTask, Retry, State, Succeeded, Task, TaskId

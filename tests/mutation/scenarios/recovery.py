@@ -11,9 +11,9 @@ from quorate.consensus.protocol.members import ConfChange
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.raft.core.identity import DiskIdentity, read_identity
 from quorate.consensus.storage.backup_format import BackupState, read
-from quorate.netsim.checkers.raft.recoveries import FencesAcrossRecoveries, SupersededPeersIdle
 from quorate.scheduling.model.options import PartitionOptions, TaskOptions
 from tests.mutation.scenarios.harness import SETUP, ReplyRecorder, ScenarioCluster, require
+from tests.mutation.scenarios.recovery_checkers import FencesAcrossRecoveries, SupersededPeersIdle
 
 OLD_CLUSTER_CHECK = "old_cluster_isolation"
 SUPERSEDED_CHECK = "old_cluster_stops"

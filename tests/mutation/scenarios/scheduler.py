@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from quorate.consensus.protocol.commands import ChangeValue, Command, DeleteSchedule, MakeReady, PutConfig, SetSchedule
 from quorate.consensus.protocol.events import TaskEvent
 from quorate.consensus.replica.reactor import IndexedEvent
-from quorate.netsim.checkers.scheduling.rounds import MAX_ROUNDS, LoggedTaskEvent, rounds_waited
+from quorate.netsim.checkers.claims import MAX_ROUNDS
 from quorate.netsim.world.workers import HANDLER
 from quorate.scheduling.cron.schedule import ScheduleSpec
 from quorate.scheduling.model.configs import TaskConfig
@@ -15,6 +15,7 @@ from quorate.scheduling.model.effects import DeleteValue, PutValue
 from quorate.scheduling.model.options import Constraint, PrecomputedRecovery, TaskOptions, Throttle
 from quorate.scheduling.model.task import NewTask, State, TaskId
 from tests.mutation.scenarios.harness import SETUP, ReplyRecorder, ScenarioCluster, require
+from tests.netsim.checkers.rounds import LoggedTaskEvent, rounds_waited
 
 NAMESPACES, TASKS_PER_NAMESPACE = 30, 15
 MIN_BACKLOG = 200

@@ -15,7 +15,7 @@ from quorate.consensus.protocol.commands import Done
 from quorate.netsim.checkers import ClientRecord, all_checkers, raft_checkers
 from quorate.netsim.checkers.core.checker import CheckTrigger
 from quorate.netsim.checkers.core.event_log import MergedEventLog
-from quorate.netsim.checkers.raft.reads import ReadsSeeAcknowledged
+from quorate.netsim.checkers.requests import ReadsSeeAcknowledged
 from quorate.netsim.runner.play import play
 from quorate.netsim.runner.profiles import HETEROGENEOUS_PEERS, PROFILES
 from quorate.netsim.runner.swarm import expand_load, generate_scenario

@@ -6,7 +6,7 @@ A round ends when every peer with a free worker slot has claimed tasks.
 import pytest
 
 from bench.event_recorder import parse_events
-from quorate.netsim.checkers.scheduling.rounds import LoggedTaskEvent, RoundsWaited, rounds_waited
+from tests.netsim.checkers.rounds import LoggedTaskEvent, RoundsWaited, rounds_waited
 
 FULL = [LoggedTaskEvent(1, n, "running", f"at first {n}", peer) for n, peer in enumerate("aabb")]
 """Task events that fill both worker slots on each of two peers."""

@@ -11,7 +11,7 @@ import pytest
 import quorate
 from quorate.netsim.checkers import Checker, application_checkers
 from quorate.netsim.checkers.core.ledger import Ledger
-from quorate.netsim.checkers.scheduling.rollouts import RolloutsEnforced
+from quorate.netsim.checkers.placement import RolloutsEnforced
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.workers import HANDLER
 from quorate.netsim.world.world import World

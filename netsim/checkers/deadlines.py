@@ -1,0 +1,135 @@
+"""Check that task deadlines, total timeouts and expiry take effect neither early nor late.
+
+A deadline is a wall-clock time. A total timeout limits the time from submission to completion, across all attempts, and
+is measured on the cluster's monotonic clock. A relative expiry is measured by the cluster's age, and the simulated
+clients put no task that has one in an outbox.
+
+Invariants:
+- No task is cancelled before its deadline or failed before its total timeout.
+- A task ends as soon as the time in the log passes its total timeout, or passes a deadline whose action is `cancel`.
+  The total timeout does not apply to failure handlers. A started workflow is instead asked to clean up at that time,
+  and neither limit applies to a cleanup.
+- No first attempt starts at or after the task's expiry. The task is dropped as soon as the time in the log passes it,
+  but never earlier, after it has started, or after a manual retry.
+"""
+
+import heapq
+
+from quorate.consensus.protocol.events import TaskEvent
+from quorate.netsim.checkers.core.ledger import Ledger, LedgerChecker, LedgerEntry
+from quorate.scheduling.model.task import TERMINAL_STATES, TaskId
+
+TOTAL_TIMEOUT = "TotalTimeout"
+
+
+class DeadlinesEnforced(LedgerChecker):
+    name = "deadlines_enforced"
+
+    def __init__(self, ledger: Ledger) -> None:
+        super().__init__(ledger)
+        self._deadlines: list[tuple[int, TaskId]] = []
+        self._totals: list[tuple[int, TaskId]] = []
+        self._due: dict[TaskId, int] = {}
+        """The time at which each unfinished task's total timeout expires."""
+        self._live: set[TaskId] = set()
+        """Unfinished tasks that are to be cancelled at their deadline."""
+        self._failing: set[TaskId] = set()
+        """Tasks whose failure handler is running, and workflows that clean up after their total timeout.
+
+        If such a task timed out, the timeout appears in two events: when the failure handler starts and when it ends.
+        Only the first event is checked.
+        """
+
+    def read(self, entry: LedgerEntry) -> None:
+        for event in entry.tasks:
+            if event.record.options is not None:
+                self._on_event(entry, event)
+        while self._deadlines and self._deadlines[0][0] <= entry.scheduling_ms:
+            at_ms, task = heapq.heappop(self._deadlines)
+            if task in self._live:
+                raise self.violation(
+                    f"task {task} is still unfinished after log entry {entry.at}, {entry.scheduling_ms - at_ms} ms "
+                    "past its deadline"
+                )
+        while self._totals and self._totals[0][0] <= entry.elapsed:
+            at_ms, task = heapq.heappop(self._totals)
+            if self._due.get(task) == at_ms:
+                raise self.violation(
+                    f"task {task} is still unfinished after log entry {entry.at}, although its total timeout expired "
+                    f"at {at_ms} ms"
+                )
+
+    def _on_event(self, entry: LedgerEntry, event: TaskEvent) -> None:
+        task, record, options = event.task, event.record, event.record.options
+        assert options is not None
+        if event.kind in ("submitted", "retried"):
+            if options.at_deadline == "cancel" and record.deadline_ms:
+                self._live.add(task)
+                heapq.heappush(self._deadlines, (record.deadline_ms, task))
+            if options.total_timeout_ms:
+                self._due[task] = due = entry.elapsed + options.total_timeout_ms
+                heapq.heappush(self._totals, (due, task))
+            self._failing.discard(task)
+        elif event.kind == "cancel_requested" and event.record.runtime is not None and event.record.runtime.has_journal:
+            self._check_request(entry, event)
+        elif event.kind == "failing" or event.state in TERMINAL_STATES:
+            self._check_end(entry, event)
+
+    def _check_request(self, entry: LedgerEntry, event: TaskEvent) -> None:
+        due = self._due.pop(event.task, None)
+        self._live.discard(event.task)
+        if event.detail == "total_timeout":
+            self._failing.add(event.task)
+            if due is None or due > entry.elapsed:
+                raise self.violation(f"log entry {entry.at} times out workflow {event.task} early (due: {due})")
+        elif event.detail == "deadline" and event.record.deadline_ms > entry.scheduling_ms:
+            raise self.violation(f"log entry {entry.at} cancels workflow {event.task} before its deadline")
+
+    def _check_end(self, entry: LedgerEntry, event: TaskEvent) -> None:
+        task, record = event.task, event.record
+        due = self._due.pop(task, None)
+        is_new = task not in self._failing
+        if event.kind == "failing":
+            self._failing.add(task)
+        if event.detail == TOTAL_TIMEOUT and is_new and (due is None or due > entry.elapsed):
+            raise self.violation(f"log entry {entry.at} times out task {task} before its total timeout (due: {due})")
+        if event.state not in TERMINAL_STATES:
+            return
+        self._live.discard(task)
+        if event.kind == "cancelled" and event.detail == "deadline" and record.deadline_ms > entry.scheduling_ms:
+            early_ms = record.deadline_ms - entry.scheduling_ms
+            raise self.violation(f"log entry {entry.at} cancels task {task} {early_ms} ms before its deadline")
+
+
+class ExpiryEnforced(LedgerChecker):
+    name = "expiry_enforced"
+
+    def __init__(self, ledger: Ledger) -> None:
+        super().__init__(ledger)
+        self._limits: dict[TaskId, tuple[bool, int]] = {}
+        """For each task that can still expire, whether its limit is relative, and when it ends."""
+        self._timers: dict[bool, list[tuple[int, TaskId]]] = {True: [], False: []}
+
+    def read(self, entry: LedgerEntry) -> None:
+        now = {True: entry.age, False: entry.scheduling_ms}
+        for event in entry.tasks:
+            self._on_event(entry, event, now)
+        for is_relative, timers in self._timers.items():
+            while timers and timers[0][0] <= now[is_relative]:
+                if (task := heapq.heappop(timers)[1]) in self._limits:
+                    raise self.violation(f"task {task} is still waiting after log entry {entry.at}, too late")
+
+    def _on_event(self, entry: LedgerEntry, event: TaskEvent, now: dict[bool, int]) -> None:
+        task, options = event.task, event.record.options
+        if event.kind == "submitted" and options is not None and (options.expires_in_ms or options.expires_at_ms):
+            is_relative = bool(options.expires_in_ms)
+            due = entry.age + options.expires_in_ms if is_relative else options.expires_at_ms
+            self._limits[task] = (is_relative, due)
+            heapq.heappush(self._timers[is_relative], (due, task))
+        elif event.kind in ("running", "reconciled", "failing") or event.state in TERMINAL_STATES:
+            limit = self._limits.pop(task, None)
+            is_late = limit is not None and limit[1] <= now[limit[0]]
+            if event.kind == "running" and is_late:
+                raise self.violation(f"log entry {entry.at} starts task {task}, which has expired")
+            if event.kind == "cancelled" and event.detail == "expired" and not is_late:
+                raise self.violation(f"log entry {entry.at} drops task {task}, which has started or still may")

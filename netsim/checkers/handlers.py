@@ -1,0 +1,253 @@
+"""Check that peers start handlers correctly and notify them when they must stop.
+
+Invariants:
+- A handler starts once each time its task is assigned to a peer. It starts in the process that received the assignment,
+  while the peer's session is valid.
+- No other attempt of the same task is running on that peer.
+- The handler receives the result of every dependency that has succeeded.
+- A handler is cancelled as soon as its peer's replica stops showing the attempt as running.
+- While a handler runs and its peer keeps its session, its task is not claimed again, no task with its unique key is
+  claimed, and it counts against its throttle.
+- Handlers are notified when their peer considers its session lost.
+- After a task was requeued because its shared worker was lost, every later attempt runs isolated.
+"""
+
+from typing import NamedTuple
+
+from quorate.consensus.fsm.store.throttles import key_of
+from quorate.consensus.protocol.events import SessionEvent, TaskEvent
+from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
+from quorate.netsim.checkers.core.commits import ProgressTracker
+from quorate.netsim.checkers.core.event_log import MergedEventLog
+from quorate.netsim.world.host import SimHost
+from quorate.netsim.world.workers import WORKER_LOST, SimWorkers, StartedAttempt
+from quorate.netsim.world.world import World
+from quorate.scheduling.model.task import State, TaskId, unique_key_of
+
+
+class ObservedGrant(NamedTuple):
+    """The assignment of a task attempt to a peer. `at` is the log index of the assignment."""
+
+    at: int
+    task: TaskId
+    peer: str
+    incarnation: int
+    after: tuple[TaskId, ...]
+
+
+class ValidStart(Checker):
+    name = "valid_start"
+    trigger = CheckTrigger.STATE_CHANGE
+
+    def __init__(self, world: World, progress: ProgressTracker, event_log: MergedEventLog) -> None:
+        self._world = world
+        self._progress = progress
+        self._event_log = event_log
+        self._grants: dict[int, ObservedGrant] = {}
+        """Task assignments whose handler has not started yet, by fencing token."""
+        self._highest = 0
+        self._results: dict[TaskId, tuple[int, bytes]] = {}
+        """The log index and result of each task that succeeded."""
+        self._running: dict[tuple[str, int], dict[TaskId, int]] = {}
+        """The fencing tokens of running attempts, by peer and boot ID."""
+        self._starts_read = self._finishes_read = 0
+        self._finished_unread: set[int] = set()
+        """The fencing tokens of attempts that started and finished between two checks.
+
+        A confirmation from the leader starts an attempt without the state change that triggers a check.
+        """
+        self._unconfirmed: list[StartedAttempt] = []
+        """Attempts whose peer crashed after starting them but before emitting the event for their assignment.
+
+        They are checked once another peer emits that event.
+        """
+
+    def step(self, host: SimHost) -> None:
+        for index, event in self._event_log.tasks:
+            if event.kind == "running":
+                grant = ObservedGrant(index, event.task, event.peer, event.incarnation, event.record.after)
+                self._grants[event.fence] = grant
+                self._highest = max(self._highest, event.fence)
+            elif event.state is State.SUCCEEDED:
+                self._results[event.task] = (index, event.record.result or b"")
+        if self._unconfirmed or len(self._world.started_attempts) > self._starts_read:
+            self._check_new_starts(host)
+
+    def _check_new_starts(self, host: SimHost) -> None:
+        for finished in self._world.finished_attempts[self._finishes_read :]:
+            running = self._running.get((finished.peer, finished.boot_id), {})
+            if running.get(finished.task) == finished.fence:
+                del running[finished.task]
+            elif finished.fence in self._grants:
+                self._finished_unread.add(finished.fence)
+        self._finishes_read = len(self._world.finished_attempts)
+        starts = [*self._unconfirmed, *self._world.started_attempts[self._starts_read :]]
+        self._starts_read, self._unconfirmed = len(self._world.started_attempts), []
+        for start in starts:
+            if start.attempt.fence > self._highest and (host.id, host.boot_id) != (start.peer, start.boot_id):
+                self._unconfirmed.append(start)
+            else:
+                self._check_start(host, start)
+
+    def _check_start(self, host: SimHost, start: StartedAttempt) -> None:
+        attempt = start.attempt
+        grant = self._grants.pop(attempt.fence, None)
+        if grant is None or (grant.task, grant.peer) != (attempt.task, start.peer):
+            raise self.violation(
+                f"peer {start.peer} started task {attempt.task} with fencing token {attempt.fence}, but the log never "
+                "assigned that attempt to the peer, or the peer had already started it once"
+            )
+        running = self._running.setdefault((start.peer, start.boot_id), {})
+        if attempt.task in running:
+            raise self.violation(
+                f"peer {start.peer} started task {attempt.task} with fencing token {attempt.fence} while it was still "
+                f"running an earlier attempt with fencing token {running[attempt.task]}"
+            )
+        if attempt.fence in self._finished_unread:
+            self._finished_unread.remove(attempt.fence)
+        else:
+            running[attempt.task] = attempt.fence
+        for dependency in grant.after:
+            ended = self._results.get(dependency)
+            if ended is not None and ended[0] <= grant.at and attempt.results.get(dependency) != ended[1]:
+                raise self.violation(
+                    f"peer {start.peer} started task {attempt.task} (fencing token {attempt.fence}) without the result "
+                    f"of its dependency {dependency}"
+                )
+        if not start.lease_valid:
+            raise self.violation(
+                f"peer {start.peer} started task {attempt.task} (fencing token {attempt.fence}) while the peer's "
+                "session was not valid"
+            )
+        peer = self._progress.current.peer
+        if peer is None or (host.id, host.boot_id) != (start.peer, start.boot_id):
+            return  # The process crashed in the same step.
+        if grant.incarnation != peer.replica.proposer.incarnation:
+            raise self.violation(
+                f"peer {start.peer} started task {attempt.task} (fencing token {attempt.fence}), but the attempt was "
+                "assigned to another process of that peer, and an assignment does not survive a restart"
+            )
+
+    def end(self) -> None:
+        for start in self._unconfirmed:
+            raise self.violation(
+                f"peer {start.peer} started task {start.attempt.task}, but no event shows that the task was assigned "
+                "to it"
+            )
+
+
+class SuspectsIsolated(Checker):
+    name = "suspects_isolated"
+    trigger = CheckTrigger.STATE_CHANGE
+
+    def __init__(self, world: World, event_log: MergedEventLog) -> None:
+        self._world = world
+        self._event_log = event_log
+        self._lost_fences: dict[TaskId, int] = {}
+        """The fencing token of the first attempt that each task lost with a shared worker."""
+
+    def step(self, _host: SimHost) -> None:
+        for _, event in self._event_log.tasks:
+            if event.kind == "handed_back" and event.detail == WORKER_LOST:
+                self._lost_fences.setdefault(event.task, event.fence)
+                self._check_later_attempts(event.task)
+
+    def end(self) -> None:
+        for task in self._lost_fences:
+            self._check_later_attempts(task)
+
+    def _check_later_attempts(self, task: TaskId) -> None:
+        for start in self._world.started_attempts:
+            attempt = start.attempt
+            if attempt.task == task and attempt.fence > self._lost_fences[task] and not attempt.isolated:
+                raise self.violation(
+                    f"peer {start.peer} ran task {task} (fencing token {attempt.fence}) in a shared worker, although "
+                    "an earlier attempt was lost with its worker"
+                )
+
+
+class HandlersStopped(Checker):
+    name = "handlers_stopped"
+    trigger = CheckTrigger.STATE_CHANGE
+
+    def step(self, host: SimHost) -> None:
+        peer, work = host.peer, host.work
+        if peer is None or not isinstance(work, SimWorkers) or not work.running:
+            return
+        for (task, fence), attempt in work.running.items():
+            if attempt.on_partition != "stop":
+                continue  # This task is allowed to keep running during a network partition.
+            record = peer.machine.tasks.get(task)
+            if record is None or record.state is not State.RUNNING or record.fence != fence:
+                raise self.violation(
+                    f"peer {host.id} did not cancel the handler of task {task} when fencing token {fence} was revoked"
+                )
+
+
+class NoOverlap(Checker):
+    name = "no_overlap"
+    trigger = CheckTrigger.STATE_CHANGE
+
+    def __init__(self, world: World, event_log: MergedEventLog) -> None:
+        self._world = world
+        self._event_log = event_log
+        self._claims: dict[int, TaskEvent] = {}
+        """The claims of the attempts that have not finished and whose peer still has its session, by fencing token."""
+        self._started: set[int] = set()
+        self._limits: dict[tuple[str, str], int] = {}
+        """The highest concurrency limit that any task has given to each throttle."""
+        self._starts_read = self._finishes_read = 0
+
+    def step(self, _host: SimHost) -> None:
+        world = self._world
+        self._started.update([start.attempt.fence for start in world.started_attempts[self._starts_read :]])
+        self._started.difference_update([end.fence for end in world.finished_attempts[self._finishes_read :]])
+        self._starts_read, self._finishes_read = len(world.started_attempts), len(world.finished_attempts)
+        for _, _, event in self._event_log.new:
+            if isinstance(event, SessionEvent) and event.kind in ("closed", "expired", "replaced"):
+                self._claims = {fence: claim for fence, claim in self._claims.items() if claim.peer != event.peer}
+            elif isinstance(event, TaskEvent):
+                self._on_task_event(event)
+
+    def _on_task_event(self, event: TaskEvent) -> None:
+        task, throttle = event.record, key_of(event.record)
+        if throttle is not None and task.throttle is not None:
+            self._limits[throttle] = max(self._limits.get(throttle, 0), task.throttle.running or 1 << 60)
+        if event.kind != "running":
+            return
+        running = [self._claims[fence].record for fence in self._started if fence in self._claims]
+        self._claims[event.fence] = event
+        revoked = [other for other in running if other.id == task.id or other.state is not State.RUNNING]
+        key = unique_key_of(task)
+        if any(other.id == task.id or (key and unique_key_of(other) == key) for other in revoked):
+            raise self.violation(f"task {task.id} was claimed while the handler that it replaces was running")
+        if throttle is None:
+            return
+        sharing = [other for other in running if key_of(other) == throttle]
+        # `ThrottlesEnforced` reports a limit that the current attempts exceed by themselves.
+        current = sum([other.state is State.RUNNING for other in sharing])
+        if current < self._limits[throttle] <= len(sharing):
+            raise self.violation(f"task {task.id} was claimed while running handlers filled its throttle")
+
+
+class HandlersWarned(Checker):
+    name = "handlers_warned"
+    trigger = CheckTrigger.PERIODIC
+
+    def __init__(self) -> None:
+        self._valid_sessions: dict[str, tuple[int, int]] = {}
+        """The hosts whose session was valid at the last check.
+
+        Each maps to its process's boot ID and the number of times its handlers had been notified of a lost session.
+        """
+
+    def step(self, host: SimHost) -> None:
+        peer, work = host.peer, host.work
+        if peer is None or not isinstance(work, SimWorkers):
+            return
+        if peer.execution.proctor.trusted(host.clock.monotonic()):
+            self._valid_sessions[host.id] = (host.boot_id, work.lease_losses)
+            return
+        before = self._valid_sessions.pop(host.id, None)
+        if before == (host.boot_id, work.lease_losses):
+            raise self.violation(f"peer {host.id} lost its session, but did not notify its handlers")

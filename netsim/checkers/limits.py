@@ -1,0 +1,294 @@
+"""Check the limits on starting tasks: quotas, throttles, circuit breakers and pauses.
+
+Invariants:
+- A submission never exceeds the namespace's quota of unfinished tasks, and starting a task never exceeds its quota of
+  running tasks. In a log entry that changes a quota, the larger value applies. If started workflows alone fill the
+  first quota, each of them may have one child beyond it.
+- Tasks that share a throttle respect its concurrency limit and its start rate, measured in cluster monotonic time.
+  A throttle is no longer checked once its tasks disagree on the limits, because each submission replaces them.
+
+A task may start in the same log entry that begins or ends a pause, because a checker cannot see the order of
+changes within one entry. A peer without a quorum must obey the pauses that its disk holds.
+"""
+
+from collections import Counter, defaultdict, deque
+
+from quorate.consensus.protocol.commands import Pause, Resume, SetNamespace
+from quorate.consensus.protocol.events import BreakerEvent, TaskEvent
+from quorate.netsim.checkers.core.checker import CheckTrigger
+from quorate.netsim.checkers.core.commits import CommitTracker
+from quorate.netsim.checkers.core.durable_log import DurableLogs
+from quorate.netsim.checkers.core.ledger import Ledger, LedgerChecker, LedgerEntry
+from quorate.netsim.world.host import SimHost
+from quorate.netsim.world.world import World
+from quorate.scheduling.model.breaker import DEFAULT_PEER_RULE, BreakerRule
+from quorate.scheduling.model.options import Throttle
+from quorate.scheduling.model.task import TERMINAL_STATES, State, TaskId
+
+NO_LIMIT = 1 << 60
+
+
+class QuotasEnforced(LedgerChecker):
+    name = "quotas_enforced"
+
+    def __init__(self, ledger: Ledger) -> None:
+        super().__init__(ledger)
+        self._live: Counter[str] = Counter()
+        self._running: Counter[str] = Counter()
+        self._running_tasks: set[TaskId] = set()
+        self._workflows: defaultdict[str, set[TaskId]] = defaultdict(set)
+        self._exempt: dict[TaskId, TaskId] = {}
+        """The unfinished child that each workflow has beyond the quota."""
+        self._quotas: dict[str, tuple[int, int]] = {}
+        """The maximum numbers of unfinished tasks and of running tasks in each namespace."""
+
+    def read(self, entry: LedgerEntry) -> None:
+        quotas = dict(self._quotas)
+        for command in entry.commands:
+            if isinstance(command, SetNamespace):
+                live, running = command.live or NO_LIMIT, command.running or NO_LIMIT
+                self._quotas[command.name] = (live, running)
+                before = quotas.get(command.name, (NO_LIMIT, NO_LIMIT))
+                quotas[command.name] = (max(before[0], live), max(before[1], running))
+        for event in entry.tasks:
+            self._on_event(entry.at, event, quotas.get(event.namespace))
+
+    def _is_only_exempt_child(self, event: TaskEvent) -> bool:
+        lineage = event.record.lineage
+        return lineage is not None and self._exempt.setdefault(lineage.parent, event.task) == event.task
+
+    def _on_event(self, index: int, event: TaskEvent, quota: tuple[int, int] | None) -> None:
+        namespace, workflows = event.namespace, self._workflows[event.namespace]
+        if event.record.runtime is not None and event.record.runtime.has_journal:
+            (workflows.discard if event.state in TERMINAL_STATES else workflows.add)(event.task)
+        if event.kind == "restarted":  # Its children run on, but no longer belong to it.
+            self._exempt.pop(event.task, None)
+        if event.state in TERMINAL_STATES:
+            self._exempt = {parent: child for parent, child in self._exempt.items() if child != event.task}
+        if event.kind in ("submitted", "retried"):
+            self._live[namespace] += 1
+            is_over = quota is not None and event.kind == "submitted" and self._live[namespace] > quota[0]
+            if quota is not None and is_over and not (len(workflows) >= quota[0] and self._is_only_exempt_child(event)):
+                raise self.violation(
+                    f"log entry {index} accepts task {event.task}, so namespace {namespace} has "
+                    f"{self._live[namespace]} unfinished tasks; its quota is {quota[0]}"
+                )
+        if event.task in self._running_tasks and event.state is not State.RUNNING:
+            self._running_tasks.discard(event.task)
+            self._running[namespace] -= 1
+        if event.state in TERMINAL_STATES:
+            self._live[namespace] -= 1
+        elif event.kind == "running":
+            self._running_tasks.add(event.task)
+            self._running[namespace] += 1
+            if quota is not None and self._running[namespace] > quota[1]:
+                raise self.violation(
+                    f"log entry {index} starts task {event.task}, so namespace {namespace} has "
+                    f"{self._running[namespace]} running tasks; its quota is {quota[1]}"
+                )
+
+
+class ThrottlesEnforced(LedgerChecker):
+    name = "throttles_enforced"
+
+    def __init__(self, ledger: Ledger) -> None:
+        super().__init__(ledger)
+        self._running: dict[tuple[str, str], set[TaskId]] = {}
+        self._starts: dict[tuple[str, str], deque[int]] = {}
+        self._limits: dict[tuple[str, str], set[Throttle]] = {}
+
+    def read(self, entry: LedgerEntry) -> None:
+        for event in entry.tasks:
+            if (throttle := event.record.throttle) is not None:
+                self._on_event(entry, event, throttle)
+
+    def _on_event(self, entry: LedgerEntry, event: TaskEvent, throttle: Throttle) -> None:
+        key = (event.namespace, throttle.key)
+        limits = self._limits.setdefault(key, set())
+        limits.add(throttle)
+        if len(limits) > 1:
+            return
+        running = self._running.setdefault(key, set())
+        if event.state is not State.RUNNING:
+            running.discard(event.task)
+        if event.kind != "running":
+            return
+        running.add(event.task)
+        if throttle.running and len(running) > throttle.running:
+            raise self.violation(
+                f"log entry {entry.at} starts task {event.task}, so {len(running)} tasks with throttle {throttle.key} "
+                f"are running; the limit is {throttle.running}"
+            )
+        if throttle.starts and throttle.per_ms:
+            self._check_start_rate(entry, event, throttle)
+
+    def _check_start_rate(self, entry: LedgerEntry, event: TaskEvent, throttle: Throttle) -> None:
+        starts = self._starts.setdefault((event.namespace, throttle.key), deque())
+        starts.append(entry.elapsed)
+        while starts[0] + throttle.per_ms <= entry.elapsed:
+            starts.popleft()
+        if len(starts) > throttle.starts:
+            raise self.violation(
+                f"log entry {entry.at} starts task {event.task}, so {len(starts)} tasks with throttle {throttle.key} "
+                f"started within {throttle.per_ms} ms; the limit is {throttle.starts}"
+            )
+
+
+BreakerKey = tuple[str, str]
+
+
+class BreakersEnforced(LedgerChecker):
+    """Checks that no task is assigned to a peer while a circuit breaker blocks it.
+
+    Invariants:
+    - While the breaker of a handler or peer is open, no task is started for that handler or on that peer.
+    - An open breaker becomes half-open on time.
+    - While a breaker is half-open, the number of concurrent trial attempts (probes) stays within its limit.
+    """
+
+    name = "breakers_enforced"
+
+    def __init__(self, world: World, ledger: Ledger) -> None:
+        super().__init__(ledger)
+        self._rule = world.conditions.breaker
+        self._open: dict[BreakerKey, int] = {}
+        """Maps each open circuit breaker to the time (ms on the cluster's clock) when it must become half-open."""
+        self._probing: dict[BreakerKey, set[TaskId]] = {}
+        """The running probe attempts of each half-open breaker."""
+        self._failing: dict[TaskId, str] = {}
+
+    def read(self, entry: LedgerEntry) -> None:
+        for event in entry.events:
+            if isinstance(event, BreakerEvent):
+                self._on_breaker_event(entry, event)
+            elif isinstance(event, TaskEvent):
+                self._on_task_event(entry.at, event)
+        for name, due in self._open.items():
+            if due <= entry.elapsed:
+                raise self.violation(
+                    f"the circuit breaker of {' '.join(name)} is still open after log entry {entry.at}; it should have "
+                    f"been half-open at {due} ms"
+                )
+
+    def _on_breaker_event(self, entry: LedgerEntry, event: BreakerEvent) -> None:
+        name = (event.breaker, event.name)
+        self._open.pop(name, None)
+        self._probing.pop(name, None)
+        if event.kind == "opened":
+            self._open[name] = entry.elapsed + self._rule_of(name).open_ms
+        elif event.kind == "half_open":
+            self._probing[name] = set()
+
+    def _rule_of(self, name: BreakerKey) -> BreakerRule:
+        return self._rule if name[0] == "handler" and self._rule is not None else DEFAULT_PEER_RULE
+
+    def _on_task_event(self, index: int, event: TaskEvent) -> None:
+        options = event.record.options
+        if event.kind == "failing" and options is not None and options.on_failure is not None:
+            self._failing[event.task] = options.on_failure.handler
+        elif event.kind == "retried":
+            self._failing.pop(event.task, None)
+        if event.state is not State.RUNNING:
+            for probing in self._probing.values():
+                probing.discard(event.task)
+        if event.kind != "running" or not (self._open or self._probing):
+            return
+        for name in (("handler", self._failing.get(event.task, event.handler)), ("peer", event.peer)):
+            if name in self._open:
+                raise self.violation(
+                    f"log entry {index} starts task {event.task} although the circuit breaker of {' '.join(name)} is "
+                    "open"
+                )
+            probes = self._probing.get(name)
+            if probes is not None:
+                probes.add(event.task)
+                if len(probes) > self._rule_of(name).probes:
+                    raise self.violation(
+                        f"log entry {index} starts task {event.task}, so {len(probes)} trial attempts are running, "
+                        f"which is more than the half-open circuit breaker of {' '.join(name)} allows"
+                    )
+
+
+class PausesEnforced(LedgerChecker):
+    name = "pauses_enforced"
+
+    def __init__(self, ledger: Ledger) -> None:
+        super().__init__(ledger)
+        self._paused: set[tuple[str, str]] = set()
+        self._failing: dict[TaskId, str] = {}
+        """Maps each task that is running its failure handler to that handler's name."""
+
+    def read(self, entry: LedgerEntry) -> None:
+        changed: set[tuple[str, str]] = {
+            (command.kind, command.name) for command in entry.commands if isinstance(command, Pause | Resume)
+        }
+        for event in entry.tasks:
+            options = event.record.options
+            if event.kind == "failing" and options is not None and options.on_failure is not None:
+                self._failing[event.task] = options.on_failure.handler
+            elif event.kind == "retried":
+                self._failing.pop(event.task, None)
+            elif event.kind == "running" and self._paused:
+                self._check_grant(entry.at, event, changed)
+        for command in entry.commands:
+            if isinstance(command, Pause):
+                self._paused.add((command.kind, command.name))
+            elif isinstance(command, Resume):
+                self._paused.discard((command.kind, command.name))
+
+    def _check_grant(self, index: int, event: TaskEvent, changed: set[tuple[str, str]]) -> None:
+        scopes = {
+            ("cluster", ""),
+            ("namespace", event.namespace),
+            ("queue", f"{event.namespace}/{event.queue}"),
+            ("handler", self._failing.get(event.task, event.handler)),
+            ("peer", event.peer),
+        }
+        for kind, name in sorted((scopes & self._paused) - changed):
+            raise self.violation(
+                (
+                    f"log entry {index} assigns task {event.task} to peer {event.peer} while {kind} {name} is paused"
+                ).replace("  ", " ")
+            )
+
+
+class OfflinePausesEnforced(LedgerChecker):
+    name = "offline_pauses_enforced"
+    trigger = CheckTrigger.PERIODIC
+
+    def __init__(self, world: World, ledger: Ledger, logs: DurableLogs, commits: CommitTracker) -> None:
+        super().__init__(ledger)
+        self._world = world
+        self._logs = logs.by_host
+        self._committed = commits.committed
+        self._changes: list[tuple[int, Pause | Resume]] = []
+        self._read = 0
+
+    def read(self, entry: LedgerEntry) -> None:
+        self._changes += [(entry.at, command) for command in entry.commands if isinstance(command, Pause | Resume)]
+
+    def step(self, _host: SimHost) -> None:
+        started, self._read = self._world.offline_attempts[self._read :], len(self._world.offline_attempts)
+        for started_at, start in started:
+            peer, attempt = self._world.running(start.peer), start.attempt
+            if peer is None or peer.isolated_s < self._world.now - started_at:
+                continue  # The peer's log may have changed since.
+            scopes = {
+                ("cluster", ""),
+                ("namespace", attempt.namespace),
+                ("queue", f"{attempt.namespace}/{attempt.queue}"),
+                ("handler", attempt.handler),
+                ("peer", start.peer),
+            }
+            for kind, name in sorted(scopes & self._paused_on_disk(start.peer)):
+                scope = f"{kind} {name}".strip()
+                text = f"peer {start.peer} started task {attempt.task} without a quorum, but its log pauses {scope}"
+                raise self.violation(text)
+
+    def _paused_on_disk(self, peer: str) -> set[tuple[str, str]]:
+        paused: set[tuple[str, str]] = set()
+        for index, command in self._changes:
+            if not self._logs[peer].holds(index, self._committed[index].term):
+                break
+            (paused.add if isinstance(command, Pause) else paused.discard)((command.kind, command.name))
+        return paused

@@ -1,1 +1,0 @@
-"""Checkers for Raft's safety properties, membership changes, reads and log timestamps."""

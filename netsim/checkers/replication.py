@@ -1,0 +1,206 @@
+"""Check the safety properties of Raft (figure 3 of the paper), and that peers raise no false alarms.
+
+A stale leader that has not yet seen a newer term is legal. It need not have the entries committed in later terms.
+
+`EqualStates` compares state hashes at every observed index. Those hashes are incremental and could be equally wrong on
+all peers. `FullStates` therefore recomputes the hash and compares full dumps periodically, after each restart or
+snapshot install, and at the end.
+"""
+
+from hashlib import blake2b
+
+import msgspec
+from xxhash import xxh3_64_intdigest, xxh3_128_intdigest
+
+from quorate.consensus.fsm import StateMachine
+from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
+from quorate.netsim.checkers.core.commits import CommitTracker, ProgressTracker
+from quorate.netsim.checkers.core.durable_log import DurableLog, DurableLogs
+from quorate.netsim.world.host import SimHost
+from quorate.netsim.world.world import World
+
+
+class OneLeader(Checker):
+    name = "one_leader"
+    trigger = CheckTrigger.ROLE_CHANGE
+
+    def __init__(self, progress: ProgressTracker) -> None:
+        self._progress = progress
+        self._leaders: dict[int, str] = {}
+
+    def step(self, host: SimHost) -> None:
+        current = self._progress.current
+        if current.role != "leader":
+            return
+        first = self._leaders.setdefault(current.term, host.id)
+        if first != host.id:
+            raise self.violation(f"peers {first} and {host.id} are both leaders in term {current.term}")
+
+
+class LeaderCompleteness(Checker):
+    name = "leader_completeness"
+    trigger = CheckTrigger.ROLE_CHANGE
+
+    def __init__(self, progress: ProgressTracker, logs: DurableLogs, commits: CommitTracker) -> None:
+        self._progress = progress
+        self._logs = logs
+        self._commits = commits
+        self._checked: set[tuple[int, str]] = set()
+
+    def step(self, host: SimHost) -> None:
+        current = self._progress.current
+        if current.role != "leader" or (current.term, host.id) in self._checked:
+            return
+        self._checked.add((current.term, host.id))
+        assert current.peer is not None
+        log, last_index = self._logs.by_host[host.id], current.peer.raft.last_index
+        for index, committed in self._commits.committed.items():
+            if committed.in_term <= current.term and not (index <= last_index and log.holds(index, committed.term)):
+                raise self.violation(
+                    f"peer {host.id} leads in term {current.term} without log entry {index} of term {committed.term}, "
+                    f"which was committed in term {committed.in_term}"
+                )
+
+
+class LogMatching(Checker):
+    """Checks Log Matching (Raft paper, figure 3).
+
+    Invariant: entries with the same index and term have the same content and the same predecessor. This applies to
+    every entry ever flushed, including entries that were later truncated.
+    """
+
+    name = "log_matching"
+
+    def __init__(self, logs: DurableLogs) -> None:
+        self._seen: dict[tuple[int, int], tuple[int, int | None, str]] = {}
+        """Maps each log entry's (index, term) to its hash, the previous entry's term and the host that stored it."""
+        logs.append_listeners.append(self.on_append)
+
+    def on_append(self, log: DurableLog, index: int, term: int, fingerprint: int) -> None:
+        before = log.term_at(index - 1)
+        first = self._seen.get((index, term))
+        if first is None or first[1] is None:
+            self._seen[index, term] = (fingerprint, before, log.host.id)
+        if first is None:
+            return
+        if first[0] != fingerprint:
+            raise self.violation(
+                f"log entry {index} of term {term} has different contents on peers {first[2]} and {log.host.id}"
+            )
+        if before is not None and first[1] is not None and before != first[1]:
+            raise self.violation(
+                f"the predecessor of log entry {index} of term {term} has term {first[1]} on {first[2]}, but term "
+                f"{before} on {log.host.id}"
+            )
+
+
+DUMP_EVERY = 500
+"""Number of log entries between two comparisons of the replicas' complete state."""
+MAX_HASHES = 200_000
+"""Maximum number of log indexes for which the checker remembers the state hash."""
+HASH_BYTES = 16
+_tables = msgspec.msgpack.Decoder(list[tuple[str, list[msgspec.Raw]]])
+
+
+def hash_of_records(dump: bytes) -> bytes:
+    """Compute the state hash of a dump: the sum of its record hashes modulo 2**128."""
+    total = 0
+    for name, records in _tables.decode(dump):
+        seed = xxh3_64_intdigest(name.encode())
+        total += sum(xxh3_128_intdigest(record, seed) for record in records)
+    return (total % (1 << 8 * HASH_BYTES)).to_bytes(HASH_BYTES, "big")
+
+
+class EqualStates(Checker):
+    name = "equal_states"
+    trigger = CheckTrigger.STATE_CHANGE
+
+    def __init__(self, progress: ProgressTracker) -> None:
+        self._progress = progress
+        self._hashes: dict[int, tuple[bytes, str]] = {}
+
+    def step(self, host: SimHost) -> None:
+        current = self._progress.current
+        index = current.applied
+        if index == current.applied_before or current.peer is None:
+            return
+        digest = host.observed_hash
+        first = self._hashes.get(index)
+        if first is None:
+            self._hashes[index] = (digest, host.id)
+            if len(self._hashes) > MAX_HASHES:
+                del self._hashes[next(iter(self._hashes))]
+        elif first[0] != digest:
+            raise self.violation(
+                f"the state hashes at log index {index} differ: peer {first[1]} has {first[0].hex()} and {host.id} has "
+                f"{digest.hex()}"
+            )
+
+
+class FullStates(Checker):
+    name = "full_states"
+    trigger = CheckTrigger.STATE_CHANGE
+
+    def __init__(self, world: World, progress: ProgressTracker) -> None:
+        self._world = world
+        self._progress = progress
+        self._dumps: dict[int, tuple[bytes, str]] = {}
+        self._next: dict[str, int] = {}
+
+    def step(self, host: SimHost) -> None:
+        current = self._progress.current
+        if current.applied == current.applied_before or current.peer is None:
+            return
+        if current.applied < self._next.get(host.id, 0) and not current.restored:
+            return
+        self._next[host.id] = current.applied - current.applied % DUMP_EVERY + DUMP_EVERY
+        self._check(host.id, current.peer.machine)
+
+    def _check(self, peer: str, state: StateMachine) -> None:
+        dump = state.dump()
+        digest = blake2b(dump, digest_size=HASH_BYTES).digest()
+        first = self._dumps.setdefault(state.index, (digest, peer))
+        if first[0] != digest:
+            raise self.violation(
+                f"the full state dumps of peers {first[1]} and {peer} differ at log index {state.index}"
+            )
+        computed = hash_of_records(dump)
+        if computed != state.state_hash:
+            raise self.violation(
+                f"peer {peer} reports the state hash {state.state_hash.hex()} at index {state.index}, but its records "
+                f"hash to {computed.hex()}"
+            )
+
+    def end(self) -> None:
+        for host in self._world.live():
+            self._check(host.id, host.live_peer.machine)
+
+
+SAFETY_COUNTERS = ("two_leaders", "committed_conflicts")
+"""The names of the counters in which a peer reports Raft safety violations. They must stay at zero."""
+
+
+class NoFalseAlarm(Checker):
+    """Checks that peers raise no false safety alarms.
+
+    Invariant: unless another checker has found a violation, no peer quarantines itself because its state has diverged
+    or reports a Raft safety violation (two leaders in one term, or a leader that contradicts a committed entry). No
+    peer takes a new disk ID unless its disk was reverted.
+    """
+
+    name = "no_false_alarm"
+    trigger = CheckTrigger.PERIODIC
+
+    def step(self, host: SimHost) -> None:
+        peer = host.live_peer
+        if peer.replica.divergence.quarantined:
+            raise self.violation(
+                f"peer {host.id} has quarantined itself because it believes that its state differs from the other "
+                f"replicas: {peer.replica.divergence.quarantined}"
+            )
+        if peer.raft.rollback_witness and not host.was_reverted:
+            raise self.violation(f"peer {host.id} wrongly believes that its data directory was reverted")
+        counters = peer.raft.counters
+        for name in SAFETY_COUNTERS:
+            if counters[name]:
+                raise self.violation(f"peer {host.id} reports a Raft safety violation: its counter {name} is not zero")

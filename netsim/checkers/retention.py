@@ -1,0 +1,104 @@
+"""Check that finished tasks leave the replicated state in time, and that a purge is permanent."""
+
+from quorate.consensus.fsm.tasks.tombstones import MIN_TOMBSTONE_MS, TOMBSTONE_MS
+from quorate.consensus.protocol.commands import Done
+from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
+from quorate.netsim.checkers.core.client_record import ClientRecord
+from quorate.netsim.checkers.core.ledger import Ledger, LedgerChecker, LedgerEntry
+from quorate.netsim.world.host import SimHost
+from quorate.netsim.world.world import World
+from quorate.scheduling.model.task import TaskId
+
+GRACE_MS = 1_000
+"""Housekeeping may spread its work over several log entries."""
+
+
+class RetentionBounded(Checker):
+    """Checks that finished tasks stay within their byte limits.
+
+    Invariants:
+    - While the tombstones exceed `Limits.tombstone_bytes`, only young ones and those with dependent tasks remain.
+    - The finished tasks that a peer still serves from its history fit in `Limits.history_bytes`.
+    """
+
+    name = "retention_bounded"
+    trigger = CheckTrigger.PERIODIC
+
+    def __init__(self, world: World) -> None:
+        self._world = world
+
+    def step(self, host: SimHost) -> None:
+        machine = host.live_peer.machine
+        limit = machine.limits.tombstone_bytes
+        size = sum([tombstone.payload_bytes for tombstone in machine.tombstones.values()])
+        if size <= limit:
+            return
+        for tombstone in machine.tombstones.values():
+            age_ms = machine.elapsed - (tombstone.until_elapsed - TOMBSTONE_MS)
+            if age_ms > MIN_TOMBSTONE_MS + GRACE_MS and not machine.dependent_count(tombstone.id):
+                raise self.violation(
+                    f"peer {host.id} still has the tombstone of task {tombstone.id} after {age_ms} ms, although its "
+                    f"tombstones take {size} bytes (limit {limit})"
+                )
+
+    def end(self) -> None:
+        for host in self._world.live():
+            machine = host.live_peer.machine
+            limit, floor = machine.limits.history_bytes, machine.history_floor()[0]
+            rows = [row for row in host.history.latest_rows() if floor < row.end_seq <= machine.end_seq]
+            size = sum([len(row.args) + len(row.result or b"") for row in rows])
+            if size > limit:
+                raise self.violation(f"peer {host.id} retains {size} bytes of finished tasks (limit {limit})")
+
+
+class PermanentPurge(LedgerChecker):
+    """Checks that purging a task is permanent and frees its idempotency key.
+
+    Invariants, once a purge has been acknowledged:
+    - No later log entry emits an event for the task, and eventually no peer can find it.
+    - Every new read reports that the task does not exist.
+    - A new submission with the same key creates a new task.
+    """
+
+    name = "permanent_purge"
+
+    def __init__(self, world: World, record: ClientRecord, ledger: Ledger) -> None:
+        super().__init__(ledger)
+        self._world = world
+        self._record = record
+
+    def read(self, entry: LedgerEntry) -> None:
+        purged = self._record.purged
+        for event in entry.tasks if purged else ():
+            if event.task in purged and entry.at > purged[event.task].entry:
+                raise self.violation(f"log entry {entry.at} emits an event for the purged task {event.task}")
+
+    def end(self) -> None:
+        purged = self._record.purged
+        if not purged:
+            return
+        for host in self._world.live():
+            for task in purged:
+                if host.live_peer.find(task) is not None:
+                    raise self.violation(f"peer {host.id} still has the purged task {task}")
+        self._check_reads()
+        for position, request in enumerate(self._record.requests):
+            if request.do == "submit" and isinstance(request.outcome, Done):
+                purge = purged.get(TaskId(request.outcome.value[0]))
+                if purge is not None and position >= purge.requests_before:
+                    raise self.violation(
+                        f"a submission with key {request.key} returned the purged task {request.outcome.value[0]}"
+                    )
+
+    def _check_reads(self) -> None:
+        invoked_at: dict[int, int] = {}
+        for position, entry in enumerate(self._record.history):
+            if entry.f != "get":
+                continue
+            if entry.type == "invoke":
+                invoked_at[entry.process] = position
+            elif isinstance(entry.value, tuple):
+                task, state, _fence = entry.value
+                purge = self._record.purged.get(TaskId(str(task)))
+                if purge is not None and state and invoked_at[entry.process] >= purge.history_length:
+                    raise self.violation(f"a read returned the purged task {task} in state {state}")

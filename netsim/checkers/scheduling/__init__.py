@@ -1,1 +1,0 @@
-"""Checkers for fairness, placement, quotas, deadlines, pauses, schedules, rollouts and circuit breakers."""

@@ -1,0 +1,295 @@
+"""Check the outcomes of submissions, including those with unique keys, delays and debouncing.
+
+Invariants:
+- An acknowledged task exists on every peer that has applied its log entry, including after a restart or a snapshot
+  install.
+- No task of a rejected submission is ever accepted.
+- A task is accepted once, and an idempotency key maps to one task, both in the log and in responses.
+- After each log entry, at most one unfinished task has a given unique key, apart from a debounced task that waits
+  for one that has started.
+- A submission never returns a task that had finished before the submission was first sent.
+- All responses to one idempotency key name the same task, even if that task belongs to another request.
+- A delayed task's start time is the time of the log entry that accepted it plus the delay, and it does not run earlier.
+- A debounced task waits for its debounce period or its limit, and starts with the arguments of its last submission.
+"""
+
+from quorate.consensus.peer import Peer
+from quorate.consensus.protocol.commands import Done, Refused
+from quorate.consensus.protocol.events import TaskEvent
+from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
+from quorate.netsim.checkers.core.client_record import ClientRecord
+from quorate.netsim.checkers.core.commits import ProgressTracker
+from quorate.netsim.checkers.core.event_log import MergedEventLog
+from quorate.netsim.checkers.core.ledger import Ledger, LedgerChecker, LedgerEntry
+from quorate.netsim.world.host import SimHost
+from quorate.netsim.world.world import World
+from quorate.scheduling.model.task import TERMINAL_STATES, State, TaskId, TaskOptions
+
+
+class TaskDurability(Checker):
+    name = "task_durability"
+    trigger = CheckTrigger.STATE_CHANGE
+
+    def __init__(
+        self, world: World, progress: ProgressTracker, event_log: MergedEventLog, record: ClientRecord
+    ) -> None:
+        self._world = world
+        self._progress = progress
+        self._event_log = event_log
+        self._record = record
+        self._read = 0
+        self._accepted: dict[TaskId, int] = {}
+        """The log index at which each acknowledged task was accepted."""
+        self._unconfirmed: list[tuple[TaskId, int, str]] = []
+        """Acknowledged tasks whose peer crashed before it emitted their `submitted` event.
+
+        Each item is (task, log index, message). The message is raised as a violation if no other peer emits the event.
+        """
+        self._hosts_to_check: set[str] = set()
+
+    def step(self, host: SimHost) -> None:
+        self._read_responses()
+        if self._progress.current.restored:
+            self._hosts_to_check.add(host.id)
+        if host.id in self._hosts_to_check and host.peer is not None and host.peer.replica.history_complete:
+            self._hosts_to_check.discard(host.id)
+            self._check_peer(host.peer)
+
+    def _read_responses(self) -> None:
+        responses = self._record.responses
+        if self._unconfirmed:
+            self._recheck_unconfirmed()
+        while self._read < len(responses):
+            request = responses[self._read]
+            self._read += 1
+            if request.do == "submit" and isinstance(request.outcome, Done):
+                self._on_acknowledged(request.key, request.peer, request.index, request.outcome)
+
+    def _on_acknowledged(self, key: str, peer: str, index: int, done: Done) -> None:
+        for value in done.value:
+            task = TaskId(value)
+            entry = self._event_log.accepted.get(task)
+            message = (
+                f"peer {peer} acknowledged the submission with key {key!r} as task {task} at log index "
+                f"{index}, but the log does not contain the task at that index"
+            )
+            if entry is None and index > self._event_log.last_index:
+                self._unconfirmed.append((task, index, message))
+            elif entry is None or 0 < index < entry:
+                raise self.violation(message)
+            else:
+                self._accepted[task] = entry
+
+    def _recheck_unconfirmed(self) -> None:
+        unconfirmed, self._unconfirmed = self._unconfirmed, []
+        for task, index, message in unconfirmed:
+            entry = self._event_log.accepted.get(task)
+            if entry is not None and entry <= index:
+                self._accepted[task] = entry
+            elif index > self._event_log.last_index:
+                self._unconfirmed.append((task, index, message))
+            else:
+                raise self.violation(message)
+
+    def _check_peer(self, peer: Peer) -> None:
+        reached = peer.machine.index
+        for task, entry in self._accepted.items():
+            if entry <= reached and task not in self._record.purge_requested and peer.find(task) is None:
+                raise self.violation(
+                    f"acknowledged task {task} is missing on peer {peer.id}, which has applied the log up to index "
+                    f"{reached}"
+                )
+
+    def end(self) -> None:
+        self._read_responses()
+        for _, _, message in self._unconfirmed:
+            raise self.violation(message)
+        for host in self._world.live():
+            self._check_peer(host.live_peer)
+
+
+class RejectedNeverApplied(Checker):
+    name = "rejected_never_applied"
+    trigger = CheckTrigger.EVENTS
+
+    def __init__(self, event_log: MergedEventLog, record: ClientRecord) -> None:
+        self._event_log = event_log
+        self._record = record
+        self._read = 0
+        self._rejected: dict[TaskId, str] = {}
+
+    def step(self, _host: SimHost) -> None:
+        for index, event in self._event_log.tasks:
+            if event.kind == "submitted" and event.task in self._rejected:
+                self._raise(event.task, index)
+        self._read_responses()
+
+    def _read_responses(self) -> None:
+        responses = self._record.responses
+        while self._read < len(responses):
+            request = responses[self._read]
+            self._read += 1
+            if not isinstance(request.outcome, Refused):
+                continue
+            for task in request.ids:
+                self._rejected[task] = request.outcome.reason
+                if task in self._event_log.accepted:
+                    self._raise(task, self._event_log.accepted[task])
+
+    def _raise(self, task: TaskId, index: int) -> None:
+        raise self.violation(
+            f"the client was told that task {task} was rejected ({self._rejected[task]}), but log entry {index} "
+            "accepts it"
+        )
+
+    def end(self) -> None:
+        self._read_responses()
+
+
+class NoDuplicates(Checker):
+    name = "no_duplicates"
+    trigger = CheckTrigger.EVENTS
+
+    def __init__(self, event_log: MergedEventLog, record: ClientRecord) -> None:
+        self._event_log = event_log
+        self._record = record
+        self._read = 0
+        self._ids: set[TaskId] = set()
+        self._keys: dict[tuple[str, str], TaskId] = {}
+        self._returned: dict[str, str] = {}
+
+    def step(self, _host: SimHost) -> None:
+        self._read_responses()
+        for index, event in self._event_log.tasks:
+            if event.kind != "submitted":
+                continue
+            if event.task in self._ids:
+                raise self.violation(f"log entry {index} accepts task {event.task}, which was accepted before")
+            self._ids.add(event.task)
+            key = event.record.key
+            if key in self._record.purged_keys:
+                continue
+            if key and self._keys.setdefault((event.namespace, key), event.task) != event.task:
+                raise self.violation(
+                    f"log entry {index} accepts task {event.task} with key {key!r}, which already belongs to "
+                    f"{self._keys[event.namespace, key]}"
+                )
+
+    def _read_responses(self) -> None:
+        responses = self._record.responses
+        while self._read < len(responses):
+            request = responses[self._read]
+            self._read += 1
+            if request.key in self._record.purged_keys:
+                continue
+            if request.do == "submit" and isinstance(request.outcome, Done):
+                first = self._returned.setdefault(request.key, request.outcome.value[0])
+                if first != request.outcome.value[0]:
+                    raise self.violation(
+                        f"submissions with the idempotency key {request.key} first returned task {first} and later "
+                        f"task {request.outcome.value[0]}"
+                    )
+
+    def end(self) -> None:
+        self._read_responses()
+
+
+class UniqueWhilePending(LedgerChecker):
+    name = "unique_while_pending"
+
+    def __init__(self, record: ClientRecord, ledger: Ledger) -> None:
+        super().__init__(ledger)
+        self._record = record
+        self._pending: dict[tuple[str, str, str], dict[TaskId, TaskEvent]] = {}
+        self._ended_at: dict[TaskId, int] = {}
+
+    def read(self, entry: LedgerEntry) -> None:
+        for event in entry.tasks:
+            options = event.record.options
+            if options is None or not options.unique_key:
+                continue
+            pending = self._pending.setdefault((event.namespace, event.handler, options.unique_key), {})
+            if event.state in TERMINAL_STATES:
+                pending.pop(event.task, None)
+                self._ended_at[event.task] = entry.at
+            else:
+                pending[event.task] = event
+                self._ended_at.pop(event.task, None)
+        for (_, _, key), pending in self._pending.items():
+            if len(pending) > 1 and not _is_debounced_pair(*pending.values()):
+                raise self.violation(
+                    f"after log entry {entry.at}, tasks {', '.join(pending)} all have the unique key {key!r}"
+                )
+
+    def end(self) -> None:
+        first: dict[str, TaskId] = {}
+        for key, task, sent_at, _, _ in self._record.unique_responses:
+            if first.setdefault(key, task) != task:
+                raise self.violation(f"the request {key!r} first returned task {first[key]} and later {task}")
+            if self._ended_at.get(task, sent_at + 1) <= sent_at:
+                raise self.violation(f"the request {key!r} returned task {task}, which had already finished")
+
+
+def _is_debounced_pair(first: TaskEvent, second: TaskEvent, *others: TaskEvent) -> bool:
+    is_debounced = second.record.options is not None and second.record.options.debounce_ms > 0
+    return is_debounced and first.attempt > 0 and second.state is State.BLOCKED and not others
+
+
+class DebounceEnforced(LedgerChecker):
+    name = "debounce_enforced"
+
+    def __init__(self, record: ClientRecord, ledger: Ledger) -> None:
+        super().__init__(ledger)
+        self._record = record
+        self._limits: dict[TaskId, float] = {}
+        self._start_ages: dict[TaskId, float] = {}
+        self._starts: dict[TaskId, tuple[int, bytes]] = {}
+        """The log index and the arguments of the first attempt of each debounced task."""
+
+    def read(self, entry: LedgerEntry) -> None:
+        for event in entry.tasks:
+            task, options = event.task, event.record.options or TaskOptions()
+            if not options.debounce_ms:
+                continue
+            if event.kind in ("submitted", "debounced"):
+                limit = self._limits.setdefault(task, entry.age + (options.debounce_max_ms or float("inf")))
+                self._start_ages[task] = min(entry.age + options.debounce_ms, limit)
+                if event.state is State.SCHEDULED and entry.age >= limit:
+                    raise self.violation(f"log entry {entry.at} postpones task {task} beyond its limit")
+            elif event.kind == "running":
+                self._starts.setdefault(task, (entry.at, event.record.args))
+                if entry.age < self._start_ages[task]:
+                    raise self.violation(f"log entry {entry.at} starts task {task} during its debounce period")
+            elif event.kind == "withdrawn" and event.attempt == 1:
+                del self._starts[task]
+
+    def end(self) -> None:
+        answered_at: dict[tuple[TaskId, bytes], int] = {}
+        for response in self._record.unique_responses:
+            answered_at.setdefault((response.task, response.args), response.answered_at)
+        for key, task, sent_at, _, args in self._record.unique_responses:
+            if task not in self._starts:
+                continue
+            started_at, used = self._starts[task]
+            if used != args and min(started_at, answered_at.get((task, used), started_at)) <= sent_at:
+                raise self.violation(f"task {task} ran with arguments that are older than the request {key!r}")
+
+
+class DelaysEnforced(LedgerChecker):
+    name = "delays_enforced"
+
+    def __init__(self, record: ClientRecord, ledger: Ledger) -> None:
+        super().__init__(ledger)
+        self._delays_ms = record.delays_ms
+        self._start_ages: dict[TaskId, int] = {}
+
+    def read(self, entry: LedgerEntry) -> None:
+        for event in entry.tasks:
+            if event.kind == "submitted" and self._delays_ms.get(event.task):
+                self._start_ages[event.task] = entry.age + self._delays_ms[event.task]
+                expected = entry.scheduling_ms + self._delays_ms[event.task]
+                if event.record.not_before_ms != expected:
+                    actual = event.record.not_before_ms
+                    raise self.violation(f"task {event.task} has the start time {actual}, expected {expected}")
+            elif event.kind == "running" and entry.age < self._start_ages.get(event.task, 0):
+                raise self.violation(f"log entry {entry.at} starts task {event.task} before its delay has passed")

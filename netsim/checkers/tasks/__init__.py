@@ -1,1 +1,0 @@
-"""Checkers for the task lifecycle, from submission to result."""
