@@ -150,7 +150,7 @@ class Peer:
 
     def _message_handlers(self) -> Mapping[type, Callable[[PeerId, Any], object]]:
         replica, leader, transfers = self.replica, self.leadership.leader, self.leadership.transfers
-        membership, exchange = self.admin.membership, self.islands.island.exchange
+        membership = self.admin.membership
 
         def on_forward_rejected(_sender: PeerId, message: messages.ForwardRejected) -> None:
             replica.proposer.on_rejected(message.numbers, message.reason, self.now())
@@ -180,12 +180,7 @@ class Peer:
             messages.HashVerdict: replica.divergence.on_verdict,
             messages.ClusterSuperseded: lambda sender, message: self.on_lineage(sender, message.lineage),
             messages.Ping: self.admin.clones.on_ping,
-            messages.IslandHeartbeat: exchange.on_heartbeat,
-            messages.AssignmentRequest: exchange.on_assignment_request,
-            messages.AssignmentReply: exchange.on_assignment_reply,
-            messages.AssignTask: exchange.on_assign,
-            messages.IslandResult: exchange.on_result,
-            messages.IslandResultAck: exchange.on_result_ack,
+            messages.IslandHeartbeat: self.islands.island.on_heartbeat,
         }
 
     # --- inputs from the driver

@@ -11,14 +11,12 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-from quorate.client.coordination.limiter import AsyncRateLimiter
 from quorate.client.coordination.votes import AsyncVoteHandle
 from quorate.client.resources.root import AsyncResources
 
 TARGET = Path(__file__).resolve().parents[1] / "quorate" / "client" / "blocking.py"
 ACCESSORS = [member.fget for member in vars(AsyncResources).values() if isinstance(member, property) and member.fget]
 CLASSES = [
-    AsyncRateLimiter,
     AsyncVoteHandle,
     *(inspect.signature(accessor).return_annotation for accessor in ACCESSORS),
     AsyncResources,

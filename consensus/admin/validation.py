@@ -53,8 +53,6 @@ class MessageValidator:
             messages.Forward: self._check_forward,
             messages.StatusReportReply: self._check_status_reply,
             messages.HistoryReply: self._check_history,
-            messages.IslandResult: self._check_island_result,
-            messages.AssignTask: self._check_assignment,
         }
 
     def check(self, sender: PeerId, message: messages.Message | messages.Hello) -> None:
@@ -153,16 +151,3 @@ class MessageValidator:
             if row.state not in TERMINAL_STATES or not previous < row.end_seq <= message.upto_end:
                 raise MalformedMessageError(f"rows: the row after task number {previous} is unfinished or out of order")
             previous = row.end_seq
-
-    def _check_assignment(self, _sender: PeerId, message: messages.AssignTask) -> None:
-        if len(msgspec.msgpack.encode(message.task)) > MAX_OP_BYTES:
-            raise MalformedMessageError(f"task: the task is larger than {MAX_OP_BYTES:,} bytes")
-
-    def _check_island_result(self, sender: PeerId, message: messages.IslandResult) -> None:
-        result = message.result
-        if result is None:
-            return
-        if result.peer != sender or result.new is None or not message.task == result.task == result.new.id:
-            raise MalformedMessageError("result: it is not the sender's result for this task")
-        self._check_time("result", wall_ms_of(max(result.started_stamp, result.ended_stamp)))
-        self._check_assignment(sender, messages.AssignTask(result.new))

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Any
 
 from quorate.consensus.fsm.codec import read_command
-from quorate.consensus.fsm.coordination import barriers, limiters, locks, votes
+from quorate.consensus.fsm.coordination import barriers, locks, votes
 from quorate.consensus.fsm.idempotency import apply_once
 from quorate.consensus.fsm.reconciliation.manual_resolution import resolve
 from quorate.consensus.fsm.reconciliation.upload import reconcile
@@ -41,7 +41,6 @@ from quorate.consensus.protocol.commands import (
     CloseSession,
     Command,
     CommitResults,
-    CreateLatch,
     Done,
     ExpireDeclarations,
     Finish,
@@ -55,7 +54,6 @@ from quorate.consensus.protocol.commands import (
     RecordOwners,
     RejectCheckpoint,
     ReportStop,
-    ReservePermits,
     ResetBreaker,
     ResolveConflict,
     RestoreCheckpoint,
@@ -110,7 +108,7 @@ def _namespaces_created_in(command: Command) -> tuple[str, ...]:
     Tasks, keys and barrier arrivals are checked where they are validated, because handlers can also stage them.
     """
     match command:
-        case Acquire() | CreateLatch() | OpenVote() | ReservePermits() | SetSchedule():
+        case Acquire() | OpenVote() | SetSchedule():
             return (command.namespace,)
         case SetNamespace():
             return (command.name,)
@@ -171,7 +169,6 @@ APPLY: dict[type, Callable[[Store, Any], Applied]] = {
     SetPriority: set_priority,
     **configs.APPLY,
     **locks.APPLY,
-    **limiters.APPLY,
     **barriers.APPLY,
     **votes.APPLY,
     **join_tokens.APPLY,

@@ -11,8 +11,6 @@ from operator import attrgetter
 from typing import Any, NamedTuple
 
 from quorate.consensus.fsm.coordination.barriers import expire_one_barrier
-from quorate.consensus.fsm.coordination.limiters import expire_one as expire_one_limiter
-from quorate.consensus.fsm.coordination.limiters import next_expiry as next_limiter_expiry
 from quorate.consensus.fsm.coordination.locks import end_one_lock_delay, expire_one_break
 from quorate.consensus.fsm.coordination.locks import time_out_one as time_out_one_ticket
 from quorate.consensus.fsm.coordination.sessions import remove_one_orphan
@@ -212,7 +210,6 @@ JOBS: tuple[HousekeepingJob, ...] = (
     HousekeepingJob("breaker_index.timers.head", _due_from_tuple, advance_one_breaker),
     HousekeepingJob("lock_index.break_expiry.head", _due_from_tuple, expire_one_break, is_cleanup=True),
     HousekeepingJob("idempotency_index.by_age", _due_from(next_record_expiry), expire_one_record, is_cleanup=True),
-    HousekeepingJob("limiter_expiry.head", _due_from(next_limiter_expiry), expire_one_limiter),
     HousekeepingJob(
         "conflict_index.settled.head", _due_from(next_conflict_expiry), expire_one_conflict, is_cleanup=True
     ),

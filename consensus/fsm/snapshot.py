@@ -27,7 +27,7 @@ from quorate.consensus.fsm.records.checkpoints import TaskCheckpoints
 from quorate.consensus.fsm.records.conflicts import ConflictRecord, ReconciliationRecord
 from quorate.consensus.fsm.records.core import IdempotencyRecord, StoppingAttempt, Tombstone
 from quorate.consensus.fsm.records.kv import KvRecord
-from quorate.consensus.fsm.records.locks import LimiterRecord, LockTicket, Primitive
+from quorate.consensus.fsm.records.locks import LockTicket, Primitive
 from quorate.consensus.fsm.records.peer_failures import PeerFailure
 from quorate.consensus.fsm.records.schedules import ScheduleRecord
 from quorate.consensus.fsm.records.votes import VoteRecord
@@ -235,7 +235,6 @@ _INDEXERS: dict[type, Callable[[Store, Any], None]] = {
     Primitive: lambda store, record: store.lock_index.add_primitive(record),
     LockTicket: restore_ticket,
     IdempotencyRecord: Store.attach_idempotency_record,
-    LimiterRecord: lambda store, record: store.limiter_expiry.add((record.busy_until, (record.namespace, record.name))),
     BarrierGeneration: lambda store, record: store.barrier_index.add(record),
     BarrierArrival: restore_arrival,
     VoteRecord: Store.attach_vote,

@@ -7,7 +7,7 @@ Invariants:
   requeued or failed under its fencing token as usual.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import Protocol
 
 from quorate.consensus.execution.attempts import on_partition
@@ -40,7 +40,7 @@ class ContinuationHost(Protocol):
     def enqueue(self, job: OfflineJob) -> None:
         """Queue a job to run on this peer."""
 
-    def record_result(self, result: OfflineResult, on_durable: Callable[[], None]) -> None: ...
+    def record_result(self, result: OfflineResult) -> None: ...
 
 
 class ContinuedAttempts:
@@ -72,7 +72,7 @@ class ContinuedAttempts:
             started = now if record is None else record.started_stamp
             staged = (StageTasks(outcome.staged),) if outcome.staged else ()
             ops = (*staged, *outcome.effects, SetResult(outcome.result))
-            self._island.record_result(OfflineResult(task, None, fence, self._me, 1, started, now, ops), _noop)
+            self._island.record_result(OfflineResult(task, None, fence, self._me, 1, started, now, ops))
             return True
         if isinstance(outcome, Failed) and mode == "continue" and record is not None and self._island.active:
             return self._retry_offline(record, fence, outcome)
@@ -103,10 +103,6 @@ class ContinuedAttempts:
             lineage=record.lineage,
         )
         not_before = self._island.now() + delay_ms / 1000
-        job = OfflineJob(self._me, attempt, record.retry, None, fence, 1, failures, record.started_stamp, not_before)
+        job = OfflineJob(attempt, record.retry, None, fence, 1, failures, record.started_stamp, not_before)
         self._island.enqueue(job)
         return True
-
-
-def _noop() -> None:
-    """Do nothing."""

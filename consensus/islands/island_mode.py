@@ -5,38 +5,42 @@ Invariants:
 - A peer enters island mode after `island_after_s` without a quorum, unless the peers it can reach could elect a leader.
   It then treats its session as expired and notifies all running handlers.
 - Offline attempts start only in island mode, which ends as soon as a leader or a majority of voters is reachable.
+- An outbox task runs only on the peer that accepted it. Among its tasks with one idempotency key, only one runs.
+- Two peers belong to the same island only if each has recently heard the other. A one-way link does not count.
 - A restarted peer enters island mode only after it has applied the entries that it knew to be committed.
 - A pause in the local log holds even if this peer has not learned that it was committed. A resume does not count until
   it is applied.
 - A result is durable before it is reported, and results are uploaded in order (see `upload.py`).
 """
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
 
-from quorate.consensus.execution.attempts import AttemptManager
+from quorate.consensus.execution.attempts import AttemptManager, can_run_offline
 from quorate.consensus.execution.proctor import Proctor
 from quorate.consensus.fsm import StateMachine
 from quorate.consensus.fsm.codec import read_command, read_entry
 from quorate.consensus.fsm.resources.pauses import pause_scopes
 from quorate.consensus.islands.continued_attempts import ContinuedAttempts
-from quorate.consensus.islands.exchange import IslandExchange
 from quorate.consensus.islands.offline_log import OfflineLog
 from quorate.consensus.islands.outbox import Outbox
-from quorate.consensus.islands.runner import NO_FENCE, OfflineJob, OfflineRunner
-from quorate.consensus.islands.view import HEARTBEAT_S, IslandView
-from quorate.consensus.protocol.commands import Pause
+from quorate.consensus.islands.runner import NO_FENCE, OfflineJob, OfflineRunner, job_for
+from quorate.consensus.protocol.commands import Pause, PeerDescriptor
 from quorate.consensus.protocol.commands.reconciliation import OfflineResult
 from quorate.consensus.protocol.members import majority_of
-from quorate.consensus.protocol.messages import Message
+from quorate.consensus.protocol.messages import IslandHeartbeat
 from quorate.consensus.protocol.ports import PeerId, Ports
 from quorate.consensus.replica.replica import Replica
 from quorate.scheduling.model import hlc
 from quorate.scheduling.model.task import Attempt, AttemptOutcome, HlcTimestamp, NewTask, TaskId
+from quorate.scheduling.policy.priority import LocalQueue
 
 NO_TASKS: frozenset[TaskId] = frozenset()
 QUORUM_SUSPECT_S = 1.0
 """The time without a quorum after which a peer starts sending heartbeats to find other peers that are cut off."""
+HEARTBEAT_S = 0.5
+HEARTBEAT_TIMEOUT_S = 3 * HEARTBEAT_S + 0.1
+"""The time without a heartbeat after which a peer counts as unreachable."""
 
 
 class Island:
@@ -57,9 +61,18 @@ class Island:
             replica.ports.disk, replica.raft, lambda: replica.machine.reconciliation.latest_partition_ms(self._me)
         )
         self.continued = ContinuedAttempts(self._me, self)
-        self._view = IslandView(self._me)
+        self._heartbeats: dict[PeerId, tuple[float, IslandHeartbeat]] = {}
+        """The latest heartbeat of each peer, with its time of arrival."""
+        self._queue: LocalQueue[NewTask] = LocalQueue()
+        """The outbox tasks that have yet to be considered for running."""
+        self._queued_for: PeerDescriptor | None = None
+        """The description of this peer when the queue was filled. Other handlers may be able to run other tasks."""
+        self._dispatched: set[TaskId] = set()
+        """The outbox tasks that were passed to the runner and have no durable result yet."""
+        self._first_with_key: dict[tuple[str, str], TaskId] = {}
+        self._duplicates: dict[TaskId, TaskId] = {}
+        """Maps each task that was skipped to the task with the same idempotency key that ran instead."""
         self.runner = OfflineRunner(self._me, self, self._on_job_done)
-        self.exchange = IslandExchange(self._me, replica.proposer.incarnation, self, self._view, self.runner)
         self._stamp: HlcTimestamp = 0
         self._pauses: set[tuple[str, str]] = set()
         """The kind and name of each paused scope. The log does not change during island mode."""
@@ -74,8 +87,8 @@ class Island:
 
     @property
     def has_pending_work(self) -> bool:
-        """Whether any task that was started or assigned during a network partition may still produce a result."""
-        return bool(self.runner.jobs or self.continued.running or self.exchange.has_pending_work)
+        """Whether any task that was started during a network partition may still produce a result."""
+        return bool(self.runner.jobs or self.continued.running or self._dispatched)
 
     def tasks(self) -> AbstractSet[TaskId]:
         """Return the tasks that are running without a quorum or have results to upload."""
@@ -85,15 +98,19 @@ class Island:
     def holds_back(self, tasks: Iterable[TaskId]) -> bool:
         """Return whether the outbox must wait before it submits these tasks to the cluster.
 
-        It must wait if one of them is running without a quorum or has a result that is not uploaded yet.
+        It must wait if one of them, or a task with the same idempotency key, is running without a quorum or has a
+        result that is not uploaded yet.
         """
-        now, results = self._replica.now(), self.offline_log.results
-        return any(task in results or self.exchange.assignments.holds_back(task, now) for task in tasks)
+        return any(self._has_started(task) or self._has_started(self._duplicates.get(task, task)) for task in tasks)
 
     def on_accepted(self, tasks: Iterable[NewTask]) -> None:
         """Queue tasks that were just added to the outbox, so that they can run during a network partition."""
         if self.active:
-            self.exchange.assignments.enqueue(tasks)
+            for task in filter(can_run_offline, tasks):
+                self._queue.push(task, task.priority)
+
+    def on_heartbeat(self, peer: PeerId, heartbeat: IslandHeartbeat) -> None:
+        self._heartbeats[peer] = self._replica.now(), heartbeat
 
     def on_lease_lost(self, held: Mapping[TaskId, int]) -> None:
         """Start recording a network partition. `held` maps this peer's running tasks to their fencing tokens."""
@@ -117,7 +134,7 @@ class Island:
 
     def shut_down(self) -> None:
         """End island mode permanently, and cancel the attempts that would otherwise keep running without a lease."""
-        self._leave(self._replica.now())
+        self._leave()
         self._check_at = float("inf")
         offline = [(job.task, NO_FENCE) for job in self.runner.jobs.values() if job.running]
         for task, fence in (*self.continued.running, *offline):
@@ -129,7 +146,7 @@ class Island:
         if now >= self._check_at or (self.active and self.without_quorum_s < QUORUM_SUSPECT_S):
             self._check_quorum(now)
         if self.active:
-            self.exchange.request_assignments(now)
+            self._dispatch()
         self.runner.step(now, on_island=self.active)
         if self.active or self.runner.jobs:
             self._replica.ticker.request_tick()
@@ -144,19 +161,30 @@ class Island:
         """
         without_quorum_s, after_s = self.without_quorum_s, self._replica.settings.island_after_s
         if without_quorum_s < QUORUM_SUSPECT_S or (self.active and self._can_elect(now)):
-            self._leave(now)
+            self._leave()
         elif not (self.active or self._replica.raft.is_replaying or without_quorum_s < after_s or self._can_elect(now)):
             self._enter(now)
-        if without_quorum_s < QUORUM_SUSPECT_S and not self.has_pending_work:
+        if without_quorum_s < QUORUM_SUSPECT_S:
             self._check_at = now + QUORUM_SUSPECT_S - without_quorum_s
             return
         if self.active:
-            self.members = tuple(self._view.members(now))
+            self.members = self._reachable(now)
             self.offline_log.record_members(self.members)
-        self.exchange.send_heartbeats(now, without_quorum=without_quorum_s >= QUORUM_SUSPECT_S)
+        heartbeat = IslandHeartbeat(self._heard(now))
+        for peer in sorted(self._replica.raft.contacts - {self._me}):
+            self._replica.send(peer, heartbeat)
         self._check_at = now + HEARTBEAT_S
         if not self.active and without_quorum_s < after_s:
             self._check_at = min(self._check_at, now + after_s - without_quorum_s)
+
+    def _heard(self, now: float) -> tuple[PeerId, ...]:
+        """Return the peers with a recent heartbeat, whether or not they can hear this peer."""
+        return tuple(sorted([peer for peer, (at, _) in self._heartbeats.items() if now - at <= HEARTBEAT_TIMEOUT_S]))
+
+    def _reachable(self, now: float) -> tuple[PeerId, ...]:
+        """Return this peer and the peers without a quorum with which it exchanges heartbeats, in order."""
+        mutual = [peer for peer in self._heard(now) if self._me in self._heartbeats[peer][1].sees]
+        return tuple(sorted([self._me, *mutual]))
 
     def _can_elect(self, now: float) -> bool:
         """Return whether this peer should keep operating normally instead of running tasks without a quorum.
@@ -166,22 +194,59 @@ class Island:
         raft = self._replica.raft
         if not raft.bootstrapped or raft.removed or not raft.voters:
             return True
-        return len(raft.voters.keys() & set(self._view.members(now))) >= majority_of(raft.voters)
+        return len(raft.voters.keys() & set(self._reachable(now))) >= majority_of(raft.voters)
 
     def _enter(self, now: float) -> None:
         self.active = True
         self._pauses = {*self.machine.pauses, *_pauses_in(self._replica.raft.unapplied_entries())}
         self._proctor.distrust(now)
         self.offline_log.begin(self._replica.ports.clock.wall_ms() - round(self.without_quorum_s * 1000))
-        self.exchange.assignments.begin(self._outbox.waiting_tasks())
+        self._queued_for, self._duplicates = None, {}
+        started = [task for task in self._outbox.waiting_tasks() if self._has_started(task.id)]
+        self._first_with_key = {(task.namespace, task.key): task.id for task in started}
 
-    def _leave(self, now: float) -> None:
-        if self.active:
-            self.active, self.members = False, ()
-            self.exchange.end(now)
+    def _leave(self) -> None:
+        self.active, self.members = False, ()
+        self._queue.clear()
         self.offline_log.mark_healed(self._replica.ports.clock.wall_ms())
 
-    # --- used by the exchange, the runner and continued attempts
+    # --- outbox tasks
+
+    def _dispatch(self) -> None:
+        """Pass tasks from the outbox to the runner, highest priority first, while it has capacity."""
+        info = self._proctor.info
+        if info is None or ("peer", self._me) in self._pauses:
+            return
+        if info is not self._queued_for:
+            self._queued_for = info
+            self._queue.clear()
+            self.on_accepted(self._outbox.waiting_tasks())
+        while self._queue and self.runner.free_slots:
+            task = self._queue.pop()
+            if task.handler not in info.handlers or not self._is_runnable(task):
+                continue
+            first = self._first_with_key.setdefault((task.namespace, task.key), task.id)
+            if first != task.id and self._has_started(first):
+                self._duplicates[task.id] = first
+                continue
+            self._first_with_key[task.namespace, task.key] = task.id
+            self._dispatched.add(task.id)
+            self.runner.enqueue(job_for(task))
+
+    def _has_started(self, task: TaskId) -> bool:
+        """Return whether the runner has a task, or has produced a result that is not uploaded yet."""
+        return task in self._dispatched or task in self.offline_log.results
+
+    def _is_runnable(self, task: NewTask) -> bool:
+        if self._has_started(task.id) or self._outbox.waiting_task(task.id) is None:
+            return False
+        if task.deadline_ms and task.deadline_ms <= self.scheduling_ms():
+            return False
+        if self.machine.router.prefers_other_peer(task.handler, task.args, self._me):
+            return False
+        return self._pauses.isdisjoint(pause_scopes(task.namespace, task.queue, task.handler))
+
+    # --- used by the runner and continued attempts
 
     @property
     def machine(self) -> StateMachine:
@@ -207,61 +272,36 @@ class Island:
     def _wall_ms(self) -> int:
         return self._replica.cluster_time.check_wall_ms(self._replica.ports.clock.wall_ms())
 
-    def send(self, to: PeerId, message: Message) -> bool:
-        return self._replica.send(to, message)
-
-    def other_peers(self) -> list[PeerId]:
-        return sorted(self._replica.raft.contacts - {self._me})
-
-    def handlers(self) -> tuple[str, ...]:
-        info = self._proctor.info
-        return () if info is None or ("peer", self._me) in self._pauses else info.handlers
-
     def free_slots(self) -> int:
         """Return the number of worker slots that are available for running tasks without a quorum."""
         if not self._replica.serving:
             return 0
         return max(0, min(self._attempts.slots - self._attempts.held, self.offline_log.capacity))
 
-    def is_runnable(self, task: NewTask) -> bool:
-        if task.id in self.offline_log.results or self._outbox.waiting_task(task.id) is None:
-            return False
-        if task.deadline_ms and task.deadline_ms <= self.scheduling_ms():
-            return False
-        return self._pauses.isdisjoint(pause_scopes(task.namespace, task.queue, task.handler))
-
     def is_paused(self, attempt: Attempt) -> bool:
         scopes = pause_scopes(attempt.namespace, attempt.queue, attempt.handler)
         return not self._pauses.isdisjoint((*scopes, ("peer", self._me)))
 
-    def rejecting_peers(self, handler: str, args: bytes) -> tuple[PeerId, ...]:
-        return self._replica.machine.router.rejecting_peers(handler, args)
-
-    def waiting_task(self, task: TaskId) -> NewTask | None:
-        return None if task in self.offline_log.results else self._outbox.waiting_task(task)
-
     def enqueue(self, job: OfflineJob) -> None:
         self.runner.enqueue(job)
 
-    def can_record_result(self) -> bool:
-        return self.offline_log.capacity > 0
-
-    def record_result(self, result: OfflineResult, on_durable: Callable[[], None]) -> None:
+    def record_result(self, result: OfflineResult) -> None:
         hit = self._replica.ports.failpoints.hit
         hit("offline.write")
 
         def written() -> None:
             hit("offline.durable")
-            on_durable()
+            self._dispatched.discard(result.task)
 
         self.offline_log.append(result, written)
         self._replica.ticker.request_tick()
 
     def _on_job_done(self, job: OfflineJob, result: OfflineResult | None) -> None:
-        if job.new is not None:
-            self.exchange.report_result(job.owner, job.new, result)
-        elif result is not None:
-            self.record_result(result, _noop)
+        if result is not None:
+            self.record_result(result)
+        elif job.new is not None:
+            self._dispatched.discard(job.task)
+            self.on_accepted([job.new])
         else:
             self._attempts.requeue_unfinished(job.task, job.fence)
 
@@ -271,7 +311,3 @@ def _pauses_in(entries: Iterable[bytes]) -> Iterator[tuple[str, str]]:
         for op in entry.ops:
             if isinstance(command := read_command(op.command), Pause):
                 yield command.kind, command.name
-
-
-def _noop() -> None:
-    """Do nothing."""

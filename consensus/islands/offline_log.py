@@ -85,7 +85,6 @@ class OfflineLog:
         """The log of each network partition by start time, oldest first. The last partition may be ongoing."""
         self.results: dict[TaskId, OfflineResult] = {}
         """The latest durable result of each task, across all network partitions."""
-        self._recorded: set[tuple[TaskId, PeerId, int]] = set()
         for name in disk.names():
             if name.startswith(PREFIX):
                 self._read(name, disk.read(name))
@@ -132,15 +131,7 @@ class OfflineLog:
         return current
 
     def append(self, result: OfflineResult, on_durable: Callable[[], None]) -> None:
-        """Append a result to the current network partition's log, starting one if necessary.
-
-        Duplicates are ignored.
-        """
-        key = (result.task, result.peer, result.ended_stamp)
-        if key in self._recorded:
-            self._writer.write_durably([], on_durable)
-            return
-        self._recorded.add(key)
+        """Append a result to the current network partition's log, starting one if necessary."""
         episode = self.current or self.begin(wall_ms_of(result.started_stamp))
 
         def written() -> None:
@@ -152,7 +143,6 @@ class OfflineLog:
     def _mark_durable(self, episode: EpisodeLog, result: OfflineResult) -> None:
         episode.durable += 1
         self.results[result.task] = result
-        self._recorded.add((result.task, result.peer, result.ended_stamp))
 
     def record_members(self, peers: Collection[PeerId]) -> None:
         """Record which peers are on this peer's side of the network partition."""
@@ -177,7 +167,6 @@ class OfflineLog:
         """Delete the log of a network partition that has no results or is fully uploaded."""
         del self.episodes[episode.started_ms]
         for result in episode.results:
-            self._recorded.discard((result.task, result.peer, result.ended_stamp))
             if self.results.get(result.task) is result:
                 del self.results[result.task]
         if episode.files:

@@ -36,13 +36,8 @@ PREFETCH = 32
 
 
 class OfflineJob(msgspec.Struct):
-    """A task to run without a quorum.
+    """A task to run without a quorum."""
 
-    `owner` is the peer that stores the result. It is the peer whose outbox holds the task, or this peer if it claimed
-    the task before the network partition.
-    """
-
-    owner: PeerId
     attempt: Attempt
     """The template for each attempt. Only the attempt number changes."""
     retry: Retry | None
@@ -88,7 +83,7 @@ class RunnerHost(Protocol):
 JobCallback = Callable[[OfflineJob, OfflineResult | None], None]
 
 
-def job_for(owner: PeerId, task: NewTask) -> OfflineJob:
+def job_for(task: NewTask) -> OfflineJob:
     options = task.options
     attempt = Attempt(
         task=task.id,
@@ -107,7 +102,7 @@ def job_for(owner: PeerId, task: NewTask) -> OfflineJob:
         checkpoint_interval_ms=0 if options is None else options.checkpoint_interval_ms,
         on_partition="continue",
     )
-    return OfflineJob(owner, attempt, task.retry, task)
+    return OfflineJob(attempt, task.retry, task)
 
 
 class OfflineRunner:

@@ -130,9 +130,9 @@ class LockEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class BarrierEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A barrier generation, latch or vote ended.
+    """A barrier generation or vote ended.
 
-    `kind` is `passed`, `broken`, `timed_out` or `cleared` for a barrier or latch, and `accepted`, `rejected` or
+    `kind` is `passed`, `broken`, `timed_out` or `cleared` for a barrier, and `accepted`, `rejected` or
     `undecided` for a vote. `present` is the number of parties that arrived or voted.
     """
 

@@ -31,19 +31,16 @@ from quorate.consensus.protocol.bounds import (
     Term,
 )
 from quorate.consensus.protocol.commands.coordination import MAX_KEEPALIVES, SessionId
-from quorate.consensus.protocol.commands.reconciliation import OfflineResult
 from quorate.consensus.protocol.lineage import Lineage
 from quorate.consensus.protocol.members import ConfChange, ConfChangeRejection
 from quorate.consensus.protocol.revocations import RevocationChange
 from quorate.consensus.protocol.telemetry import MAX_PAGE_BYTES, MAX_PAGE_LINES, LogPage, Progress
-from quorate.scheduling.model.task import Count, Ms, NewTask, TaskId
+from quorate.scheduling.model.task import Count, Ms, TaskId
 from quorate.scheduling.model.types import FencingToken
 from quorate.scheduling.placement.candidate import PeerLoad
 
 MAX_CHUNK_BYTES = 4 * 1024 * 1024
 MAX_ANCHORS = 64
-MAX_UNASSIGNED = 128
-"""The maximum number of tasks in one assignment request."""
 MAX_RENEWALS = 10_000
 """The maximum number of client session renewals in one `StatusReportReply`."""
 
@@ -382,63 +379,10 @@ class HashVerdict(msgspec.Struct, frozen=True, array_like=True, tag="hv"):
 
 # --- islands (minority partitions)
 class IslandHeartbeat(msgspec.Struct, frozen=True, array_like=True, tag="il"):
-    """A heartbeat by which peers without a quorum find each other. It is sent to all peers twice per second.
+    """A heartbeat by which peers without a quorum find each other. It is sent to all peers twice per second."""
 
-    After the network partition heals, a peer keeps sending it until the tasks that it started during the partition are
-    done.
-    """
-
-    incarnation: Count
-    without_quorum: bool
-    """Whether the sender has no quorum. If it has one again, the heartbeat only reports its unfinished tasks."""
     sees: Peers
-    free_slots: Count
-    """The number of additional tasks that the sender can accept."""
-    handlers: Annotated[tuple[Name, ...], Meta(max_length=MAX_ITEMS)]
-    holds: Annotated[tuple[BoundedTaskId, ...], Meta(max_length=MAX_ITEMS)]
-    """Tasks from the recipient's outbox that the sender is running or whose results are unacknowledged."""
-
-
-class UnassignedTask(msgspec.Struct, frozen=True, array_like=True):
-    """An outbox task that needs a peer to run it."""
-
-    task: BoundedTaskId
-    namespace: Name
-    key: Name
-    handler: Name
-    excluded: Peers = ()
-    """The peers whose handler did not accept the task's arguments when the partition began."""
-
-
-class AssignmentRequest(msgspec.Struct, frozen=True, array_like=True, tag="iap"):
-    """Ask the leader of a minority partition to choose peers for tasks that were submitted without a quorum."""
-
-    tasks: Annotated[tuple[UnassignedTask, ...], Meta(max_length=MAX_UNASSIGNED)]
-
-
-class AssignmentReply(msgspec.Struct, frozen=True, array_like=True, tag="ipl"):
-    """The peer chosen to run each task, or "" if a task with that idempotency key has already been assigned."""
-
-    runners: Annotated[dict[BoundedTaskId, Identifier], Meta(max_length=MAX_UNASSIGNED)]
-
-
-class AssignTask(msgspec.Struct, frozen=True, array_like=True, tag="iln"):
-    """Ask the recipient to run a task from the sender's outbox."""
-
-    task: NewTask
-
-
-class IslandResult(msgspec.Struct, frozen=True, array_like=True, tag="irn"):
-    """Return a task's result to the peer that accepted the task. `result` is None if the task was not completed."""
-
-    task: BoundedTaskId
-    result: OfflineResult | None
-
-
-class IslandResultAck(msgspec.Struct, frozen=True, array_like=True, tag="ith"):
-    """Confirm that a task result from a minority partition is on the disk of the peer that accepted the task."""
-
-    task: BoundedTaskId
+    """The peers whose heartbeats the sender has recently received."""
 
 
 # --- task logs and progress
@@ -482,7 +426,6 @@ class ProgressReply(msgspec.Struct, frozen=True, array_like=True, tag="tpr"):
 
 
 TelemetryMessage = TaskLogRequest | TaskLogReply | ProgressRequest | ProgressReply
-IslandMessage = IslandHeartbeat | AssignmentRequest | AssignmentReply | AssignTask | IslandResult | IslandResultAck
 
 RaftMessage = (
     PreVote
@@ -516,6 +459,6 @@ Message = (
     | TransferLeaderReply
     | ConfChangeRequest
     | ConfChangeReply
-    | IslandMessage
+    | IslandHeartbeat
     | TelemetryMessage
 )

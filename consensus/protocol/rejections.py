@@ -21,7 +21,7 @@ MESSAGES: Final[Mapping[str, str]] = {
     "arrival_superseded": (
         "party {party!r} has arrived again since this request; concurrent parties need distinct names"
     ),
-    "arrived_twice": "a running task attempt can arrive at {kind} {name!r} only once",
+    "arrived_twice": "a running task attempt can arrive at barrier {name!r} only once",
     "cannot_upgrade": (
         "cannot upgrade the shared lock {name!r} to exclusive, because that could deadlock; release it first"
     ),
@@ -105,7 +105,7 @@ MESSAGES: Final[Mapping[str, str]] = {
     "not_a_workflow": "task {task} runs the handler {handler}, which is not a workflow",
     "not_ended": "task {task} has not ended; only a failed task can be retried",
     "not_failed": "task {task} has state {state}; only a failed task can be retried",
-    "not_found.barrier": "{kind} {name!r} has no waiting parties",
+    "not_found.barrier": "barrier {name!r} has no waiting parties",
     "not_found.breaker": "no circuit breaker is configured for {kind} {name!r}",
     "not_found.config": "config {name!r} does not exist",
     "not_found.conflict": "conflict {conflict} does not exist or has expired",
@@ -141,7 +141,6 @@ MESSAGES: Final[Mapping[str, str]] = {
         "{count} tasks exceed the quota of {limit} live tasks in namespace {namespace!r}; submit fewer at a time"
     ),
     "quota_rate": "namespace {namespace!r} is limited to {rate} tasks per second; retry later",
-    "rate_limited": "rate limiter {name!r} can grant the permits in {wait_ms} ms; retry then or allow a longer wait",
     "reentrancy_limit": "this owner has already acquired {name!r} {limit} times, which is the limit",
     "request_pending": "{owner} already has a request for {name!r}; release or withdraw it first",
     "rollout_exists.kind": "only one {kind} rollout can exist at a time; delete {name!r} first",
@@ -157,7 +156,7 @@ MESSAGES: Final[Mapping[str, str]] = {
     "too_deep": "workflows can be nested at most {limit} deep",
     "too_early": "the occurrence at {fires_ms} is not due yet; the time is {now_ms} (Unix ms)",
     "too_many_arrivals": "the limit of {limit} barrier arrivals is reached; retry later",
-    "too_many_barriers": "the limit of {limit} barriers and latches is reached; retry later",
+    "too_many_barriers": "the limit of {limit} barriers is reached; retry later",
     "too_many_bytes": (
         "the request would exceed the cluster's limit of {limit} bytes of task data; retry later or raise "
         "limits.live_bytes"
@@ -182,7 +181,6 @@ MESSAGES: Final[Mapping[str, str]] = {
     "too_many_handlers": "the peer's handlers would exceed the cluster's limit of {limit} handler names",
     "too_many_held": "an attempt can use at most {limit} locks and barriers at once",
     "too_many_join_tokens": "the limit of {limit} join tokens is reached; revoke unused tokens",
-    "too_many_limiters": "the limit of {limit} active rate limiters is reached; retry later",
     "too_many_locks": "the limit of {locks} locks or {tickets} holders and waiters is reached; retry later",
     "too_many_namespaces": "the limit of {limit} configured namespaces is reached; reset unused ones to their defaults",
     "too_many_namespaces.shards": "the cluster has had too many shards (limit: {limit})",
@@ -190,10 +188,7 @@ MESSAGES: Final[Mapping[str, str]] = {
     "too_many_pauses": (
         "at most {limit} namespaces, queues, handlers and peers can be paused at once; resume some first"
     ),
-    "too_many_permits.limiter": (
-        "{count} permits exceed the rate limiter's burst size of {burst}; request fewer or increase the burst"
-    ),
-    "too_many_permits.semaphore": "cannot acquire {count} permits when the limit is {limit}",
+    "too_many_permits": "cannot acquire {count} permits when the limit is {limit}",
     "too_many_proposers": "the cluster already tracks proposals from {limit} peers and cannot accept them from another",
     "too_many_queues": "a namespace can set weights for at most {limit} queues, but {count} were given",
     "too_many_rollouts": "the limit of {limit} rollouts is reached; delete finished rollouts",

@@ -1,4 +1,4 @@
-"""Coordinate workers with barriers, latches, votes and token rings.
+"""Coordinate workers with barriers, votes and token rings.
 
 Run with `python -m examples.guide.barriers examples/guide/cluster.yaml a`.
 """
@@ -15,21 +15,21 @@ WORKERS = ("ann", "bob", "cem")
 
 @quorate.task("guide.load")
 def load(shard: str) -> str:
-    """Load a shard and count down a latch.
+    """Load a shard and arrive at a barrier.
 
-    The countdown commits with the task's result, so a retry cannot count twice.
+    The arrival commits with the task's result, so a retry cannot count twice.
     """
-    quorate.current().count_down("loaded", 2)
+    quorate.current().arrive("loaded", 3)
     return shard
 
 
 HANDLERS = (load,)
 
 
-def wait_for_shards(client: quorate.Client) -> bool:
+def wait_for_shards(client: quorate.Client) -> str:
     for shard in ("a", "b"):
         client.submit(load, shard)
-    return client.latch("loaded", 2).wait(timeout=30)
+    return client.barrier("loaded", 3).wait(timeout=30).state
 
 
 def run_in_lockstep(client: quorate.Client) -> list[str]:
@@ -45,14 +45,6 @@ def run_in_lockstep(client: quorate.Client) -> list[str]:
     with ThreadPoolExecutor() as pool:
         list(pool.map(work, WORKERS))
     return done
-
-
-def wait_until_ready(client: quorate.Client) -> bool:
-    """Wait until two services have reported that they are ready."""
-    latch = client.latch("ready", 2)
-    for party in ("db", "cache", "cache"):  # A repeated party counts only once.
-        latch.count_down(party)
-    return latch.wait(timeout=30)
 
 
 def hold_vote(client: quorate.Client) -> str:
@@ -83,7 +75,6 @@ def pass_token(client: quorate.Client) -> list[str]:
 def run(client: quorate.Client) -> dict[str, Any]:
     return {
         "steps": run_in_lockstep(client),
-        "ready": wait_until_ready(client),
         "loaded": wait_for_shards(client),
         "release 7": hold_vote(client),
         "turns": pass_token(client),

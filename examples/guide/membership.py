@@ -1,10 +1,9 @@
-"""Assign shards to the members of a group, and share a rate limiter.
+"""Assign shards to the members of a group.
 
 Run with `python -m examples.guide.membership examples/guide/cluster.yaml a`.
 """
 
 import sys
-import time
 from collections.abc import Sequence
 
 import quorate
@@ -27,22 +26,12 @@ def assign_shards(client: quorate.Client, names: Sequence[str]) -> dict[str, lis
     return found
 
 
-def time_rate_limited_calls(client: quorate.Client, times: int) -> float:
-    """Return the seconds needed to acquire `times` permits at 50 per second, with a burst of 5."""
-    gateway = client.limiter("gateway", 50, burst=5)
-    started = time.monotonic()
-    for _ in range(times):
-        gateway.acquire()
-    return time.monotonic() - started
-
-
-def run(client: quorate.Client) -> dict[str, float]:
+def run(client: quorate.Client) -> dict[str, int]:
     two, three = assign_shards(client, ["w1", "w2"]), assign_shards(client, ["w1", "w2", "w3"])
     stayed = sum(len(set(three[name]) & set(two[name])) for name in two)
     return {
         "stayed": stayed,
         "moved to the third": len(three["w3"]),
-        "seconds for 15 permits": time_rate_limited_calls(client, 15),
     }
 
 
@@ -50,7 +39,7 @@ def main() -> None:
     file, peer_id = sys.argv[1:]
     with quorate.Peer(file, peer_id, []) as peer, quorate.Client([peer.url]) as client:
         for label, value in run(client).items():
-            print(f"{label}: {value:.3g}")
+            print(f"{label}: {value}")
 
 
 if __name__ == "__main__":

@@ -22,7 +22,6 @@ async def explore(deployment: Deployment, orders: Sequence[shop.Order], log: Cal
     await client.pause("queue", "default/marketing", reason="The text is under review")
     await client.submit_many([back_office.send_newsletter.request(country) for country in ("France", "Spain")])
     await client.options(held=True).submit(back_office.count_stock, "C-3")
-    await client.latch("warehouses-counted", 3).count_down("London")
     await client.lock("price-list", ttl=60).acquire()
     log(f"To use the CLI: quorate --cluster {deployment.file} status\nPress Ctrl-C to stop.")
     async with asyncio.TaskGroup() as group:

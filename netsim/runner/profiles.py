@@ -404,7 +404,7 @@ PROFILES = {
             faults={**COMMON_FAULTS, "clock_jump": 1.0, "kill_all": 0.4},
             rate=(2.0, 4.0),
             seconds=5.0,
-            controls={"double_barriers": 0.6, "latches": 0.5, "votes": 0.8, "rate_limits": 0.8, "rings": 2.0},
+            controls={"double_barriers": 0.6, "votes": 0.8, "rings": 2.0},
             snapshot_entries=(60, 400),
             keep_entries=(5, 60),
         ),

@@ -179,14 +179,6 @@ class BarrierParams(SessionParams, frozen=True, tag="barrier"):
     inside_s: Seconds = 0.0
 
 
-class LatchParams(StrictSpec, frozen=True, tag="latch"):
-    """A client that counts down a latch. If `party` is empty, the client waits for the latch instead."""
-
-    party: str = ""
-    parties: Positive = 2
-    timeout_s: Seconds = 20.0
-
-
 class VoteParams(StrictSpec, frozen=True, tag="vote"):
     """Parameters of a simulated client that takes part in a vote among `voters` clients, named v0, v1 and so on.
 
@@ -204,14 +196,6 @@ class VoteParams(StrictSpec, frozen=True, tag="vote"):
     veto: bool = False
     timeout_s: Seconds = 3.0
     crashes: bool = False
-
-
-class RateLimitParams(StrictSpec, frozen=True, tag="rate_limit"):
-    """A client that acquires `times` permits in sequence from a limiter that allows `rate` permits per second."""
-
-    rate: Positive = 5
-    burst: Positive = 2
-    times: Positive = 3
 
 
 class CounterParams(StrictSpec, frozen=True, tag="counter"):
@@ -288,7 +272,7 @@ class WorkflowParams(StrictSpec, frozen=True, tag="workflow"):
 
 OperationParams = (
     ScheduleParams | NamespaceParams | KvParams | PriorityParams | RolloutParams
-    | LockParams | BarrierParams | LatchParams | VoteParams | RateLimitParams | CounterParams | OutboxParams
+    | LockParams | BarrierParams | VoteParams | CounterParams | OutboxParams
     | UniqueParams | DeployParams | WorkflowParams
 )  # fmt: skip
 """The type of `Operation.params`."""

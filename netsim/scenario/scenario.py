@@ -188,8 +188,8 @@ For a pause, `Operation.key` names what to pause, such as `peer a`. For a rollou
 
 OUTBOX_OPERATIONS = ("submit_outbox",)
 """Operations that a peer accepts even without a quorum."""
-COORDINATION_OPERATIONS = ("acquire", "arrive", "count_down", "vote", "rate_limit", "increment")
-"""Operations on locks, barriers, latches, votes, rate limiters and counters. The key is the primitive's name."""
+COORDINATION_OPERATIONS = ("acquire", "arrive", "vote", "increment")
+"""Operations on locks, barriers, votes and counters. The key is the primitive's name."""
 SESSION_OPERATIONS = ("open_session", "open_and_lock", "keepalive", "close_session", "reopen_peer_session")
 """Single requests that are never retried. The key names a client session, or is an optional version label."""
 

@@ -26,7 +26,6 @@ GENERATOR_STREAMS = {
     "kv": "values",
     "purges": "forgetting",
     "double_barriers": "doors",
-    "rate_limits": "paces",
 }
 OPERATION_STREAMS = {
     "get": "look",
@@ -42,7 +41,6 @@ OPERATION_STREAMS = {
     "submit_outbox": "put",
     "acquire": "hold",
     "vote": "ballot",
-    "rate_limit": "pace",
     "increment": "count",
 }
 FAULT_STREAMS = {

@@ -7,9 +7,7 @@ from msgspec.structs import replace
 from quorate.netsim.scenario.operations import (
     BarrierParams,
     CounterParams,
-    LatchParams,
     LockParams,
-    RateLimitParams,
     VoteParams,
 )
 from quorate.netsim.scenario.scenario import Conditions, Operation
@@ -118,16 +116,6 @@ def _double_barriers(rng: SeededEntropy, at: Time, count: int, _conditions: Cond
         yield Operation(at=round(at + rng.random() * 0.6, 4), do="arrive", key=f"doors{count}", params=params)
 
 
-def _latches(rng: SeededEntropy, at: Time, count: int, _conditions: Conditions) -> Iterator[Operation]:
-    parties = 1 + rng.below(4)
-    for n in range(parties - rng.with_probability(0.1)):
-        params = LatchParams(party=f"p{n}", parties=parties)
-        yield Operation(at=round(at + rng.random(), 4), do="count_down", key=f"latch{count}", params=params)
-    for _ in range(1 + rng.below(2)):
-        params = LatchParams(parties=parties)
-        yield Operation(at=round(at + rng.random() * 2.0, 4), do="count_down", key=f"latch{count}", params=params)
-
-
 RULES: tuple[VoteRule, ...] = ("majority", "weighted", "unanimous")
 VOTES: tuple[Choice, ...] = ("yes", "yes", "no", "yes", "abstain")
 
@@ -142,11 +130,6 @@ def _votes(rng: SeededEntropy, at: Time, count: int, _conditions: Conditions) ->
     for n in range(params.voters):
         ballot = replace(params, voter=n, choice=VOTES[rng.below(len(VOTES))], crashes=rng.with_probability(0.1))
         yield Operation(at=round(at + rng.random(), 4), do="vote", key=f"vote{count}", params=ballot)
-
-
-def _rate_limits(rng: SeededEntropy, at: Time, _count: int, _conditions: Conditions) -> Iterator[Operation]:
-    params = RateLimitParams(times=1 + rng.below(6))
-    yield Operation(at=at, do="rate_limit", key="gateway", params=params)
 
 
 def _rings(rng: SeededEntropy, at: Time, _count: int, _conditions: Conditions) -> Iterator[Operation]:
@@ -166,8 +149,6 @@ COORDINATION_GENERATORS: dict[str, OperationGenerator] = {
     "barriers": _barriers,
     "counters": _counters,
     "double_barriers": _double_barriers,
-    "latches": _latches,
     "votes": _votes,
-    "rate_limits": _rate_limits,
     "rings": _rings,
 }

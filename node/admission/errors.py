@@ -138,7 +138,6 @@ _REJECTIONS: Final[dict[str, tuple[int, int]]] = {
     "too_many_permits": (400, 0),
     "too_many_sessions": (429, 5),
     "too_many_locks": (429, 5),
-    "too_many_limiters": (429, 5),
     "outbox_full": (429, 5),
     "too_many_barriers": (429, 5),
     "too_many_votes": (429, 5),

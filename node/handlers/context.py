@@ -29,7 +29,7 @@ from quorate.consensus.protocol.telemetry import MAX_PROGRESS, MAX_PROGRESS_MESS
 from quorate.conversion.durations import Duration, to_seconds
 from quorate.conversion.untyped import decode_untyped
 from quorate.errors import QuorateError
-from quorate.node.handlers.barriers import build_barrier_arrival, build_latch_arrival
+from quorate.node.handlers.barriers import build_barrier_arrival
 from quorate.node.handlers.checkpoints import CheckpointValidator, latest_valid_checkpoint
 from quorate.node.handlers.effects import (
     EffectBuffer,
@@ -580,21 +580,6 @@ class Context:
             "style": style,
         }
         self._effect_buffer().arrive(build_barrier_arrival(self._attempt, scope, name, fields))
-
-    def count_down(self, name: str, count: int, *, party: str = "", namespace: str | None = None) -> None:
-        """Stage one countdown of a latch.
-
-        Args:
-            name: Latch name.
-            count: Number of countdowns that open the latch.
-            party: Name of this party. Defaults to the task ID.
-            namespace: Namespace of the latch. Defaults to the task's namespace.
-
-        Raises:
-            InvalidEffectError: An argument is invalid, or the namespace is not permitted.
-        """
-        check_identifier("namespace", scope := namespace or self.namespace)
-        self._effect_buffer().arrive(build_latch_arrival(self._attempt, scope, name, count, party))
 
     # --- Key-value store ---
 

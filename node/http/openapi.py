@@ -39,7 +39,6 @@ from quorate.node.http.resources.schedules import MAX_OCCURRENCES
 from quorate.node.http.response import PROBLEM_JSON
 from quorate.node.http.route import ROUTES, route
 from quorate.node.http.service import HttpService
-from quorate.scheduling.model.effects import PREVIOUS_VERSIONS_MAX
 from quorate.scheduling.model.journal import SIGNAL_NAME_PATTERN
 from quorate.scheduling.model.task import State
 
@@ -128,17 +127,6 @@ _QUERY: Final[dict[str, dict[str, Any]]] = {
         "description": "Seconds until the key expires. 0 means never.",
     },
     "session": {**msgspec.json.schema(SessionId), "description": "Delete the key when this session ends."},
-    "previous": {
-        "type": "boolean",
-        "default": False,
-        "description": "Also return the earlier values that are retained for the key.",
-    },
-    "keep_versions": {
-        "type": "integer",
-        "minimum": 0,
-        "maximum": PREVIOUS_VERSIONS_MAX,
-        "description": "Number of the key's earlier values to retain.",
-    },
     "limit": {
         "type": "integer",
         "minimum": 1,

@@ -17,7 +17,7 @@ from quorate.node.http.cluster import (
     peer_failures,
     revocations,
 )
-from quorate.node.http.coordination import acquire, barriers, batch_acquire, grants, limiters, queries, sessions, votes
+from quorate.node.http.coordination import acquire, barriers, batch_acquire, grants, queries, sessions, votes
 from quorate.node.http.overview import routes as overview
 from quorate.node.http.resources import (
     breakers,

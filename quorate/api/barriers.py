@@ -1,19 +1,17 @@
-"""Schemas and endpoints for barriers and countdown latches. A generation is one use of a barrier or latch."""
+"""Schemas and endpoints for barriers. A generation is one use of a barrier."""
 
-from collections.abc import Mapping
 from datetime import datetime
 from typing import Annotated, Final, Literal
 
 import msgspec
 from msgspec import Meta
 
-from quorate.api.endpoint import TIMEOUT_HEADERS, WAIT_HEADERS, Endpoint, RetrySafety
+from quorate.api.endpoint import WAIT_HEADERS, Endpoint, RetrySafety
 from quorate.api.types import Owner, SessionId, ShortText
 from quorate.scheduling.model.barrier import (
     MAX_BARRIER_TIMEOUT_MS,
     MAX_RETENTION_MS,
     PARTIES_MAX,
-    BarrierKind,
     BarrierStyle,
     OnDeath,
 )
@@ -69,45 +67,8 @@ class BarrierLeaveRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=Tru
     timeout: Timeout = MINUTE_S
 
 
-class LatchRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """The settings of a countdown latch.
-
-    Attributes:
-        count: Number of countdowns that open the latch. All users must specify the same count.
-        ttl: Seconds after which the latch times out if it has not opened.
-        retention: Seconds for which the latch keeps letting waiters through after its count has reached zero.
-    """
-
-    count: Parties
-    ttl: Timeout = DAY_S
-    retention: Retention = DAY_S
-
-
-class LatchCountDownRequest(LatchRequest, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """A request to count a latch down by one.
-
-    Attributes:
-        party: Name of the caller. Repeated countdowns under one name count once. If omitted, each request with a new
-            idempotency key counts.
-    """
-
-    party: Owner | None = None
-
-
-class LatchWaitRequest(LatchRequest, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """A request to wait for a latch to open.
-
-    Attributes:
-        timeout: Seconds after which the server responds with 202 if the latch has not opened.
-    """
-
-    timeout: Annotated[
-        float, Meta(ge=0, le=MAX_BARRIER_TIMEOUT_S, description=f"seconds, 0 to {MAX_BARRIER_TIMEOUT_S:,}")
-    ] = MINUTE_S
-
-
 class BarrierReleaseRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """An operator's request to end the wait at a barrier or latch before all parties have arrived.
+    """An operator's request to end the wait at a barrier before all parties have arrived.
 
     Attributes:
         outcome: `passed` lets the waiting parties continue, and `broken` fails them.
@@ -119,10 +80,10 @@ class BarrierReleaseRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=T
 
 
 class GenerationInfo(msgspec.Struct):
-    """The response to a request to wait at a barrier or latch, or to count a latch down.
+    """The response to a request to wait at a barrier.
 
     Attributes:
-        name: Name of the barrier or latch.
+        name: Name of the barrier.
         generation: Number of this round, since the same name can be used repeatedly. The numbers increase but are not
             consecutive.
         state: `passed`, or `open` while parties are missing. To keep waiting, repeat the request on any peer with the
@@ -141,7 +102,7 @@ class GenerationInfo(msgspec.Struct):
 
 
 class ArrivalInfo(msgspec.Struct):
-    """A party that has arrived at a barrier or counted down a latch.
+    """A party that has arrived at a barrier.
 
     Attributes:
         party: Name of the party.
@@ -159,12 +120,12 @@ class ArrivalInfo(msgspec.Struct):
 
 
 class BarrierInfo(msgspec.Struct):
-    """The state of a barrier or latch.
+    """The state of a barrier.
 
     Attributes:
         namespace: Namespace name.
-        name: Name of the barrier or latch.
-        generation: Number that identifies the current use of the barrier or latch. Null while idle.
+        name: Name of the barrier.
+        generation: Number that identifies the current use of the barrier. Null while idle.
         state: `idle`, `open` (waiting for parties), `leaving` (double barriers only) or `passed`.
         present: Number of parties that have arrived.
         parties: Number of parties required.
@@ -189,10 +150,10 @@ class BarrierInfo(msgspec.Struct):
 
 
 class BarrierListInfo(msgspec.Struct):
-    """A page of the barriers or latches in use, sorted by name. The `arrivals` lists are not filled in.
+    """A page of the barriers in use, sorted by name. The `arrivals` lists are not filled in.
 
     Attributes:
-        items: The barriers or latches on this page.
+        items: The barriers on this page.
         cursor: Cursor of the next page. Null on the last page.
     """
 
@@ -201,7 +162,7 @@ class BarrierListInfo(msgspec.Struct):
 
 
 class BarrierReleaseInfo(msgspec.Struct):
-    """The response after an operator has forced a barrier or latch to release its waiters.
+    """The response after an operator has forced a barrier to release its waiters.
 
     Attributes:
         generation: Number of this round, since the same name can be used repeatedly. The numbers increase but are not
@@ -211,48 +172,38 @@ class BarrierReleaseInfo(msgspec.Struct):
     generation: int
 
 
-_PLURALS: Final[Mapping[BarrierKind, str]] = {"barrier": "barriers", "latch": "latches"}
-LIST: Final[Mapping[BarrierKind, Endpoint[BarrierListInfo]]] = {
-    kind: Endpoint(
-        "GET",
-        f"/v1/{plural}",
-        plural,
-        f"List the {plural} in use",
-        BarrierListInfo,
-        permission="read",
-        query=("namespace", "all_namespaces", "prefix", "limit", "cursor", "consistency"),
-        namespaced=True,
-    )
-    for kind, plural in _PLURALS.items()
-}
-GET: Final[Mapping[BarrierKind, Endpoint[BarrierInfo]]] = {
-    kind: Endpoint(
-        "GET",
-        f"/v1/{plural}/{{name}}",
-        kind,
-        f"Get the state and arrivals of a {kind}",
-        BarrierInfo,
-        permission="read",
-        query=("namespace", "consistency"),
-        namespaced=True,
-    )
-    for kind, plural in _PLURALS.items()
-}
-RELEASE: Final[Mapping[BarrierKind, Endpoint[BarrierReleaseInfo]]] = {
-    kind: Endpoint(
-        "POST",
-        f"/v1/{plural}/{{name}}/release",
-        f"{kind}_release",
-        f"Force a {kind} to release its waiting parties or to fail them",
-        BarrierReleaseInfo,
-        permission="operate",
-        retry=RetrySafety.NOT_IDEMPOTENT,
-        requests=(BarrierReleaseRequest,),
-        query=("namespace",),
-        namespaced=True,
-    )
-    for kind, plural in _PLURALS.items()
-}
+LIST: Final = Endpoint(
+    "GET",
+    "/v1/barriers",
+    "barriers",
+    "List the barriers in use",
+    BarrierListInfo,
+    permission="read",
+    query=("namespace", "all_namespaces", "prefix", "limit", "cursor", "consistency"),
+    namespaced=True,
+)
+GET: Final = Endpoint(
+    "GET",
+    "/v1/barriers/{name}",
+    "barrier",
+    "Get the state and arrivals of a barrier",
+    BarrierInfo,
+    permission="read",
+    query=("namespace", "consistency"),
+    namespaced=True,
+)
+RELEASE: Final = Endpoint(
+    "POST",
+    "/v1/barriers/{name}/release",
+    "barrier_release",
+    "Force a barrier to release its waiting parties or to fail them",
+    BarrierReleaseInfo,
+    permission="operate",
+    retry=RetrySafety.NOT_IDEMPOTENT,
+    requests=(BarrierReleaseRequest,),
+    query=("namespace",),
+    namespaced=True,
+)
 ARRIVE: Final = Endpoint(
     "POST",
     "/v1/barriers/{name}/arrive",
@@ -277,35 +228,6 @@ LEAVE: Final = Endpoint(
     permission="submit",
     retry=RetrySafety.IDEMPOTENT,
     requests=(BarrierLeaveRequest,),
-    body_required=True,
-    may_be_pending=True,
-    query=("namespace",),
-    headers=("Idempotency-Key", *WAIT_HEADERS),
-    namespaced=True,
-)
-COUNT_DOWN: Final = Endpoint(
-    "POST",
-    "/v1/latches/{name}/count_down",
-    "latch_count_down",
-    "Count a latch down by one",
-    GenerationInfo,
-    permission="submit",
-    retry=RetrySafety.IDEMPOTENT,
-    requests=(LatchCountDownRequest,),
-    body_required=True,
-    query=("namespace",),
-    headers=("Idempotency-Key", *TIMEOUT_HEADERS),
-    namespaced=True,
-)
-WAIT_LATCH: Final = Endpoint(
-    "POST",
-    "/v1/latches/{name}/wait",
-    "latch_wait",
-    "Wait for a latch to open",
-    GenerationInfo,
-    permission="submit",
-    retry=RetrySafety.IDEMPOTENT,
-    requests=(LatchWaitRequest,),
     body_required=True,
     may_be_pending=True,
     query=("namespace",),

@@ -182,13 +182,13 @@ class LockEventInfo(msgspec.Struct):
 
 
 class BarrierEventInfo(msgspec.Struct):
-    """A `barrier` event: a barrier, latch or vote completed.
+    """A `barrier` event: a barrier or vote completed.
 
     Attributes:
         kind: `passed`, `broken`, `timed_out` or `cleared`. For a vote, `accepted`, `rejected` or `undecided`.
-        primitive: `barrier`, `latch` or `vote`.
+        primitive: `barrier` or `vote`.
         namespace: Namespace name.
-        name: Name of the barrier, latch or vote.
+        name: Name of the barrier or vote.
         generation: Number of this round, since the same name can be used repeatedly. The numbers increase but are not
             consecutive.
         present: Number of parties that arrived or voted.

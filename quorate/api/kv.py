@@ -42,30 +42,6 @@ class KeyValueInfo(msgspec.Struct):
     principal: str
 
 
-class PreviousVersionInfo(msgspec.Struct):
-    """An earlier value of a key, with its version and the time when it was written.
-
-    Attributes:
-        value: The earlier value.
-        version: Version of the entry.
-        at: When it was written.
-    """
-
-    value: Any
-    version: int
-    at: datetime
-
-
-class KeyValueHistoryInfo(KeyValueInfo):
-    """An entry in the key-value store with its earlier values.
-
-    Attributes:
-        previous: Retained earlier values, newest first. Returned only if the request has `previous=true`.
-    """
-
-    previous: list[PreviousVersionInfo] = []
-
-
 class CounterInfo(msgspec.Struct):
     """The value and version of a counter after an increment.
 
@@ -123,9 +99,9 @@ GET: Final = Endpoint(
     "/v1/kv/{key}",
     "kv_get",
     "Get a key-value entry; the ETag is its version",
-    KeyValueHistoryInfo,
+    KeyValueInfo,
     permission="read",
-    query=("namespace", "previous", "consistency"),
+    query=("namespace", "consistency"),
     response_headers=("ETag",),
     namespaced=True,
 )
@@ -137,7 +113,7 @@ PUT: Final = Endpoint(
     KeyVersionInfo,
     permission="submit",
     retry=RetrySafety.IDEMPOTENT,
-    query=("namespace", "ttl", "session", "keep_versions"),
+    query=("namespace", "ttl", "session"),
     accepts_any_json=True,
     body_required=True,
     response_headers=("ETag",),

@@ -6,11 +6,10 @@ from typing import Any, ParamSpec, Self, TypeVar, Unpack, overload
 
 from quorate.client.aio_handle import AsyncHandle, as_completed, gather
 from quorate.client.base import ClientBase
-from quorate.client.coordination.aio_barriers import AsyncBarrier, AsyncLatch
+from quorate.client.coordination.aio_barriers import AsyncBarrier
 from quorate.client.coordination.aio_locks import AsyncElection, AsyncLock, AsyncMembership
 from quorate.client.coordination.factories import CoordinationFactories
 from quorate.client.coordination.grants import AsyncGrant
-from quorate.client.coordination.limiter import AsyncRateLimiter
 from quorate.client.coordination.votes import AsyncVoteHandle
 from quorate.client.core import ClientCore
 from quorate.client.protocol.responses import task_result
@@ -134,9 +133,7 @@ class AsyncClient(
         AsyncLock[AsyncGrant],
         AsyncElection,
         AsyncBarrier,
-        AsyncLatch,
         AsyncMembership,
-        AsyncRateLimiter,
         AsyncVoteHandle,
     ],
 ):

@@ -21,7 +21,7 @@ from quorate.api.cluster import (
 from quorate.api.configs import ConfigInfo
 from quorate.api.explain import ExplanationInfo, PlacementInfo
 from quorate.api.join_tokens import JoinTokenInfo, NewJoinTokenInfo
-from quorate.api.kv import KeyValueInfo, PreviousVersionInfo
+from quorate.api.kv import KeyValueInfo
 from quorate.api.locks import PrimitiveInfo
 from quorate.api.logs import AttemptLogInfo, ProgressInfo
 from quorate.api.namespaces import NamespaceInfo
@@ -40,7 +40,6 @@ from quorate.api.tasks import (
 )
 from quorate.api.votes import VoteInfo
 from quorate.api.workflows import JournalEntryInfo
-from quorate.client.coordination.limiter import AsyncRateLimiter
 from quorate.client.coordination.votes import AsyncVoteHandle
 from quorate.client.handle import Handle
 from quorate.client.protocol.bulk import BulkFilters, BulkReport
@@ -59,25 +58,8 @@ from quorate.client.resources.root import AsyncResources
 from quorate.client.resources.schedules import AsyncSchedules, ScheduleOptions
 from quorate.client.runner import BlockingWrapper
 from quorate.conversion.durations import Duration
-from quorate.scheduling.model.barrier import BarrierKind
 from quorate.scheduling.model.limits import ConflictResolution, PrimitiveKind
 from quorate.scheduling.policy.votes import Choice, VoteRule
-
-
-class RateLimiter(BlockingWrapper[AsyncRateLimiter]):
-    """A rate limiter shared by all clients, created by `client.limiter`."""
-
-    def acquire(self, count: int = 1, *, wait: Duration = 300.0) -> None:
-        """Wait until the rate limit allows `count` more operations.
-
-        Args:
-            count: Number of permits to acquire.
-            wait: Longest acceptable wait, in seconds.
-
-        Raises:
-            ConflictError: The wait would exceed `wait`. This is raised immediately.
-        """
-        return self._call(lambda target: target.acquire(count, wait=wait))
 
 
 class VoteHandle(BlockingWrapper[AsyncVoteHandle]):
@@ -308,12 +290,11 @@ class KeyValues(BlockingWrapper[AsyncKeyValues]):
         expect: int | None = None,
         ttl: Duration = 0,
         session: str = "",
-        keep_versions: int = 0,
         namespace: str = DEFAULT_NAMESPACE,
     ) -> int:
         """Store a value under a key.
 
-        The `ttl`, `session` and `keep_versions` settings of an earlier write are not kept, so pass them every time.
+        The `ttl` and `session` settings of an earlier write are not kept, so pass them every time.
 
         Args:
             key: Key of the entry.
@@ -321,7 +302,6 @@ class KeyValues(BlockingWrapper[AsyncKeyValues]):
             expect: Version that the entry must have, 0 if it must not exist, or None to skip the check.
             ttl: Seconds after which the entry is deleted, or 0 to keep it.
             session: ID of a session whose end deletes the entry.
-            keep_versions: Number of previous values to retain, at most 100.
             namespace: Namespace of the key.
 
         Returns:
@@ -331,9 +311,7 @@ class KeyValues(BlockingWrapper[AsyncKeyValues]):
             ConflictError: The current version differs from `expect`.
         """
         return self._call(
-            lambda target: target.put(
-                key, value, expect=expect, ttl=ttl, session=session, keep_versions=keep_versions, namespace=namespace
-            )
+            lambda target: target.put(key, value, expect=expect, ttl=ttl, session=session, namespace=namespace)
         )
 
     def increment(self, key: str, delta: int = 1, *, namespace: str = DEFAULT_NAMESPACE) -> int:
@@ -348,21 +326,6 @@ class KeyValues(BlockingWrapper[AsyncKeyValues]):
             The new value.
         """
         return self._call(lambda target: target.increment(key, delta, namespace=namespace))
-
-    def previous_versions(self, key: str, *, namespace: str = DEFAULT_NAMESPACE) -> Sequence[PreviousVersionInfo]:
-        """Get the earlier values of an entry that was stored with `keep_versions`.
-
-        Args:
-            key: Key of the entry.
-            namespace: Namespace of the key.
-
-        Returns:
-            The retained values, newest first.
-
-        Raises:
-            NotFoundError: The key does not exist.
-        """
-        return self._call(lambda target: target.previous_versions(key, namespace=namespace))
 
     def delete(self, key: str, *, expect: int | None = None, namespace: str = DEFAULT_NAMESPACE) -> None:
         """Delete an entry. Without `expect`, this succeeds even if the key does not exist.
@@ -1289,20 +1252,17 @@ class Resources(BlockingWrapper[AsyncResources]):
         """
         return self._runner.iterate(self._target.locks(prefix, kind=kind, namespace=namespace))
 
-    def barriers(
-        self, prefix: str = "", *, kind: BarrierKind = "barrier", namespace: str = DEFAULT_NAMESPACE
-    ) -> Iterator[BarrierInfo]:
-        """List the barriers or latches that are in use.
+    def barriers(self, prefix: str = "", *, namespace: str = DEFAULT_NAMESPACE) -> Iterator[BarrierInfo]:
+        """List the barriers that are in use.
 
         Args:
             prefix: Include only names that start with this prefix.
-            kind: "barrier" or "latch".
             namespace: Namespace to list.
 
         Returns:
-            An iterator over the barriers or latches, sorted by name.
+            An iterator over the barriers, sorted by name.
         """
-        return self._runner.iterate(self._target.barriers(prefix, kind=kind, namespace=namespace))
+        return self._runner.iterate(self._target.barriers(prefix, namespace=namespace))
 
     def votes(self, prefix: str = "", *, namespace: str = DEFAULT_NAMESPACE) -> Iterator[VoteInfo]:
         """List the open and recently decided votes.

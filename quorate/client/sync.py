@@ -5,13 +5,12 @@ from types import TracebackType
 from typing import Any, ParamSpec, Self, TypeVar, Unpack, overload
 
 from quorate.client.base import ClientBase
-from quorate.client.blocking import RateLimiter, Resources, VoteHandle
-from quorate.client.coordination.aio_barriers import AsyncBarrier, AsyncLatch
+from quorate.client.blocking import Resources, VoteHandle
+from quorate.client.coordination.aio_barriers import AsyncBarrier
 from quorate.client.coordination.aio_locks import AsyncElection, AsyncLock, AsyncMembership
-from quorate.client.coordination.barriers import Barrier, Latch
+from quorate.client.coordination.barriers import Barrier
 from quorate.client.coordination.factories import CoordinationFactories
 from quorate.client.coordination.grants import Grant
-from quorate.client.coordination.limiter import AsyncRateLimiter
 from quorate.client.coordination.locks import Election, Lock, Membership
 from quorate.client.coordination.votes import AsyncVoteHandle
 from quorate.client.core import ClientCore
@@ -32,8 +31,6 @@ _WRAPPERS: dict[type, type[BlockingWrapper[Any]]] = {
     AsyncElection: Election,
     AsyncMembership: Membership,
     AsyncBarrier: Barrier,
-    AsyncLatch: Latch,
-    AsyncRateLimiter: RateLimiter,
     AsyncVoteHandle: VoteHandle,
 }
 
@@ -137,7 +134,7 @@ class Client(
     ClientBase,
     Submitter,
     Resources,
-    CoordinationFactories[Lock[Grant], Election, Barrier, Latch, Membership, RateLimiter, VoteHandle],
+    CoordinationFactories[Lock[Grant], Election, Barrier, Membership, VoteHandle],
 ):
     """A thread-safe, blocking client that fails over between peers.
 

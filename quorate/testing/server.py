@@ -128,7 +128,7 @@ class SimulatedServers:
 
 class _ServerLoop(ProcessLoop):
     def is_periodic(self, callback: Callable[..., object]) -> bool:
-        """Return False only for `asyncio.sleep`, with which a rate limiter delays its response.
+        """Return False only for `asyncio.sleep`, with which a handler delays its work.
 
         The other timers end long polls, send heartbeats or limit the duration of a request.
         """

@@ -1,4 +1,4 @@
-"""Types and limits of barriers and latches, shared by the HTTP API, the Raft log and handlers."""
+"""Types and limits of barriers, shared by the HTTP API, the Raft log and handlers."""
 
 from typing import Annotated, Literal
 
@@ -10,7 +10,6 @@ DEFAULT_RETENTION_MS = 10 * 60 * 1000
 """How long a barrier's outcome remains readable by default."""
 MAX_RETENTION_MS = 30 * 24 * 3600 * 1000
 
-BarrierKind = Literal["barrier", "latch"]
 OnDeath = Literal["break", "shrink"]
 """What happens when a party fails: `break` fails all waiters, and `shrink` lets them pass without that party."""
 BarrierStyle = Literal["cyclic", "once", "double"]

@@ -12,7 +12,6 @@ from typing import Annotated
 import msgspec
 
 from quorate.scheduling.model.barrier import (
-    BarrierKind,
     BarrierStyle,
     BarrierTimeoutMs,
     OnDeath,
@@ -24,7 +23,6 @@ from quorate.scheduling.model.types import Count, FencingToken, KvVersion, Ms
 
 CHECKSUM_BYTES = 16
 
-PREVIOUS_VERSIONS_MAX = 100
 COUNTER_MAX = (1 << 53) - 1
 """The largest integer that all JSON parsers represent exactly (RFC 8259, section 6)."""
 
@@ -44,8 +42,6 @@ class PutValue(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fiel
     """Time to live, in cluster monotonic time. 0 means that the entry does not expire."""
     session: str = ""
     """The owning session, if any. The entry is deleted when that session ends."""
-    keep_versions: Annotated[int, msgspec.Meta(ge=0, le=PREVIOUS_VERSIONS_MAX)] = 0
-    """Number of previous versions to retain."""
 
 
 class IncrementValue(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="increment"):
@@ -92,12 +88,11 @@ class StagedRelease(msgspec.Struct, frozen=True, array_like=True, forbid_unknown
 
 
 class StagedArrival(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="staged_arrival"):
-    """Arrive at a barrier or count down a latch when the attempt's result is committed.
+    """Arrive at a barrier when the attempt's result is committed.
 
     The arrival is not tied to the attempt's lease, so it still counts after the attempt has ended.
     """
 
-    kind: BarrierKind
     namespace: str
     name: Annotated[str, msgspec.Meta(min_length=1, max_length=256)]
     party: Party

@@ -8,8 +8,6 @@ MAX_TTL_MS = 24 * 3600 * 1000
 """Longest time to live of a client session."""
 MAX_LOCK_NAMES = 16
 """Maximum number of locks that one request can acquire together."""
-MAX_RATE = 1_000_000
-"""Maximum number of permits per period of a rate limiter."""
 MAX_VOTERS = 1_000
 MAX_VOTER_WEIGHT = 1_000_000
 MAX_WEIGHT = 1_000

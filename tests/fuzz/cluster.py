@@ -28,7 +28,7 @@ from quorate.netsim.scenario.scenario import Conditions
 from quorate.netsim.world.world import World
 from quorate.node.transport.frames import WireError
 from quorate.node.transport.handshake import MAGIC, HandshakeReader, encode_hello
-from quorate.scheduling.model.task import NewTask, Task
+from quorate.scheduling.model.task import Task
 from tests.consensus.fsm.traffic.generator import Traffic
 from tests.fuzz.fields import Derived, Hints, Nested, describe, encode, example, tree_of
 from tests.netsim.cluster import ended_everywhere, leader_id, others, running, start_peers, submit, wait_for_reply
@@ -131,8 +131,6 @@ class ForgedCluster:
             backfill = self.victim.replica.backfill
             backfill.complete, backfill._complete_to = False, 0  # A peer with a complete history ignores replies.
             hints["rows"] = [Nested(Task, tree_of(self._finished))]
-        elif kind is messages.IslandResult:
-            hints["new"] = example(describe(NewTask), hints)
         elif kind is messages.ConfChangeRequest:
             hints |= {"peer": "d", "role": "nonvoter"}
         return example(describe(kind), hints)

@@ -21,8 +21,6 @@ CARRIERS: dict[type, str] = {
     messages.SnapshotChunk: "follower",
     messages.Forward: "leader",
     messages.HistoryReply: "follower",
-    messages.AssignTask: "island",
-    messages.IslandResult: "island",
 }
 """The messages that carry large structures. Their inner fields are tried only in the role that reads them."""
 

@@ -11,12 +11,10 @@ from quorate.consensus.protocol.bounds import term_ceiling, time_ceiling_ms
 from quorate.consensus.protocol.commands import IdempotentCommand, OpenSession, RaiseLevel
 from quorate.consensus.protocol.messages import (
     AppendEntries,
-    AssignTask,
     ConfChangeRequest,
     Forward,
     HashVerdict,
     HistoryReply,
-    IslandResult,
     SnapshotChunk,
     StatusReportReply,
     TimeoutNow,
@@ -76,7 +74,6 @@ INVALID: dict[str, tuple[str, type, dict[str, Any]]] = {
     "history beyond the last task": ("follower", HistoryReply, {".upto_end": 2**40}),
     "report time that is not a number": ("follower", StatusReportReply, {".report_sent_at": float("nan")}),
     "oversized address": ("leader", ConfChangeRequest, {".address": "h:" + "9" * 5_000}),
-    "result at the end of wall time": ("island", IslandResult, {".started_stamp": 2**62}),
 }
 
 
@@ -99,8 +96,6 @@ def test_invalid_frame_is_rejected_and_cluster_keeps_serving(case: str) -> None:
         ("follower", SnapshotChunk, lambda peer: peer.raft.counters["snapshots_installed"]),
         ("leader", Forward, lambda peer: peer.machine.last_seq),
         ("leader", ConfChangeRequest, lambda peer: len(peer.raft.config.members)),
-        ("island", AssignTask, lambda peer: len(peer.islands.island.tasks())),
-        ("island", IslandResult, lambda peer: len(peer.islands.island.tasks())),
     ],
 )
 def test_unmodified_template_takes_effect(role: str, kind: type, observe: Callable[[Any], int]) -> None:
@@ -191,18 +186,3 @@ def test_hash_verdict_is_accepted_only_from_the_leader() -> None:
     cluster.sender = leader
     cluster.send(HashVerdict(1_000, b""))
     assert "no majority" in divergence.quarantined
-
-
-def test_island_peer_holds_a_bounded_number_of_assigned_tasks() -> None:
-    cluster = ForgedCluster("island")
-    for _ in range(300):
-        cluster.victim.on_frame(cluster.sender, encode([0, cluster.template(AssignTask)]))
-    assert len(cluster.victim.islands.island.tasks()) < 100
-
-
-def test_island_results_are_not_stored_in_a_full_offline_log(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorate.consensus.islands.offline_log.MAX_RESULTS", 3)
-    cluster = ForgedCluster("island")
-    for _ in range(5):
-        forge(cluster, IslandResult, {})
-    assert len(cluster.victim.islands.island.tasks()) == 3

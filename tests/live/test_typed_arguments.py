@@ -192,7 +192,6 @@ def test_client_and_context_accept_timedelta(live: LiveCluster) -> None:
         assert handle.info().timeout == 30
         with client.lock("typed", ttl=span, wait=span, delay=span):
             client.kv.put("typed", 1, ttl=span)
-        client.limiter("typed", 1, per=span).acquire(wait=span)
         client.barrier("typed", 1, timeout=span, ttl=span).wait(span)
         client.configs.set("typed", timeout=2 * span)
         assert client.options(config="typed").submit(load, "o-1").info().timeout == 60

@@ -1,4 +1,4 @@
-"""Locks, semaphores, elections, barriers, votes, rate limiters and client sessions.
+"""Locks, semaphores, elections, barriers, votes and client sessions.
 
 See `DESIGN.md` in this package.
 """

@@ -1,4 +1,4 @@
-"""Barriers and latches, which release their parties once all of them have arrived.
+"""Barriers, which release their parties once all of them have arrived.
 
 A party is one participant, and a generation is one round of a reusable barrier.
 
@@ -21,7 +21,7 @@ from quorate.consensus.fsm.records.locks import MAX_PER_ATTEMPT, Address
 from quorate.consensus.fsm.store.ownership import check_owned
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.protocol.commands import Applied, Done, Refused, reject
-from quorate.consensus.protocol.commands.barriers import Arrive, CreateLatch, Depart, ResolveBarrier
+from quorate.consensus.protocol.commands.barriers import Arrive, Depart, ResolveBarrier
 from quorate.consensus.protocol.events import BarrierEvent
 from quorate.scheduling.model.barrier import MAX_BARRIER_TIMEOUT_MS
 
@@ -35,7 +35,7 @@ def arrive(store: Store, command: Arrive) -> Applied:
     """Record a participant's arrival at a barrier, starting a new generation (round) if necessary."""
     if command.lease and not is_alive(store, command.lease):
         return reject("no_session.client", field="session", session=command.lease)
-    address = (command.kind, command.namespace, command.name)
+    address = ("barrier", command.namespace, command.name)
     known, current = _arrival_of(store, address, command.party), _current(store, address)
     if known is not None and command.key in known.keys and not _is_rejoining(store, known):
         return _replay_result(store, known, command.key)
@@ -50,14 +50,16 @@ def arrive(store: Store, command: Arrive) -> Applied:
     if known is not None and known.generation == current.number:
         _rejoin(store, current, known, command)
     else:
-        arrival = BarrierArrival(0, *address, command.party, [command.key], command.lease, 0, 0, command.principal)
+        arrival = BarrierArrival(
+            0, command.namespace, command.name, command.party, [command.key], command.lease, 0, 0, command.principal
+        )
         _add_arrival(store, current, known, arrival)
     return result_of(current)
 
 
 def validate_arrival(store: Store, command: Arrive) -> Refused | None:
     """Return the reason why `arrive` would reject this arrival, or None. The state is not changed."""
-    return _validate(store, command, _current(store, (command.kind, command.namespace, command.name)))
+    return _validate(store, command, _current(store, ("barrier", command.namespace, command.name)))
 
 
 def _is_rejoining(store: Store, known: BarrierArrival) -> bool:
@@ -83,43 +85,31 @@ def _validate(store: Store, command: Arrive, current: BarrierGeneration | None) 
     if len(store.arrivals.records) >= MAX_ARRIVALS:
         return reject("too_many_arrivals", limit=MAX_ARRIVALS)
     if current is None:
-        return _check_capacity(store)
+        is_full = len(store.generations.records) >= MAX_GENERATIONS
+        return reject("too_many_barriers", limit=MAX_GENERATIONS) if is_full else None
     if current.entry_generation:
         inside = current.parties - current.lost - current.present
         return reject("occupied", field="name", name=command.name, count=inside)
     for field in ("parties", "on_death", "style"):
-        if getattr(current, field) != getattr(command, field):
-            return _reject_mismatch(field, getattr(current, field), getattr(command, field), command.name)
+        expected, actual = getattr(current, field), getattr(command, field)
+        if expected != actual:
+            return reject(
+                "settings_mismatch", field=field, name=command.name, setting=field, expected=expected, actual=actual
+            )
     return None
 
 
-def _reject_mismatch(field: str, expected: str | int, actual: str | int, name: str) -> Refused:
-    return reject("settings_mismatch", field=field, name=name, setting=field, expected=expected, actual=actual)
-
-
-def _check_capacity(store: Store) -> Refused | None:
-    if len(store.generations.records) < MAX_GENERATIONS:
-        return None
-    return reject("too_many_barriers", limit=MAX_GENERATIONS)
-
-
-def _open(store: Store, command: Arrive | CreateLatch) -> BarrierGeneration:
-    kind, on_death, style = (
-        ("latch", "shrink", "once")
-        if isinstance(command, CreateLatch)
-        else (command.kind, command.on_death, command.style)
-    )
+def _open(store: Store, command: Arrive) -> BarrierGeneration:
     now = store.now
     now.tickets += 1
     until = now.elapsed + command.timeout_ms
     generation = BarrierGeneration(
         now.tickets,
-        kind,
         command.namespace,
         command.name,
         command.parties,
-        on_death,
-        style,
+        command.on_death,
+        command.style,
         command.retention_ms,
         until,
         now.stamp,
@@ -242,7 +232,7 @@ def _end(store: Store, generation: BarrierGeneration, state: GenerationState, de
     store.events.append(
         BarrierEvent(
             state,
-            generation.kind,
+            "barrier",
             generation.namespace,
             generation.name,
             generation.number,
@@ -268,9 +258,9 @@ def _retained_until(store: Store, generation: BarrierGeneration) -> int:
 
 def force_end(store: Store, command: ResolveBarrier) -> Applied:
     """End a barrier's current generation (round) at an operator's request, and return the generation number."""
-    current = _current(store, (command.kind, command.namespace, command.name))
+    current = _current(store, ("barrier", command.namespace, command.name))
     if current is None:
-        return reject("not_found.barrier", field="name", kind=command.kind, name=command.name)
+        return reject("not_found.barrier", field="name", name=command.name)
     by = f" by {command.principal}" if command.principal else ""
     state: GenerationState = command.outcome if current.state == "open" else "cleared"
     _end(store, current, state, f"ended{by}: {command.reason}" if command.reason else f"ended{by or ' by an operator'}")
@@ -383,21 +373,8 @@ def _current(store: Store, address: Address) -> BarrierGeneration | None:
     return None if number is None else store.generations.records[number]
 
 
-def create_latch(store: Store, command: CreateLatch) -> Applied:
-    current = _current(store, ("latch", command.namespace, command.name))
-    if current is None:
-        rejection = _check_capacity(store)
-        if rejection is not None:
-            return rejection
-        current = _open(store, command)
-    elif current.parties != command.parties:
-        return _reject_mismatch("parties", current.parties, command.parties, command.name)
-    return result_of(current)
-
-
 APPLY: dict[type, Callable[[Store, Any], Applied]] = {
     Arrive: arrive,
     Depart: depart,
-    CreateLatch: create_latch,
     ResolveBarrier: force_end,
 }

@@ -193,7 +193,7 @@ def _validate_name(store: Store, command: Acquire, name: str) -> Refused | None:
             requested=command.limit,
         )
     if command.share > command.limit:
-        return reject("too_many_permits.semaphore", field="permits", count=command.share, limit=command.limit)
+        return reject("too_many_permits", field="permits", count=command.share, limit=command.limit)
     if not command.wait_ms and not is_free_for(store, address, command.share, command.priority):
         return _reject_unavailable(store, address)
     if queue is not None and queue.waiting is not None and len(queue.waiting) >= MAX_WAITING:

@@ -85,7 +85,7 @@ class CoordinationQueries:
         return _scan_namespaces(self._store.lock_index.addresses, kind, namespace, prefix, after)
 
     def generation(self, number: int) -> BarrierGeneration | None:
-        """Return one generation (round) of a barrier or latch by its number, or None if it has been deleted."""
+        """Return one generation (round) of a barrier by its number, or None if it has been deleted."""
         return self._store.generations.records.get(number)
 
     def current_generation(self, address: Address) -> BarrierGeneration | None:
@@ -104,7 +104,7 @@ class CoordinationQueries:
     def barrier_addresses(
         self, kind: str, namespace: str | None, prefix: str, after: tuple[str, str]
     ) -> Iterator[Address]:
-        """Iterate in name order over the barriers or latches. The arguments are those of `addresses`."""
+        """Iterate in name order over the barriers. The arguments are those of `addresses`."""
         return _scan_namespaces(self._store.barrier_index.addresses, kind, namespace, prefix, after)
 
     def vote(self, namespace: str, name: str) -> VoteRecord | None:

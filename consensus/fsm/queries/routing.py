@@ -68,14 +68,13 @@ class ArgumentRouter:
             if declaration is not None:
                 yield from (declaration.of_version(version).signature for version in versions)
 
-    def rejecting_peers(self, handler: str, args: bytes) -> tuple[str, ...]:
-        """Return the peers whose oldest version of a handler rejects the arguments, if another peer accepts them."""
+    def prefers_other_peer(self, handler: str, args: bytes, peer: str) -> bool:
+        """Return whether a peer's oldest version of a handler rejects arguments that another peer accepts."""
         if not self.is_mixed(handler):
-            return ()
+            return False
         record = self._store.handlers.records[handler]
-        serving = [session.peer for session in self._serving(handler)]
-        rejecting = [peer for peer in serving if not _accepts(record.declaration_on(peer), "", args)]
-        return tuple(rejecting) if len(rejecting) < len(serving) else ()
+        accepts = {item.peer: _accepts(record.declaration_on(item.peer), "", args) for item in self._serving(handler)}
+        return not accepts.get(peer, True) and any(accepts.values())
 
     def route(self, task: Task) -> Route | None:
         """Return the peers that may run a task, or None if its arguments do not restrict them."""

@@ -1,4 +1,4 @@
-"""Barrier and latch records, and their index.
+"""Barrier records, and their index.
 
 Invariant: the outcome is stored in the record of the generation (one round of the barrier) and not in each arrival, so
 one log entry ends a generation for all parties at once. Field order is the storage format, so only append fields.
@@ -17,11 +17,10 @@ GenerationState = Literal["open", "passed", "broken", "timed_out", "cleared"]
 
 
 class BarrierGeneration(msgspec.Struct, array_like=True, gc=False):
-    """One use of a barrier or latch. A cyclic barrier has a new record for each generation."""
+    """One use of a barrier. A cyclic barrier has a new record for each generation."""
 
     number: Count
     """Unique, increasing ID of this barrier generation (round), from the counter that also numbers lock requests."""
-    kind: str
     namespace: str
     name: str
     parties: Count
@@ -46,7 +45,7 @@ class BarrierGeneration(msgspec.Struct, array_like=True, gc=False):
 
     @property
     def address(self) -> Address:
-        return self.kind, self.namespace, self.name
+        return "barrier", self.namespace, self.name
 
     @property
     def is_complete(self) -> bool:
@@ -62,7 +61,6 @@ class BarrierArrival(msgspec.Struct, array_like=True, gc=False):
     """A participant's arrival at a barrier. Only the latest arrival of each participant is stored."""
 
     number: Count
-    kind: str
     namespace: str
     name: str
     party: str
@@ -77,7 +75,7 @@ class BarrierArrival(msgspec.Struct, array_like=True, gc=False):
 
     @property
     def address(self) -> Address:
-        return self.kind, self.namespace, self.name
+        return "barrier", self.namespace, self.name
 
 
 class BarrierIndex:

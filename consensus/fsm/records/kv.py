@@ -9,19 +9,11 @@ import msgspec
 from sortedcontainers import SortedList
 
 from quorate.consensus.fsm.records.sorted_index import UniqueSortedIndex
-from quorate.scheduling.model.task import Count, HlcTimestamp, Instant
+from quorate.scheduling.model.task import HlcTimestamp, Instant
 from quorate.scheduling.model.types import KvVersion
 
 ValueKey = tuple[str, str]
 """The (namespace, key) of an entry."""
-
-
-class PreviousVersion(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """An earlier version of a key-value entry."""
-
-    version: KvVersion
-    stamp: HlcTimestamp
-    value: bytes
 
 
 class KvRecord(msgspec.Struct, array_like=True, gc=False):
@@ -38,10 +30,6 @@ class KvRecord(msgspec.Struct, array_like=True, gc=False):
     """The age of the cluster (ms) at which the entry expires, or 0 if it has no TTL."""
     session: str = ""
     """The client session or task attempt that owns the key, if any. The key is deleted when its owner ends."""
-    keep_versions: Count = 0
-    """Number of previous versions to retain."""
-    previous: tuple[PreviousVersion, ...] = ()
-    """Previous versions, newest first."""
 
     @property
     def address(self) -> ValueKey:
@@ -50,7 +38,7 @@ class KvRecord(msgspec.Struct, array_like=True, gc=False):
     @property
     def size(self) -> int:
         """Bytes counted towards the storage limit. Always positive."""
-        return len(self.key) + len(self.value) + 1 + sum(len(version.value) + 1 for version in self.previous)
+        return len(self.key) + len(self.value) + 1
 
 
 class SortedStrings(Protocol):

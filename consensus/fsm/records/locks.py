@@ -1,4 +1,4 @@
-"""Records for locks, client sessions and rate limiters, and the lock index.
+"""Records for locks and client sessions, and the lock index.
 
 A primitive is a lock, semaphore, election or token ring. A ticket represents one of its holders or waiters.
 
@@ -9,7 +9,7 @@ index is not stored. Field order is the storage format, so only append fields.
 from bisect import bisect_left, insort
 from collections import Counter
 from collections.abc import Hashable
-from typing import Annotated, Literal, TypeVar
+from typing import Literal, TypeVar
 
 import msgspec
 
@@ -146,15 +146,6 @@ class LockTicket(msgspec.Struct, array_like=True, gc=False):
     def rank(self) -> tuple[int, int]:
         """Sort key in the wait queue."""
         return -self.priority, self.number
-
-
-class LimiterRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """State of a recently used rate limiter."""
-
-    namespace: str
-    name: str
-    busy_until: Annotated[int, msgspec.Meta(ge=0, le=1 << 62)]
-    """Cluster monotonic time in microseconds at which the limiter's full burst is available again."""
 
 
 class WaitQueue:

@@ -10,7 +10,7 @@ Invariants:
 import msgspec
 
 from quorate.consensus.fsm.coordination.wait_queues import drop_session_if_drained, is_alive, is_orphaned
-from quorate.consensus.fsm.records.kv import KvRecord, PreviousVersion, ValueKey
+from quorate.consensus.fsm.records.kv import KvRecord, ValueKey
 from quorate.consensus.fsm.store.ownership import check_owned
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.protocol.commands import Applied, ChangeValue, Done, Refused, reject
@@ -117,8 +117,6 @@ def _new_record(store: Store, changes: KvChanges, old: KvRecord | None, change: 
         return new
     changes.versions += 1
     new.version, new.stamp = store.now.version + changes.versions, store.now.stamp
-    if old is not None and new.keep_versions:
-        new.previous = (PreviousVersion(old.version, old.stamp, old.value), *old.previous)[: new.keep_versions]
     return new
 
 
@@ -136,7 +134,7 @@ def _put(store: Store, change: PutValue) -> KvRecord | Refused:
     if change.session and not is_alive(store, change.session):
         return reject("no_session.client", field="session", session=change.session)
     until = store.age + change.ttl_ms if change.ttl_ms else 0
-    return KvRecord(*_key(change), change.value, 0, 0, "", "", until, change.session, change.keep_versions)
+    return KvRecord(*_key(change), change.value, 0, 0, "", "", until, change.session)
 
 
 def _increment(old: KvRecord | None, change: IncrementValue) -> KvRecord | Refused:
@@ -148,7 +146,7 @@ def _increment(old: KvRecord | None, change: IncrementValue) -> KvRecord | Refus
         return reject("out_of_range", field="delta", key=change.key, value=number)
     if old is None:
         return KvRecord(*_key(change), b"%d" % number, 0, 0, "", "")
-    return msgspec.structs.replace(old, value=b"%d" % number, previous=())
+    return msgspec.structs.replace(old, value=b"%d" % number)
 
 
 def _number_in(old: KvRecord | None) -> int | None:

@@ -83,7 +83,6 @@ def find_data(store: Store, namespace: str) -> str:
     holders: dict[str, Iterable[str]] = {
         "schedules": (owner for owner, _ in store.schedules.records),
         "locks": (owner for _, owner, _ in store.primitives.records),
-        "limiters": (owner for owner, _ in store.limiters.records),
         "barriers": (generation.namespace for generation in store.generations.records.values()),
         "votes": (vote.namespace for vote in store.votes.records.values()),
         "conflicts": (conflict.namespace for conflict in store.conflicts.records.values()),

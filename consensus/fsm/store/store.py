@@ -126,8 +126,6 @@ class Store(Tables):
         self.vote_index = VoteIndex()
         self.breaker_index = BreakerIndex()
         self.idempotency_index = IdempotencyIndex()
-        self.limiter_expiry: UniqueSortedIndex[tuple[int, tuple[str, str]]] = UniqueSortedIndex()
-        """Rate limiters, ordered by the time at which they are fully refilled and can be deleted."""
         self.conflict_index = ConflictIndex()
         self.recovering: dict[TaskId, int] = {}
         """Maps each task that a peer failure interrupted to the ID of that failure, until the task runs again."""

@@ -31,7 +31,7 @@ from quorate.consensus.fsm.records.core import (
 )
 from quorate.consensus.fsm.records.join_tokens import JoinTokenRecord
 from quorate.consensus.fsm.records.kv import KvRecord, ValueKey
-from quorate.consensus.fsm.records.locks import Address, ClientSession, LimiterRecord, LockTicket, Primitive
+from quorate.consensus.fsm.records.locks import Address, ClientSession, LockTicket, Primitive
 from quorate.consensus.fsm.records.namespaces import (
     NamespaceRecord,
     PauseRecord,
@@ -270,9 +270,6 @@ class Tables:
             "generations", BarrierGeneration, lambda record: record.number
         )
         self.arrivals = StateTable[int, BarrierArrival]("arrivals", BarrierArrival, lambda record: record.number)
-        self.limiters = StateTable[tuple[str, str], LimiterRecord](
-            "limiters", LimiterRecord, lambda record: (record.namespace, record.name)
-        )
         self.votes = StateTable[int, VoteRecord]("votes", VoteRecord, lambda record: record.number)
         self.join_tokens = StateTable[str, JoinTokenRecord]("join_tokens", JoinTokenRecord, lambda record: record.name)
         self.reconciliations = StateTable[EpisodeKey, ReconciliationRecord](
@@ -328,7 +325,6 @@ class Tables:
             self.primitives,
             self.tickets,
             self.idempotency,
-            self.limiters,
             self.generations,
             self.arrivals,
             self.votes,

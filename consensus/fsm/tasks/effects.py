@@ -132,13 +132,10 @@ def _validate_arrivals(store: Store, staged: list[Operation], validated: Validat
     for op in staged:
         if not isinstance(op, StagedArrival):
             continue
-        if any(
-            (op.kind, op.namespace, op.name) == (arrival.kind, arrival.namespace, arrival.name)
-            for arrival in validated.arrivals
-        ):
-            return reject("arrived_twice", kind=op.kind, name=op.name)
+        if any((op.namespace, op.name) == (arrival.namespace, arrival.name) for arrival in validated.arrivals):
+            return reject("arrived_twice", name=op.name)
         command = Arrive(
-            op.kind, op.namespace, op.name, op.party, validated.lease, "", op.parties, op.timeout_ms,
+            op.namespace, op.name, op.party, validated.lease, "", op.parties, op.timeout_ms,
             op.on_death, op.style, op.retention_ms,
         )  # fmt: skip
         rejection = validate_arrival(store, command)

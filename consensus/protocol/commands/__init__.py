@@ -12,7 +12,7 @@ Invariants:
 
 # ruff: noqa: F401
 
-from quorate.consensus.protocol.commands.barriers import Arrive, CreateLatch, Depart, ResolveBarrier
+from quorate.consensus.protocol.commands.barriers import Arrive, Depart, ResolveBarrier
 from quorate.consensus.protocol.commands.breakers import ResetBreaker
 from quorate.consensus.protocol.commands.cluster import Limit, Limits, RaiseLevel, SetLimits
 from quorate.consensus.protocol.commands.configs import DeleteConfig, PutConfig
@@ -32,7 +32,6 @@ from quorate.consensus.protocol.commands.join_tokens import CreateJoinToken, Joi
 from quorate.consensus.protocol.commands.kv import ChangeValue, RejectCheckpoint, RestoreCheckpoint, SaveCheckpoint
 from quorate.consensus.protocol.commands.namespaces import Pause, Resume, SetNamespace, SetPriority
 from quorate.consensus.protocol.commands.outcomes import Applied, Done, Outcome, Refused, Unknown, reject
-from quorate.consensus.protocol.commands.rate_limiters import ReservePermits
 from quorate.consensus.protocol.commands.reconciliation import (
     OfflineResult,
     PartitionEpisode,
@@ -101,8 +100,8 @@ Command = (
     | SetNamespace | Pause | Resume | SetPriority
     | OpenClientSession | CloseClientSession
     | Acquire | Release | Withdraw | Proclaim | ForceRelease | RenewClientSessions
-    | IdempotentCommand | ReservePermits
-    | Arrive | Depart | CreateLatch | ResolveBarrier | OpenVote | CastVote | CloseVote
+    | IdempotentCommand
+    | Arrive | Depart | ResolveBarrier | OpenVote | CastVote | CloseVote
     | CreateJoinToken | RevokeJoinToken | Join
     | Reconcile | ResolveConflict
     | SetRollout | FinishRollout | DeleteRollout

@@ -1,4 +1,4 @@
-"""Commands for barriers and latches."""
+"""Commands for barriers."""
 
 from typing import Annotated, Literal
 
@@ -7,7 +7,6 @@ import msgspec
 from quorate.consensus.protocol.commands.coordination import Key, Name, Text
 from quorate.scheduling.model.barrier import (
     DEFAULT_RETENTION_MS,
-    BarrierKind,
     BarrierStyle,
     BarrierTimeoutMs,
     OnDeath,
@@ -21,13 +20,12 @@ OptionalLeaseId = Annotated[str, msgspec.Meta(max_length=64)]
 
 
 class Arrive(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="arrive"):
-    """Record that `party` has arrived at a barrier or latch.
+    """Record that `party` has arrived at a barrier.
 
     The first arrival sets the parameters of the barrier's current generation (round), and later arrivals must match
     them. `key` is an idempotency key. Result: the generation's number, state and detail.
     """
 
-    kind: BarrierKind
     namespace: Text
     name: Name
     party: Party
@@ -56,24 +54,12 @@ class Depart(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
     timeout_ms: BarrierTimeoutMs
 
 
-class CreateLatch(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="create_latch"):
-    """Create a latch if it does not exist, so that clients can wait before the first count-down."""
-
-    namespace: Text
-    name: Name
-    parties: Parties
-    timeout_ms: BarrierTimeoutMs
-    retention_ms: RetentionMs = DEFAULT_RETENTION_MS
-    principal: Text = ""
-
-
 class ResolveBarrier(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="resolve_barrier"):
-    """Force a barrier or latch to release its waiters, either successfully or with an error.
+    """Force a barrier to release its waiters, either successfully or with an error.
 
     If a single-use barrier has already released its waiters, this command instead resets it for reuse.
     """
 
-    kind: BarrierKind
     namespace: Text
     name: Name
     outcome: Literal["passed", "broken"]

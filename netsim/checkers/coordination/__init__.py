@@ -1,4 +1,4 @@
-"""Checkers for locks, semaphores, elections, barriers, latches, votes, rate limiters and the key-value store.
+"""Checkers for locks, semaphores, elections, barriers, votes and the key-value store.
 
 They compare what clients observed with the cluster's events. They never inspect a peer's wait queues, sessions or
 barrier state.
@@ -10,7 +10,6 @@ from quorate.netsim.checkers.coordination.fences import FencedWrites
 from quorate.netsim.checkers.coordination.holders import AtomicAcquire, MutualExclusion, OneElected
 from quorate.netsim.checkers.coordination.liveness import WaitersServed
 from quorate.netsim.checkers.coordination.outages import SessionsSurviveOutage
-from quorate.netsim.checkers.coordination.rate_limiters import RateLimitsEnforced
 from quorate.netsim.checkers.coordination.rings import TokenRotation
 from quorate.netsim.checkers.coordination.session_loss import LossReportedOnce
 from quorate.netsim.checkers.coordination.votes import VoteOutcome
@@ -35,7 +34,6 @@ def coordination_checkers(
         TokenRotation(event_log, coordination),
         AtomicBarriers(event_log, coordination),
         VoteOutcome(ledger, coordination),
-        RateLimitsEnforced(coordination),
         IdempotentIncrements(coordination),
         LossReportedOnce(event_log),
         SessionsSurviveOutage(ledger),

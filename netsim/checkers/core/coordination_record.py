@@ -76,7 +76,7 @@ class ObservedAcquisition:
 
 
 class ObservedArrival:
-    """One arrival at a barrier or latch.
+    """One arrival at a barrier.
 
     Attributes:
         party: Name of the arriving party. Empty if the client only waits.
@@ -122,18 +122,6 @@ class ObservedBallot:
         return f"voter {self.voter} of {self.name}"
 
 
-class ObservedPermit(NamedTuple):
-    """A permit that a client received from a rate limiter.
-
-    `at` is the earliest time at which the client may use it, in milliseconds on the cluster's monotonic clock.
-    """
-
-    limiter: str
-    rate: int
-    burst: int
-    at: int
-
-
 class ObservedIncrement:
     """One increment of a counter, which a client may send several times with one idempotency key.
 
@@ -160,7 +148,6 @@ class CoordinationRecord:
         self.writes: list[FencedWrite] = []
         self.arrivals: list[ObservedArrival] = []
         self.ballots: list[ObservedBallot] = []
-        self.permits: list[ObservedPermit] = []
         self.increments: list[ObservedIncrement] = []
         self.stale_writes = 0
         """Number of rejected writes by former lock holders."""

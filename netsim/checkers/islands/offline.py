@@ -5,12 +5,12 @@ Invariants:
   cannot.
 - A peer starts a task on its own (offline) only after it has been without a quorum for some time. Such an attempt has
   no fencing token.
-- While an island's membership is stable, it runs only one of its own tasks with a given idempotency key.
+- An outbox task starts offline only on the peer that accepted it. During one network partition, that peer starts each
+  idempotency key once, apart from retries, unless it restarts.
 - A member that cannot reach a quorum notifies its handlers within `NOTIFY_WITHIN_S`.
 """
 
 from collections.abc import Collection
-from typing import NamedTuple
 
 from quorate.consensus.protocol.members import majority_of
 from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
@@ -27,8 +27,6 @@ MIN_ISOLATION_S = 2.0
 NOTIFY_WITHIN_S = 3.0
 TOLERANCE_S = 0.5
 """Allowance for clock drift and for the interval between checks."""
-STABLE_AFTER_S = 2.0
-"""Time that the peers of a minority partition need to discover each other and each other's running tasks."""
 
 
 class OutboxDelivered(LivenessChecker):
@@ -87,17 +85,6 @@ class OutboxDelivered(LivenessChecker):
                     )
 
 
-class ObservedIsland(NamedTuple):
-    """The peers that one peer could last reach on the minority side of a network partition.
-
-    `since` is the time at which that set of peers last changed.
-    """
-
-    boot_id: int
-    members: tuple[str, ...]
-    since: float
-
-
 class IslandRunsOnce(Checker):
     name = "island_runs_once"
     trigger = CheckTrigger.PERIODIC
@@ -106,29 +93,17 @@ class IslandRunsOnce(Checker):
         self._world = world
         self._record = record
         self._read = 0
-        self._islands: dict[str, ObservedIsland] = {}
-        self._last_start: dict[str, tuple[float, StartedAttempt]] = {}
-        """For each idempotency key, the most recent attempt that was started without a quorum."""
+        self._started: dict[str, set[tuple[int, str]]] = {}
+        """For each peer, the boot ID and idempotency key of the tasks that it has started in its current partition."""
 
     def step(self, host: SimHost) -> None:
-        self._observe(host)
         offline = self._world.offline_attempts[self._read :]
-        if not offline:
-            return
-        for other in self._world.live():  # The checks below need to know which peers each peer can reach now.
-            self._observe(other)
         self._read += len(offline)
         for started_at, start in offline:
             self._check(started_at, start)
-
-    def _observe(self, host: SimHost) -> None:
         assert host.peer is not None
-        members, before = host.peer.islands.island.members, self._islands.get(host.id)
-        # A peer still lists a member for a few seconds after a new partition has separated them.
-        links = self._world.network.links
-        is_split = any(links[host.id, other].blocked for other in members if (host.id, other) in links)
-        if before is None or before.members != members or before.boot_id != host.boot_id or is_split:
-            self._islands[host.id] = ObservedIsland(host.boot_id, members, self._world.now)
+        if not host.peer.islands.island.active:
+            self._started.pop(host.id, None)
 
     def _check(self, started_at: float, start: StartedAttempt) -> None:
         peer = self._world.running(start.peer)
@@ -145,27 +120,15 @@ class IslandRunsOnce(Checker):
         key = self._record.outbox_keys.get(start.attempt.task)
         if key is None:
             return
-        first = self._last_start.get(key)
-        self._last_start[key] = (started_at, start)
-        if first is None or start.attempt.attempt > 1:
+        task, owner = start.attempt.task, self._record.outbox_owners[start.attempt.task]
+        if start.peer != owner:
+            raise Violation(self.name, f"peer {start.peer} started task {task}, which peer {owner} had accepted")
+        if peer is None or start.attempt.attempt > 1 or self._world.hosts[owner].boot_id != start.boot_id:
             return
-        island = self._islands[start.peer].members
-        is_stable = all(
-            (other := self._islands.get(member)) is not None
-            and other.members == island
-            and other.since < first[0] - STABLE_AFTER_S
-            for member in island
-        )
-        # While two islands merge, the leader of the other one can already assign its tasks to a peer of this one.
-        owners = {self._record.outbox_owners[attempt.task] for attempt in (first[1].attempt, start.attempt)}
-        if is_stable and {first[1].peer, *owners} <= set(island):
-            raise Violation(
-                self.name,
-                (
-                    f"the task with key {key!r} was started by both {first[1].peer} and {start.peer} in the "
-                    "same minority partition"
-                ),
-            )
+        started = self._started.setdefault(owner, set())
+        if (start.boot_id, key) in started:
+            raise Violation(self.name, f"peer {owner} started the task with key {key!r} twice in one partition")
+        started.add((start.boot_id, key))
 
 
 class PartitionDetected(Checker):

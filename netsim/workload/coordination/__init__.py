@@ -1,4 +1,4 @@
-"""Simulated clients of locks, semaphores, elections, barriers, latches, votes, rate limiters and counters.
+"""Simulated clients of locks, semaphores, elections, barriers, votes and counters.
 
 Each client has its own clock, may freeze or crash, and fails over between peers. It handles sessions and retries like
 the real client, and its locks protect simulated resources. The clients only record what they observe; the checkers
@@ -12,10 +12,8 @@ from quorate.netsim.checkers.core.coordination_record import CoordinationRecord
 from quorate.netsim.scenario.operations import (
     BarrierParams,
     CounterParams,
-    LatchParams,
     LockParams,
     OperationParams,
-    RateLimitParams,
     VoteParams,
 )
 from quorate.netsim.scenario.scenario import Operation
@@ -23,9 +21,7 @@ from quorate.netsim.workload.coordination.barriers import SimBarrierClient
 from quorate.netsim.workload.coordination.counters import SimCounterClient
 from quorate.netsim.workload.coordination.fenced_resources import FencedResources
 from quorate.netsim.workload.coordination.host import ClientHost
-from quorate.netsim.workload.coordination.latches import SimLatchClient
 from quorate.netsim.workload.coordination.locks import SimLockClient
-from quorate.netsim.workload.coordination.rate_limiters import SimRateLimitClient
 from quorate.netsim.workload.coordination.requester import SimRequester
 from quorate.netsim.workload.coordination.votes import SimVoteClient
 from quorate.netsim.world.clock import SeededEntropy
@@ -74,19 +70,9 @@ class CoordinationClients:
             requester, self._coordination, name, params if isinstance(params, BarrierParams) else BarrierParams()
         ).start()
 
-    def _count_down(self, requester: SimRequester, name: str, params: OperationParams | None) -> None:
-        SimLatchClient(
-            requester, self._coordination, name, params if isinstance(params, LatchParams) else LatchParams()
-        ).start()
-
     def _vote(self, requester: SimRequester, name: str, params: OperationParams | None) -> None:
         SimVoteClient(
             requester, self._coordination, name, params if isinstance(params, VoteParams) else VoteParams()
-        ).start()
-
-    def _rate_limit(self, requester: SimRequester, name: str, params: OperationParams | None) -> None:
-        SimRateLimitClient(
-            requester, self._coordination, name, params if isinstance(params, RateLimitParams) else RateLimitParams()
         ).start()
 
     def _increment(self, requester: SimRequester, name: str, params: OperationParams | None) -> None:
@@ -98,9 +84,7 @@ class CoordinationClients:
 _STARTERS: dict[str, Callable[[CoordinationClients, SimRequester, str, OperationParams | None], None]] = {
     "acquire": CoordinationClients._acquire,
     "arrive": CoordinationClients._arrive,
-    "count_down": CoordinationClients._count_down,
     "vote": CoordinationClients._vote,
-    "rate_limit": CoordinationClients._rate_limit,
     "increment": CoordinationClients._increment,
 }
 """Maps `Operation.do` to the method that starts the client."""

@@ -56,7 +56,7 @@ class SimBarrierClient:
         if self._arrival.leaves:
             return Depart(NAMESPACE, self._name, params.party, f"{params.party} {nth} out", timeout_ms)
         return Arrive(
-            "barrier", NAMESPACE, self._name, params.party, f"{params.party} {nth}", self._session.name, params.parties,
+            NAMESPACE, self._name, params.party, f"{params.party} {nth}", self._session.name, params.parties,
             timeout_ms, params.on_death, "double" if params.inside_s else "cyclic",
         )  # fmt: skip
 

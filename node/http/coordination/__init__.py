@@ -1,4 +1,4 @@
-"""HTTP handlers for sessions, locks, semaphores, elections, barriers, votes and rate limiters.
+"""HTTP handlers for sessions, locks, semaphores, elections, barriers and votes.
 
 Invariant: wait queues are replicated. A client that repeats its request on another peer keeps its position.
 """

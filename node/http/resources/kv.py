@@ -14,11 +14,9 @@ from quorate.api import kv as api
 from quorate.api.kv import (
     CounterInfo,
     IncrementRequest,
-    KeyValueHistoryInfo,
     KeyValueInfo,
     KeyValueListInfo,
     KeyVersionInfo,
-    PreviousVersionInfo,
 )
 from quorate.consensus.fsm.records.kv import KvRecord
 from quorate.consensus.protocol.commands import ChangeValue, Done
@@ -31,14 +29,13 @@ from quorate.node.http.pagination import (
     decode_name_cursor,
     encode_name_cursor,
     invalid_cursor,
-    parse_integer,
     parse_limit,
 )
-from quorate.node.http.request import HttpRequest, make_idempotent, parse_flag, parse_namespace, parse_seconds
+from quorate.node.http.request import HttpRequest, make_idempotent, parse_namespace, parse_seconds
 from quorate.node.http.route import route
 from quorate.node.http.serialization import encode, format_hlc
 from quorate.node.http.service import HttpService
-from quorate.scheduling.model.effects import PREVIOUS_VERSIONS_MAX, DeleteValue, IncrementValue, PutValue
+from quorate.scheduling.model.effects import DeleteValue, IncrementValue, PutValue
 from quorate.scheduling.model.types import MAX_TOKEN
 
 MAX_TTL_S: Final = 10 * 365 * 24 * 3600
@@ -49,20 +46,13 @@ _PREFIX: Final = re.compile(r"[A-Za-z0-9_.:-]{0,200}", re.ASCII)
 @route(api.GET)
 async def get_value(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     query = request.query
-    namespace, key, with_previous = parse_namespace(request), _parse_key(request), parse_flag(query, "previous")
+    namespace, key = parse_namespace(request), _parse_key(request)
     index, headers = await prepare_read(service, request, query.get("consistency"))
     found = service.peer.machine.kv.value(namespace, key)
     if found is None:
         raise ProblemError(404, "not_found", f"key {key!r} not found in namespace {namespace!r}", field="key")
     headers["ETag"] = f'"{found.version}"'
-    info = _render_entry(found)
-    if with_previous:
-        previous = [
-            PreviousVersionInfo(msgspec.Raw(entry.value), entry.version, format_hlc(entry.stamp))
-            for entry in found.previous
-        ]
-        info = KeyValueHistoryInfo(**msgspec.structs.asdict(info), previous=previous)
-    return service.responses.json(encode(info), index=index, headers=headers)
+    return service.responses.json(encode(_render_entry(found)), index=index, headers=headers)
 
 
 @route(api.LIST)
@@ -84,10 +74,9 @@ async def put_value(service: HttpService, request: HttpRequest) -> web.StreamRes
     query = request.query
     namespace, key, expect = parse_namespace(request), _parse_key(request), expected_version(request)
     ttl_ms = round(parse_seconds(query.get("ttl", "0"), "ttl", 0, MAX_TTL_S) * 1_000)
-    keep_versions = parse_integer(query.get("keep_versions", "0"), "keep_versions", 0, PREVIOUS_VERSIONS_MAX)
     value = _normalize_value(await request.json_body(), service.peer.machine.limits.kv_value_bytes)
     session = await resolve_session(service, request, query["session"]) if "session" in query else ""
-    change = PutValue(namespace, key, value, expect, ttl_ms, session, keep_versions)
+    change = PutValue(namespace, key, value, expect, ttl_ms, session)
     version = int((await _propose_change(service, request, change))[0])
     info = encode(KeyVersionInfo(namespace, key, version))
     return service.responses.json(info, index=service.peer.machine.index, headers={"ETag": f'"{version}"'})

@@ -5,8 +5,6 @@ import click
 from quorate.cli.coordination.barrier import barrier
 from quorate.cli.coordination.election import election
 from quorate.cli.coordination.holders import holder_commands
-from quorate.cli.coordination.latch import latch
-from quorate.cli.coordination.limiter import limiter
 from quorate.cli.coordination.presence import presence
 from quorate.cli.coordination.vote import vote
 
@@ -25,6 +23,6 @@ ring = holder_commands(
 )
 
 
-@click.group(commands=[lock, semaphore, ring, election, barrier, latch, vote, presence, limiter])
+@click.group(commands=[lock, semaphore, ring, election, barrier, vote, presence])
 def coord() -> None:
-    """Use elections, barriers, rate limiters and other primitives."""
+    """Use elections, barriers, votes and other primitives."""

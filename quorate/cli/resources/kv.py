@@ -40,26 +40,15 @@ def get(connection: CliConnection, key: str, namespace: str) -> None:
 @click.option(
     "--ttl", type=click.FloatRange(0), default=0.0, metavar="SECONDS", help="Delete the entry after this time."
 )
-@click.option(
-    "--keep-versions",
-    type=click.IntRange(0, 100),
-    default=0,
-    metavar="N",
-    help="Retain N previous versions. Each put replaces this setting, so pass it every time.",
-)
 @NAMESPACE
 @with_connection
-def put(
-    connection: CliConnection, key: str, value: str, expect: int | None, ttl: float, keep_versions: int, namespace: str
-) -> None:
+def put(connection: CliConnection, key: str, value: str, expect: int | None, ttl: float, namespace: str) -> None:
     """Store VALUE under KEY.
 
     VALUE is parsed as JSON if possible and is otherwise a string.
     """
     with connection.client() as client:
-        version = client.kv.put(
-            key, parse_value(value), expect=expect, ttl=ttl, keep_versions=keep_versions, namespace=namespace
-        )
+        version = client.kv.put(key, parse_value(value), expect=expect, ttl=ttl, namespace=namespace)
     connection.output.record({"namespace": namespace, "key": key, "version": version})
 
 
@@ -76,20 +65,6 @@ def increment(connection: CliConnection, key: str, delta: int, namespace: str) -
     with connection.client() as client:
         number = client.kv.increment(key, delta, namespace=namespace)
     connection.output.record({"namespace": namespace, "key": key, "value": number})
-
-
-@kv.command(epilog=examples("kv history tax-rate"))
-@click.argument("key")
-@NAMESPACE
-@with_connection
-def history(connection: CliConnection, key: str, namespace: str) -> None:
-    """List a key's previous versions, newest first.
-
-    Previous versions exist only if the key was written with --keep-versions.
-    """
-    with connection.client() as client:
-        found = [to_dict(entry) for entry in client.kv.previous_versions(key, namespace=namespace)]
-    connection.output.rows(("version", "value", "at"), found)
 
 
 @kv.command(epilog=examples("kv watch tax-rate"))

@@ -1,4 +1,4 @@
-"""Barriers and countdown latches for `AsyncClient`.
+"""Barriers for `AsyncClient`.
 
 Each asyncio task counts as a separate participant (a "party"), unless the caller supplies a party name.
 
@@ -31,45 +31,7 @@ The client keeps polling because only the cluster can declare that the barrier h
 """
 
 
-class AsyncBarrierBase(AsyncResource):
-    """The operations shared by barriers and latches."""
-
-    def __init__(self, core: ClientCore, spec: BarrierSpec) -> None:
-        super().__init__(core)
-        self._spec = spec
-        self._query = {"namespace": spec.namespace}
-
-    async def info(self) -> BarrierInfo:
-        """Return the current state and the parties that have arrived."""
-        return await self._transport.call(barriers_api.GET[self._spec.kind], self._spec.name, query=self._query)
-
-    async def release(self, outcome: Literal["passed", "broken"] = "passed", reason: str = "") -> None:
-        """Unblock the waiters before all participants have arrived. This requires the `operate` permission.
-
-        Args:
-            outcome: "passed" lets the waiting parties continue, and "broken" fails them.
-            reason: Explanation to record for operators.
-
-        Raises:
-            NotFoundError: No party is waiting.
-        """
-        body = BarrierReleaseRequest(outcome=outcome, reason=reason)
-        await self._transport.call(barriers_api.RELEASE[self._spec.kind], self._spec.name, body=body, query=self._query)
-
-    async def _post(
-        self, endpoint: Endpoint[GenerationInfo], body: Mapping[str, Any], key: str, wait_s: float
-    ) -> ClientResponse:
-        headers = {"Prefer": f"wait={wait_s:.3f}"}
-        request = build_request(
-            endpoint, self._spec.name, body=body, query=self._query, headers=headers, key=key, wait_s=wait_s
-        )
-        return await self._transport.send(request)
-
-    def __repr__(self) -> str:
-        return f"<{self._spec.kind} {self._spec.name!r}>"
-
-
-class AsyncBarrier(AsyncBarrierBase):
+class AsyncBarrier(AsyncResource):
     """A barrier, created by `client.barrier`. It is reusable, and several asyncio tasks may share it.
 
     With `style="double"`, use it as a context manager: the participants wait for each other both when they enter the
@@ -77,7 +39,9 @@ class AsyncBarrier(AsyncBarrierBase):
     """
 
     def __init__(self, core: ClientCore, spec: BarrierSpec, party: str, timeout: float) -> None:
-        super().__init__(core, spec)
+        super().__init__(core)
+        self._spec = spec
+        self._query = {"namespace": spec.namespace}
         self._party = party
         self._timeout_s = timeout
         self._suffix = self._backend.random_token(4)
@@ -178,41 +142,31 @@ class AsyncBarrier(AsyncBarrierBase):
         with contextlib.suppress(QuorateError):
             await self._post(barriers_api.LEAVE, {"party": party}, self._backend.new_key(), 0)
 
+    async def info(self) -> BarrierInfo:
+        """Return the current state and the parties that have arrived."""
+        return await self._transport.call(barriers_api.GET, self._spec.name, query=self._query)
 
-class AsyncLatch(AsyncBarrierBase):
-    """A countdown latch, created by `client.latch`. It opens when its count reaches zero, and stays open."""
-
-    async def count_down(self, party: str = "") -> GenerationInfo:
-        """Decrement the count.
-
-        Args:
-            party: Name of the caller. Repeated calls with the same name count once. Without a name, every call counts.
-
-        Returns:
-            The state of the latch.
-        """
-        response = await self._post(
-            barriers_api.COUNT_DOWN, {**self._spec.options, "party": party or None}, self._backend.new_key(), 0
-        )
-        return barriers_api.COUNT_DOWN.decode(response.body)
-
-    async def wait(self, timeout: Duration | None = None) -> bool:  # noqa: ASYNC109
-        """Wait for the latch to open.
+    async def release(self, outcome: Literal["passed", "broken"] = "passed", reason: str = "") -> None:
+        """Unblock the waiters before all participants have arrived. This requires the `operate` permission.
 
         Args:
-            timeout: Seconds to wait, or None to wait indefinitely.
-
-        Returns:
-            Whether the latch opened in time.
+            outcome: "passed" lets the waiting parties continue, and "broken" fails them.
+            reason: Explanation to record for operators.
 
         Raises:
-            ConflictError: The latch expired or was broken by an operator.
+            NotFoundError: No party is waiting.
         """
-        deadline = self._backend.deadline_after(to_seconds(timeout))
-        while True:
-            wait_s = max(0.0, min(LONG_POLL_S, deadline - self._backend.now()))
-            response = await self._post(barriers_api.WAIT_LATCH, self._spec.options, self._backend.new_key(), wait_s)
-            if response.status != HTTPStatus.ACCEPTED:
-                return True
-            if not wait_s:
-                return False
+        body = BarrierReleaseRequest(outcome=outcome, reason=reason)
+        await self._transport.call(barriers_api.RELEASE, self._spec.name, body=body, query=self._query)
+
+    async def _post(
+        self, endpoint: Endpoint[GenerationInfo], body: Mapping[str, Any], key: str, wait_s: float
+    ) -> ClientResponse:
+        headers = {"Prefer": f"wait={wait_s:.3f}"}
+        request = build_request(
+            endpoint, self._spec.name, body=body, query=self._query, headers=headers, key=key, wait_s=wait_s
+        )
+        return await self._transport.send(request)
+
+    def __repr__(self) -> str:
+        return f"<barrier {self._spec.name!r}>"

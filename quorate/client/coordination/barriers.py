@@ -1,43 +1,18 @@
-"""Barriers and countdown latches for `Client`.
+"""Barriers for `Client`.
 
 Each thread counts as a separate participant (a "party"), unless the caller supplies a party name.
 """
 
 from types import TracebackType
-from typing import Literal, TypeVar
+from typing import Literal
 
 from quorate.api.barriers import BarrierInfo, GenerationInfo
-from quorate.client.coordination.aio_barriers import AsyncBarrier, AsyncBarrierBase, AsyncLatch
+from quorate.client.coordination.aio_barriers import AsyncBarrier
 from quorate.client.runner import BlockingWrapper
 from quorate.conversion.durations import Duration
 
-B = TypeVar("B", bound=AsyncBarrierBase)
 
-
-class BarrierBase(BlockingWrapper[B]):
-    """The operations shared by barriers and latches."""
-
-    def info(self) -> BarrierInfo:
-        """Return the current state and the parties that have arrived."""
-        return self._call(lambda barrier: barrier.info())
-
-    def release(self, outcome: Literal["passed", "broken"] = "passed", reason: str = "") -> None:
-        """Unblock the waiters before all participants have arrived. This requires the `operate` permission.
-
-        Args:
-            outcome: "passed" lets the waiting parties continue, and "broken" fails them.
-            reason: Explanation to record for operators.
-
-        Raises:
-            NotFoundError: No party is waiting.
-        """
-        self._call(lambda barrier: barrier.release(outcome, reason))
-
-    def __repr__(self) -> str:
-        return repr(self._target)
-
-
-class Barrier(BarrierBase[AsyncBarrier]):
+class Barrier(BlockingWrapper[AsyncBarrier]):
     """A barrier, created by `client.barrier`. It is reusable, and several threads may share it.
 
     With `style="double"`, use it as a context manager: the participants wait for each other both when they enter the
@@ -85,31 +60,21 @@ class Barrier(BarrierBase[AsyncBarrier]):
     ) -> None:
         self._call(lambda barrier: barrier.__aexit__(kind, error, traceback))
 
+    def info(self) -> BarrierInfo:
+        """Return the current state and the parties that have arrived."""
+        return self._call(lambda barrier: barrier.info())
 
-class Latch(BarrierBase[AsyncLatch]):
-    """A countdown latch, created by `client.latch`. It opens when its count reaches zero, and stays open."""
-
-    def count_down(self, party: str = "") -> GenerationInfo:
-        """Decrement the count.
-
-        Args:
-            party: Name of the caller. Repeated calls with the same name count once. Without a name, every call counts.
-
-        Returns:
-            The state of the latch.
-        """
-        return self._call(lambda latch: latch.count_down(party))
-
-    def wait(self, timeout: Duration | None = None) -> bool:
-        """Wait for the latch to open.
+    def release(self, outcome: Literal["passed", "broken"] = "passed", reason: str = "") -> None:
+        """Unblock the waiters before all participants have arrived. This requires the `operate` permission.
 
         Args:
-            timeout: Seconds to wait, or None to wait indefinitely.
-
-        Returns:
-            Whether the latch opened in time.
+            outcome: "passed" lets the waiting parties continue, and "broken" fails them.
+            reason: Explanation to record for operators.
 
         Raises:
-            ConflictError: The latch expired or was broken by an operator.
+            NotFoundError: No party is waiting.
         """
-        return self._call(lambda latch: latch.wait(timeout))
+        self._call(lambda barrier: barrier.release(outcome, reason))
+
+    def __repr__(self) -> str:
+        return repr(self._target)

@@ -7,10 +7,8 @@ from collections.abc import Sequence
 from typing import Any, Generic, TypeVar, cast
 
 from quorate.api.barriers import MINUTE_S
-from quorate.api.limiters import RateLimitRequest
-from quorate.client.coordination.aio_barriers import AsyncBarrier, AsyncLatch
+from quorate.client.coordination.aio_barriers import AsyncBarrier
 from quorate.client.coordination.aio_locks import AsyncElection, AsyncLock, AsyncMembership
-from quorate.client.coordination.limiter import AsyncRateLimiter
 from quorate.client.coordination.votes import AsyncVoteHandle
 from quorate.client.core import AsyncResource, ClientCore
 from quorate.client.protocol.filters import DEFAULT_NAMESPACE
@@ -29,13 +27,11 @@ from quorate.scheduling.model.barrier import BarrierStyle, OnDeath
 LockT = TypeVar("LockT")
 ElectionT = TypeVar("ElectionT")
 BarrierT = TypeVar("BarrierT")
-LatchT = TypeVar("LatchT")
 MembershipT = TypeVar("MembershipT")
-LimiterT = TypeVar("LimiterT")
 VoteT = TypeVar("VoteT")
 
 
-class CoordinationFactories(Generic[LockT, ElectionT, BarrierT, LatchT, MembershipT, LimiterT, VoteT]):
+class CoordinationFactories(Generic[LockT, ElectionT, BarrierT, MembershipT, VoteT]):
     """The client methods that create locks, barriers and other coordination primitives.
 
     The type parameters let `Client` return the blocking classes and `AsyncClient` the async ones.
@@ -199,22 +195,8 @@ class CoordinationFactories(Generic[LockT, ElectionT, BarrierT, LatchT, Membersh
             The barrier. Call its `wait` method to arrive.
         """
         options = {"parties": parties, "style": style, "on_death": on_death}
-        spec = BarrierSpec("barrier", name, namespace, to_seconds(ttl), options)
+        spec = BarrierSpec(name, namespace, to_seconds(ttl), options)
         return cast(BarrierT, self._adapt(AsyncBarrier(self._core, spec, party, to_seconds(timeout))))
-
-    def latch(self, name: str, count: int, *, namespace: str = DEFAULT_NAMESPACE) -> LatchT:
-        """Create a countdown latch.
-
-        Args:
-            name: Latch name.
-            count: Number of `count_down` calls that open the latch. All users must specify the same count.
-            namespace: Namespace of the latch.
-
-        Returns:
-            The latch.
-        """
-        spec = BarrierSpec("latch", name, namespace, options={"count": count})
-        return cast(LatchT, self._adapt(AsyncLatch(self._core, spec)))
 
     def membership(
         self,
@@ -241,24 +223,6 @@ class CoordinationFactories(Generic[LockT, ElectionT, BarrierT, LatchT, Membersh
         """
         spec = membership_spec(name, value, namespace, to_seconds(ttl))
         return cast(MembershipT, self._adapt(AsyncMembership(self._core, spec, 0, member)))
-
-    def limiter(
-        self, name: str, rate: int, *, per: Duration = 1, burst: int = 0, namespace: str = DEFAULT_NAMESPACE
-    ) -> LimiterT:
-        """Create a cluster-wide rate limiter. All users must specify the same rate.
-
-        Args:
-            name: Limiter name.
-            rate: Number of permits per period.
-            per: Length of the period in seconds.
-            burst: Number of permits available at once. Defaults to `rate`.
-            namespace: Namespace of the limiter.
-
-        Returns:
-            The rate limiter.
-        """
-        limit = RateLimitRequest(rate, to_seconds(per), burst or rate)
-        return cast(LimiterT, self._adapt(AsyncRateLimiter(self._core, name, namespace, limit)))
 
     def vote(self, name: str, *, namespace: str = DEFAULT_NAMESPACE) -> VoteT:
         """Return a handle for a vote, in which named voters accept or reject a proposal.

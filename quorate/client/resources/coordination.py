@@ -9,7 +9,6 @@ from quorate.api.votes import VoteInfo
 from quorate.client.core import AsyncResource
 from quorate.client.protocol.filters import DEFAULT_NAMESPACE
 from quorate.client.transport.streams import AsyncStream
-from quorate.scheduling.model.barrier import BarrierKind
 from quorate.scheduling.model.limits import PrimitiveKind
 
 
@@ -32,21 +31,18 @@ class AsyncCoordinationLists(AsyncResource):
         query = {"namespace": namespace, "prefix": prefix}
         return self._transport.paginate(locks_api.LIST[kind], lambda page: page.items, query)
 
-    def barriers(
-        self, prefix: str = "", *, kind: BarrierKind = "barrier", namespace: str = DEFAULT_NAMESPACE
-    ) -> AsyncStream[BarrierInfo]:
-        """List the barriers or latches that are in use.
+    def barriers(self, prefix: str = "", *, namespace: str = DEFAULT_NAMESPACE) -> AsyncStream[BarrierInfo]:
+        """List the barriers that are in use.
 
         Args:
             prefix: Include only names that start with this prefix.
-            kind: "barrier" or "latch".
             namespace: Namespace to list.
 
         Returns:
-            An iterator over the barriers or latches, sorted by name.
+            An iterator over the barriers, sorted by name.
         """
         query = {"namespace": namespace, "prefix": prefix}
-        return self._transport.paginate(barriers_api.LIST[kind], lambda page: page.items, query)
+        return self._transport.paginate(barriers_api.LIST, lambda page: page.items, query)
 
     def votes(self, prefix: str = "", *, namespace: str = DEFAULT_NAMESPACE) -> AsyncStream[VoteInfo]:
         """List the open and recently decided votes.

@@ -1,12 +1,11 @@
 """Read and write the key-value store. Each write has its own idempotency key, so failover never applies it twice."""
 
-from collections.abc import Sequence
 from typing import Any
 
 import msgspec
 
 from quorate.api import kv as kv_api
-from quorate.api.kv import IncrementRequest, KeyValueInfo, PreviousVersionInfo
+from quorate.api.kv import IncrementRequest, KeyValueInfo
 from quorate.client.core import AsyncResource
 from quorate.client.protocol.filters import DEFAULT_NAMESPACE, Consistency
 from quorate.client.protocol.messages import Query, build_request, format_seconds
@@ -45,12 +44,11 @@ class AsyncKeyValues(AsyncResource):
         expect: int | None = None,
         ttl: Duration = 0,
         session: str = "",
-        keep_versions: int = 0,
         namespace: str = DEFAULT_NAMESPACE,
     ) -> int:
         """Store a value under a key.
 
-        The `ttl`, `session` and `keep_versions` settings of an earlier write are not kept, so pass them every time.
+        The `ttl` and `session` settings of an earlier write are not kept, so pass them every time.
 
         Args:
             key: Key of the entry.
@@ -58,7 +56,6 @@ class AsyncKeyValues(AsyncResource):
             expect: Version that the entry must have, 0 if it must not exist, or None to skip the check.
             ttl: Seconds after which the entry is deleted, or 0 to keep it.
             session: ID of a session whose end deletes the entry.
-            keep_versions: Number of previous values to retain, at most 100.
             namespace: Namespace of the key.
 
         Returns:
@@ -71,7 +68,6 @@ class AsyncKeyValues(AsyncResource):
             "namespace": namespace,
             "ttl": format_seconds(to_seconds(ttl)),
             "session": session or None,
-            "keep_versions": keep_versions or None,
         }
         written = await self._transport.call(
             kv_api.PUT,
@@ -102,22 +98,6 @@ class AsyncKeyValues(AsyncResource):
             key=self._backend.new_key(),
         )
         return counter.value
-
-    async def previous_versions(self, key: str, *, namespace: str = DEFAULT_NAMESPACE) -> Sequence[PreviousVersionInfo]:
-        """Get the earlier values of an entry that was stored with `keep_versions`.
-
-        Args:
-            key: Key of the entry.
-            namespace: Namespace of the key.
-
-        Returns:
-            The retained values, newest first.
-
-        Raises:
-            NotFoundError: The key does not exist.
-        """
-        entry = await self._transport.call(kv_api.GET, key, query={"namespace": namespace, "previous": "true"})
-        return entry.previous
 
     async def delete(self, key: str, *, expect: int | None = None, namespace: str = DEFAULT_NAMESPACE) -> None:
         """Delete an entry. Without `expect`, this succeeds even if the key does not exist.

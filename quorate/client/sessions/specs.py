@@ -11,7 +11,6 @@ from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
-from quorate.scheduling.model.barrier import BarrierKind
 from quorate.scheduling.model.limits import PrimitiveKind
 
 Slot = tuple[str, ...]
@@ -51,9 +50,8 @@ class LockSpec(NamedTuple):
 
 
 class BarrierSpec(NamedTuple):
-    """The parameters of a barrier or latch. `options` holds the request fields specific to `kind`."""
+    """The parameters of a barrier. `options` holds further fields of the request."""
 
-    kind: BarrierKind
     name: str
     namespace: str
     ttl_s: float = TTL_S

@@ -42,9 +42,6 @@ class PeerActivity:
             and peer.execution.proctor.trusted(peer.now())
         }
 
-    def has_shared_island(self) -> bool:
-        return any(len(peer.islands.island.members) > 1 for peer in self._running())
-
     def has_clock_reading_in_flight(self) -> bool:
         """Return whether a message on the network contains a time that a skip would make outdated."""
         messages = map(codec.decode_message, self._world.network.frames_in_flight())

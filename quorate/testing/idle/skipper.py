@@ -29,8 +29,6 @@ MIN_SKIP_S = 2.0
 CHECK_INTERVAL_S = 0.1
 QUIET_S = 0.15
 """How long the cluster must stay idle before a skip, so that a polled condition has seen its final state."""
-ISLAND_QUIET_S = 2.0
-"""The same for the peers of a minority partition, which assign tasks to each other in periodic heartbeats."""
 LANDING_S = 0.05
 """How long before the next timer a skip ends."""
 
@@ -94,7 +92,7 @@ class IdleSkipper:
                 quiet_since = math.inf
                 continue
             quiet_since = min(quiet_since, world.now)
-            if world.now - quiet_since < (ISLAND_QUIET_S if self._peers.has_shared_island() else QUIET_S):
+            if world.now - quiet_since < QUIET_S:
                 continue
             if timer == math.inf:  # Nothing will ever happen, so the skipped time counts towards both limits.
                 limits = WaitLimits(self.end_of(limits), math.inf)

@@ -8,7 +8,6 @@ import msgspec
 import pytest
 
 from quorate.consensus.fsm.queries import routing
-from quorate.consensus.islands.assigner import IslandAssigner, RunnerCapacity
 from quorate.consensus.protocol.commands import (
     Claim,
     CloseSession,
@@ -19,7 +18,6 @@ from quorate.consensus.protocol.commands import (
     SetError,
     SetRollout,
 )
-from quorate.consensus.protocol.messages import UnassignedTask
 from quorate.scheduling.model.declaration import Declaration, accepts_arguments, declare
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.options import HandlerCall, TaskOptions
@@ -207,13 +205,10 @@ def test_submissions_are_checked_against_the_versions_in_use() -> None:
     assert parameters() == [("recipient",)]
 
 
-def test_minority_partition_assigns_a_task_to_a_peer_that_accepts_it() -> None:
-    log = cluster(a=original, b=with_optional)
-    excluded = log.machine.router.rejecting_peers("h", b'{"to":1,"language":"de"}')
-    task = UnassignedTask(id_of(1), "default", "k", "h", excluded)
-    capacities = {"a": RunnerCapacity(8, ("h",)), "b": RunnerCapacity(1, ("h",))}
-    assert IslandAssigner().assign("a", [task], capacities) == {id_of(1): "b"}
-    assert log.machine.router.rejecting_peers("h", b'{"unknown":1}') == ()
+def test_offline_task_waits_if_only_another_peer_accepts_its_arguments() -> None:
+    router = cluster(a=original, b=with_optional).machine.router
+    assert [router.prefers_other_peer("h", b'{"to":1,"language":"de"}', peer) for peer in "ab"] == [True, False]
+    assert not router.prefers_other_peer("h", b'{"unknown":1}', "a")
 
 
 def test_one_planning_pass_checks_a_limited_amount_of_arguments(monkeypatch: pytest.MonkeyPatch) -> None:

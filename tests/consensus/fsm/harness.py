@@ -219,11 +219,6 @@ def dump_index(index: object) -> dict[str, Any]:
     return {name: list(value) if isinstance(value, SortedIndex) else value for name, value in vars(index).items()}
 
 
-def dump_expiry_queues(machine: StateMachine) -> Any:
-    """Return the expiry queues of idempotency records and rate limiters."""
-    return dump_index(machine._store.idempotency_index), list(machine._store.limiter_expiry)
-
-
 def hash_of(table: AnyTable, record: msgspec.Struct) -> int:
     """Compute a record's hash independently of the implementation."""
     return xxh3_128_intdigest(canonical(record), xxh3_64_intdigest(table.name.encode()))
@@ -288,7 +283,7 @@ def check_invariants(machine: StateMachine) -> None:
     assert list(restored.checkpoint_index.ended) == list(store.checkpoint_index.ended)
     assert list(restored.breaker_index.timers) == list(store.breaker_index.timers)
     assert restored.breaker_index.tripped == store.breaker_index.tripped
-    assert dump_expiry_queues(rebuilt) == dump_expiry_queues(machine)
+    assert dump_index(rebuilt._store.idempotency_index) == dump_index(machine._store.idempotency_index)
     assert dump_lock_index(rebuilt) == dump_lock_index(machine)
     assert dump_index(restored.barrier_index) == dump_index(store.barrier_index)
     assert dump_index(restored.vote_index) == dump_index(store.vote_index)

@@ -84,11 +84,11 @@ def test_each_network_partition_gets_its_own_log_even_if_clock_went_back() -> No
     }
 
 
-def test_offline_log_keeps_one_copy_of_repeated_task_result_until_log_is_deleted() -> None:
+def test_offline_log_keeps_a_result_until_its_episode_is_deleted() -> None:
     disk = InstantDisk()
     log = open_log(disk)
     log.begin(5_000)
-    append_results(log, 1, 1)
+    append_results(log, 1)
     (episode,) = log.episodes.values()
     assert (len(episode.results), log.pending_upload) == (1, 1)
     log.delete(episode)

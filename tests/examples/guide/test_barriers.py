@@ -13,8 +13,7 @@ def test_barriers_example_returns_expected_results(tmp_path: Path) -> None:
         results = barriers.run(client)
     assert results == {
         "steps": ["load"] * 3 + ["sum"] * 3,
-        "ready": True,
-        "loaded": True,
+        "loaded": "passed",
         "release 7": "rejected",
         "turns": ["ann", "bob", "cem"],
     }

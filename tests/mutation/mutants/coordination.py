@@ -1,11 +1,11 @@
-"""Deliberate bugs in locks, client sessions, barriers, votes, rate limiters and counters."""
+"""Deliberate bugs in locks, client sessions, barriers, votes and counters."""
 
 from collections.abc import Callable
 
 import msgspec
 
 from quorate.consensus.fsm import housekeeping, idempotency
-from quorate.consensus.fsm.coordination import barriers, limiters, locks, sessions, votes, wait_queues
+from quorate.consensus.fsm.coordination import barriers, locks, sessions, votes, wait_queues
 from quorate.consensus.fsm.records.barriers import BarrierArrival, BarrierGeneration
 from quorate.consensus.fsm.records.locks import Address, LockTicket, Primitive
 from quorate.consensus.fsm.store.store import Store
@@ -139,20 +139,6 @@ def close_vote_at_quorum(patch: Patcher) -> None:
         return decide_vote(rule, quorum, tally, is_over=is_over or tally.voted >= quorum)
 
     patch.setattr(votes, "decide_vote", decide)
-
-
-def discard_rate_limiter_state(patch: Patcher) -> None:
-    """Discard a rate limiter's state right after each use, so that it forgets the permits it has issued."""
-
-    def expire_early(store: Store) -> bool:
-        if not store.limiter_expiry:
-            return False
-        due = store.limiter_expiry[0]
-        store.limiter_expiry.discard(due)
-        store.limiters.drop(due[1])
-        return True
-
-    _replace_housekeeping_step(patch, limiters.expire_one, expire_early)
 
 
 def pass_ring_token_by_priority(patch: Patcher) -> None:

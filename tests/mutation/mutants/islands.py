@@ -4,10 +4,8 @@ from msgspec.structs import replace
 
 from quorate.consensus.execution.proctor import Proctor
 from quorate.consensus.islands import outbox
-from quorate.consensus.islands.exchange import IslandExchange
 from quorate.consensus.islands.island_mode import Island
 from quorate.consensus.islands.runner import OfflineJob, OfflineRunner
-from quorate.consensus.protocol.messages import AssignmentReply
 from tests.mutation.mutants.replication import always
 from tests.mutation.patch import Patcher
 
@@ -17,15 +15,10 @@ def keep_outbox_in_memory(patch: Patcher) -> None:
     patch.setattr(outbox, "_write_entry", always([]))
 
 
-def assign_island_work_on_every_peer(patch: Patcher) -> None:
-    """Let every peer in a minority partition assign tasks to workers, instead of leaving that to one coordinator."""
-
-    def share(self: IslandExchange, _now: float) -> None:
-        unassigned = self.assignments.unassigned(self._island.is_runnable, self._island.rejecting_peers)
-        if unassigned:
-            self.on_assignment_reply(self._me, AssignmentReply({candidate.task: self._me for candidate in unassigned}))
-
-    patch.setattr(IslandExchange, "request_assignments", share)
+def discard_island_results(patch: Patcher) -> None:
+    """Treat every task that has run in a minority partition as unfinished, so that it runs again."""
+    original = Island._on_job_done
+    patch.setattr(Island, "_on_job_done", lambda self, job, result: original(self, job, None if job.new else result))
 
 
 def delay_session_loss_in_island(patch: Patcher) -> None:

@@ -71,19 +71,48 @@ def test_majority_without_leader_does_not_consider_itself_a_minority_partition()
         assert not any(host.peer.islands.island.active for host in world.live() if host.peer is not None)
 
 
-def test_peers_in_minority_partition_share_tasks_and_run_each_once() -> None:
+def test_offline_task_runs_once_on_the_peer_that_accepted_it() -> None:
     world = cluster(peers=5)
     two = others(world, leader_id(world))[:2]
     with world.partition(*two):
         world.run(3.5)
+        assert running(world, two[0]).islands.island.members == tuple(two)
         tasks = [accept(world, two[1], run_s=1.0) for _ in range(20)]
-        twin = accept(world, two[0], key="k"), accept(world, two[1], key="k")
-        assert wait_for_offline_results(world, two[1], *tasks)
-        for task in tasks:
-            assert len(runs_of(world, task)) == 1
-        assert {runs_of(world, task)[0] for task in tasks} == set(two)
-        assert len(runs_of(world, twin[0]) + runs_of(world, twin[1])) == 1, "tasks with the same key must run only once"
+        twins = [accept(world, peer, key="k") for peer in two]
+        assert wait_for_offline_results(world, two[1], *tasks, twins[1])
+        assert [runs_of(world, task) for task in tasks] == [[two[1]]] * 20
+        assert [runs_of(world, task) for task in twins] == [[peer] for peer in two]
         assert not any(start.attempt.fence for task in tasks for start in starts_of(world, task))
+    assert all_ended(world, *tasks)
+    assert world.run_until(lambda: not any(running(world, peer).islands.outbox.waiting for peer in two), 20.0)
+
+
+def test_key_that_two_outbox_entries_share_runs_once() -> None:
+    world = cluster()
+    island = others(world, leader_id(world))[0]
+    with world.partition(island):
+        world.run(3.5)
+        first, peer = accept(world, island, key="k", run_s=5.0), running(world, island)
+        args = msgspec.json.encode(HandlerBehavior(0.1, 0))
+        twin, other = (NewTask(peer.new_id(), "sim.work", args, key=key, digest=b"same", options=RUN) for key in "kl")
+        peer.islands.outbox.accept([twin, other], ReplyRecorder())
+        world.wake(island)
+        assert wait_for_offline_results(world, island, other.id)
+    assert all_ended(world, first, other.id)
+    assert world.run_until(lambda: not peer.islands.outbox.waiting, 20.0)
+    assert (runs_of(world, first), runs_of(world, twin.id)) == ([island], [])
+
+
+def test_peer_with_a_full_offline_log_starts_no_more_tasks(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("quorate.consensus.islands.offline_log.MAX_RESULTS", 3)
+    world = cluster()
+    island = others(world, leader_id(world))[0]
+    with world.partition(island):
+        world.run(3.5)
+        tasks = [accept(world, island) for _ in range(6)]
+        world.run(3.0)
+        assert sum(len(runs_of(world, task)) for task in tasks) == 3
+    assert all_ended(world, *tasks)
 
 
 def finished(world: World, peer_id: str, task: TaskId) -> Task | None:

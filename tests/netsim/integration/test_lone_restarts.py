@@ -60,17 +60,6 @@ def test_resumed_queue_runs_after_restart() -> None:
     assert wait_for_offline_results(world, "a", accept(world, "a"))
 
 
-def test_other_peer_of_the_island_runs_the_tasks_of_a_paused_peer() -> None:
-    world = cluster(peers=5)
-    paused, other = others(world, leader_id(world))[:2]
-    commit(world, paused, Pause("peer", paused))
-    with world.partition(paused, other):
-        world.run(0.5)
-        tasks = [accept(world, paused) for _ in range(6)]
-        assert wait_for_offline_results(world, paused, *tasks)
-        assert [runs_of(world, task) for task in tasks] == [[other]] * 6
-
-
 def test_age_after_restart_includes_the_time_that_the_peer_was_off() -> None:
     world = cluster()
     assert wait_for_reply(world, submit(world, "a", held=True))

@@ -1,4 +1,4 @@
-"""Tests of barrier arrivals and latch countdowns that a handler defers until its result is committed."""
+"""Tests of barrier arrivals that a handler defers until its result is committed."""
 
 from typing import Any
 
@@ -12,11 +12,8 @@ from tests.node.handlers.test_effects import context_with
 def test_barrier_arrival_is_deferred_until_commit_and_does_not_block_handler() -> None:
     context, channel = context_with()
     context.arrive("step", 3, timeout=5)
-    context.count_down("ready", 2, party="db")
-    barrier, latch = context.effects
-    assert barrier == StagedArrival("barrier", "shop", "step", context.task, 3, 5_000, "break", "cyclic", 600_000)
-    assert isinstance(latch, StagedArrival)
-    assert (latch.kind, latch.party, latch.parties, latch.style) == ("latch", "db", 2, "once")
+    (barrier,) = context.effects
+    assert barrier == StagedArrival("shop", "step", context.task, 3, 5_000, "break", "cyclic", 600_000)
     assert channel.requests == []
 
 

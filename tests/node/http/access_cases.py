@@ -160,7 +160,6 @@ PROPOSE = send("POST", "/v1/votes/it/propose", PROPOSAL)
 ARRIVAL = {"party": "ann", "parties": 2}
 ARRIVE = send("POST", "/v1/barriers/it/arrive", ARRIVAL)
 ENTER = send("POST", "/v1/barriers/it/arrive", {"party": "ann", "parties": 1, "style": "double"})
-COUNT_DOWN = send("POST", "/v1/latches/it/count_down", {"count": 2})
 
 
 async def pause_namespace(scene: Scene) -> Call:
@@ -231,9 +230,6 @@ CASES: dict[str, Case] = {
     **dict.fromkeys(["barrier", "barriers", "barrier_release"], named(None, ARRIVE)),
     "barrier_arrive": named(ARRIVAL),
     "barrier_leave": named({"party": "ann"}, ENTER),
-    **dict.fromkeys(["latch", "latches", "latch_release"], named(None, COUNT_DOWN)),
-    **dict.fromkeys(["latch_count_down", "latch_wait"], named({"count": 2})),
-    "limiter_acquire": named({"rate": 100}),
     **dict.fromkeys(["vote", "votes", "vote_close"], named(None, PROPOSE)),
     "vote_propose": named(PROPOSAL),
     "vote_cast": named({"voter": "ann", "choice": "yes"}, PROPOSE),

@@ -53,7 +53,7 @@ MISSING_RESOURCE_OPERATIONS = {
     "session",
     "session_renew",
 }
-MISSING_RESOURCE_OPERATIONS |= {"barrier_release", "latch_release", "peer_remove", "peer_drain"}
+MISSING_RESOURCE_OPERATIONS |= {"barrier_release", "peer_remove", "peer_drain"}
 MISSING_RESOURCE_OPERATIONS |= {"outbox_entry", "outbox_delete", "join_token_revoke", "authorities"}
 MISSING_RESOURCE_OPERATIONS |= {"reconciliation", "conflict", "conflict_resolve", "revocation_delete"}
 
@@ -73,10 +73,8 @@ def coordination_bodies() -> dict[str, Any]:
     for kind in ("lock", "semaphore", "election", "membership", "ring"):
         bodies |= {f"{kind}_{verb}": {"owner": "me"} for verb in ("renew", "release", "resign", "leave", "pass")}
         bodies[f"{kind}_proclaim"] = {"owner": "me", "fence": 1, "value": 1}
-    bodies["limiter_acquire"] = {"rate": 5}
     party = {"party": "me", "parties": 1}
     bodies |= {"barrier_arrive": {**party, "style": "double"}, "barrier_leave": {"party": "me"}}
-    bodies |= {"latch_count_down": {"count": 1}, "latch_wait": {"count": 1}}
     bodies |= {"vote_propose": {"value": 1, "voters": {"a": 1}}, "vote_cast": {"voter": "a", "choice": "yes"}}
     bodies["election_proclaim"] = {"owner": "me", "fence": 1, "value": 1}
     return bodies
@@ -191,7 +189,6 @@ def _references(value: Any) -> list[str]:
     [
         ("/v1/tasks", "OutboxEntryInfo"),
         ("/v1/locks/{name}/acquire", "GrantInfo"),
-        ("/v1/latches/{name}/wait", "GenerationInfo"),
     ],
 )
 async def test_openapi_describes_202_responses(site: Site, path: str, schema: str) -> None:
@@ -214,12 +211,3 @@ async def test_empty_response_has_no_media_type(site: Site) -> None:
     assert "content" not in document["paths"]["/v1/kv/{key}"]["delete"]["responses"]["204"]
     async with site.http.delete("/v1/kv/x") as response:
         assert (response.status, response.headers.get("Content-Type")) == (204, None)
-
-
-@pytest.mark.parametrize(
-    ("query", "expected"), [("", (200, False)), ("=false", (200, False)), ("=true", (200, True)), ("=3", (400, False))]
-)
-async def test_previous_parameter_is_a_boolean(site: Site, query: str, expected: tuple[int, bool]) -> None:
-    await site.http.put("/v1/kv/x", json=1)
-    status, data = await site.get("/v1/kv/x" + (query and f"?previous{query}"))
-    assert (status, "previous" in data) == expected

@@ -75,14 +75,15 @@ def test_handler_can_use_client(cluster: Cluster) -> None:
 def test_handler_that_waits_in_client_is_stopped_when_its_peer_dies(cluster: Cluster) -> None:
     @quorate.task("t.waiter")
     def waiter() -> int:
-        cluster.latch("go", 1).wait()
+        cluster.vote("go").result()
         return quorate.current().attempt
 
     cluster.register(waiter)
+    cluster.vote("go").propose(None, ["test"])
     handle = cluster.submit(waiter)
     cluster.run(1)
     cluster.kill(str(handle.info().peer))
-    cluster.latch("go", 1).count_down()
+    cluster.vote("go").cast("test", "yes")
     assert handle.result() == 2
 
 

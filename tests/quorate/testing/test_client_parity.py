@@ -143,9 +143,8 @@ def schedules(cluster: Cluster) -> None:
 
 @scenario
 def key_values(cluster: Cluster) -> None:
-    version = cluster.kv.put("stock", 1, keep_versions=1)
+    version = cluster.kv.put("stock", 1)
     assert cluster.kv.increment("stock", 2) == cluster.kv.get("stock").value == cluster.value("stock") == 3
-    assert [previous.value for previous in cluster.kv.previous_versions("stock")] == [1]
     with pytest.raises(quorate.RequestRejectedError):
         cluster.kv.put("stock", 0, expect=version)
     cluster.kv.delete("stock")
@@ -281,10 +280,6 @@ def locks(cluster: Cluster) -> None:
     turn = cluster.ring("token").acquire()
     assert cluster.ring("token").force_release("test") == [turn.fence]
     cluster.run_until(lambda: turn.lost)
-    limiter, started = cluster.limiter("api", 1, per=2, burst=1), cluster.now
-    for _ in range(3):
-        limiter.acquire()
-    assert cluster.now - started == pytest.approx(4, abs=0.5)
 
 
 @scenario
@@ -312,12 +307,10 @@ def barriers_and_votes(cluster: Cluster) -> None:
     phase = cluster.barrier("phase", 1, style="double")
     phase.wait()
     phase.leave()
-    latch = cluster.latch("loaded", 2)
-    latch.count_down("first")
-    assert not latch.wait(1)
-    assert [found.present for found in cluster.barriers(kind="latch")] == [latch.info().present] == [1]
-    latch.release("passed")
-    assert latch.wait(1)
+    cluster.submit(arrive).result()
+    start = cluster.barrier("start", 2)
+    assert [found.present for found in cluster.barriers()] == [start.info().present] == [1]
+    start.release("passed")
     vote = cluster.vote("deploy")
     vote.propose("v2", ["ann", "bob", "eve"])
     vote.cast("ann", "yes")
@@ -379,7 +372,7 @@ def test_scenarios_call_every_client_operation(monkeypatch: pytest.MonkeyPatch) 
         label = f"{cls.__name__}.{name}"
         tracked = property(track(label, member.fget)) if isinstance(member, property) else track(label, member)
         monkeypatch.setattr(cls, name, tracked)
-    assert {"Resources.ready", "Schedules.set", "Latch.wait", "Leadership.proclaim", "Handle.result"} <= missing
+    assert {"Resources.ready", "Schedules.set", "Barrier.wait", "Leadership.proclaim", "Handle.result"} <= missing
     run_all_scenarios()
     assert sorted(missing) == []
 

@@ -239,15 +239,6 @@ def ring_turn(cluster: Cluster, seconds: float) -> None:
     assert not turn.lost
 
 
-@scenario(HOUR)
-def rate_limiter(cluster: Cluster, seconds: float) -> None:
-    limiter = cluster.limiter("api", 1, per=seconds, burst=3)
-    limiter.acquire(3)
-    due = cluster.now + seconds
-    limiter.acquire(wait=seconds)
-    assert cluster.now == about(due)
-
-
 @scenario(WEEK)
 def throttle(cluster: Cluster, seconds: float) -> None:
     options = cluster.options(throttle={"key": "api", "starts": 1, "per": seconds})
@@ -332,7 +323,7 @@ def test_long_timer_fires_on_time_and_costs_at_most_three_times_a_short_one(wait
     assert steps[1] <= 3 * steps[0]
 
 
-def test_barrier_and_latch_time_out_after_simulating_only_their_last_long_poll() -> None:
+def test_barrier_times_out_after_simulating_only_its_last_long_poll() -> None:
     steps = []
     for seconds in (LONG_POLL_S, HOUR / 2):
         with started_cluster() as cluster:
@@ -340,8 +331,6 @@ def test_barrier_and_latch_time_out_after_simulating_only_their_last_long_poll()
             with pytest.raises(quorate.ConflictError):
                 cluster.barrier("meeting", 2, timeout=seconds).wait()
             assert cluster.now == about(started + seconds)
-            assert not cluster.latch("launch", 1).wait(seconds)
-            assert cluster.now == about(started + 2 * seconds)
             steps.append(steps_of(cluster))
     assert steps[1] <= 1.5 * steps[0]
 

@@ -20,7 +20,6 @@ TITLES: Final = {
     "membership": "Memberships",
     "ring": "Token rings",
     "barrier": "Barriers",
-    "latch": "Latches",
 }
 REASON: Final = "requested in the dashboard"
 
@@ -40,12 +39,8 @@ async def list_primitives(request: PageRequest) -> View:
         for kind, endpoint in locks.LIST.items()
         if selected in (None, kind)
     }
-    barrier_lists: dict[str, BarrierListInfo] = {
-        kind: await request.api.get(endpoint, **query)
-        for kind, endpoint in barriers.LIST.items()
-        if selected in (None, kind)
-    }
-    context = {"titles": TITLES, "selected": selected, "lock_lists": lock_lists, "barrier_lists": barrier_lists}
+    waits = await request.api.get(barriers.LIST, **query) if selected in (None, "barrier") else BarrierListInfo([])
+    context = {"titles": TITLES, "selected": selected, "lock_lists": lock_lists, "barriers": waits}
     return View("locks.html", {**context, "may_act": request.may(locks.FORCE_RELEASE["lock"])})
 
 
@@ -60,10 +55,9 @@ async def show_lock(request: PageRequest) -> View:
 
 @page("barrier")
 async def show_barrier(request: PageRequest) -> View:
-    kind = request.choose("kind", barriers.GET)
-    barrier = await request.api.get(barriers.GET[kind], request.require("name"), namespace=request.namespace)
-    may_act = request.may(barriers.RELEASE[kind])
-    return View("barrier.html", {"page": "locks", "kind": kind, "barrier": barrier, "may_act": may_act})
+    barrier = await request.api.get(barriers.GET, request.require("name"), namespace=request.namespace)
+    may_act = request.may(barriers.RELEASE)
+    return View("barrier.html", {"page": "locks", "barrier": barrier, "may_act": may_act})
 
 
 @action("release-lock")
@@ -81,11 +75,11 @@ async def release_lock(request: PageRequest) -> Redirect:
 
 @action("release-barrier")
 async def release_barrier(request: PageRequest) -> Redirect:
-    kind, name = request.choose("kind", barriers.RELEASE), request.require("name")
+    name = request.require("name")
     namespace, outcome = request.require("namespace"), request.choose("outcome", ("passed", "broken"))
     # A cyclic barrier is reused. An outdated page must not end the wait of the next parties.
-    current = await request.api.get(barriers.GET[kind], name, namespace=namespace, consistency="linearizable")
+    current = await request.api.get(barriers.GET, name, namespace=namespace, consistency="linearizable")
     if str(current.generation) != request.require("generation"):
-        return Redirect(request.back, f"That wait at the {kind} has already ended. Nothing was changed.", failed=True)
-    await request.api.send(barriers.RELEASE[kind], name, {"outcome": outcome, "reason": REASON}, namespace=namespace)
-    return Redirect(request.back, f"The {kind} {name} was {'released' if outcome == 'passed' else 'broken'}.")
+        return Redirect(request.back, "That wait at the barrier has already ended. Nothing was changed.", failed=True)
+    await request.api.send(barriers.RELEASE, name, {"outcome": outcome, "reason": REASON}, namespace=namespace)
+    return Redirect(request.back, f"The barrier {name} was {'released' if outcome == 'passed' else 'broken'}.")

@@ -1,4 +1,4 @@
-"""Tests for barriers and latches."""
+"""Tests for barriers."""
 
 from typing import Any
 
@@ -7,7 +7,6 @@ import pytest
 from quorate.consensus.fsm.records.locks import attempt_lease
 from quorate.consensus.protocol.commands import (
     Arrive,
-    CreateLatch,
     Depart,
     Done,
     Finish,
@@ -35,7 +34,6 @@ def arrive_command(party: str, parties: int = 3, key: str = "1", **overrides: An
     By default, the session ID is the party's name and the timeout is ten minutes.
     """
     return Arrive(
-        overrides.pop("kind", "barrier"),
         "default",
         overrides.pop("name", "gate"),
         party,
@@ -60,10 +58,10 @@ def leave(log: LogHarness, party: str, key: str = "out") -> tuple[int, str]:
     return int(value[0]), value[1]
 
 
-def present(log: LogHarness, kind: str = "barrier") -> list[str]:
+def present(log: LogHarness) -> list[str]:
     """Return the parties that have arrived in the barrier's current generation (round)."""
     coordination = log.machine.coordination
-    current = coordination.current_generation((kind, "default", "gate"))
+    current = coordination.current_generation(("barrier", "default", "gate"))
     return [] if current is None else [arrival.party for arrival in coordination.arrivals(current.number, 100)]
 
 
@@ -153,7 +151,7 @@ def test_one_shot_barrier_lets_late_parties_through_until_operator_resets_it(log
         arrive(log, party, 2, style="once")
     assert arrive(log, "c", 2, style="once")[1] == "passed"
     assert present(log) == ["a", "b"]
-    log.done(ResolveBarrier("barrier", "default", "gate", "broken", "next try", "ann"))
+    log.done(ResolveBarrier("default", "gate", "broken", "next try", "ann"))
     assert arrive(log, "c", 2, style="once")[1] == "open"
     assert present(log) == ["c"]
     check_invariants(log.machine)
@@ -220,25 +218,11 @@ def test_double_barrier_with_shrink_policy_lets_survivors_leave_after_a_party_di
     check_invariants(log.machine)
 
 
-def count_down(log: LogHarness, party: str, key: str = "1") -> str:
-    return arrive(log, party, 2, key, kind="latch", lease="", on_death="shrink", style="once")[1]
-
-
-def test_latch_counts_each_party_once(log: LogHarness) -> None:
-    expected = CreateLatch("default", "gate", 2, 600_000, RETENTION_MS)
-    assert log.done(expected)[1] == "open"
-    assert [count_down(log, "x"), count_down(log, "x"), count_down(log, "x", "2")] == ["open"] * 3
-    assert count_down(log, "y") == "passed"
-    assert log.done(expected)[1] == "passed"
-    assert count_down(log, "late") == "passed"
-    check_invariants(log.machine)
-
-
 def test_operator_can_force_barrier_to_release_waiting_parties(log: LogHarness) -> None:
     number, _ = arrive(log, "a")
-    log.done(ResolveBarrier("barrier", "default", "gate", "passed", "c is on holiday", "ann"))
+    log.done(ResolveBarrier("default", "gate", "passed", "c is on holiday", "ann"))
     assert arrive(log, "a") == (number, "passed")
-    log.rejected(ResolveBarrier("barrier", "default", "gate", "broken", "", "ann"), "not_found", "name")
+    log.rejected(ResolveBarrier("default", "gate", "broken", "", "ann"), "not_found", "name")
 
 
 def test_double_barrier_that_no_party_entered_can_be_reused_immediately(log: LogHarness) -> None:
@@ -248,7 +232,7 @@ def test_double_barrier_that_no_party_entered_can_be_reused_immediately(log: Log
     """
     arrive(log, "a", style="double", on_death="shrink")
     end(log, "a")
-    log.done(ResolveBarrier("barrier", "default", "gate", "passed", "", "ann"))
+    log.done(ResolveBarrier("default", "gate", "passed", "", "ann"))
     assert arrive(log, "b", style="double", on_death="shrink")[1] == "open"
     check_invariants(log.machine)
 

@@ -129,7 +129,6 @@ def test_barriers_match_reference_model(
         now = log.elapsed + 1
         if action == "arrive":
             command = Arrive(
-                "barrier",
                 "default",
                 "gate",
                 name,

@@ -218,14 +218,3 @@ def test_key_is_deleted_when_task_attempt_that_owns_it_ends(log: LogHarness) -> 
     log.succeed(1)
     assert log.machine.kv.value("default", "n") is None
     check_invariants(log.machine)
-
-
-def test_requested_number_of_previous_versions_is_retained(log: LogHarness) -> None:
-    for number in range(5):
-        log.done(ChangeValue(PutValue("default", "k", b"%d" % number, keep_versions=3)))
-    record = log.machine.kv.value("default", "k")
-    assert record is not None
-    assert [(item.version, item.value) for item in record.previous] == [(4, b"3"), (3, b"2"), (2, b"1")]
-    check_invariants(log.machine)
-    log.done(ChangeValue(PutValue("default", "k", b"9")))
-    assert log.machine.kv.value_bytes == len("k") + 2

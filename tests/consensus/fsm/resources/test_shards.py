@@ -23,9 +23,7 @@ WRITES: dict[str, c.Command] = {
     "settings": c.SetNamespace("shop", weight=2),
     "schedules": c.SetSchedule("shop", "report", SPEC, START_MS),
     "locks": c.Acquire("lock", "shop", ("till",), "session", "me", "k"),
-    "limiters": c.ReservePermits("shop", "api", 1, 1, 60_000, 1),
-    "barriers": c.Arrive("barrier", "shop", "start", "me", "k", "", 2, 60_000),
-    "barriers/latch": c.CreateLatch("shop", "start", 2, 60_000),
+    "barriers": c.Arrive("shop", "start", "me", "k", "", 2, 60_000),
     "votes": c.OpenVote("shop", "plan", b"1", (Voter("me"),), "majority", 0, 60_000),
     "pauses": c.Pause("namespace", "shop"),
     "pauses/queue": c.Pause("queue", "shop/slow"),
@@ -78,7 +76,7 @@ def test_namespace_with_data_is_not_transferred(kind: str) -> None:
     [
         PUT,
         c.StageTasks((new(2, namespace="shop"),), 0),
-        StagedArrival("latch", "shop", "l", "me", 1, 60_000, "break", "once", 60_000),
+        StagedArrival("shop", "l", "me", 1, 60_000, "break", "once", 60_000),
     ],
 )
 def test_staged_effect_in_another_shard_fails_the_attempt(effect: c.FinishOp) -> None:

@@ -37,8 +37,8 @@ GOOD: tuple[FinishOp, ...] = (
     DeleteValue("default", "nowhere"),
     checkpoint(),
     CustomEvent("paid", '{"cents":5}'),
-    StagedArrival("barrier", "default", "gate", "p", 2, 9_000, "break", "cyclic", 9_000),
-    StagedArrival("latch", "default", "gate", "p", 2, 9_000, "shrink", "once", 9_000),
+    StagedArrival("default", "gate", "p", 2, 9_000, "break", "cyclic", 9_000),
+    StagedArrival("default", "dock", "p", 2, 9_000, "shrink", "once", 9_000),
 )
 BAD: dict[str, FinishOp] = {
     "version_mismatch": PutValue("default", "there", b"1", 99),
@@ -50,7 +50,7 @@ BAD: dict[str, FinishOp] = {
     "key_reused": StageTasks((new(60, key="taken", digest=b"other"),)),
     "unknown_dependency": StageTasks((new(61, after=(999,)),)),
     "cycle": StageTasks((new(62, after=(63,)), new(63, after=(62,)))),
-    "settings_mismatch": StagedArrival("barrier", "default", "taken", "p", 3, 9_000, "break", "cyclic", 9_000),
+    "settings_mismatch": StagedArrival("default", "taken", "p", 3, 9_000, "break", "cyclic", 9_000),
     "too_many_tasks": StageTasks(tuple([new(100 + n) for n in range(60)])),
 }
 WORDS = {"version_mismatch": "value", "checksum": "checkpoint", "cycle": "submission", "settings_mismatch": "arrival"}
@@ -62,7 +62,7 @@ def started() -> LogHarness:
     log.done(SetLimits(Limits(kv_value_bytes=200, kv_keys=5, checkpoint_bytes=200, live_tasks=50)))
     log.open()
     log.done(ChangeValue(PutValue("default", "there", b"0")))
-    log.done(Arrive("barrier", "default", "taken", "q", "k", "", 2, 9_000))
+    log.done(Arrive("default", "taken", "q", "k", "", 2, 9_000))
     for n in range(5):
         log.done(ChangeValue(PutValue("full", f"k{n}", b"0")))
     log.submit(new(1), new(2, key="taken", digest=b"d"))

@@ -1,4 +1,4 @@
-"""Generates random valid and invalid commands for barriers, latches and votes."""
+"""Generates random valid and invalid commands for barriers and votes."""
 
 from random import Random
 
@@ -7,7 +7,6 @@ from quorate.consensus.protocol.commands import (
     CastVote,
     CloseVote,
     Command,
-    CreateLatch,
     Depart,
     OpenVote,
     ResolveBarrier,
@@ -23,22 +22,16 @@ STYLES = {"gate": "cyclic", "hall": "double", "dock": "once"}
 def barrier_command(rng: Random, lease: str) -> Command:
     name, party, key = rng.choice(BARRIERS), rng.choice(PARTIES), rng.choice("klm")
     timeout_ms, retention_ms = rng.choice((50, 500, 60_000)), rng.choice((0, 100, 10_000))
-    kind = rng.choice("aaaaaaaaddddccespvvvvx")
+    kind = rng.choice("aaaaaaaaddddspvvvvx")
     if kind in "pvx":
         return _vote_command(rng, kind, party, timeout_ms, retention_ms)
     if kind == "a":
         on_death = rng.choice(("break", "shrink"))
         style, owner = STYLES[name], rng.choice((lease, lease, ""))
-        return Arrive("barrier", "default", name, party, key, owner, 2, timeout_ms, on_death, style, retention_ms)  # type: ignore[arg-type]
+        return Arrive("default", name, party, key, owner, 2, timeout_ms, on_death, style, retention_ms)  # type: ignore[arg-type]
     if kind == "d":
         return Depart("default", "hall", party, key, timeout_ms)
-    if kind == "c":
-        return Arrive("latch", "default", name, party, key, "", 3, timeout_ms, "shrink", "once", retention_ms)
-    if kind == "e":
-        return CreateLatch("default", name, 3, timeout_ms, retention_ms)
-    return ResolveBarrier(
-        rng.choice(("barrier", "latch")), "default", name, rng.choice(("passed", "broken")), "", "ann"
-    )
+    return ResolveBarrier("default", name, rng.choice(("passed", "broken")), "", "ann")
 
 
 def _vote_command(rng: Random, kind: str, party: str, timeout_ms: int, retention_ms: int) -> Command:

@@ -39,7 +39,7 @@ def staged_effects(rng: Random, machine: StateMachine) -> tuple[FinishOp, ...]:
     if rng.random() < 0.5 or not effects:
         effects.append(CustomEvent("paid", rng.choice(("", '{"cents":5}'))))
     if machine.index % 3 == 0:  # Drawing from `rng` here would change which tasks each existing seed generates.
-        effects.append(StagedArrival("latch", "default", "gate", "attempt", 3, 9_000, "shrink", "once", 100))
+        effects.append(StagedArrival("default", "gate", "attempt", 3, 9_000, "shrink", "once", 100))
     return tuple(effects)
 
 

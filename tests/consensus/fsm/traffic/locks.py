@@ -17,7 +17,6 @@ from quorate.consensus.protocol.commands import (
     Proclaim,
     Release,
     RenewClientSessions,
-    ReservePermits,
     Withdraw,
 )
 from quorate.consensus.protocol.commands.coordination import UNLIMITED
@@ -89,15 +88,13 @@ def _take_token(rng: Random, lease: str) -> Acquire:
 
 
 def _value(rng: Random, client: str) -> Command:
-    """Return a random command that affects an expiring key, a session-owned key, a counter or a rate limiter."""
+    """Return a random command that affects an expiring key, a session-owned key or a counter."""
     key = f"e{rng.randrange(4)}"
-    if rng.random() < 0.2:
-        return ReservePermits("default", key, rng.choice((1, 2)), 3, 1_000, 3, rng.choice((0, 900)))
     if rng.random() < 0.3:
         command = ChangeValue(IncrementValue("default", key, rng.choice((1, -3))), "ann")
         return IdempotentCommand(rng.choice("pqrs"), encode(command))
     ttl_ms, session = rng.choice(((0, client), (400, ""), (5_000, client)))
-    return ChangeValue(PutValue("default", key, b"7", None, ttl_ms, session, rng.choice((0, 2))), "ann")
+    return ChangeValue(PutValue("default", key, b"7", None, ttl_ms, session), "ann")
 
 
 def _ticket_command(rng: Random, kind: str, ticket: LockTicket) -> Command:

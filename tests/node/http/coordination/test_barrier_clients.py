@@ -1,4 +1,4 @@
-"""Tests for barriers and latches through both clients, against a real state machine."""
+"""Tests for barriers through both clients, against a real state machine."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -104,20 +104,6 @@ async def test_error_inside_double_barrier_does_not_block_other_parties(site: Si
     assert worked is None
 
 
-async def test_latch_opens_after_countdown(site: Site, client: AsyncClient) -> None:
-    latch = client.latch("ready", 3)
-    assert not await latch.wait(0)
-    waiter = asyncio.create_task(latch.wait())
-    with Client(f"127.0.0.1:{site.port}", timeout=5) as blocking:
-        sync_primitive = blocking.latch("ready", 3)
-        for party in ("", "b", "b"):
-            await asyncio.to_thread(sync_primitive.count_down, party)
-        assert (await latch.info()).present == 2
-        await latch.count_down()
-        assert await waiter
-        assert await asyncio.to_thread(sync_primitive.wait, 0)
-
-
 async def test_forced_release_lets_waiting_parties_pass(site: Site, client: AsyncClient) -> None:
     barrier = client.barrier("gate", 2)
     waiter = asyncio.create_task(barrier.wait())
@@ -128,7 +114,7 @@ async def test_forced_release_lets_waiting_parties_pass(site: Site, client: Asyn
         await barrier.release()
 
 
-async def test_barriers_and_latches_can_be_used_and_managed_from_the_cli(
+async def test_barriers_can_be_used_and_managed_from_the_cli(
     site: Site, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("QUORATE_ENDPOINTS", f"http://127.0.0.1:{site.port}")
@@ -145,10 +131,3 @@ async def test_barriers_and_latches_can_be_used_and_managed_from_the_cli(
     assert await waiter == 4
     assert (await run("coord", "barrier", "release", "gate"))[0] == 3
     assert (await run("coord", "barrier", "wait", "gate", "1"))[0] == 0
-    assert (await run("coord", "latch", "wait", "ready", "1", "--wait-timeout", "0.01"))[0] == 4
-    assert (await run("coord", "latch", "count-down", "ready", "1"))[0] == 0
-    assert (await run("coord", "latch", "wait", "ready", "1"))[0] == 0
-    assert '"state":"passed"' in (await run("coord", "latch", "list"))[1]
-    assert '"state":"passed"' in (await run("coord", "latch", "show", "ready"))[1]
-    assert (await run("coord", "latch", "release", "ready"))[0] == 0
-    assert '"state":"idle"' in (await run("coord", "latch", "show", "ready"))[1]

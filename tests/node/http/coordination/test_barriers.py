@@ -1,4 +1,4 @@
-"""Barriers and latches over HTTP."""
+"""Barriers over HTTP."""
 
 import asyncio
 import json
@@ -14,11 +14,11 @@ from tests.node.http.coordination.test_locks import open_session, post
 from tests.polling import wait_until
 
 
-async def wait_for_arrivals(site: Site, count: int, kind: str = "barrier") -> None:
+async def wait_for_arrivals(site: Site, count: int) -> None:
     coordination = site.peer.machine.coordination
 
     def count_reached() -> bool:
-        current = coordination.current_generation((kind, "default", "gate"))
+        current = coordination.current_generation(("barrier", "default", "gate"))
         return current is not None and current.present == count
 
     await wait_until(count_reached)
@@ -98,17 +98,6 @@ async def test_double_barrier_synchronizes_entry_and_exit(site: Site) -> None:
     assert (await first)[0] == 200
 
 
-async def test_latch_can_be_awaited_before_first_countdown(site: Site) -> None:
-    waiter = asyncio.create_task(post(site, "latches/gate/wait", count=2, timeout=60))
-    await wait_for_arrivals(site, 0, "latch")
-    for _ in range(2):
-        status, response = await post(site, "latches/gate/count_down", "k", count=2)
-        assert (status, response["state"], response["present"]) == (200, "open", 1)
-    await post(site, "latches/gate/count_down", count=2)
-    assert (await waiter)[1]["state"] == "passed"
-    assert (await site.get("/v1/latches/gate"))[1]["state"] == "passed"
-
-
 async def test_forced_release_lets_waiting_parties_pass(site: Site) -> None:
     waiter = asyncio.create_task(post(site, "barriers/gate/arrive", party="a", parties=2))
     await wait_for_arrivals(site, 1)
@@ -135,8 +124,6 @@ async def test_barrier_events_appear_on_event_stream(site: Site) -> None:
         ("barriers/a/arrive", {"party": "a", "parties": 2, "timeout": 0}, "timeout"),
         ("barriers/a/arrive", {"party": "a", "parties": 2, "style": "thrice"}, "style"),
         ("barriers/a/arrive", {"party": "a", "parties": 2, "on_death": "wait"}, "on_death"),
-        ("latches/a/count_down", {"count": 100_001}, "count"),
-        ("latches/a/wait", {"count": 1, "retention": -1}, "retention"),
         ("barriers/a/release", {"outcome": "open"}, "outcome"),
     ],
 )

@@ -328,16 +328,6 @@ async def test_blocking_client_joins_and_observes_membership(site: Site) -> None
     assert await asyncio.to_thread(work) == ["m"]
 
 
-async def test_limiter_allows_burst_then_enforces_rate(client: AsyncClient, other: AsyncClient) -> None:
-    gateway = client.limiter("gateway", 20, burst=2)
-    started = boottime_s()
-    for _ in range(4):
-        await gateway.acquire()
-    assert boottime_s() - started >= 0.08, "expected a burst of two, then 20 permits per second"
-    with pytest.raises(ConflictError, match="cannot grant the permits for another"):
-        await other.limiter("gateway", 20, burst=2).acquire(2, wait=0)
-
-
 async def test_cli_lists_and_force_releases_locks(
     site: Site, client: AsyncClient, capsys: pytest.CaptureFixture[str]
 ) -> None:

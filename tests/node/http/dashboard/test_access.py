@@ -119,7 +119,7 @@ async def test_reader_gets_no_action_buttons_and_cannot_post_them(secured: Site)
         ("cancel", "task?id={}"),
         ("conflict", "conflict?id={}"),
         ("lock_release", f"lock?namespace={FOREIGN}&kind=lock&name={{}}"),
-        ("barrier", f"barrier?namespace={FOREIGN}&kind=barrier&name={{}}"),
+        ("barrier", f"barrier?namespace={FOREIGN}&name={{}}"),
     ],
 )
 async def test_detail_page_is_read_only_for_a_reader_and_denied_to_another_tenant(

@@ -47,9 +47,9 @@ async def follow_pages(visitor: Visitor, url: str, pattern: str) -> list[Any]:
         ("queues", "No queues in use"),
         ("schedules", "No schedules"),
         ("locks", "No locks or barriers in use"),
-        ("locks?kind=latch", "No latches in use"),
+        ("locks?kind=barrier", "No barriers in use"),
         ("lock?kind=election&name=x", "No holders"),
-        ("barrier?kind=latch&name=x", "This latch is not in use"),
+        ("barrier?name=x", "This barrier is not in use"),
         ("breakers", "All circuit breakers are closed"),
     ],
 )
@@ -57,7 +57,7 @@ async def test_empty_page_explains_itself(site: Site, url: str, text: str) -> No
     assert text in (await Visitor(site).get(url)).text
 
 
-@pytest.mark.parametrize("url", ["locks?kind=x", "lock?kind=latch&name=x", "queues?cursor=x", "schedules?cursor=YQ"])
+@pytest.mark.parametrize("url", ["locks?kind=x", "lock?kind=barrier&name=x", "queues?cursor=x", "schedules?cursor=YQ"])
 async def test_invalid_parameter_is_rejected(site: Site, url: str) -> None:
     assert (await Visitor(site).get(url)).status == 400
 
@@ -160,7 +160,7 @@ async def test_barrier_action_ends_only_the_wait_that_was_shown(site: Site, butt
     await arrive("first")
     visitor = Visitor(site)
     assert "1 of 2" in (await visitor.get("locks")).text
-    page = await visitor.get("barrier?kind=barrier&name=phase")
+    page = await visitor.get("barrier?name=phase")
     assert "&lt;script&gt;" in page.html
     await visitor.press(page, button)
     assert await arrive("first") == status
@@ -205,5 +205,5 @@ async def test_tenant_sees_only_its_namespace_and_viewer_gets_no_buttons(open_si
         page = await viewer.get(url)
         assert "of-bank" in page.html
         assert re.findall(r'method="post" action="([\w-]+)', page.html) == ["logout"]
-    for path in ("/v1/queues", "/v1/locks?all_namespaces=true", "/v1/latches?all_namespaces&namespace=shop"):
+    for path in ("/v1/queues", "/v1/locks?all_namespaces=true", "/v1/barriers?all_namespaces&namespace=shop"):
         assert (await site.get(path, Authorization="Bearer tenant"))[0] == 403

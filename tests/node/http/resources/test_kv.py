@@ -235,7 +235,6 @@ async def test_kv_write_with_idempotency_key_applies_once(site: Site) -> None:
     [
         ("ttl=-1", 400, "ttl"),
         ("ttl=nan", 400, "ttl"),
-        ("keep_versions=101", 400, "keep_versions"),
         ("session=gone", 404, "session"),
         ("session=01J.7", 400, "session"),
     ],
@@ -246,11 +245,8 @@ async def test_invalid_kv_retention_options_are_rejected(site: Site, query: str,
     assert site.peer.machine.kv.value("default", "k") is None
 
 
-async def test_kv_client_supports_counters_and_version_history_and_watches(site: Site) -> None:
+async def test_kv_client_supports_counters_and_watches(site: Site) -> None:
     async with AsyncClient(f"http://127.0.0.1:{site.port}", timeout=5) as client:
         assert [await client.kv.increment("n"), await client.kv.increment("n", 4)] == [1, 5]
-        for number in range(4):
-            await client.kv.put("k", number, keep_versions=2)
-        assert [item.value for item in await client.kv.previous_versions("k")] == [2, 1]
         events = client.events("0.0", primitive="value", name="n")
         assert [(await anext(events)).data["value"] for _ in range(2)] == [1, 5]
