@@ -247,6 +247,10 @@ _RESPONSE_HEADERS: Final[dict[str, dict[str, Any]]] = {
     "Quorate-Shard": {"type": "string", "description": "The shard that served the request, in a sharded cluster."},
     "Quorate-Shard-Map": {"type": "string", "description": "Version of the contacted peer's shard map."},
     "Quorate-Leader": {"type": "string", "description": "The leader of the shard that served the request, if known."},
+    "Quorate-Preferred-Peer": {
+        "type": "string",
+        "description": "ID of the leader, if it is another peer in the same region. It accepts tasks at a lower cost.",
+    },
     "Quorate-Forwarded-By": {"type": "string", "description": "The peer that forwarded the request to another shard."},
     "Quorate-Peer-Key": {"type": "string", "description": "Hash of the key that identifies a peer without TLS."},
     "Quorate-Shard-Group": {"type": "string", "description": "The Raft group of the shard that a peer asked about."},

@@ -10,6 +10,7 @@ from aiohttp import web
 from prometheus_client import CollectorRegistry
 
 from quorate.api.shards import ShardStatusInfo
+from quorate.api.tasks import PREFERRED_PEER_HEADER
 from quorate.consensus.intake.tasks import HISTORY_INCOMPLETE
 from quorate.consensus.peer import Peer
 from quorate.consensus.status import ReadinessCheck
@@ -23,7 +24,7 @@ from quorate.node.http.overload import AdmissionControl
 from quorate.node.http.ports import HistoryList, SummarizeFailures
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.response import ResponseBuilder
-from quorate.node.http.serialization import encode
+from quorate.node.http.serialization import OMITTED, encode
 from quorate.node.http.settings import HttpSettings
 from quorate.node.http.shards.sharding import Sharding
 from quorate.node.http.task_info import render_task
@@ -128,8 +129,23 @@ class HttpService:
         finally:
             self.ndjson_streams -= 1
 
-    def encode_task(self, task: Task, request: HttpRequest) -> bytes:
-        return encode(render_task(task, self.peer.machine, request.caller))
+    def submission_headers(self, request: HttpRequest) -> dict[str, str]:
+        """Return the headers that every response to an accepted submission has, apart from the common ones."""
+        headers = {"Preference-Applied": request.applied_preference} if request.applied_preference else {}
+        leader = self.peer.raft.leader
+        if leader is None or leader == self.peer.id or "accept" in request.query:  # An outbox belongs to one peer.
+            return headers
+        session = self.peer.machine.sessions.get(leader)
+        # A client stays in its region, because the `geographic` strategy starts from the peer that accepts a task.
+        if session is not None and session.info.region == self.settings.region:
+            headers[PREFERRED_PEER_HEADER] = leader
+        return headers
+
+    def encode_task(self, task: Task, request: HttpRequest, *, has_args: bool = True) -> bytes:
+        info = render_task(task, self.peer.machine, request.caller)
+        if not has_args:
+            info.args = OMITTED
+        return encode(info)
 
     def task_response(
         self, task: Task, request: HttpRequest, index: int, *, status: int = 200, headers: dict[str, str] | None = None

@@ -35,6 +35,8 @@ from quorate.scheduling.model.types import TERMINAL_STATES
 from quorate.scheduling.placement.constraints import ATTRIBUTE_DESCRIPTION
 from quorate.scheduling.placement.resources import AMOUNT_DESCRIPTION, MAX_RESOURCES, NAME_PATTERN
 
+PREFERRED_PEER_HEADER: Final = "Quorate-Preferred-Peer"
+"""Response header in which a follower names the leader, if further submissions should go there."""
 MAX_RETRY_ERRORS: Final = 50
 MAX_DELAY_S: Final = 3_650 * 24 * 3600
 MAX_THROTTLE_STARTS: Final = 1_000
@@ -501,7 +503,7 @@ class TaskInfo(msgspec.Struct):
         state: Lifecycle state.
         reason: Why the task is in this state, such as `quota`, `retrying` or a cancellation reason.
         handler: Name of the registered handler.
-        args: Arguments of the handler.
+        args: Arguments of the handler. The response to a submission omits them.
         namespace: Namespace name.
         queue: Queue name.
         priority: Higher priorities run first.
@@ -787,7 +789,7 @@ SUBMIT: Final = Endpoint(
             200, NDJSON, "One result for each line of an NDJSON request", (AcceptedLineInfo, RejectedLineInfo)
         ),
     ),
-    response_headers=("Location", "Idempotent-Replayed"),
+    response_headers=("Location", "Idempotent-Replayed", PREFERRED_PEER_HEADER),
     body_required=True,
     accepts_stream=True,
     status=201,

@@ -70,6 +70,8 @@ class FakeCluster:
         """Fixed results for the next lines of a streamed submission."""
         self.awaited: list[str] = []
         """The task IDs in the last wait request."""
+        self.leader = ""
+        """The peer that the others name in their responses to submissions, if any."""
         self._number = itertools.count(1)
         self._loop = asyncio.new_event_loop()
         self._changed: asyncio.Event = asyncio.Event()
@@ -131,6 +133,8 @@ class FakeCluster:
             if scripted == "drop":
                 return _drop_connection(request)
             response = await self._dispatch(request, peer)
+            if request.path == "/v1/tasks" and self.leader not in ("", peer.name):
+                response.headers["Quorate-Preferred-Peer"] = self.leader
             return _drop_connection(request) if scripted == "drop-after" else response
 
         server = web.Server(handle, handler_cancellation=True)
@@ -159,6 +163,8 @@ class FakeCluster:
                 return await self._wait(request)
             case "GET", ["v1", "tasks"]:
                 return self._list(request)
+            case "GET", ["readyz"]:
+                return web.Response(text="ok", headers={"Quorate-Peer": responder.name})
             case "GET", ["v1", "events"]:
                 return await self._events(request)
             case "GET", ["v1", "cluster"]:

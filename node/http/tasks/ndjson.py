@@ -172,6 +172,7 @@ class _SubmitStream:
 
     async def _start(self) -> None:
         self._request.mark_established()
+        self._response.headers.update(self._service.submission_headers(self._request))
         if self._index:
             self._response.headers["Quorate-Index"] = str(self._index)
         await self._response.prepare(self._request.raw)

@@ -15,10 +15,8 @@ from quorate.node.admission.tasks import SubmissionContext, admit_batch, admit_t
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.response import Headers
 from quorate.node.http.route import route
-from quorate.node.http.serialization import encode
 from quorate.node.http.service import HttpService
 from quorate.node.http.shards.outbox import SEED_HEADER, derive_ids
-from quorate.node.http.task_info import render_task
 from quorate.node.http.tasks import outbox
 from quorate.node.http.tasks.ndjson import post_stream
 from quorate.node.http.tasks.validation import check_handlers, find_invalid_tasks, refresh_configs
@@ -101,10 +99,12 @@ async def _post_single(
         (task_id,), index = await service.gateway.submit((task,), timeout_s)
     if wait_s:
         await service.waiters.wait_for_tasks((task_id,), request.clamp_wait_s(wait_s))
-    headers = {"Location": f"/v1/tasks/{task_id}"}
+    headers = service.submission_headers(request)
+    headers["Location"] = f"/v1/tasks/{task_id}"
     if task_id != task.id:
         headers[REPLAYED_HEADER] = "true"
-    return service.task_response(service.require_task(request, task_id), request, index, status=201, headers=headers)
+    info = service.encode_task(service.require_task(request, task_id), request, has_args=False)
+    return service.responses.json(info, status=201, index=index, headers=headers)
 
 
 async def _post_to_outbox(
@@ -159,8 +159,7 @@ async def _post_batch(
     if wait_s:
         await service.waiters.wait_for_tasks(ids, request.clamp_wait_s(wait_s))
     headers = {**service.responses.common_headers, "Content-Type": JSON, "Quorate-Index": str(index)}
-    if request.applied_preference:
-        headers["Preference-Applied"] = request.applied_preference
+    headers |= service.submission_headers(request)
     if is_replayed:
         headers[REPLAYED_HEADER] = "true"
     return await _stream_tasks(service, request, ids, headers)
@@ -175,11 +174,10 @@ async def _stream_tasks(
     await response.prepare(request.raw)
     separator = b'{"tasks":['
     for start in range(0, len(ids), YIELD_EVERY):
-        machine = service.peer.machine
         found = [service.peer.find(task) for task in ids[start : start + YIELD_EVERY]]
         await response.write(
             separator
-            + b",".join(encode(render_task(task, machine, request.caller)) for task in found if task is not None)
+            + b",".join(service.encode_task(task, request, has_args=False) for task in found if task is not None)
         )
         await service.admission.background.yield_to_others()
         separator = b","

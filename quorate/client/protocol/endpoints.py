@@ -1,7 +1,7 @@
 """The peer addresses that a client knows, in the order in which it tries them.
 
 Invariants:
-- The peer that responded last comes first, and a peer that fails moves to the end.
+- The leader comes first if it is known, and otherwise the peer that responded last. A peer that fails moves to the end.
 - Configured endpoints are never removed. Discovered endpoints are removed when they leave the cluster.
 """
 
@@ -19,6 +19,7 @@ class EndpointPool:
         self._configured = configured
         self._discovered: tuple[str, ...] = ()
         self._order = configured
+        self._preferred = ""
         self.direct: tuple[str, ...] = ()
         """If the pool is for one shard, the endpoints that belong to it. The others have to forward its requests."""
         self.discovery_enabled = len(configured) > 1 and not any(urlsplit(url).path for url in configured)
@@ -33,10 +34,17 @@ class EndpointPool:
         return self._order
 
     def mark_healthy(self, endpoint: str) -> None:
-        if self._order[0] != endpoint and endpoint in self._order:
+        if self._order[0] not in (endpoint, self._preferred) and endpoint in self._order:
             self._order = (endpoint, *(other for other in self._order if other != endpoint))
 
+    def prefer(self, endpoint: str) -> None:
+        """Try an endpoint first until it fails, even if other endpoints still answer earlier requests."""
+        self._preferred = endpoint
+        self.mark_healthy(endpoint)
+
     def mark_failed(self, endpoint: str) -> None:
+        if endpoint == self._preferred:
+            self._preferred = ""
         if endpoint in self._order:
             self._order = (*(other for other in self._order if other != endpoint), endpoint)
 

@@ -11,12 +11,14 @@ Invariants:
 """
 
 import contextlib
+from collections import defaultdict
 from functools import partial
 from http import HTTPStatus
 
 from quorate.api import outbox as outbox_api
 from quorate.api import shards as shards_api
 from quorate.api.shards import SHARD_MAP_HEADER, ShardMapInfo
+from quorate.api.tasks import PREFERRED_PEER_HEADER
 from quorate.client.protocol.endpoints import EndpointPool
 from quorate.client.protocol.messages import ClientRequest, ClientResponse, build_request
 from quorate.client.protocol.settings import ConnectionSettings
@@ -28,6 +30,7 @@ from quorate.client.transport.discovery import (
     SendToPeer,
     ShardDiscovery,
 )
+from quorate.client.transport.leader import LeaderSearch
 from quorate.errors import QuorateError
 from quorate.scheduling.model.shards import ShardMap
 
@@ -58,6 +61,7 @@ class ShardRouter:
         self._discovery = EndpointDiscovery(self._backend, self._settings, self.pool, self._send)
         self._shards: dict[str, ShardDiscovery] = {}
         self._searches: dict[EndpointPool, tuple[float, Signal]] = {}
+        self._leaders = defaultdict[str, LeaderSearch](partial(LeaderSearch, self._backend, self._send))
         self._next_fetch_at = 0.0
 
     async def close(self) -> None:
@@ -83,20 +87,24 @@ class ShardRouter:
         return shard, self.pool if len(self._settings.endpoints) == 1 else self._discover(shard).pool
 
     def on_response(self, request: ClientRequest, shard: str, endpoint: str, response: ClientResponse) -> None:
-        """Refresh the map or the member list if a response shows that it has changed."""
+        """Refresh the map, the member list or the leader's endpoint if a response shows that it has changed."""
         version = response.headers.get(SHARD_MAP_HEADER, "")
         if version or response.is_success:  # An error may come from a proxy, which adds no headers.
             self.is_sharded = bool(version) or self._map is not None
             if version != self._info.version and self._backend.now() >= self._next_fetch_at:
                 self._next_fetch_at = self._backend.now() + MAP_INTERVAL_S
                 self._backend.spawn(partial(self._fetch_map, endpoint))
-        members = response.headers.get("Quorate-Members", "")
+        members, leader = response.headers.get("Quorate-Members", ""), response.headers.get(PREFERRED_PEER_HEADER)
         if not self.is_sharded:
             self._discovery.on_members_version(members)
+            if leader:
+                self._leaders[""].on_referral(self.pool, endpoint, leader)
         elif response.status == HTTPStatus.ACCEPTED and "accept" in request.query:
             self._outbox_pool = EndpointPool((endpoint,))
         elif shard in self._shards and endpoint in self._shards[shard].pool.direct:
             self._shards[shard].on_members_version(members)
+            if leader:
+                self._leaders[shard].on_referral(self._shards[shard].pool, endpoint, leader)
 
     def on_failure(self, shard: str, endpoint: str) -> None:
         """Refresh the addresses of a shard's peers, because an attempt has failed."""

@@ -332,7 +332,7 @@ async def test_args_at_depth_limit_are_accepted(site: Site) -> None:
     for _ in range(63):
         args = [args]
     status, data = await site.post("/v1/tasks", {"handler": "shop.ship", "args": args})
-    assert (status, data["args"]) == (201, args)
+    assert (status, (await site.get(f"/v1/tasks/{data['id']}"))[1]["args"]) == (201, args)
 
 
 async def test_many_sibling_values_in_args_do_not_count_towards_nesting_limit(site: Site) -> None:

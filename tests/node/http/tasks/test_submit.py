@@ -23,8 +23,8 @@ async def test_submit_stores_and_returns_task(site: Site) -> None:
         assert response.headers["Quorate-Peer"] == "a"
         assert int(response.headers["Quorate-Index"]) > 0
     assert data["state"] == "ready"
-    assert data["args"] == {"cents": 999}
-    assert await site.get(f"/v1/tasks/{data['id']}") == (200, data)
+    assert "args" not in data
+    assert await site.get(f"/v1/tasks/{data['id']}") == (200, {**data, "args": {"cents": 999}})
 
 
 FULL: dict[str, Any] = {
@@ -83,7 +83,7 @@ async def test_every_task_field_is_stored_and_returned(site: Site) -> None:
     assert stored.principal == "anonymous"
     assert stored.digest
     assert data["state"] == "scheduled"
-    assert data["args"] == FULL["args"]
+    assert (await site.get(f"/v1/tasks/{data['id']}"))[1]["args"] == FULL["args"]
     assert data["deadline"] == "2036-01-02T02:04:05.678Z"
     assert data["not_before"] == "2035-01-02T03:04:05.000Z"
     for name in (
@@ -124,8 +124,7 @@ async def test_network_partition_options_default_to_handler_and_queue_settings(
 
 async def test_submit_applies_documented_defaults(site: Site) -> None:
     _, data = await site.post("/v1/tasks", {"handler": "shop.ship"})
-    expected = {
-        "args": {},
+    expected: dict[str, Any] = {
         "namespace": "default",
         "queue": "default",
         "priority": 0,
@@ -152,6 +151,7 @@ async def test_batch_is_submitted_as_one_raft_proposal_with_task_references_reso
     ship, charge = data["tasks"]
     assert len(site.peer.submitted) == 1
     assert ship["after"] == [charge["id"]]
+    _, ship = await site.get(f"/v1/tasks/{ship['id']}")
     assert ship["args"] == {"receipt": {"$result": charge["id"], "path": "a.b"}}
     assert (ship["state"], charge["state"]) == ("blocked", "ready")
     assert [task.key for task in site.peer.submitted[0]] == ["k/1", "k/2"]

@@ -1,0 +1,58 @@
+"""Move a client's requests to the leader, which saves the step in which a follower forwards them.
+
+A follower names the leader in its response to a submission, unless the leader is in another region.
+
+Invariants:
+- The client only chooses among the endpoints that it already uses for failover. It therefore never bypasses a proxy,
+  and a client with one endpoint stays there.
+- The search runs in the background, and an endpoint is preferred only after the leader has responded there. An
+  unreachable leader therefore delays no request.
+- Searches for the same leader become less frequent, because a load balancer may choose another peer every time.
+"""
+
+import contextlib
+from functools import partial
+
+from quorate.api import cluster as cluster_api
+from quorate.client.protocol.endpoints import MAX_DISCOVERED, EndpointPool
+from quorate.client.protocol.messages import build_request
+from quorate.client.transport.backend import Backend
+from quorate.client.transport.discovery import PEER_TIMEOUT_S, SendToPeer
+from quorate.errors import QuorateError
+
+MIN_PAUSE_S = 1.0
+MAX_PAUSE_S = 60.0
+MIN_SUBMISSIONS = 3
+"""A client that submits fewer tasks, such as the CLI, would spend more on the search than it saves."""
+
+PROBE = build_request(cluster_api.READYZ)
+
+
+class LeaderSearch:
+    """Finds the endpoint of one Raft group's leader. Not thread-safe."""
+
+    def __init__(self, backend: Backend, send: SendToPeer) -> None:
+        self._backend = backend
+        self._send = send
+        self._submissions = 0
+        self._leader = ""
+        self._started_at = float("-inf")
+        self._pause_s = MIN_PAUSE_S
+
+    def on_referral(self, pool: EndpointPool, follower: str, leader: str) -> None:
+        """Look for the peer `leader`, which the peer at the endpoint `follower` has named."""
+        self._submissions += 1
+        now, is_same = self._backend.now(), leader == self._leader
+        if self._submissions < MIN_SUBMISSIONS or now < self._started_at + (self._pause_s if is_same else MIN_PAUSE_S):
+            return
+        self._leader, self._started_at = leader, now
+        self._pause_s = min(2 * self._pause_s, MAX_PAUSE_S) if is_same else MIN_PAUSE_S
+        for endpoint in (pool.direct or pool.order())[:MAX_DISCOVERED]:
+            if endpoint != follower:
+                self._backend.spawn(partial(self._probe, pool, endpoint, leader))
+
+    async def _probe(self, pool: EndpointPool, endpoint: str, leader: str) -> None:
+        with contextlib.suppress(QuorateError, OSError):
+            response = await self._send(endpoint, PROBE, PEER_TIMEOUT_S)
+            if response.is_success and response.headers.get("Quorate-Peer") == leader == self._leader:
+                pool.prefer(endpoint)
