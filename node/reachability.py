@@ -4,7 +4,6 @@ Invariant: each probe uses one connection with a timeout and a response size lim
 untrusted until its certificate is verified.
 """
 
-import http.client
 import os
 import socket
 import ssl
@@ -141,7 +140,7 @@ def probe_http(config: ClusterConfig, peer: PeerConfig, credentials: ProbeCreden
         response = send_request(peer.http, credentials.http, "GET", "/readyz", timeout_s=TIMEOUT_S)
     except TimeoutError as failure:
         raise UnreachableError(f"no response within {TIMEOUT_S:g} s") from failure
-    except (OSError, http.client.HTTPException, UntrustedCertificateError) as failure:
+    except (OSError, UntrustedCertificateError) as failure:
         fix = "check the peer's `http` address and the TLS settings of both peers"
         fix += f"; {REMOTE_CLOCK_HINT}" if config.tls is not None else ""
         raise _to_probe_error("the HTTP request failed", failure, peer.http, fix) from failure
@@ -170,7 +169,7 @@ def fetch(config: ClusterConfig, peer: PeerConfig, credentials: ProbeCredentials
         response = send_request(peer.http, context, "GET", endpoint.path, timeout_s=FETCH_TIMEOUT_S, headers=headers)
         if response.status == 200:
             return endpoint.decode(response.body)
-    except (OSError, ValueError, http.client.HTTPException, UntrustedCertificateError, QuorateError) as failure:
+    except (OSError, ValueError, UntrustedCertificateError, QuorateError) as failure:
         raise UnreachableError(f"the request for {endpoint.path} failed: {failure}") from failure
     is_denied = response.status in (401, 403)
     fix = "set QUORATE_TOKEN to an administrator's token" if is_denied else "see that peer's log"
@@ -185,7 +184,7 @@ def _to_probe_error(subject: str, failure: Exception, address: Address, fix: str
 
 def _parse_offset(response: HttpReply, local_ms: float, half_rtt_ms: float) -> ClockOffset | None:
     try:
-        remote = parsedate_to_datetime(response.headers["Date"] or "")
+        remote = parsedate_to_datetime(response.headers.get("Date", ""))
     except (ValueError, TypeError):
         return None
     # The header is truncated to whole seconds, so add half a second.

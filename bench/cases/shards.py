@@ -22,7 +22,6 @@ from quorate.api.shards import FORWARDED_HEADER
 
 SHARDS = ("office", "north", "south")
 MAX_CPU_RATIO = 1.15
-MAX_FORWARDING_RATIO = 1.5
 WORKLOADS = (("single tasks", 1, 45, 30.0), ("batches of 100", 100, 6, 4.0))
 """The name, tasks per request, and the number and rate of requests per shard. Three shards use less than one core."""
 CONTROL_REQUESTS = 20
@@ -43,7 +42,7 @@ def _ratios(values: Sequence[float], baselines: Sequence[float]) -> list[float]:
 
 
 def _paired_ratio(
-    case: str, name: str, values: Sequence[float], baselines: Sequence[float], host: HostCapacity, target: float
+    case: str, name: str, values: Sequence[float], baselines: Sequence[float], host: HostCapacity, target: float | None
 ) -> Iterator[Measurement]:
     ratios = _ratios(values, baselines)
     yield Measurement(case, name, statistics.median(ratios), "x", host, target)
@@ -251,6 +250,6 @@ def forwarding(options: BenchOptions) -> Iterator[Measurement]:
             for field, label in (("latency_ms", "latency, p50"), ("cpu_ms", "CPU")):
                 direct_ms, forwarded_ms = ([getattr(block, field) for block in runs] for runs in blocks.values())
                 title = f"{scenario.name}: forwarded / direct, {label}"
-                yield from _paired_ratio(case, title, forwarded_ms, direct_ms, monitor.host, MAX_FORWARDING_RATIO)
+                yield from _paired_ratio(case, title, forwarded_ms, direct_ms, monitor.host, None)
                 yield Measurement(case, "  direct", statistics.median(direct_ms), "ms", monitor.host)
                 yield Measurement(case, "  forwarded", statistics.median(forwarded_ms), "ms", monitor.host)

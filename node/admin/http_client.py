@@ -1,12 +1,15 @@
 """A single blocking HTTP request to a peer, used for joining a cluster and by `quorate doctor`."""
 
-import http.client
 import json
+import socket
 import ssl
+import time
 from collections.abc import Mapping
 from contextlib import closing
 from typing import NamedTuple
 
+from quorate.connections import UnreachableError
+from quorate.connections.blocking import Exchange, create_pool
 from quorate.node.config import Address
 from quorate.node.config.certificate import UntrustedCertificateError
 from quorate.node.security.tls import is_peer_certificate
@@ -18,8 +21,19 @@ class HttpReply(NamedTuple):
     """A response whose body is truncated to MAX_RESPONSE_BYTES."""
 
     status: int
-    headers: http.client.HTTPMessage
+    headers: Mapping[str, str]
     body: bytes
+
+
+class _PeerExchange(Exchange):
+    def attach(self, connected: socket.socket) -> float:
+        if (
+            isinstance(connected, ssl.SSLSocket)
+            and connected.context.verify_mode is not ssl.CERT_NONE
+            and not is_peer_certificate(connected.getpeercert() or {})
+        ):
+            raise UntrustedCertificateError("the server did not present a peer certificate")
+        return super().attach(connected)
 
 
 def send_request(
@@ -38,22 +52,16 @@ def send_request(
 
     Raises:
         UntrustedCertificateError: The server's certificate does not have the peer role.
-        OSError: The connection or the TLS handshake failed.
-        http.client.HTTPException: The response is not valid HTTP.
+        OSError: The connection or the TLS handshake failed, the response is invalid, or `timeout_s` has passed.
     """
-    connection = (
-        http.client.HTTPConnection(address.host, address.port, timeout=timeout_s)
-        if tls is None
-        else http.client.HTTPSConnection(address.host, address.port, timeout=timeout_s, context=tls)
-    )
-    with closing(connection):
-        connection.connect()
-        if (
-            isinstance(connection.sock, ssl.SSLSocket)
-            and connection.sock.context.verify_mode is not ssl.CERT_NONE
-            and not is_peer_certificate(connection.sock.getpeercert() or {})
-        ):
-            raise UntrustedCertificateError("the server did not present a peer certificate")
-        connection.request(method, path, None if body is None else json.dumps(body), headers or {})
-        response = connection.getresponse()
-        return HttpReply(response.status, response.headers, response.read(MAX_RESPONSE_BYTES))
+    data = b"" if body is None else json.dumps(body).encode()
+    endpoint, received = f"{'http' if tls is None else 'https'}://{address}", b""
+    with create_pool(endpoint, tls, 1) as pool, closing(_PeerExchange()) as exchange:
+        exchange.deadline = time.monotonic() + timeout_s
+        try:
+            response = exchange.send(pool, method, path, headers or {}, data)
+        except UnreachableError as error:
+            raise error.__cause__ or error from None  # The callers explain each kind of failure themselves.
+        while len(received) < MAX_RESPONSE_BYTES and (chunk := exchange.read()):
+            received += chunk
+        return HttpReply(response.status, response.headers, received[:MAX_RESPONSE_BYTES])

@@ -6,7 +6,6 @@ Invariants:
   join can therefore be repeated and resumes as the same peer.
 """
 
-import http.client
 import secrets
 import socket
 import ssl
@@ -229,7 +228,9 @@ def _call_peer(
         response = send_request(address, tls, method, path, timeout_s=REQUEST_TIMEOUT_S, body=body, headers=headers)
     except UntrustedCertificateError as error:
         raise JoinError(f"{endpoint}: {error}", "Check the address. The token was not sent.") from error
-    except (http.client.HTTPException, ssl.SSLError, ConnectionResetError, BrokenPipeError) as failure:
+    except ConnectionRefusedError as failure:
+        raise _RetryableError(str(failure)) from failure
+    except (ssl.SSLError, ConnectionError) as failure:
         if explanation := explain_validity_error(failure, (address.host, address.port)):
             raise _RetryableError(explanation) from failure
         # A Raft port closes or resets the connection, depending on how much of the request it has read.

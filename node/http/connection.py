@@ -6,7 +6,7 @@ Invariant: a protocol violation gets a problem response and closes the connectio
 import asyncio
 from typing import Any, Final
 
-from aiohttp import web
+from aiohttp import StreamReader, web
 from aiohttp.http_exceptions import LineTooLong
 from aiohttp.web_request import BaseRequest
 
@@ -25,15 +25,19 @@ Closing a socket that has unread data resets the connection, and the client coul
 
 class HttpConnection(web.RequestHandler):
     __slots__ = (
+        "_body",
+        "_event_loop",
+        "_expects_head",
         "_head_bytes",
+        "_head_tail",
         "_limiter",
         "_limits",
         "_lost",
+        "_request",
         "_responses",
         "_stall_timer",
         "client_certificate",
         "forwarded_certificate",
-        "head_too_large",
         "slot",
         "token_hash",
     )
@@ -59,7 +63,6 @@ class HttpConnection(web.RequestHandler):
             auto_decompress=False,
         )
         self.slot = slot
-        self.head_too_large = False
         self.token_hash: str | None = None
         """The hash of the bearer token of the request in progress."""
         self.client_certificate: Certificate | None = None
@@ -69,7 +72,14 @@ class HttpConnection(web.RequestHandler):
         self._limiter = limiter
         self._limits = limits
         self._responses = responses
+        self._event_loop = loop
+        self._request: BaseRequest | None = None
+        """The request whose handler is running."""
+        self._body: StreamReader | None = None
+        """The body of the latest request, which may still be arriving after the response."""
+        self._expects_head = True
         self._head_bytes = 0
+        self._head_tail = b""
         self._stall_timer: asyncio.TimerHandle | None = None
         self._lost = False
 
@@ -87,7 +97,7 @@ class HttpConnection(web.RequestHandler):
         """Start the timer that disconnects a slow client. asyncio calls this when the write buffer is full."""
         super().pause_writing()
         if self._stall_timer is None:
-            self._stall_timer = self._loop.call_later(self._limits.write_stall_s, self.abort)
+            self._stall_timer = self._event_loop.call_later(self._limits.write_stall_s, self.abort)
 
     def resume_writing(self) -> None:
         super().resume_writing()
@@ -106,7 +116,7 @@ class HttpConnection(web.RequestHandler):
         super().force_close()
         # A lost connection has nothing to send, and querying a lost TLS transport raises an error.
         if transport is not None and not self._lost and transport.get_write_buffer_size():
-            self._loop.call_later(self._limits.write_stall_s, transport.abort)
+            self._event_loop.call_later(self._limits.write_stall_s, transport.abort)
 
     def abort(self) -> None:
         """Drop the connection and discard unsent data."""
@@ -114,19 +124,32 @@ class HttpConnection(web.RequestHandler):
             self.transport.abort()
 
     def data_received(self, data: bytes) -> None:
-        between_requests = self._waiter is not None or self._request_count == 0
-        if between_requests:
+        if self._expects_head and data and self._is_between_requests():
             if not self._head_bytes:
-                self._limiter.mark_reading(self.slot, self._loop.time())
+                self._limiter.mark_reading(self.slot, self._event_loop.time())
             self._head_bytes += len(data)
+            # aiohttp limits each line, but not the headers as a whole. Empty lines may precede a request.
+            received = self._head_tail + data if self._head_tail else data.lstrip(b"\r\n")
+            self._expects_head, self._head_tail = b"\r\n\r\n" not in received, received[-3:]
+            if self._expects_head and self._head_bytes > self._limits.header_bytes:
+                self._close_with_problem(_head_too_large(self._limits))
         super().data_received(data)
-        if not between_requests:
-            return
-        if self._messages:
-            self.head_too_large = self._head_bytes > self._limits.header_bytes
-            self._head_bytes = 0
-        elif self._head_bytes > self._limits.header_bytes:
-            self._close_with_problem(_head_too_large(self._limits))
+
+    def begin_request(self, request: BaseRequest) -> None:
+        """Record that a request's handler has started. Raise `ConnectionError` if the connection was closed first."""
+        if self.transport is None:  # The client may have been told that the request was rejected.
+            raise ConnectionResetError("the connection is closed")
+        self._request, self._body = request, request.content
+        self._limiter.mark_busy(self.slot)
+
+    def end_request(self) -> None:
+        """Record that the handler has returned, so that the connection waits for the next request."""
+        self._request = self.token_hash = self.forwarded_certificate = None
+        self._expects_head, self._head_bytes, self._head_tail = True, 0, b""
+        self._limiter.mark_idle(self.slot)
+
+    def _is_between_requests(self) -> bool:
+        return self._request is None and (self._body is None or self._body.is_eof())
 
     def handle_error(
         self,
@@ -161,9 +184,8 @@ class HttpConnection(web.RequestHandler):
 
         The exact size is computed only if the number of bytes received suggests that the limit may have been exceeded.
         """
-        if not self.head_too_large:
+        if self._head_bytes <= self._limits.header_bytes:
             return
-        self.head_too_large = False
         if sum(len(name) + len(value) + 4 for name, value in raw_headers) > self._limits.header_bytes:
             raise _head_too_large(self._limits)
 
@@ -181,7 +203,7 @@ class HttpConnection(web.RequestHandler):
 
         Only a read gets an error response. A write may already have been applied, so its outcome must stay unknown.
         """
-        request = self._current_request
+        request = self._request
         if request is not None and request.method == "GET" and self._response_pending():
             self._close_with_problem(problem)
         else:
@@ -197,10 +219,10 @@ class HttpConnection(web.RequestHandler):
         self.force_close()
 
     def _response_pending(self) -> bool:
-        request = self._current_request
+        request = self._request
         if request is not None:
             return request.writer.output_size == 0
-        return self._waiter is not None  # A waiter means that aiohttp expects headers and is not draining a body.
+        return self._is_between_requests()
 
 
 def _head_too_large(limits: HttpLimits) -> ProblemError:

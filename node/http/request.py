@@ -3,7 +3,7 @@
 import asyncio
 import math
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from typing import Any, Final, cast
 from urllib.parse import parse_qsl, unquote_to_bytes
 
@@ -27,6 +27,7 @@ from quorate.scheduling.model.tracing import TRACEPARENT_PATTERN
 MIN_TIMEOUT_S: Final = 0.01
 MAX_TIMEOUT_S: Final = MAX_WAIT_S + 60.0
 MAX_QUERY_FIELDS: Final = 32
+STREAMED_BODY_BYTES: Final = 1024 * 1024
 
 _KEY: Final = re.compile(r"^[\x21-\x7e](?:[\x20-\x7e]{0,198}[\x21-\x7e])?" + PATTERN_END)
 _QUOTED: Final = re.compile(r'^"((?:[^"\\]|\\["\\])*)"$')
@@ -276,6 +277,17 @@ class HttpRequest:
         if self._body is None:
             self._body = await self._read_body()
         return self._body
+
+    @property
+    def has_large_unread_body(self) -> bool:
+        return self._body is None and (self.raw.content_length or 0) > STREAMED_BODY_BYTES
+
+    async def stream_body(self) -> AsyncIterator[bytes]:
+        """Yield the body as it arrives, without keeping it. Whoever receives it must limit its size and duration."""
+        await self.send_continue()
+        while chunk := await self.next_chunk():
+            yield chunk
+        self.mark_established()
 
     async def _read_body(self) -> bytes:
         content = self.raw.content

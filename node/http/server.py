@@ -197,9 +197,9 @@ class HttpServer:
         self._service.shutdown.trigger()
         self._server.pre_shutdown()
         # A forwarded long poll cannot return the current state, so it must fail while an error can still be sent.
-        self._loop.call_later(timeout_s / 2, self._service.shards.client.close)
+        self._loop.call_later(timeout_s / 2, self._service.shards.client.abort)
         await self._server.shutdown(max(timeout_s, MIN_SHUTDOWN_TIMEOUT_S))
-        self._service.shards.stop()
+        await self._service.shards.stop()
         if self._dashboard is not None:
             self._dashboard.close()
 
@@ -223,7 +223,7 @@ class HttpServer:
     async def _handle(self, raw: BaseRequest) -> web.StreamResponse:
         started = self._loop.time()
         connection = cast(HttpConnection, raw.protocol)
-        self._limiter.mark_busy(connection.slot)
+        connection.begin_request(raw)
         name = UNMATCHED_OPERATION
         try:
             connection.check_head(raw.raw_headers)
@@ -245,8 +245,7 @@ class HttpServer:
             log.exception("http.internal_error", operation=name)
             response = connection.problem_response(raw, INTERNAL_ERROR)
         self._request_metrics.observe(name, response.status, self._loop.time() - started)
-        connection.token_hash = connection.forwarded_certificate = None
-        self._limiter.mark_idle(connection.slot)
+        connection.end_request()
         return response
 
     async def _handle_dashboard(self, raw: BaseRequest) -> web.StreamResponse:

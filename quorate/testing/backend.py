@@ -19,9 +19,10 @@ from quorate.client.protocol.messages import ClientRequest
 from quorate.client.protocol.settings import ConnectionSettings
 from quorate.client.sessions.session import KeepaliveSession
 from quorate.client.transport.asyncio_backend import AsyncioBackend
-from quorate.client.transport.backend import BackgroundTask, ResponseStream, UnreachableError
+from quorate.client.transport.backend import BackgroundTask, ResponseStream
 from quorate.client.transport.discovery import EndpointDiscovery
 from quorate.client.transport.http import STREAM_READ_TIMEOUT_S
+from quorate.connections import UnreachableError
 from quorate.errors import QuorateError
 from quorate.netsim.world.world import World
 from quorate.testing.idle.clients import ClientActivity, PendingRequest

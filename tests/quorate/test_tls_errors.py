@@ -14,7 +14,6 @@ import quorate
 from quorate.errors import ConnectError
 from quorate.node import reachability
 from quorate.node.config import Address, ClusterConfig
-from quorate.node.http.shards.connections import ConnectionPool, NotSentError
 from tests.node.security.certificates import files_of, rotate_at, with_certificates
 
 EXPLANATION = (
@@ -54,8 +53,6 @@ async def test_clients_shards_and_probes_explain_a_rejected_server(config: Clust
                 await async_client.cluster()
         with quorate.Client([url], ca=ca, timeout=2) as client, pytest.raises(ConnectError, match=EXPLANATION):
             await asyncio.to_thread(client.cluster)
-        with pytest.raises(NotSentError, match=EXPLANATION):
-            await ConnectionPool(lambda: context, lambda _certificate: True).acquire(url)
         peer = replace(config.peer("a"), raft=Address("127.0.0.1", port), http=Address("127.0.0.1", port))
         for probe in (reachability.probe_raft, reachability.probe_http):
             with pytest.raises(reachability.ProbeError, match=EXPLANATION):

@@ -4,17 +4,22 @@ Invariant: the outcome is success, definite rejection or unknown. A request coun
 was never established or the response says so.
 """
 
+import asyncio
 import ssl
 import time
 from collections.abc import Mapping
+from contextlib import closing
 from types import TracebackType
 from typing import Any, Self
 
-import aiohttp
 import msgspec
+from yarl import URL
 
+from quorate.connections import UnreachableError
+from quorate.connections.aio import AsyncPool
 from quorate.netsim.live.checks.evidence import DONE, REFUSED, UNKNOWN
 
+MAX_CONNECTIONS = 256
 GRACE_S = 2.0
 """Seconds that the client keeps waiting after a request's deadline, so that the peer's timeout response can arrive."""
 
@@ -49,43 +54,42 @@ class PeerHttpClient:
         self.peers = tuple(urls)
         self._urls = dict(urls)
         self._credentials = credentials
-        self._session: aiohttp.ClientSession | None = None
 
     async def __aenter__(self) -> Self:
-        connector = aiohttp.TCPConnector(limit=256, ssl=self._credentials.tls or True)
-        self._session = aiohttp.ClientSession(connector=connector, headers=dict(self._credentials.headers))
+        self._pool = AsyncPool(MAX_CONNECTIONS)
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        assert self._session is not None
-        await self._session.close()
+        await self._pool.aclose()
 
     async def request(
         self, peer: str, method: str, path: str, body: object = None, *, timeout_s: float = 5.0, key: str = ""
     ) -> PeerResponse:
         """Send a request. `key` is its idempotency key. Network errors and timeouts are returned as outcomes."""
-        assert self._session is not None
         started_at = time.monotonic()
-        headers = {"Quorate-Timeout": f"{timeout_s:g}"} | ({"Idempotency-Key": key} if key else {})
-        data = None
+        headers = {**self._credentials.headers, "Quorate-Timeout": f"{timeout_s:g}"}
+        headers |= {"Idempotency-Key": key} if key else {}
+        data = b""
         if body is not None:
             data = msgspec.json.encode(body)
             headers["Content-Type"] = "application/json"
-        limit = aiohttp.ClientTimeout(total=timeout_s + GRACE_S)
+        received = bytearray()
         try:
-            async with self._session.request(
-                method, self._urls[peer] + path, data=data, headers=headers, timeout=limit, allow_redirects=False
-            ) as response:
-                decoded = _decode_body(await response.read())
-                return PeerResponse(
-                    response.status, _outcome(response.status, decoded), decoded, time.monotonic() - started_at
+            async with asyncio.timeout(timeout_s + GRACE_S):
+                response = await self._pool.open(
+                    method, str(URL(self._urls[peer] + path)), headers, data, self._credentials.tls
                 )
-        except aiohttp.ClientConnectorError as error:
+                with closing(response):
+                    while chunk := await response.read():
+                        received += chunk
+        except UnreachableError as error:
             return PeerResponse(0, REFUSED, f"no connection: {error}", time.monotonic() - started_at)
-        except (TimeoutError, aiohttp.ClientError, OSError) as error:
+        except OSError as error:  # This includes a timeout.
             return PeerResponse(0, UNKNOWN, type(error).__name__, time.monotonic() - started_at)
+        decoded = _decode_body(bytes(received))
+        return PeerResponse(response.status, _outcome(response.status, decoded), decoded, time.monotonic() - started_at)
 
 
 def _outcome(status: int, decoded: object) -> str:

@@ -51,7 +51,6 @@ NOTICE_COOKIE: Final = "quorate_notice"
 THEME_COOKIE: Final = "quorate_theme"
 REFRESH_HEADER: Final = "Quorate-Refresh"
 """Marks the requests with which an open page updates itself."""
-_NEW_SESSION: Final = web.RequestKey("new_session", str)
 
 
 class Dashboard:
@@ -148,8 +147,8 @@ class Dashboard:
             notice = "This token is not valid for this cluster, or it has been revoked."
             return Redirect("login?" + urlencode({"next": destination}), notice, failed=True)
         self._sessions.close(raw.cookies.get(self._session_cookie, ""))
-        raw[_NEW_SESSION] = self._sessions.open(principal, token, self._service.peer.now())
-        return Redirect(destination)
+        session_id = self._sessions.open(principal, token, self._service.peer.now())
+        return Redirect(destination, session_id=session_id)
 
     async def _read_form(self, raw: BaseRequest, limit_bytes: int) -> MultiDict[str]:
         """Read a form and verify that its CSRF token equals the one in the cookie."""
@@ -171,8 +170,8 @@ class Dashboard:
     def _redirect(self, raw: BaseRequest, redirect: Redirect) -> web.Response:
         headers = {**HEADERS, "Location": redirect.location}
         response = self._service.responses.build(b"", "text/plain", status=303, headers=headers)
-        if session_id := raw.get(_NEW_SESSION):
-            _set_cookie(raw, response, self._session_cookie, session_id)
+        if redirect.session_id:
+            _set_cookie(raw, response, self._session_cookie, redirect.session_id)
         if redirect.notice:
             notice = ("!" if redirect.failed else "+") + redirect.notice[:MAX_NOTICE_CHARS]
             _set_cookie(raw, response, NOTICE_COOKIE, quote(notice, safe="", errors="replace"))

@@ -129,6 +129,8 @@ class Redirect:
     location: str
     notice: str = ""
     failed: bool = False
+    session_id: str = ""
+    """The ID of a new login session, to be stored in a cookie."""
 
 
 PageHandler = Callable[[PageRequest], Awaitable[View | Redirect]]

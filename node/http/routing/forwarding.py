@@ -1,4 +1,4 @@
-"""Forwards a request to another shard and relays the response, including a stream."""
+"""Forwards a request to another shard and relays the response. Large bodies are streamed in both directions."""
 
 import string
 from collections.abc import Mapping
@@ -21,7 +21,7 @@ LIST_HEADERS: Final = ("Last-Event-ID", "Prefer")
 HOP_HEADERS: Final = frozenset({"connection", "content-length", "date", "transfer-encoding"})
 OPEN_ENDED_OPERATIONS: Final = frozenset({"bulk", "events", "snapshot"})
 """The operations whose response streams are not limited by the timeout of the request."""
-BUFFERED_BYTES: Final = 8 * 1024 * 1024
+BUFFERED_BYTES: Final = 1024 * 1024
 """A response of a known length up to this size is read completely before it is relayed."""
 
 
@@ -43,19 +43,25 @@ async def build_request(service: HttpService, endpoint: Endpoint[Any], request: 
     headers |= {name: ",".join(received.getall(name)) for name in LIST_HEADERS if name in received}
     if trace := request.trace():
         headers["traceparent"] = trace
-    body = await request.body()
+    # Bytes that are not UTF-8 cannot be sent. Replacing them keeps an invalid value invalid.
+    headers = {name: value.encode(errors="surrogateescape").decode(errors="replace") for name, value in headers.items()}
+    is_streamed = request.has_large_unread_body
+    body = b"" if is_streamed else await request.body()
+    if is_streamed:
+        headers["Content-Length"] = str(request.raw.content_length)
     prefix, _, rest = endpoint.path.partition("{")
     target = prefix + request.raw_path_param + rest.partition("}")[2].replace("{name}", request.raw_last_param)
     if request.query_string:
         target += "?" + request.query_string
     has_deadline = "Quorate-Timeout" in received
+    wait_s = 0.0 if has_deadline else find_wait_s(endpoint, request, body)
     return ShardRequest(
         method=endpoint.method,
         target=quote(target, safe=string.punctuation.replace("#", ""), errors="surrogateescape"),
         headers=headers,
-        body=body,
+        body=request.stream_body() if is_streamed else body,
         timeout_s=request.clamp_wait_s(request.timeout_s()),
-        wait_s=0.0 if has_deadline else find_wait_s(endpoint, request, body),
+        wait_s=wait_s + service.settings.limits.body_s if is_streamed else wait_s,
         has_deadline=has_deadline,
         is_open_ended=endpoint.name in OPEN_ENDED_OPERATIONS,
         is_critical=endpoint.name in CRITICAL_OPERATIONS,
@@ -74,6 +80,7 @@ async def relay(service: HttpService, request: HttpRequest, shard: str, stream: 
     if stream.status in (204, 304) or (stream.content_length is not None and stream.content_length <= BUFFERED_BYTES):
         return web.Response(body=(await stream.read()).body, status=stream.status, headers=headers)
     response = web.StreamResponse(status=stream.status, headers=headers)
+    response.content_length = stream.content_length
     await response.prepare(request.raw)
     while chunk := await stream.next_chunk():
         await response.write(chunk)

@@ -2,6 +2,7 @@
 
 Invariants:
 - A request is sent at most once. Another peer is tried only if no connection could be established.
+- A request is sent only after the server's certificate has been checked, also on a connection that is reused.
 - A failure is reported as 503 if the request cannot have had an effect, and otherwise as 504.
 - The requests in progress are limited per shard and in total, so unreachable shards cannot use up this peer's
   connections or its memory for request bodies.
@@ -9,7 +10,7 @@ Invariants:
 
 import asyncio
 from collections import Counter
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterator, Mapping, MutableMapping
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass
 from functools import partial
@@ -20,23 +21,18 @@ import msgspec
 from quorate.api.endpoint import JSON, PROBLEM_TYPE_PREFIX
 from quorate.api.shards import FORWARDED_HEADER, LEADER_HEADER, PRINCIPAL_HEADER, SHARD_HEADER
 from quorate.api.types import ProblemInfo
+from quorate.connections import UnreachableError
+from quorate.connections.aio import AsyncExchange, AsyncPool
 from quorate.consensus.protocol.revocations import Certificate
 from quorate.node.admission.errors import ProblemError
 from quorate.node.http.overload import SMALL_BODY_BYTES
 from quorate.node.http.request import MAX_TIMEOUT_S, MIN_TIMEOUT_S, HttpRequest
 from quorate.node.http.settings import ShardSettings
-from quorate.node.http.shards.connections import (
-    CONNECT_TIMEOUT_S,
-    ConnectionPool,
-    IsTrusted,
-    NotSentError,
-    ResponseParser,
-    ShardConnection,
-)
 from quorate.node.http.shards.credentials import KEY_HEADER, Assertion, PeerKeys
 from quorate.node.system.open_files import open_file_limit
 from quorate.tls_errors import REMOTE_CLOCK_HINT
 
+CONNECT_TIMEOUT_S: Final = 1.0
 GRACE_S: Final = 1.0
 """Extra time for a response, or its next part, to arrive after the timeout. It must exceed the round-trip time."""
 STREAM_GRACE_S: Final = 30.0
@@ -45,8 +41,11 @@ FAILING_S: Final = 5.0
 """How long a shard counts as failing after a request to it got no response."""
 MAX_REQUESTS_PER_SHARD: Final = 512
 MAX_BODIES_BYTES: Final = 32 * 1024 * 1024
-"""The total size of the large request bodies in progress. It is half of what the peer's server admits."""
+"""The total size of the large request bodies in progress, half of what the server admits. One body may be larger."""
 MAX_RESPONSE_BYTES: Final = 16 * 1024 * 1024
+
+IsTrusted = Callable[[Mapping[str, object]], bool]
+"""Returns whether a verified server certificate belongs to a peer of this cluster and is not revoked."""
 
 
 class ShardResponse(NamedTuple):
@@ -79,7 +78,7 @@ class ShardRequest:
         method: HTTP method.
         target: The percent-encoded path and query.
         headers: The headers, including those from `ShardClient.credentials`.
-        body: The body.
+        body: The body, or its parts. These are read only once there is a connection, as fast as it sends them.
         timeout_s: Time for the other shard to respond.
         wait_s: Additional time for which the other shard may wait, for example for a task to finish.
         has_deadline: Whether to pass on what remains of `timeout_s` as `Quorate-Timeout`.
@@ -92,7 +91,7 @@ class ShardRequest:
     method: str
     target: str
     headers: Mapping[str, str]
-    body: bytes = b""
+    body: bytes | AsyncIterable[bytes] = b""
     timeout_s: float
     wait_s: float = 0.0
     has_deadline: bool = True
@@ -106,18 +105,12 @@ class ShardStream:
     """A response whose body has not been read yet."""
 
     def __init__(
-        self,
-        connection: ShardConnection,
-        response: ResponseParser,
-        deadline: float,
-        idle_s: float,
-        fail: Callable[[], ProblemError],
+        self, response: AsyncExchange, deadline: float, idle_s: float, fail: Callable[[], ProblemError]
     ) -> None:
         self.status = response.status
         self.headers = response.headers
         length = response.headers.get("Content-Length")
         self.content_length = None if length is None else int(length)
-        self._connection = connection
         self._response = response
         self._deadline = deadline
         self._idle_s = idle_s
@@ -126,12 +119,10 @@ class ShardStream:
     async def next_chunk(self) -> bytes:
         """Return the next part of the body, or `b""` at the end. Raise `ProblemError` if the response breaks off."""
         try:
-            while not (chunk := self._response.take_body()) and not self._response.is_complete:
-                async with asyncio.timeout_at(max(self._deadline, asyncio.get_running_loop().time() + self._idle_s)):
-                    await self._connection.receive()
+            async with asyncio.timeout_at(max(self._deadline, asyncio.get_running_loop().time() + self._idle_s)):
+                return await self._response.read()
         except OSError:
             raise self._fail() from None
-        return chunk
 
     async def read(self) -> ShardResponse:
         body = bytearray()
@@ -148,7 +139,9 @@ class ShardClient:
     def __init__(self, settings: ShardSettings, me: str, is_trusted: IsTrusted) -> None:
         self._settings = settings
         self._me = me
-        self._pool = ConnectionPool(settings.tls, is_trusted)
+        self._is_trusted = is_trusted
+        self._pool: AsyncPool | None = None
+        self._is_aborted = False
         self._urls = {shard: [peer.http for peer in peers] for shard, peers in settings.peers.items()}
         """The peers of each shard, in the order in which to try them."""
         self._leaders: dict[str, str] = {}
@@ -157,8 +150,16 @@ class ShardClient:
         self._failed_at: dict[str, float] = {}
         self.keys = PeerKeys(settings, self._fetch_key_hash)
 
-    def close(self) -> None:
-        self._pool.close()
+    def abort(self) -> None:
+        """Fail the requests in progress and all later ones."""
+        self._is_aborted = True
+        if self._pool is not None:
+            self._pool.abort()
+
+    async def aclose(self) -> None:
+        self.abort()
+        if self._pool is not None:
+            await self._pool.aclose()
 
     def is_failing(self, shard: str) -> bool:
         """Return whether the latest request to a shard was recent and got no response."""
@@ -204,12 +205,11 @@ class ShardClient:
         """Send a request and yield the response as soon as its headers have arrived."""
         with self._reserve(shard, request):
             deadline = asyncio.get_running_loop().time() + request.timeout_s
-            connection, response = await self._send_to_any(shard, request, deadline)
-            url = connection.url
+            url, response = await self._send_to_any(shard, request, deadline)
             try:
                 idle_s = request.timeout_s + STREAM_GRACE_S if request.is_open_ended else GRACE_S
                 fail = partial(self._no_response, shard, url, request)
-                stream = ShardStream(connection, response, deadline + request.wait_s + GRACE_S, idle_s, fail)
+                stream = ShardStream(response, deadline + request.wait_s + GRACE_S, idle_s, fail)
                 if response.status in (401, 421, 429, 503, 504):  # Another peer of that shard may do better.
                     self._demote(shard, url)
                 elif not request.url and (leader := response.headers.get(LEADER_HEADER)):
@@ -224,7 +224,7 @@ class ShardClient:
                 self._failed_at.pop(shard, None)
                 yield stream
             finally:
-                self._pool.release(connection)
+                response.close()
 
     @contextmanager
     def _reserve(self, shard: str, request: ShardRequest) -> Iterator[None]:
@@ -232,8 +232,11 @@ class ShardClient:
         limit += limit // 8 if request.is_critical else 0
         if self._in_progress.total() >= 2 * limit:  # Each shard keeps a share while others do not respond.
             limit = max(1, limit // max(1, len(self._urls)))
-        size_bytes = len(request.body) if len(request.body) > SMALL_BODY_BYTES else 0
-        if self._in_progress[shard] >= limit or self._bodies_bytes + size_bytes > MAX_BODIES_BYTES:
+        size_bytes = (
+            len(request.body) if isinstance(request.body, bytes) and len(request.body) > SMALL_BODY_BYTES else 0
+        )
+        is_full = size_bytes and self._bodies_bytes and self._bodies_bytes + size_bytes > MAX_BODIES_BYTES
+        if self._in_progress[shard] >= limit or is_full:
             detail = f"this peer is forwarding too many requests; send requests for shard {shard!r} to its own peers"
             raise ProblemError(429, "too_many", detail)
         self._in_progress[shard] += 1
@@ -244,18 +247,18 @@ class ShardClient:
             self._in_progress[shard] -= 1
             self._bodies_bytes -= size_bytes
 
-    async def _send_to_any(
-        self, shard: str, request: ShardRequest, deadline: float
-    ) -> tuple[ShardConnection, ResponseParser]:
+    async def _send_to_any(self, shard: str, request: ShardRequest, deadline: float) -> tuple[str, AsyncExchange]:
         headers = {**request.headers, FORWARDED_HEADER: self._me, SHARD_HEADER: shard}
         reason = "it is not in this peer's cluster file"
         for url in [request.url] if request.url else self.peers_of(shard):
             try:
-                return await self._request(url, request, headers, deadline)
-            except NotSentError as error:
+                return url, await self._request(url, request, headers, deadline)
+            except UnreachableError as error:
                 reason = f"{url}: {error}"
                 self._demote(shard, url)
             except OSError as error:  # This includes a timeout.
+                if error.__cause__ and isinstance(problem := error.__cause__.__cause__, ProblemError):
+                    raise problem from None  # The source of the body failed, so the request is incomplete.
                 may_be_rejected = url.startswith("https:") and not isinstance(error, TimeoutError)
                 hint = f"; {REMOTE_CLOCK_HINT}" if may_be_rejected else ""
                 raise self._no_response(shard, url, request, hint) from None
@@ -268,19 +271,37 @@ class ShardClient:
 
     async def _request(
         self, url: str, request: ShardRequest, headers: dict[str, str], deadline: float
-    ) -> tuple[ShardConnection, ResponseParser]:
-        """Send a request and wait for the response headers. The caller must release the connection."""
-        connection = await self._pool.acquire(url)
-        try:
+    ) -> AsyncExchange:
+        """Send a request and wait for the response headers. The caller must close the response."""
+        if self._is_aborted:
+            raise UnreachableError("this peer is stopping")
+        self._pool = self._pool or AsyncPool()
+        tls = None if self._settings.tls is None else self._settings.tls()  # A new certificate gets new connections.
+        loop = asyncio.get_running_loop()
+        connect_by = loop.time() + CONNECT_TIMEOUT_S  # aiohttp's limit does not cover resolving the host name.
+        timeout = asyncio.timeout_at(connect_by)
+
+        async def before_send(transport: asyncio.Transport, sent_headers: MutableMapping[str, str]) -> None:
+            if transport.is_closing():
+                raise UnreachableError("the server closed the connection" + (f"; {REMOTE_CLOCK_HINT}" if tls else ""))
+            if tls is not None and not self._is_trusted(transport.get_extra_info("peercert") or {}):
+                raise UnreachableError("the server did not present a valid peer certificate")
+            timeout.reschedule(None)
             if request.before_send is not None:
                 await request.before_send()
-            remaining_s = min(max(deadline - asyncio.get_running_loop().time(), MIN_TIMEOUT_S), MAX_TIMEOUT_S)
+            remaining_s = min(max(deadline - loop.time(), MIN_TIMEOUT_S), MAX_TIMEOUT_S)
             if request.has_deadline:
-                headers["Quorate-Timeout"] = f"{remaining_s:.3f}"
-            async with asyncio.timeout(remaining_s + request.wait_s + GRACE_S):
-                return connection, await connection.send(request.method, request.target, headers, request.body)
-        except BaseException:
-            self._pool.release(connection)
+                sent_headers["Quorate-Timeout"] = f"{remaining_s:.3f}"
+            timeout.reschedule(loop.time() + remaining_s + request.wait_s + GRACE_S)
+
+        try:
+            async with timeout:
+                return await self._pool.open(
+                    request.method, url + request.target, headers, request.body, tls, before_send
+                )
+        except TimeoutError:
+            if timeout.when() == connect_by:
+                raise UnreachableError("connection timed out") from None
             raise
 
     async def _fetch_key_hash(self, url: str) -> str:
@@ -290,12 +311,10 @@ class ShardClient:
         """Return a header of a peer's response to `/livez`, or "". The outcome does not affect other requests."""
         request = ShardRequest(method="GET", target="/livez", headers={}, timeout_s=CONNECT_TIMEOUT_S)
         try:
-            connection, response = await self._request(
-                url, request, headers, asyncio.get_running_loop().time() + request.timeout_s
-            )
-        except (NotSentError, OSError):
+            response = await self._request(url, request, headers, asyncio.get_running_loop().time() + request.timeout_s)
+        except OSError:
             return ""
-        self._pool.release(connection)
+        response.close()
         return response.headers.get(name, "")
 
     def _prefer_leader(self, shard: str, leader: str) -> None:

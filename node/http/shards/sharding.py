@@ -8,8 +8,7 @@ from quorate.consensus.peer import Peer
 from quorate.node.http.gateway import PeerGateway
 from quorate.node.http.ports import HistoryList
 from quorate.node.http.settings import ShardSettings
-from quorate.node.http.shards.client import ShardClient
-from quorate.node.http.shards.connections import IsTrusted
+from quorate.node.http.shards.client import IsTrusted, ShardClient
 from quorate.node.http.shards.outbox import OutboxDelivery
 from quorate.node.http.shards.ownership import Ownership
 from quorate.node.http.shards.revocations import RevocationExchange
@@ -89,9 +88,9 @@ class Sharding:
             for entry in self._peer.islands.outbox.remote.values():
                 self.outbox.start(entry)
 
-    def stop(self) -> None:
+    async def stop(self) -> None:
         for task in self._tasks:
             task.cancel()
         self.outbox.stop()
         self.revocations.stop()
-        self.client.close()
+        await self.client.aclose()

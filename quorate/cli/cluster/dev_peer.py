@@ -1,7 +1,6 @@
 """The peer process that `quorate dev` starts. It builds its configuration from its arguments instead of a file."""
 
 import argparse
-import http.client
 import os
 import sys
 import threading
@@ -12,6 +11,7 @@ import click
 
 from quorate.cli.cluster.dev import DEFAULT_PORT, HOST, PEER
 from quorate.cli.common.errors import ExitCode
+from quorate.node.admin.http_client import send_request
 from quorate.node.config import Address, ClusterConfig, PeerConfig, TimeoutsConfig
 from quorate.node.process import StartupError, run
 from quorate.node.system.logs import DEFAULT_LOGGING, configure_logging
@@ -53,14 +53,10 @@ def _announce_when_ready(port: int) -> None:
 
 
 def _is_ready(port: int) -> bool:
-    connection = http.client.HTTPConnection(HOST, port, timeout=5)
     try:
-        connection.request("GET", "/readyz")
-        return connection.getresponse().status == http.client.OK
-    except (OSError, http.client.HTTPException):
+        return send_request(Address(HOST, port), None, "GET", "/readyz", timeout_s=5).status == 200
+    except OSError:
         return False
-    finally:
-        connection.close()
 
 
 if __name__ == "__main__":

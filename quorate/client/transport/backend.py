@@ -26,27 +26,16 @@ from quorate.platforms import boottime_s
 
 T = TypeVar("T")
 
-CONNECT_S = 2.0
-"""Timeout for one connection attempt, including the TLS handshake."""
 MAX_CONNECTIONS = 256
 """Limit on concurrent short requests, across all peers. Long polls are exempt, so they cannot starve keepalives.
 
 The limit applies to each shard separately, so that the requests for an unreachable shard cannot delay the others.
-"""
-IDLE_CONNECTION_S = 30.0
-"""Seconds after which an idle connection is no longer reused.
-
-This is shorter than the server's idle timeout, so that no request is sent on a connection that the server is closing.
 """
 
 
 def process_label(program: str) -> str:
     """Return a label with the host, process ID and program name, for operators who inspect lock holders."""
     return f"{socket.gethostname()}:{os.getpid()} {program}"[:256]
-
-
-class UnreachableError(OSError):
-    """No connection could be opened, so the request was not sent."""
 
 
 class ResponseStream(Protocol):

@@ -26,21 +26,15 @@ from urllib.parse import urlsplit
 from quorate.callers import RETURN_HOOKS
 from quorate.client.protocol.messages import ClientRequest
 from quorate.client.protocol.settings import ConnectionSettings
-from quorate.client.transport.backend import (
-    IDLE_CONNECTION_S,
-    MAX_CONNECTIONS,
-    Backend,
-    BackgroundTask,
-    ResponseStream,
-    Signal,
-)
+from quorate.client.transport.backend import MAX_CONNECTIONS, Backend, BackgroundTask, ResponseStream, Signal
 from quorate.client.transport.threads import create_lock, start_thread
+from quorate.connections import IDLE_CONNECTION_S
 from quorate.platforms import LAZY_IMPORT_LOCK
 
 if TYPE_CHECKING:
     from urllib3 import BaseHTTPResponse, HTTPConnectionPool
 
-    from quorate.client.transport.connections import Exchange
+    from quorate.connections.blocking import Exchange
 
 T = TypeVar("T")
 
@@ -93,11 +87,11 @@ class BlockingBackend(Backend):
 
     def __init__(self, settings: ConnectionSettings) -> None:
         with LAZY_IMPORT_LOCK:
-            from quorate.client.transport import connections  # only a program with a client needs urllib3
+            from quorate.connections import blocking  # only a program with a client needs urllib3
 
             "".encode("idna")  # The first connection would import this codec.
 
-        self._create_pool, self._create_exchange = connections.create_pool, connections.Exchange
+        self._create_pool, self._create_exchange = blocking.create_pool, blocking.Exchange
         self._settings = settings
         self._tls = settings.ssl_context()
         self._watchdog = _Task()
@@ -215,7 +209,9 @@ class BlockingBackend(Backend):
             exchange = self._create_exchange()
             try:
                 self._exchanges.add(exchange)
-                head = await self._use(exchange, partial(exchange.send, pool, urlsplit(endpoint).path, request))
+                target = urlsplit(endpoint).path + request.target
+                send = partial(exchange.send, pool, request.method, target, request.headers, request.body)
+                head = await self._use(exchange, send)
             except BaseException:
                 self._end(exchange)
                 raise

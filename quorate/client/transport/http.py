@@ -22,9 +22,10 @@ from quorate.client.protocol.failover import (
 from quorate.client.protocol.messages import ClientRequest, ClientResponse, Query, RequestOptions, build_request
 from quorate.client.protocol.settings import ConnectionSettings
 from quorate.client.protocol.sse import START_OF_LOG, Event, EventReader
-from quorate.client.transport.backend import Backend, ResponseStream, UnreachableError
+from quorate.client.transport.backend import Backend, ResponseStream
 from quorate.client.transport.routing import ShardRouter
 from quorate.client.transport.streams import AsyncStream
+from quorate.connections import UnreachableError
 from quorate.errors import ConnectError, IncompleteListWarning
 from quorate.tls_errors import explain_rejected_client
 

@@ -22,7 +22,7 @@ from quorate.api.tasks import PREFERRED_PEER_HEADER
 from quorate.client.protocol.endpoints import EndpointPool
 from quorate.client.protocol.messages import ClientRequest, ClientResponse, build_request
 from quorate.client.protocol.settings import ConnectionSettings
-from quorate.client.transport.backend import CONNECT_S, Backend, Signal
+from quorate.client.transport.backend import Backend, Signal
 from quorate.client.transport.discovery import (
     MAX_PROBES,
     PEER_TIMEOUT_S,
@@ -31,6 +31,7 @@ from quorate.client.transport.discovery import (
     ShardDiscovery,
 )
 from quorate.client.transport.leader import LeaderSearch
+from quorate.connections import CONNECT_S
 from quorate.errors import QuorateError
 from quorate.scheduling.model.shards import ShardMap
 

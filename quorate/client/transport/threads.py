@@ -16,7 +16,7 @@ import time
 from collections.abc import Callable
 from types import BuiltinFunctionType
 
-from quorate.client.transport.backend import CONNECT_S
+from quorate.connections import CONNECT_S
 from quorate.platforms import register_at_fork
 
 EXIT_WAIT_S = 2 * CONNECT_S + 1

@@ -22,8 +22,9 @@ from quorate.api.endpoint import RetrySafety
 from quorate.client.protocol.messages import ClientRequest
 from quorate.client.protocol.settings import resolve_settings
 from quorate.client.transport import blocking_backend
-from quorate.client.transport.backend import IDLE_CONNECTION_S, ResponseStream
-from quorate.client.transport.connections import Exchange
+from quorate.client.transport.backend import ResponseStream
+from quorate.connections import IDLE_CONNECTION_S
+from quorate.connections.blocking import Exchange
 from tests.polling import eventually
 from tests.quorate.fake_cluster import FakeCluster
 
@@ -55,7 +56,7 @@ assert "urllib3" not in sys.modules
 with quorate.Client(sys.argv[1:]) as client:
     assert client.submit("builtin.echo", 1).result() == [1]
     assert list(client.map("builtin.echo", [1, 2])) == [[1], [2]]
-assert not {"aiohttp", "httptools", "uvloop"} & set(sys.modules)
+assert not {"aiohttp", "uvloop"} & set(sys.modules)
 """
     subprocess.run([sys.executable, "-c", program, *cluster.endpoints], check=True, timeout=60)
 

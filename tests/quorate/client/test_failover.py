@@ -15,8 +15,8 @@ from quorate import (
     State,
 )
 from quorate.client.sync import Client
-from quorate.client.transport.backend import UnreachableError
 from quorate.client.transport.blocking_backend import BlockingBackend
+from quorate.connections import UnreachableError
 from tests.quorate.fake_cluster import NO_QUORUM, UNKNOWN, FakeCluster, slow_down
 
 UNREACHABLE = "127.0.0.1:9"

@@ -19,7 +19,8 @@ from quorate.client.core import ClientCore
 from quorate.client.protocol.messages import ClientRequest, build_request
 from quorate.client.protocol.settings import resolve_settings
 from quorate.client.transport.asyncio_backend import AsyncioBackend
-from quorate.client.transport.backend import CONNECT_S, ResponseStream, UnreachableError
+from quorate.client.transport.backend import ResponseStream
+from quorate.connections import CONNECT_S, UnreachableError
 from quorate.errors import NoQuorumError
 from quorate.scheduling.model.shards import derive_tag
 

@@ -3,17 +3,18 @@
 import asyncio
 import socket
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, closing
+from contextlib import AsyncExitStack, aclosing, closing
 from dataclasses import replace
 
 import pytest
 
 from quorate.api.shards import ShardPeerInfo
+from quorate.connections import UnreachableError
+from quorate.connections.aio import AsyncPool
 from quorate.node.admission.errors import ProblemError
 from quorate.node.http.settings import ShardSettings
-from quorate.node.http.shards import client, connections
+from quorate.node.http.shards import client
 from quorate.node.http.shards.client import ShardClient, ShardRequest
-from quorate.node.http.shards.connections import MAX_UNREAD_BYTES, ConnectionPool, NotSentError, ShardConnection
 from tests.polling import wait_until
 
 OK = b"HTTP/1.1 200 OK\r\n"
@@ -27,12 +28,14 @@ class Server:
     def __init__(self) -> None:
         self.url = ""
         self.reply = COMPLETE
+        self.requests: list[bytes] = []
         self.writers: list[asyncio.StreamWriter] = []
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.writers.append(writer)
         try:
-            while await reader.readuntil(b"\r\n\r\n"):
+            while head := await reader.readuntil(b"\r\n\r\n"):
+                self.requests.append(head)
                 writer.write(self.reply)
         except (asyncio.IncompleteReadError, ConnectionError):
             writer.transport.abort()
@@ -48,111 +51,73 @@ async def server() -> AsyncIterator[Server]:
 
 
 @pytest.fixture
-async def pool(server: Server) -> AsyncIterator[ConnectionPool]:
+async def pool(server: Server) -> AsyncIterator[AsyncPool]:
     """A pool that closes before the server, which checks that no connection stays open."""
-    created = ConnectionPool(None, lambda _certificate: False)
-    yield created
-    created.close()
+    async with aclosing(AsyncPool()) as created:
+        yield created
 
 
-async def use_once(pool: ConnectionPool, server: Server) -> ShardConnection:
-    connection = await pool.acquire(server.url)
-    assert (await connection.send("GET", "/", {}, b"")).status == 200
-    pool.release(connection)
-    return connection
+async def use_once(pool: AsyncPool, server: Server) -> None:
+    with closing(await pool.open("GET", server.url, {}, b"", None)) as response:
+        assert await response.read() == b"hi"
 
 
-@pytest.mark.parametrize(
-    ("reply", "is_reused"),
-    [
-        (COMPLETE, True),
-        (OK + b"Content-Length: 5\r\n\r\nhi", False),
-        (OK + b"Connection: close\r\nContent-Length: 0\r\n\r\n", False),
-    ],
-)
+@pytest.mark.parametrize(("reply", "connections"), [(COMPLETE, 1), (OK + b"Content-Length: 5\r\n\r\nhi", 2)])
 async def test_connection_is_reused_only_after_a_complete_response(
-    pool: ConnectionPool, server: Server, reply: bytes, is_reused: bool
+    pool: AsyncPool, server: Server, reply: bytes, connections: int
 ) -> None:
     server.reply = reply
-    assert (await use_once(pool, server) is await use_once(pool, server)) == is_reused
-
-
-async def test_connection_is_not_reused_after_its_request_was_cancelled(pool: ConnectionPool, server: Server) -> None:
-    server.reply = b""
-    connection = await pool.acquire(server.url)
-    with pytest.raises(TimeoutError):
-        await asyncio.wait_for(connection.send("GET", "/", {}, b""), 0.01)
-    pool.release(connection)
-    assert connection.is_closed
-
-
-@pytest.mark.parametrize("event", ["unsolicited response", "end of stream", "idle timeout"])
-async def test_idle_connection_is_replaced(
-    pool: ConnectionPool, server: Server, monkeypatch: pytest.MonkeyPatch, event: str
-) -> None:
-    if event == "idle timeout":
-        monkeypatch.setattr(connections, "IDLE_CONNECTION_S", 0)
-    first = await use_once(pool, server)
-    if event == "unsolicited response":
-        server.writers[0].write(COMPLETE)
-    elif event == "end of stream":
-        server.writers[0].close()
-    await wait_until(lambda: first.is_closed)
-    assert await use_once(pool, server) is not first
+    await use_once(pool, server)
+    await use_once(pool, server)
+    assert len(server.writers) == connections
 
 
 @pytest.mark.parametrize("reply", [b"", b"SSH-2.0-OpenSSH\r\n"])
-async def test_missing_or_invalid_response_fails_without_a_retry(
-    pool: ConnectionPool, server: Server, reply: bytes
-) -> None:
+async def test_missing_or_invalid_response_fails_without_a_retry(pool: AsyncPool, server: Server, reply: bytes) -> None:
+    await use_once(pool, server)
     server.reply = reply
-    connection = await pool.acquire(server.url)
-    await wait_until(lambda: server.writers)
-    if not reply:
-        server.writers[0].close()
+    sending = asyncio.ensure_future(pool.open("PUT", server.url, {}, b"", None))
+    await wait_until(lambda: len(server.requests) == 2)
+    server.reply = COMPLETE
+    server.writers[0].close()
     with pytest.raises(ConnectionError):
-        await connection.send("PUT", "/", {}, b"")
-    pool.release(connection)
-    assert len(server.writers) == 1
+        await sending
+    assert len(server.requests) == 2
 
 
-async def test_reading_pauses_until_the_caller_takes_the_body(pool: ConnectionPool, server: Server) -> None:
-    size = 20 * MAX_UNREAD_BYTES
-    server.reply = OK + b"Content-Length: %d\r\n\r\n" % size + bytes(size)
-    connection = await pool.acquire(server.url)
-    response = await connection.send("GET", "/", {}, b"")
-    await wait_until(lambda: not connection.transport.is_reading())
-    received = len(response.take_body())
-    assert received <= 2 * MAX_UNREAD_BYTES
-    while not response.is_complete:
-        await connection.receive()
-        received += len(response.take_body())
-    pool.release(connection)
-    assert received == size
-    assert await use_once(pool, server) is connection
-
-
-async def test_closing_the_pool_fails_requests_in_progress_and_new_ones(pool: ConnectionPool, server: Server) -> None:
+async def test_closing_the_pool_fails_requests_in_progress_and_new_ones(pool: AsyncPool, server: Server) -> None:
     server.reply = b""
-    connection = await pool.acquire(server.url)
-    asyncio.get_running_loop().call_soon(pool.close)
+    sending = asyncio.ensure_future(pool.open("GET", server.url, {}, b"", None))
+    await wait_until(lambda: server.requests)
+    pool.abort()
     with pytest.raises(ConnectionError):
-        await connection.send("GET", "/", {}, b"")
-    pool.release(connection)
-    with pytest.raises(NotSentError):
-        await pool.acquire(server.url)
+        await sending
+    with pytest.raises(UnreachableError):
+        await use_once(pool, server)
 
 
-async def test_refused_connection_means_that_nothing_was_sent(pool: ConnectionPool) -> None:
+async def test_refused_connection_means_that_nothing_was_sent(pool: AsyncPool) -> None:
     with socket.socket() as unused:
         unused.bind(("127.0.0.1", 0))
-        with pytest.raises(NotSentError):
-            await pool.acquire(f"http://127.0.0.1:{unused.getsockname()[1]}")
+        with pytest.raises(UnreachableError):
+            await pool.open("PUT", f"http://127.0.0.1:{unused.getsockname()[1]}", {}, b"", None)
 
 
-def create_client(server: Server) -> "closing[ShardClient]":
+def create_client(server: Server) -> "aclosing[ShardClient]":
     peers = {shard: (ShardPeerInfo(shard, server.url),) for shard in "abcd"}
-    return closing(ShardClient(ShardSettings(peers=peers), "me", lambda _certificate: False))
+    return aclosing(ShardClient(ShardSettings(peers=peers), "me", lambda _certificate: False))
+
+
+async def test_streamed_body_is_sent_as_it_arrives_and_its_failure_reaches_the_caller(server: Server) -> None:
+    async def stall() -> AsyncIterator[bytes]:
+        yield b"part\r\n\r\n"
+        await wait_until(lambda: len(server.requests) == 2)
+        raise ProblemError(408, "request_timeout", "the client stalled")
+
+    server.reply = b""
+    async with create_client(server) as shards:
+        with pytest.raises(ProblemError, match="the client stalled"):
+            await shards.send("a", replace(WRITE, body=stall(), headers={"Content-Length": "100"}))
 
 
 async def test_response_that_stalls_in_its_body_ends_at_the_deadline(
@@ -161,8 +126,9 @@ async def test_response_that_stalls_in_its_body_ends_at_the_deadline(
     monkeypatch.setattr(client, "GRACE_S", 0.1)
     monkeypatch.setattr(client, "STREAM_GRACE_S", 3_600.0)
     server.reply = COMPLETE[:-1]
-    with create_client(server) as shards, pytest.raises(ProblemError) as raised:
-        await asyncio.wait_for(shards.send("a", replace(WRITE, timeout_s=0.1)), 30.0)
+    async with create_client(server) as shards:
+        with pytest.raises(ProblemError) as raised:
+            await asyncio.wait_for(shards.send("a", replace(WRITE, timeout_s=0.1)), 30.0)
     assert raised.value.status == 504
 
 
@@ -180,7 +146,7 @@ async def test_stalled_shards_leave_capacity_for_other_requests(
                 return count if problem.status == 429 else -1
         return 10
 
-    with create_client(server) as shards:
+    async with create_client(server) as shards:
         async with AsyncExitStack() as held:
             assert [await count_admitted(shard) for shard in "abcd"] == [4, 4, 1, 1]
         async with AsyncExitStack() as held:

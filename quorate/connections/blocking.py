@@ -18,6 +18,7 @@ import socket
 import ssl
 import threading
 import time
+from collections.abc import Mapping
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -25,8 +26,7 @@ import urllib3
 from urllib3.connection import HTTPConnection, HTTPSConnection
 from urllib3.exceptions import HTTPError
 
-from quorate.client.protocol.messages import ClientRequest
-from quorate.client.transport.backend import CONNECT_S, UnreachableError
+from quorate.connections import CONNECT_S, UnreachableError
 from quorate.tls_errors import explain_validity_error
 
 READ_BYTES = 64 * 1024
@@ -49,17 +49,19 @@ class Exchange:
         self._file: io.RawIOBase | None = None
         """Keeps the descriptor open until `close`, so that `interrupt` cannot hit another socket with its number."""
 
-    def send(self, pool: urllib3.HTTPConnectionPool, prefix: str, request: ClientRequest) -> urllib3.BaseHTTPResponse:
+    def send(
+        self, pool: urllib3.HTTPConnectionPool, method: str, target: str, headers: Mapping[str, str], data: bytes
+    ) -> urllib3.BaseHTTPResponse:
         """Send a request and read the response headers. Raise `UnreachableError` if the request was not sent."""
-        body = _Body(request.body)
+        body = _Body(data)
         body.exchange = self
         timeout = urllib3.Timeout(total=self._remaining_s(), connect=CONNECT_S)
         try:
             response = self._response = pool.urlopen(
-                request.method,
-                prefix + request.target,
+                method,
+                target,
                 body,
-                {name: _encode_header(name, value) for name, value in request.headers.items()},
+                {name: _encode_header(name, value) for name, value in headers.items()},
                 retries=False,
                 redirect=False,
                 timeout=timeout,
@@ -76,9 +78,9 @@ class Exchange:
             if self._is_sent:
                 raise cause from None
             if isinstance(cause, TimeoutError):
-                raise UnreachableError(f"no connection within {timeout.connect_timeout:.2g} s") from error
+                raise UnreachableError(f"no connection within {timeout.connect_timeout:.2g} s") from cause
             explanation = explain_validity_error(cause, (pool.host, pool.port or 443))
-            raise UnreachableError(explanation or cause.strerror or str(cause)) from error
+            raise UnreachableError(explanation or cause.strerror or str(cause)) from cause
         # `http.client` accepts the end of the stream as the end of the headers.
         ends_at_close = response.version < 11 or "close" in response.headers.get("Connection", "").lower()
         if response.status < 200 or (response.length_remaining is None and not (response.chunked or ends_at_close)):

@@ -1,0 +1,185 @@
+"""Asynchronous HTTP requests with aiohttp, for `AsyncClient`, for requests between shards and for live chaos tests.
+
+Invariants:
+- A request is sent at most once. aiohttp neither retries it nor follows redirects.
+- `UnreachableError` means that no byte of the request was sent. Any other `OSError` leaves its outcome unknown.
+- Closing never waits for a frozen server.
+"""
+
+import asyncio
+import io
+import ssl
+from collections.abc import AsyncIterable, Awaitable, Callable, Mapping, MutableMapping
+from typing import Any, cast
+
+import aiohttp
+from yarl import URL
+
+from quorate.connections import CONNECT_S, IDLE_CONNECTION_S, UnreachableError
+from quorate.tls_errors import explain_validity_error_async
+
+MAX_SINGLE_WRITE_BYTES = 1024 * 1024
+"""A larger request body is sent in chunks. aiohttp would otherwise warn that it may block the event loop."""
+
+BeforeSend = Callable[[asyncio.Transport, MutableMapping[str, str]], Awaitable[None]]
+"""Receives the connection and the headers of a request that is about to be sent. It can raise to prevent that."""
+
+
+class AsyncExchange:
+    """One request and its response. The caller must close it."""
+
+    status: int
+    headers: Mapping[str, str]
+
+    def __init__(self, in_progress: set["AsyncExchange"], before_send: BeforeSend | None) -> None:
+        self.before_send = before_send
+        self.transport: asyncio.Transport | None = None
+        """The connection, from the moment at which the request may have been sent."""
+        self.response: aiohttp.ClientResponse | None = None
+        self._in_progress = in_progress
+        in_progress.add(self)
+
+    async def read(self) -> bytes:
+        """Return the next part of the body, or b"" at its end. Raise `OSError` if the connection breaks."""
+        assert self.response is not None
+        try:
+            return await self.response.content.readany()
+        except (aiohttp.ClientError, aiohttp.http.HttpProcessingError) as error:
+            raise ConnectionError(str(error)) from error
+
+    def close(self) -> None:
+        """Release the connection, which is reused only if the whole response has arrived."""
+        self._in_progress.discard(self)
+        if self.response is not None:
+            self.response.close()
+        transport, self.transport = self.transport, None
+        if transport is not None and (self.response is None or transport.is_closing()):
+            transport.abort()  # An orderly close would first send the rest of the request.
+
+
+class _Connector(aiohttp.TCPConnector):
+    """Shows each connection to its exchange before aiohttp writes the request."""
+
+    def __init__(self, limit: int) -> None:
+        super().__init__(limit=limit, keepalive_timeout=IDLE_CONNECTION_S)
+        self.exchanges: dict[aiohttp.ClientRequest, AsyncExchange] = {}
+        self.is_aborted = False
+
+    def check_open(self) -> None:
+        if self.is_aborted:
+            raise UnreachableError("the client is closed")
+
+    async def connect(self, req: aiohttp.ClientRequest, *args: Any, **kwargs: Any) -> aiohttp.connector.Connection:
+        connection, exchange = await super().connect(req, *args, **kwargs), self.exchanges[req]
+        try:
+            if connection.transport is None:
+                raise ConnectionResetError("the server closed the connection")
+            if exchange.before_send is not None:
+                await exchange.before_send(connection.transport, req.headers)
+            self.check_open()
+        except BaseException:
+            connection.close()
+            raise
+        exchange.transport = connection.transport
+        return connection
+
+
+class AsyncPool:
+    """Keep-alive connections on the current event loop. It sets no deadline, so callers use `asyncio.timeout`."""
+
+    def __init__(self, limit: int = 0) -> None:
+        """Create a pool that uses at most `limit` connections at a time, or any number if it is 0."""
+        self._connector = _Connector(limit)
+        self._in_progress: set[AsyncExchange] = set()
+        self._session = aiohttp.ClientSession(
+            connector=self._connector,
+            # aiohttp's own total timeout swallows a cancellation that coincides with it.
+            timeout=aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_S),
+            cookie_jar=aiohttp.DummyCookieJar(),
+            skip_auto_headers=("Accept-Encoding", "Content-Type"),
+        )
+
+    async def open(
+        self,
+        method: str,
+        url: str,
+        headers: Mapping[str, str],
+        body: bytes | AsyncIterable[bytes],
+        tls: ssl.SSLContext | None,
+        before_send: BeforeSend | None = None,
+    ) -> AsyncExchange:
+        """Send a request to a percent-encoded URL, and wait for the response headers.
+
+        Raises:
+            UnreachableError: The request was not sent.
+            ConnectionError: The request may have been sent, but no response arrived.
+        """
+        self._connector.check_open()
+        exchange = AsyncExchange(self._in_progress, before_send)
+
+        async def send_once(request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType) -> aiohttp.ClientResponse:
+            self._connector.exchanges[request] = exchange
+            try:
+                return await send(request)
+            except (aiohttp.ClientError, OSError) as error:
+                # aiohttp would silently repeat a PUT or DELETE, hiding that the first attempt may have succeeded.
+                raise _AttemptError from error
+            finally:
+                del self._connector.exchanges[request]
+
+        is_large = isinstance(body, bytes) and len(body) > MAX_SINGLE_WRITE_BYTES
+        try:
+            response = exchange.response = await self._session.request(
+                method,
+                URL(url, encoded=True),  # Names such as `..` must not be normalized.
+                data=io.BytesIO(cast(bytes, body)) if is_large else body or None,
+                headers=headers,
+                ssl=tls or True,
+                allow_redirects=False,
+                middlewares=(send_once,),
+            )
+        except BaseException as error:
+            was_sent = exchange.transport is not None
+            exchange.close()
+            if isinstance(error, _AttemptError | aiohttp.ClientError):
+                cause = error.__cause__ or error
+                raise (ConnectionError(str(cause)) if was_sent else await _explain(cause)) from cause
+            # A closing connector cancels the requests that wait for a connection, which their callers did not ask for.
+            task = cast("asyncio.Task[Any]", asyncio.current_task())
+            if isinstance(error, asyncio.CancelledError) and self._connector.is_aborted and not task.cancelling():
+                raise UnreachableError("the client is closed") from None
+            raise
+        exchange.status, exchange.headers = response.status, response.headers
+        if self._connector.is_aborted:
+            exchange.close()
+        return exchange
+
+    def abort(self) -> None:
+        """Fail the requests in progress and all later ones."""
+        self._connector.is_aborted = True
+        for exchange in list(self._in_progress):
+            if exchange.transport is not None:
+                exchange.transport.abort()
+            if exchange.response is not None:
+                exchange.response.close()  # Closing the session would not wake a task that is reading the response.
+
+    async def aclose(self) -> None:
+        self.abort()
+        await self._session.close()
+
+
+async def _explain(error: BaseException) -> UnreachableError:
+    """Describe a failure to connect. aiohttp's own message lists irrelevant settings of the connector."""
+    if isinstance(error, TimeoutError):
+        return UnreachableError(f"no connection within {CONNECT_S:g} s")
+    if not isinstance(error, aiohttp.ClientConnectorError):
+        return UnreachableError(str(error))
+    cause: Exception = (
+        error.certificate_error if isinstance(error, aiohttp.ClientConnectorCertificateError) else error.os_error
+    )
+    explanation = await explain_validity_error_async(cause, (error.host, error.port or 443))
+    return UnreachableError(explanation or getattr(cause, "strerror", None) or str(cause))
+
+
+class _AttemptError(Exception):
+    """Carries the failure of a request past aiohttp's retry logic."""
