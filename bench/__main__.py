@@ -31,6 +31,7 @@ from bench.cases.locks import locks
 from bench.cases.log_throughput import log_throughput
 from bench.cases.million import million
 from bench.cases.ready_queue import ready_queue
+from bench.cases.rejoin import idle_cpu, rejoin
 from bench.cases.replacement import replacement
 from bench.cases.rolling_restart import measure_rolling_restart
 from bench.cases.shards import forwarding, shard_cpu, shard_traffic
@@ -57,6 +58,8 @@ CASES: dict[str, Case] = {
     "takeover": takeover,
     "transfer": transfer,
     "rolling-restart": measure_rolling_restart,
+    "rejoin": rejoin,
+    "idle-cpu": idle_cpu,
     "replacement": replacement,
     "join": join,
     "backlog": backlog,

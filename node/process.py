@@ -21,7 +21,6 @@ from quorate.consensus.raft.recovery import MissingSnapshotError
 from quorate.consensus.storage.snapshot import InvalidSnapshotError
 from quorate.consensus.storage.wal_recovery import CorruptWalError, ForeignWalError
 from quorate.node.config import ClusterConfig
-from quorate.node.config.certificate import UntrustedCertificateError
 from quorate.node.disk.lock import DirectoryInUseError
 from quorate.node.handlers.registry import HandlerModuleError
 from quorate.node.history.database import HistoryError
@@ -31,6 +30,7 @@ from quorate.node.system.gc import collect_replaced_state, tune_gc
 from quorate.node.system.heap import start_heap_trimmer
 from quorate.node.system.logs import DEFAULT_LOGGING, LogSettings
 from quorate.node.system.plugins import PluginError
+from quorate.tls_errors import UntrustedCertificateError
 
 EXIT_FATAL = 70
 """Exit code (EX_SOFTWARE) after a fatal error. The first error in the log is the cause."""

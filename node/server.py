@@ -18,6 +18,7 @@ from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import msgspec
 import structlog
@@ -44,7 +45,6 @@ from quorate.node.history.failures import FailureQuery, FailureSummary
 from quorate.node.history.store import LIST_READERS
 from quorate.node.http import HttpServer, create_server
 from quorate.node.http.ports import HostStatus, RetentionFloor
-from quorate.node.security.tls import ReloadableTls, identify_certificate
 from quorate.node.security.tokens import ReloadableTokens
 from quorate.node.settings import (
     http_settings,
@@ -58,12 +58,12 @@ from quorate.node.settings import (
     transport_settings,
     worker_settings,
 )
-from quorate.node.startup import POLL_INTERVAL_S, CatchUpProgress, StartupReporter
+from quorate.node.startup import CatchUpProgress, StartupReporter
 from quorate.node.system import plugins
 from quorate.node.system.clock import BootClock, SecureEntropy
 from quorate.node.system.host import detect_resources, measure_usage
+from quorate.node.system.housekeeping import LAG_WINDOW_S, Housekeeper
 from quorate.node.system.logs import DEFAULT_LOGGING, LogSettings
-from quorate.node.system.loop_lag import LoopLag
 from quorate.node.system.zones import load_zone
 from quorate.node.task_logs.exchange import TelemetryExchange, is_obsolete
 from quorate.node.task_logs.store import TaskLogStore
@@ -78,29 +78,24 @@ from quorate.scheduling.model.handler import Handler, HandlerDefinition
 from quorate.scheduling.model.hlc import format_rfc3339
 from quorate.scheduling.model.task import AttemptOutcome, Stopping, Task, TaskError, TaskId
 
+if TYPE_CHECKING:
+    from quorate.node.security.tls import ReloadableTls
+
 log = structlog.get_logger("quorate.peer")
 
 USAGE_INTERVAL_S = 1.0
-"""Interval between samples of host CPU and memory usage."""
-SLOTS_INTERVAL_S = 0.2
-"""Seconds between updates that tell the scheduler how many attempts the worker pool can take."""
-PRUNE_INTERVAL_S = 5.0
-JOIN_POLL_INTERVAL_S = 0.5
-"""Seconds between checks for join tokens.
-
-While a join token exists, the HTTPS port accepts connections without a client certificate, because a joining peer does
-not have one yet.
-"""
+"""Interval between samples of host CPU and memory usage while the peer is busy."""
+MAINTENANCE_INTERVAL_S = 5.0
+"""Interval at which the history is pruned, and at which an idle peer samples the host's usage."""
 FIRST_WORKER_WAIT_S = 3.0
-"""How long a peer that has data waits for its first worker before it opens its ports without one."""
+"""How long a peer that has data waits for its first worker before it serves HTTP without one."""
 STOP_HOOKS_S = 2.0
 """Minimum time for the workers' stop hooks at shutdown. They also get what the handlers leave of `shutdown_s`."""
 CLOSE_SESSION_S = 3.0
 CLOSE_HTTP_S = 1.0
 MIB = 1024 * 1024
-LAG_WINDOW_S = 5.0
 MAX_READY_LAG_MS = 1_000.0
-"""With more event-loop lag than this, the peer misses heartbeats and reports that it is not ready."""
+"""If its event loop repeatedly lags by this much, the peer misses heartbeats and reports that it is not ready."""
 
 
 class SlotFilter:
@@ -170,10 +165,11 @@ class Node:
         self._durable = asyncio.Event()
         # Listings must not queue in the default executor, which the transport needs to resolve host names.
         self._list_threads = ThreadPoolExecutor(LIST_READERS, "quorate-history-list")
-        self._lag = LoopLag(LAG_WINDOW_S)
+        self._housekeeper = Housekeeper(self._loop, self._keep_house, self._is_busy)
+        self._usage_sampled_at = self._pruned_at = self._loop.time()
+        self._seen_index = 0
         self._slot_filter = SlotFilter()
         self._cleanups: list[Callable[[], object]] = []
-        self._stopping = False
         self._quarantine_logged = False
         self._is_disk_hung = False
         self._rollback_logged = False
@@ -201,9 +197,11 @@ class Node:
 
     async def _start(self, on_loaded: Callable[[], None], *, require_worker: bool) -> StartupRecovery:
         loop = self._loop
-        self._tls = ReloadableTls(self.config, self.me.id) if self.config.tls is not None else None
+        self._tls = _load_tls(self.config, self.me.id)
         self._cleanups.append(lambda: self.pool.close(STOP_HOOKS_S))
-        await self.pool.open(FIRST_WORKER_WAIT_S if _has_data(self.me.data) and not require_worker else None)
+        worker_deadline = loop.time() + FIRST_WORKER_WAIT_S
+        # A peer that has data loads it and catches up while its first worker starts.
+        await self.pool.open(0.0 if _has_data(self.me.data) and not require_worker else None)
         self.disk = self._open_storage(self.me.data, loop, self._on_flushed, self._on_disk_error)
         self._cleanups.append(self.disk.close)
         self._open_history()
@@ -229,6 +227,7 @@ class Node:
         self.history.on_repaired = self._on_history_repaired
         self.peer.execution.proctor.on_lease_changed = self.pool.supervisor.set_lease
         self.peer.execution.attempts.on_effects_rejected = self._on_effects_rejected
+        self.peer.leadership.cron.on_missed = _log_missed_occurrences
         self._open_task_logs()
         self.peer.islands.outbox.on_delivery = self.pool.report_outbox_delivery
         self.pool.request_listener = self._on_handler_request
@@ -247,16 +246,11 @@ class Node:
             self._on_retired()
         if self.config.tls is not None or self.config.tokens is not None:
             self.http.revocation_sync.start(is_new_peer=recovery.kind in ("fresh", "learner"))
+        await self.pool.supervisor.wait_for_first_start(worker_deadline - loop.time())
         address = self.me.bind_address(self.me.http)
         await self.http.start(address.host, address.port, self._tls.http_server if self._tls else None)
-        self._call_every(SLOTS_INTERVAL_S, self._update_slots)
-        self._call_every(USAGE_INTERVAL_S, self._sample_host_usage)
-        self._call_every(PRUNE_INTERVAL_S, self._prune_history)
-        self._call_every(JOIN_POLL_INTERVAL_S, self._update_join_access)
-        for report in (self._log_quarantine, self._log_disk_state, self._log_rollback, self._report_replaced_state):
-            self._call_every(POLL_INTERVAL_S, report)
-        self.peer.leadership.cron.on_missed = _log_missed_occurrences
-        self._lag.start(loop)
+        self._housekeeper.start()
+        self.pool.activity_listener = self._housekeeper.end_idle_period
         for warning in self.config.warnings:
             log.warning("config_warning", problem=str(warning))
         log.info(
@@ -266,7 +260,6 @@ class Node:
             http=self.settings.http,
             **_recovery_log_fields(recovery),
         )
-        self._call_every(POLL_INTERVAL_S, self.startup.poll)
         return recovery
 
     def _open_history(self) -> None:
@@ -323,7 +316,7 @@ class Node:
             history_list,
             wake=self.driver.wake,
             registry=self.metrics,
-            identify_certificate=lambda certificate: identify_certificate(certificate, config.cluster),
+            identify_certificate=lambda presented: None if self._tls is None else self._tls.identify(presented),
             extra_checks=self._readiness_checks,
             telemetry=self._telemetry,
             failures=summarize_failures,
@@ -338,7 +331,7 @@ class Node:
     def _readiness_checks(self) -> Mapping[str, ReadinessCheck]:
         """Return the readiness checks that the consensus layer cannot perform, such as disk space and loop lag."""
         free, floor = self.disk.free_bytes(), self.config.limits.free_disk_bytes
-        lag_ms = self._lag.max_recent_ms
+        lag_ms = self._housekeeper.repeated_lag_ms
         rejection = self.peer.admin.clones.verdict or self.transport.rejection_reason
         return {
             "start": self.startup.check,
@@ -346,7 +339,7 @@ class Node:
             "disk": ReadinessCheck(free >= floor, f"{free // MIB:,} MiB free (minimum {floor // MIB:,} MiB)"),
             "workers": self._check_workers(),
             "loop": ReadinessCheck(
-                lag_ms < MAX_READY_LAG_MS, f"maximum event-loop lag {lag_ms:.0f} ms in the last {LAG_WINDOW_S:g} s"
+                lag_ms < MAX_READY_LAG_MS, f"repeated event-loop lag {lag_ms:.0f} ms in the last {LAG_WINDOW_S:g} s"
             ),
         }
 
@@ -381,6 +374,7 @@ class Node:
         self._declarations.update({declared.name: declared for declared in manifest.declarations})
         slots = min(self.pool.settings.max_threads, MAX_SLOTS)
         self.peer.describe(peer_descriptor(self.config, self.me.id, self.host, manifest, slots, strategies))
+        self._update_slots()
         self.driver.wake()
 
     # --- Input callbacks ---
@@ -428,29 +422,35 @@ class Node:
         self.driver.wake()
 
     def _update_slots(self) -> None:
-        self.peer.set_slots(self._slot_filter.update(min(self.pool.slots, MAX_SLOTS)))
-        self.driver.wake()
-
-    def _sample_host_usage(self) -> None:
-        used = measure_usage(self.host)
-        self.peer.execution.meter.record_host_usage(used.cpu, used.memory)
+        slots = self._slot_filter.update(min(self.pool.slots, MAX_SLOTS))
+        if slots != self.peer.execution.attempts.slots or slots != self.peer.execution.proctor.slots:
+            self.peer.set_slots(slots)
+            self.driver.wake()
 
     def _on_history_repaired(self) -> None:
         self.peer.replica.backfill.refresh()
         self.peer.replica.ticker.request_tick()
         self.driver.wake()
 
-    def _prune_history(self) -> None:
-        self.history.shrink(self.peer.machine.deletion_floor(self.peer.replica.cluster_time.age()))
+    def _is_busy(self) -> bool:
+        return not (self.pool.is_idle and self.startup.is_done and self.peer.machine.index == self._seen_index)
 
-    def _call_every(self, seconds: float, call: Callable[[], None]) -> None:
-        def tick() -> None:
-            if self._stopping:
-                return
-            self._loop.call_later(seconds, tick)  # An error in one call must not end the series.
-            call()
-
-        self._loop.call_later(seconds, tick)
+    def _keep_house(self) -> None:
+        now, usage_interval_s = self._loop.time(), USAGE_INTERVAL_S if self._is_busy() else MAINTENANCE_INTERVAL_S
+        self._seen_index = self.peer.machine.index
+        self._update_slots()
+        self._update_join_access()
+        self._log_quarantine()
+        self._log_disk_state()
+        self._log_rollback()
+        self._report_replaced_state()
+        self.startup.poll()
+        if now - self._usage_sampled_at >= usage_interval_s:
+            self._usage_sampled_at, used = now, measure_usage(self.host)
+            self.peer.execution.meter.record_host_usage(used.cpu, used.memory)
+        if now - self._pruned_at >= MAINTENANCE_INTERVAL_S:
+            self._pruned_at = now
+            self.history.shrink(self.peer.machine.deletion_floor(self.peer.replica.cluster_time.age()))
 
     def _catch_up_progress(self) -> CatchUpProgress:
         raft = self.peer.raft
@@ -510,6 +510,7 @@ class Node:
         self.http.end_waiting_requests()
 
     def _update_join_access(self) -> None:
+        """While a join token exists, accept HTTPS connections without a certificate, which a joining peer lacks."""
         if self._tls is not None:
             self._tls.allow_join_requests(self.peer.machine.accepts_joins(self.peer.replica.cluster_time.age()))
 
@@ -534,7 +535,7 @@ class Node:
 
     async def stop(self) -> None:
         """Finish or requeue running tasks, close the session, transfer leadership and release all resources."""
-        self._stopping = True
+        self._housekeeper.stop()
         shutdown_s = self.config.timeouts.shutdown_s
         ends_at = self._loop.time() + shutdown_s
         if self._failure.done():
@@ -544,7 +545,6 @@ class Node:
             await self.pool.drain(shutdown_s)
             hooks_s = max(STOP_HOOKS_S, ends_at - self._loop.time())
             await asyncio.gather(self.pool.close(hooks_s), self._close_session(min(CLOSE_SESSION_S, shutdown_s)))
-        self._lag.stop()
         await self.http.stop(min(CLOSE_HTTP_S, shutdown_s / 10))
         self.driver.stop()
         await self.transport.close()
@@ -567,6 +567,14 @@ class Node:
         self.peer.stop(self.peer.now() + timeout_s, reply)
         self.driver.wake()
         await asyncio.wait([closed], timeout=timeout_s)
+
+
+def _load_tls(config: ClusterConfig, peer_id: str) -> "ReloadableTls | None":
+    if config.tls is None:
+        return None
+    from quorate.node.security.tls import ReloadableTls  # Only TLS needs `cryptography`, which is slow to import.
+
+    return ReloadableTls(config, peer_id)
 
 
 def _has_data(directory: Path) -> bool:

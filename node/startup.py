@@ -10,7 +10,6 @@ import structlog
 
 from quorate.consensus.status import PeerStatus, ReadinessCheck
 
-POLL_INTERVAL_S = 0.25
 LOG_INTERVAL_S = 5.0
 MB = 1e6
 ISLAND_AFTER_S = 5.0
@@ -50,8 +49,12 @@ class StartupReporter:
         self._next_log_at = float("-inf")
         self._startup_s: float | None = None
 
+    @property
+    def is_done(self) -> bool:
+        return self._startup_s is not None
+
     def poll(self) -> None:
-        if self._startup_s is not None:
+        if self.is_done:
             return
         status, now = self._status(), self._now()
         if status.ready:

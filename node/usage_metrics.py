@@ -2,22 +2,25 @@
 
 import os
 from collections.abc import Iterator
+from typing import TYPE_CHECKING
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
 from quorate.consensus.peer import Peer
 from quorate.node.history import SqliteHistory
-from quorate.node.security.tls import ReloadableTls
 from quorate.node.system.host import process_memory_bytes
 from quorate.node.system.logs import embedded_log_queue
 from quorate.node.workers.supervisor import WorkerSupervisor
 from quorate.streams import count_dropped_lines
 
+if TYPE_CHECKING:
+    from quorate.node.security.tls import ReloadableTls
+
 
 class UsageMetrics(Collector):
     def __init__(
-        self, peer: Peer, history: SqliteHistory, workers: WorkerSupervisor, tls: ReloadableTls | None
+        self, peer: Peer, history: SqliteHistory, workers: WorkerSupervisor, tls: "ReloadableTls | None"
     ) -> None:
         self._peer = peer
         self._history = history

@@ -78,3 +78,7 @@ def _fetch_validity(server: tuple[str, int]) -> str:
         return f" (the certificate is {describe_validity(pem.encode())})"
     except (OSError, ValueError):
         return ""
+
+
+class UntrustedCertificateError(Exception):
+    """A certificate does not belong to this cluster or has the wrong role. The message is safe to log."""

@@ -326,3 +326,14 @@ def test_client_import_does_not_load_server() -> None:
     engine = ("pysyncobj", "quorate.consensus", "quorate.node", "quorate.netsim", "quorate.cli")
     loaded = [name for name in ran.stdout.split() if f"{name}.".startswith(tuple(f"{part}." for part in engine))]
     assert not loaded, f"importing the client loaded server modules: {loaded}"
+
+
+def test_standalone_peer_starts_without_importing_unused_libraries() -> None:
+    program = (
+        "import gc, os, sys; from quorate.node.system.gc import fast_imports; before = dict(os.environ)\n"
+        "with fast_imports(): import quorate.node.process\n"
+        "print(*sys.modules); import rich, cryptography.x509; assert os.environ == before and gc.isenabled()"
+    )
+    ran = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False, cwd=ROOT)
+    assert ran.returncode == 0, ran.stderr
+    assert not {"rich", "cryptography", "jinja2", "urllib3"}.intersection(ran.stdout.split())

@@ -212,8 +212,13 @@ def _has_newer_fields(kind: Kind) -> bool:
 
 def structs_in(kind: Any, level: int) -> frozenset[Kind]:
     """Return the struct types that a type can contain at the given feature level, including the type itself."""
+    return structs_under(inspect.type_info(kind), level)
+
+
+def structs_under(root: inspect.Type, level: int) -> frozenset[Kind]:
+    """Like `structs_in`, for a type that is already inspected. Inspecting several types at once is much faster."""
     found: dict[Kind, None] = {}
-    waiting: list[Any] = [inspect.type_info(kind)]
+    waiting: list[Any] = [root]
     while waiting:
         node = waiting.pop()
         if isinstance(node, inspect.StructType):

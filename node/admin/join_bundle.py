@@ -14,13 +14,12 @@ from msgspec.structs import replace
 
 from quorate.api.join_tokens import JoinBundleInfo
 from quorate.consensus.status import MemberStatus
-from quorate.node.config import Address, ClusterConfig, PeerConfig, TokensConfig, tokens_file
+from quorate.node.config import Address, ClusterConfig, PeerConfig, TlsConfig, TokensConfig, tokens_file
 from quorate.node.config.source import ConfigSource
 from quorate.node.config.validation import check_config
 from quorate.node.config.writer import dump_config
-from quorate.node.security import certs
 
-CERTIFICATES = certs.default_paths(Path("certs"))
+CERTIFICATES = TlsConfig.in_directory(Path("certs"))
 TOKENS = TokensConfig(Path("tokens.yaml"))
 
 
@@ -50,11 +49,15 @@ class JoinBundleIssuer:
 
     def fingerprint(self) -> str:
         """Return the CA fingerprint, or "" without TLS."""
+        from quorate.node.security import certs
+
         pem = self.ca_certificates()
         return certs.fingerprint(pem) if pem else ""
 
     @property
     def issues_certificates(self) -> bool:
+        from quorate.node.security import certs
+
         return self._certs is not None and certs.has_ca_key(self._certs)
 
     def issue(self, peer: str, raft: str, http: str, csr: str, members: Iterable[MemberStatus]) -> JoinBundleInfo:
@@ -120,6 +123,8 @@ class JoinBundleIssuer:
                     "join through a peer that has the key, or install a certificate on the joining host first"
                 ),
             )
+        from quorate.node.security import certs
+
         config, addresses = self._config, (new_peer.raft, new_peer.http)
         try:
             return certs.issue(

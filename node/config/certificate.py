@@ -19,13 +19,9 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from quorate.tls_errors import format_time
+from quorate.tls_errors import UntrustedCertificateError, format_time
 
 MAX_PEM_BYTES = 256 * 1024
-
-
-class UntrustedCertificateError(Exception):
-    """A certificate does not belong to this cluster or has the wrong role. The message is safe to log."""
 
 
 class CertificateIdentity(NamedTuple):

@@ -7,11 +7,10 @@ import os
 from collections.abc import Iterator
 from pathlib import Path
 
-from quorate.node.config import certificate, tokens_file
-from quorate.node.config.certificate import CertificateIdentity
+from quorate.node.config import tokens_file
 from quorate.node.config.data_directory import check_ownership
 from quorate.node.config.errors import ConfigError, ConfigProblem
-from quorate.node.config.model import ClusterConfig, TlsConfig
+from quorate.node.config.model import ClusterConfig
 
 EXPIRY_WARNING_DAYS = 30
 """Warn when a certificate expires in fewer days than this."""
@@ -25,39 +24,25 @@ def check_files(config: ClusterConfig, peer_id: str) -> tuple[list[ConfigProblem
         return [
             config.source.problem("peers", message, f"use one of {listed}, or add it to the list on every peer")
         ], []
-    problems = [*_check_tls(config, peer_id), *_check_tokens(config), *_check_data_directory(config, peer_id)]
-    warnings = [*_warn_expiry(config, peer_id), *_warn_exposed_secrets(config, peer_id)]
-    return problems, warnings
+    problems, warnings = _check_tls(config, peer_id)
+    problems += [*_check_tokens(config), *_check_data_directory(config, peer_id)]
+    return problems, [*warnings, *_warn_exposed_secrets(config, peer_id)]
 
 
-def _check_tls(config: ClusterConfig, peer_id: str) -> Iterator[ConfigProblem]:
+def _check_tls(config: ClusterConfig, peer_id: str) -> tuple[list[ConfigProblem], list[ConfigProblem]]:
     if config.tls is None:
-        return
-    result = _read_bundle(config.tls.for_peer(peer_id))
+        return [], []
+    from quorate.node.config import certificate  # Only TLS needs `cryptography`, which is slow to import.
+
+    files, now, warnings = config.tls.for_peer(peer_id), certificate.now_utc(), []
+    result = certificate.read_bundle(files.ca, files.cert, files.key)
     if isinstance(result, certificate.CertificateBundle):
-        result = certificate.validate_bundle(
-            result, config.cluster, CertificateIdentity("peer", peer_id), certificate.now_utc()
-        )
-    for problem in result:
-        yield config.source.problem(f"tls.{problem.field}", problem.message, problem.fix)
-
-
-def _read_bundle(files: TlsConfig) -> certificate.CertificateBundle | list[certificate.CertificateProblem]:
-    return certificate.read_bundle(files.ca, files.cert, files.key)
-
-
-def _warn_expiry(config: ClusterConfig, peer_id: str) -> Iterator[ConfigProblem]:
-    if config.tls is None:
-        return
-    result = _read_bundle(config.tls.for_peer(peer_id))
-    if (
-        isinstance(result, certificate.CertificateBundle)
-        and 0 <= (days := certificate.days_left(result.chain[0], certificate.now_utc())) < EXPIRY_WARNING_DAYS
-    ):
-        message = f"the certificate expires in {days} days"
-        yield config.source.problem(
-            "tls.cert", message, "run `quorate certs rotate FILE`; peers reload the files automatically"
-        )
+        if 0 <= (days := certificate.days_left(result.chain[0], now)) < EXPIRY_WARNING_DAYS:
+            fix = "run `quorate certs rotate FILE`; peers reload the files automatically"
+            warnings.append(config.source.problem("tls.cert", f"the certificate expires in {days} days", fix))
+        identity = certificate.CertificateIdentity("peer", peer_id)
+        result = certificate.validate_bundle(result, config.cluster, identity, now)
+    return [config.source.problem(f"tls.{problem.field}", problem.message, problem.fix) for problem in result], warnings
 
 
 def _check_tokens(config: ClusterConfig) -> Iterator[ConfigProblem]:

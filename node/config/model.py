@@ -335,6 +335,11 @@ class TlsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     key: Path
     """Path of the peer's unencrypted private key (PEM). `{id}` is replaced by the peer ID."""
 
+    @classmethod
+    def in_directory(cls, directory: Path) -> "TlsConfig":
+        """Return the paths of the files that `quorate certs create` writes into `directory`."""
+        return cls(directory / "ca.pem", directory / "{id}.pem", directory / "{id}.key")
+
     def for_peer(self, peer_id: str) -> "TlsConfig":
         """Return a copy with `{id}` replaced by the peer ID."""
         return TlsConfig(self.ca, _substitute_id(self.cert, peer_id), _substitute_id(self.key, peer_id))

@@ -7,19 +7,21 @@ Invariants:
 - The request ends with the attempt: the timeout covers the whole exchange, and cancellation closes the connection.
 """
 
-import http.client
 import re
 import socket
 import ssl
 import unicodedata
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 from urllib.parse import SplitResult, unquote_to_bytes, urlsplit
 
 import msgspec
 
 from quorate.node.handlers.context import Context, current
+
+if TYPE_CHECKING:
+    import http.client
 
 BODY_MAX_BYTES = 192 * 1024
 """Maximum response body size. It leaves space for headers and JSON escaping within the result size limit."""
@@ -162,7 +164,9 @@ def _send_request(
     return {"status": response.status, "headers": {k.lower(): v for k, v in response.getheaders()}, "body": parsed}
 
 
-def _create_connection(target: ParsedUrl, timeout_s: float) -> http.client.HTTPConnection:
+def _create_connection(target: ParsedUrl, timeout_s: float) -> "http.client.HTTPConnection":
+    import http.client  # Most workers never need it.
+
     if target.scheme == "https":
         tls = ssl.create_default_context()
         return http.client.HTTPSConnection(target.host, target.port, timeout=timeout_s, context=tls)
@@ -174,7 +178,7 @@ def _shut_down(sock: socket.socket) -> None:
         sock.shutdown(socket.SHUT_RDWR)
 
 
-def _read_body(context: Context, response: http.client.HTTPResponse) -> bytes:
+def _read_body(context: Context, response: "http.client.HTTPResponse") -> bytes:
     """Read the body, checking the deadline after each chunk so that a slow server cannot extend it."""
     parts: list[bytes] = []
     size = 0

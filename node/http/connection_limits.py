@@ -120,6 +120,10 @@ class ConnectionLimiter:
             self._busy.discard(slot)
             self._idle[slot] = None
 
+    @property
+    def has_deadlines(self) -> bool:
+        return bool(self._pending or self._reading)
+
     def sweep(self, now: float) -> None:
         """Close the connections that have missed their deadline. The server calls this periodically."""
         pending = _find_expired(((slot, slot.since) for slot in self._pending), now - self._limits.pre_auth_s)

@@ -57,12 +57,12 @@ from quorate.node.http.service import HttpService
 from quorate.node.http.settings import HttpSettings
 from quorate.node.http.shards.sharding import Sharding
 from quorate.node.security.authorization import UNLISTED, AccessDeniedError, Caller, identify
+from quorate.node.system.housekeeping import Housekeeper
 from quorate.node.task_logs.exchange import TelemetryExchange
 
 if TYPE_CHECKING:
     from quorate.node.http.dashboard import Dashboard
 
-SWEEP_INTERVAL_S: Final = 0.25
 MIN_SHUTDOWN_TIMEOUT_S: Final = 0.01
 """Lower bound for the shutdown timeout, because aiohttp treats a timeout of 0 as unlimited."""
 UNMATCHED_OPERATION: Final = "other"
@@ -154,7 +154,8 @@ class HttpServer:
         self._limiter = ConnectionLimiter(self._settings.limits)
         self._listener: HttpListener | None = None
         self._dashboard: Dashboard | None = None
-        self._sweeper: asyncio.TimerHandle | None = None
+        self._sweeper = Housekeeper(loop, self._sweep, self._is_busy)
+        self._swept_index = 0
         service.registry.register(PeerCollector(service.peer, self._request_metrics, service, self._limiter))
         peer, started_at = service.peer, service.peer.now()
         task_metrics = TaskMetrics(
@@ -173,6 +174,7 @@ class HttpServer:
         bound = await self._listener.listen(host, port)
         self._service.peer.raft.when_members_change(lambda: self._loop.call_soon(self._close_revoked))
         self._sweep()
+        self._sweeper.start()
         self._service.shards.start()
         return bound
 
@@ -186,8 +188,7 @@ class HttpServer:
 
     async def stop(self, timeout_s: float) -> None:
         """Stop accepting connections, end long polls and streams, and give other requests `timeout_s` to finish."""
-        if self._sweeper is not None:
-            self._sweeper.cancel()
+        self._sweeper.stop()
         if self._listener is not None:
             self._listener.close()
         self.revocation_sync.stop()
@@ -207,13 +208,18 @@ class HttpServer:
         """End all long polls and streams, so that their clients move to another peer."""
         self._service.shutdown.trigger()
 
+    def _is_busy(self) -> bool:
+        raft = self._service.peer.raft
+        return raft.leader is None or raft.applied_index != self._swept_index or self._limiter.has_deadlines
+
     def _sweep(self) -> None:
+        self._swept_index = self._service.peer.raft.applied_index
         self._limiter.sweep(self._loop.time())
         self._close_revoked()
         self._service.shards.revocations.poll()
-        self._service.timeline.observe(self._service.peer.status(), self._service.peer.wall_ms())
-        self._service.monitor.sample_if_due()
-        self._sweeper = self._loop.call_later(SWEEP_INTERVAL_S, self._sweep)
+        status = self._service.peer.status()
+        self._service.timeline.observe(status, self._service.peer.wall_ms())
+        self._service.monitor.sample_if_due(status)
 
     def _close_revoked(self) -> None:
         for connection in cast(list[HttpConnection], self._server.connections):

@@ -26,7 +26,6 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from quorate.node.config import ClusterConfig, ConfigError, TlsConfig
 from quorate.node.config.certificate import (
     CertificateIdentity,
-    UntrustedCertificateError,
     describe_invalid_period,
     identity_uri,
     now_utc,
@@ -35,7 +34,7 @@ from quorate.node.config.certificate import (
 )
 from quorate.node.config.model import Address
 from quorate.node.system.private_files import PRIVATE_MODE, PUBLIC_MODE, write_file
-from quorate.tls_errors import format_time
+from quorate.tls_errors import UntrustedCertificateError, format_time
 
 CA_DAYS = 7_300
 LEAF_DAYS = 3_650
@@ -60,16 +59,11 @@ def certificate_directory(config: ClusterConfig) -> Path:
     if config.tls is None:
         return Path(config.source.file).absolute().parent / "certs"
     directory = config.tls.ca.parent
-    if config.tls != default_paths(directory):
+    if config.tls != TlsConfig.in_directory(directory):
         message = f"unsupported file layout: ca {config.tls.ca}, cert {config.tls.cert}, key {config.tls.key}"
         fix = "write ca: DIR/ca.pem, cert: DIR/{id}.pem, key: DIR/{id}.key, or issue the certificates yourself"
         raise ConfigError([config.source.problem("tls", message, fix)])
     return directory
-
-
-def default_paths(directory: Path) -> TlsConfig:
-    """Return the `tls` section that matches the files that `create` writes into `directory`."""
-    return TlsConfig(directory / "ca.pem", directory / "{id}.pem", directory / "{id}.key")
 
 
 def create(config: ClusterConfig, directory: Path, days: int | None = None, ca_days: int | None = None) -> list[Path]:

@@ -17,8 +17,9 @@ import structlog
 
 from quorate.consensus.protocol.revocations import Certificate
 from quorate.node.config import ClusterConfig, TlsConfig, certificate
-from quorate.node.config.certificate import CertificateIdentity, UntrustedCertificateError, parse_identity, parse_role
+from quorate.node.config.certificate import CertificateIdentity, parse_identity, parse_role
 from quorate.node.security.certs import BACKDATED, ca_common_name
+from quorate.tls_errors import UntrustedCertificateError
 
 RELOAD_INTERVAL_S = 1.0
 """Minimum interval between checks for changed files. Only new connections and `expiry_times` cause a check."""
@@ -119,8 +120,12 @@ class ReloadableTls:
 
     def peer_of(self, connection: ssl.SSLObject) -> Certificate | None:
         """Return the remote certificate after a handshake, or None if it does not belong to a peer of this cluster."""
-        found = identify_certificate(connection.getpeercert() or {}, self._cluster)
+        found = self.identify(connection.getpeercert() or {})
         return found if found is not None and found.role == "peer" else None
+
+    def identify(self, presented: Mapping[str, Any]) -> Certificate | None:
+        """Parse a `getpeercert()` result. Return None if it does not belong to this cluster."""
+        return identify_certificate(presented, self._cluster)
 
     def http_client(self) -> ssl.SSLContext:
         """Return the context for outbound HTTPS connections, which verifies the host name."""

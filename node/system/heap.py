@@ -15,6 +15,8 @@ from collections.abc import Callable
 from pathlib import Path
 
 TRIM_INTERVAL_S = 1.0
+IDLE_TRIM_INTERVAL_S = 4.0
+"""The interval while the size of the process does not change."""
 MIN_GROWTH_BYTES = 8 * 1024 * 1024
 """The heap is trimmed only while the process is this much larger than it was at startup."""
 PAUSE_FACTOR = 100
@@ -38,8 +40,10 @@ def _resident_bytes() -> int:
 
 
 def _trim_forever(malloc_trim: Callable[[ctypes.c_size_t], int], threshold_bytes: int) -> None:
+    size_bytes = 0
     while True:
-        started = time.thread_time()
-        if _resident_bytes() > threshold_bytes:
+        started, previous_bytes, size_bytes = time.thread_time(), size_bytes, _resident_bytes()
+        if size_bytes > threshold_bytes:
             malloc_trim(ctypes.c_size_t(0))
-        time.sleep(max(TRIM_INTERVAL_S, PAUSE_FACTOR * (time.thread_time() - started)))
+        interval_s = IDLE_TRIM_INTERVAL_S if size_bytes == previous_bytes else TRIM_INTERVAL_S
+        time.sleep(max(interval_s, PAUSE_FACTOR * (time.thread_time() - started)))

@@ -10,7 +10,9 @@ Invariants:
 """
 
 import re
+import sys
 from collections.abc import Iterable
+from functools import lru_cache
 from importlib.metadata import EntryPoint, entry_points
 from typing import Any, Final, NamedTuple
 
@@ -84,9 +86,20 @@ STORAGES: Final = PluginKind(
 KINDS: Final = (STRATEGIES, POLICIES, RECOVERIES, STORAGES)
 
 
+def any_installed() -> bool:
+    return bool(_find_installed(tuple(sys.path)))
+
+
+@lru_cache(maxsize=1)
+def _find_installed(_search_path: tuple[str, ...]) -> list[EntryPoint]:
+    """Return the plugins of all kinds. Each search reads the metadata of every installed package, which is slow."""
+    found = entry_points()
+    return [entry_point for kind in KINDS for entry_point in found.select(group=kind.group)]
+
+
 def load(kind: PluginKind) -> dict[str, Any]:
     """Load the installed plugins of one kind, sorted by name. Raises PluginError."""
-    return load_entry_points(kind, entry_points(group=kind.group))
+    return load_entry_points(kind, [each for each in _find_installed(tuple(sys.path)) if each.group == kind.group])
 
 
 def load_entry_points(kind: PluginKind, candidates: Iterable[EntryPoint]) -> dict[str, Any]:

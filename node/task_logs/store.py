@@ -21,6 +21,7 @@ import structlog
 
 from quorate.consensus.protocol.messages import TaskLogRequest
 from quorate.consensus.protocol.telemetry import LogPage
+from quorate.node.system.housekeeping import idle_delay_s
 from quorate.node.system.private_files import create_private_directory, open_private
 from quorate.node.task_logs.files import (
     BLOCK_BYTES,
@@ -37,7 +38,6 @@ MARKER_NAME: Final = "expired"
 MAX_PENDING_READS: Final = 128
 UPDATE_DELAY_S: Final = 0.05
 """Size reports are collected for this long before the index is updated."""
-SWEEP_INTERVAL_S: Final = 1.0
 SWEEP_BATCH: Final = 50
 
 logger = structlog.get_logger("quorate.task_logs")
@@ -107,7 +107,7 @@ class TaskLogStore:
     async def _sweep(self, is_obsolete: Callable[[LogId], bool]) -> None:
         """Delete the logs of tasks that were purged or have left the history, a few at a time."""
         while True:
-            await asyncio.sleep(SWEEP_INTERVAL_S)
+            await asyncio.sleep(idle_delay_s(self._loop.time()))
             if self._total_bytes:
                 batch = await self._loop.run_in_executor(self._thread, self._next_sweep_batch)
                 for log in filter(is_obsolete, batch):

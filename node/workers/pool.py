@@ -30,6 +30,7 @@ from quorate.consensus.protocol.ports import ISOLATED_TASK
 from quorate.consensus.protocol.telemetry import Progress
 from quorate.node.handlers.effects import verify_child_effects, verify_child_request
 from quorate.node.handlers.registry import HandlerManifest, HandlerSources, HandlerTraits
+from quorate.node.system.housekeeping import IDLE_INTERVAL_S, idle_delay_s
 from quorate.node.task_logs.files import LogId
 from quorate.node.workers.estimates import MAX_PREFETCH, HandlerEstimate, prefetch_count
 from quorate.node.workers.interruption import CLEANUP_S, join_stack, timeout_error
@@ -62,8 +63,8 @@ from quorate.scheduling.model.task import (
 from quorate.scheduling.model.tracing import trace_log_fields
 
 BUSY_CHECK_S = 0.05
-IDLE_CHECK_S = 0.25
-"""Intervals between checks of timeouts and workers, with and without attempts."""
+RECOVERY_CHECK_S = 0.25
+"""Intervals between checks while there are attempts, and while a worker is starting, stopping or silent."""
 NO_PROGRESS_S = 1.0
 """Attempts that wait for a thread are returned to the cluster if no attempt has finished for this long."""
 WORKER_WAIT_S = (3.0, 30.0)
@@ -115,6 +116,8 @@ class WorkerPool:
         """Called when the first worker has started, and when a later one has different handlers."""
         self.log_size_listener: Callable[[LogId, int], None] = lambda _log, _size_bytes: None
         """Called when a worker has created or extended the log of an attempt."""
+        self.activity_listener: Callable[[], None] = lambda: None
+        """Called when the pool stops being idle."""
         self.supervisor = WorkerSupervisor(sources, load_local, settings, self)
         self._in_process = load_local is not None
         self._on_done = on_done
@@ -130,7 +133,7 @@ class WorkerPool:
         self._overall = HandlerEstimate()
         self._progress_at = self._checked_at = time.monotonic()
         self._check_timer: asyncio.TimerHandle | None = None
-        self._checking_often = False
+        self._check_interval_s = RECOVERY_CHECK_S
         self._dispatch_scheduled = False
         self._stopping = False
         self._idle = asyncio.Event()
@@ -164,7 +167,7 @@ class WorkerPool:
         self._async_jobs += not job.needs_thread
         self._queue.append(job)
         self._schedule_dispatch()
-        if not self._checking_often:
+        if self._check_interval_s != BUSY_CHECK_S:
             self._schedule_check()
 
     def _unknown_handler_outcome(self, attempt: Attempt) -> AttemptOutcome:
@@ -327,6 +330,7 @@ class WorkerPool:
     # --- Events from the supervisor ---
 
     def on_workers_changed(self) -> None:
+        self._end_idle_period()
         self._dispatch()
 
     def on_manifest(self, _manifest: HandlerManifest) -> None:
@@ -504,17 +508,33 @@ class WorkerPool:
 
     # --- Periodic checks ---
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether there is no attempt, and every worker is healthy."""
+        if self._jobs or self.problem or not self.supervisor.can_isolate:
+            return False
+        return all(worker.serving and not worker.silent_s and not worker.stopping for worker in self.supervisor.workers)
+
     def _schedule_check(self) -> None:
         if self._check_timer is not None:
             self._check_timer.cancel()
-        self._checking_often = bool(self._jobs)
-        self._check_timer = self._loop.call_later(BUSY_CHECK_S if self._jobs else IDLE_CHECK_S, self._check)
+        if self.is_idle:
+            self._check_interval_s, delay_s = IDLE_INTERVAL_S, idle_delay_s(self._loop.time())
+        else:
+            if self._check_interval_s == IDLE_INTERVAL_S:
+                self.activity_listener()
+            self._check_interval_s = delay_s = BUSY_CHECK_S if self._jobs else RECOVERY_CHECK_S
+        self._check_timer = self._loop.call_later(delay_s, self._check)
+
+    def _end_idle_period(self) -> None:
+        if self._check_interval_s == IDLE_INTERVAL_S and not self._stopping and not self.is_idle:
+            self._schedule_check()
 
     def _check(self) -> None:
         self._schedule_check()
         now = time.monotonic()
         # Time during which the peer itself was frozen or starved says nothing about its workers.
-        elapsed_s, self._checked_at = min(now - self._checked_at, IDLE_CHECK_S), now
+        elapsed_s, self._checked_at = min(now - self._checked_at, RECOVERY_CHECK_S), now
         self.supervisor.check(now, elapsed_s, sum([job.may_need_core for job in self._queue]))
         for worker in self.supervisor.workers:
             self._check_jobs(worker, now)
@@ -523,7 +543,7 @@ class WorkerPool:
         elif self._thread_jobs > self.settings.max_threads and now - self._progress_at >= NO_PROGRESS_S:
             self._return_surplus()
         self._return_waiting([job for job in self._queue if _has_waited_too_long(job, now)], "no_worker")
-        self._dispatch()
+        self.on_workers_changed()
 
     def _return_surplus(self) -> None:
         """Return the newest waiting attempts for which there is no thread."""

@@ -84,6 +84,8 @@ from quorate.scheduling.model.hooks import Hook, OutboxDelivery
 from quorate.scheduling.model.task import Attempt, Failed, Returned, TaskError, TaskId
 
 HEARTBEAT_S = 0.2
+IDLE_HEARTBEAT_S = 0.8
+"""The interval without attempts. An idle peer expects a heartbeat every second."""
 STOP_POLL_S = 0.02
 """Interval between tries to interrupt a handler that was asked to stop."""
 LOST_GRACE_S = 3.0
@@ -208,6 +210,9 @@ class AttemptRunner:
         self._stopping: dict[int, ActiveAttempt] = {}
         """The attempts that are still to be interrupted, by slot."""
         self._wake_monitor = threading.Event()
+        self._is_idle = False
+        """Whether no attempt has arrived since the previous heartbeat."""
+        self._monitor_is_idle = False
         self._loop_beat_at = 0.0
         """When the pending heartbeat was passed to the event loop."""
         monkey = sys.modules.get("gevent.monkey")
@@ -324,6 +329,9 @@ class AttemptRunner:
         if attempt.fence:  # An attempt without a fencing token started without a lease.
             context.lost = LeaseSignal(context.notifier, self._state.lease_remaining_s)
         active = self._active[slot] = ActiveAttempt(slot, attempt, handler, context, channel)
+        self._is_idle = False
+        if self._monitor_is_idle:
+            self._wake_monitor.set()
         if handler.is_async:
             self._async_slots.add(slot)
             self._loop.spawn(self._run_async, active, copy_variables(self._variables))
@@ -503,9 +511,16 @@ class AttemptRunner:
             elif not self._beat_pending:
                 self._beat_pending, self._loop_beat_at = True, time.monotonic()
                 self._loop.call_soon(self._beat_on_loop)
-            wait_s = STOP_POLL_S if self._stopping else HEARTBEAT_S
+            wait_s = self._next_heartbeat_s()
             if not self._stopped.is_set():
                 self._wake_monitor.wait(remaining_s if 0 < remaining_s < wait_s else wait_s)
+
+    def _next_heartbeat_s(self) -> float:
+        # The flag is set before the attempts are read, so `_accept` either sees the flag or its attempt is seen here.
+        self._monitor_is_idle, self._is_idle = self._is_idle, True
+        if self._active or self._stopping:
+            self._monitor_is_idle = False
+        return IDLE_HEARTBEAT_S if self._monitor_is_idle else STOP_POLL_S if self._stopping else HEARTBEAT_S
 
     def _find_retire_reason(self) -> str:
         if self._is_signalled():

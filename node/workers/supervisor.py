@@ -120,9 +120,13 @@ class WorkerSupervisor:
         """
         self._is_required = wait_s is None
         self._spawn(isolated=False)
-        await wait_for_event(self._first_result, wait_s)
+        await self.wait_for_first_start(wait_s)
         if self._is_required:
             raise HandlerModuleError(self._start_problem)
+
+    async def wait_for_first_start(self, wait_s: float | None) -> None:
+        """Wait until the first worker has started or failed, but at most `wait_s`."""
+        await wait_for_event(self._first_result, wait_s)
 
     def stop_replacing(self) -> None:
         """Start no more workers, because the peer is shutting down."""

@@ -322,3 +322,14 @@ def test_embedded_member_retries_its_import_and_waits_for_its_hook(
         release.set()
         assert stopped_peer.wait_for_task("a", task)["state"] == "succeeded"
     del sys.modules["embedded_handlers"]
+
+
+def test_paused_peer_is_ready_as_soon_as_it_has_a_session(single_peer: LiveCluster) -> None:
+    single_peer.start()
+    single_peer.wait_until_ready()
+    single_peer.signal("a", signal.SIGSTOP)
+    with pytest.raises(subprocess.TimeoutExpired):
+        single_peer.wait_for_exit("a", 2.5)
+    single_peer.signal("a", signal.SIGCONT)
+    single_peer.wait_for_task("a", single_peer.submit("a", "builtin.noop"))
+    assert b"[+]loop ok" in single_peer.request("a", "GET", "/readyz?verbose")[1]

@@ -98,10 +98,12 @@ def test_example_config_has_no_problems(tmp_path: Path) -> None:
 
 def test_plugins_are_listed_and_validated(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     points = {plugins.STRATEGIES.group: [EntryPoint("mine", f"{__name__}:found", plugins.STRATEGIES.group)]}
-    monkeypatch.setattr(plugins, "entry_points", lambda group: points.get(group, []))
+    monkeypatch.setattr(plugins, "_find_installed", lambda _path: points[plugins.STRATEGIES.group])
     diagnostic = found(doctor.check(plaintext_config(tmp_path)), "plugins")
     assert (diagnostic.level, "cannot be called with 3 arguments" in diagnostic.detail) == ("failed", True)
-    points[plugins.STRATEGIES.group] = [EntryPoint("mine", "quorate.scheduling.placement.strategies:load", "")]
+    points[plugins.STRATEGIES.group] = [
+        EntryPoint("mine", "quorate.scheduling.placement.strategies:load", plugins.STRATEGIES.group)
+    ]
     assert found(doctor.check(plaintext_config(tmp_path)), "plugins quorate.strategies").detail == "mine"
 
 

@@ -19,7 +19,6 @@ from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
 from quorate.node.http.serialization import OMITTED, encode, format_time
 from quorate.node.http.service import HttpService
-from quorate.node.security import certs
 from quorate.node.security.authorization import AccessDeniedError
 
 HASH_LENGTH: Final = 64
@@ -101,6 +100,8 @@ def _certificate_revocation(service: HttpService, certificate: str) -> Revocatio
     digits = certificate.replace(":", "")
     if _SERIAL.fullmatch(digits):
         return Revocation("certificate", f"{int(digits, 16):x}", "", service.peer.wall_ms())
+    from quorate.node.security import certs  # `cryptography` is slow to import.
+
     try:
         serial, principal = certs.describe(certificate.encode("ascii", "replace"), service.peer.cluster)
     except certs.CertsError as error:

@@ -7,6 +7,7 @@ from typing import Final, NamedTuple
 import structlog
 
 from quorate.consensus.peer import Peer
+from quorate.consensus.status import PeerStatus
 from quorate.node.http.monitoring.statistics import TaskStatistics
 from quorate.node.http.overload import AdmissionControl
 from quorate.node.http.ports import HostStatus
@@ -40,7 +41,7 @@ class Monitor:
         self._was_clock_wrong = False
         self._incidents = deque([Incidents(0, 0)], maxlen=round(RECENT_S / SAMPLE_INTERVAL_S))
 
-    def sample_if_due(self) -> None:
+    def sample_if_due(self, status: PeerStatus) -> None:
         peer, now = self._peer, self._peer.now()
         if now < self._next_sample_at:
             return
@@ -50,9 +51,7 @@ class Monitor:
         if problem and not self._was_clock_wrong:
             log.warning("clock_implausible", problem=problem)
         self._was_clock_wrong = bool(problem)
-        self.peer_urls = {
-            member.id: member.http or self.peer_urls.get(member.id, "") for member in peer.status().members
-        }
+        self.peer_urls = {member.id: member.http or self.peer_urls.get(member.id, "") for member in status.members}
 
     def recent_incidents(self) -> Incidents:
         """Count the incidents of the last `RECENT_S` seconds."""

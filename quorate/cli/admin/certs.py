@@ -139,9 +139,9 @@ def _tls_section(directory: Path, base: Path) -> str:
 
     Paths are relative where possible, so that one cluster file works on every host.
     """
-    from quorate.node.security.certs import default_paths
+    from quorate.node.config import TlsConfig
 
     path = directory.absolute()
     path = path.relative_to(base) if path.is_relative_to(base) else path
-    paths = msgspec.to_builtins(default_paths(path), enc_hook=str)
+    paths = msgspec.to_builtins(TlsConfig.in_directory(path), enc_hook=str)
     return "tls:\n" + "".join(f"  {name}: '{value}'\n" for name, value in paths.items())

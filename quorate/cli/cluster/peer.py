@@ -81,11 +81,14 @@ def peer(
     FILE is the cluster file, and ID names one of its peers. That peer runs until SIGTERM or Ctrl-C. With --join and
     --token, a new peer joins a running cluster instead. The same command restarts that peer later.
     """
-    from quorate.node.config import load
-    from quorate.node.process import StartupError, run
-    from quorate.node.system.logs import LogSettings, configure_logging
-
     require_posix()
+    from quorate.node.system.gc import fast_imports
+
+    with fast_imports():
+        from quorate.node.config import load
+        from quorate.node.process import StartupError, run
+        from quorate.node.system.logs import LogSettings, configure_logging
+
     os.environ.pop(JOIN_TOKEN_VARIABLE, None)  # Worker processes must not inherit it.
     logging = LogSettings(log_format, log_level)
     configure_logging(logging)

@@ -13,7 +13,6 @@ from prometheus_client import CollectorRegistry
 from quorate.consensus.peer import Peer
 from quorate.node.config import TlsConfig, TokensConfig
 from quorate.node.http import HttpLimits, HttpServer, HttpSettings, create_server
-from quorate.node.security.certs import default_paths
 from quorate.node.security.tls import ReloadableTls, identify_certificate
 from tests.node.http.fake_peer import FakePeer
 from tests.node.security.certificates import files_of, with_certificates
@@ -56,7 +55,7 @@ def _context(directory: Path, files: TlsConfig | None) -> ssl.SSLContext:
 
 
 def _files(place: TlsServer, name: str) -> TlsConfig:
-    return default_paths(place[2]).for_peer(name)
+    return TlsConfig.in_directory(place[2]).for_peer(name)
 
 
 async def _submit(place: TlsServer, files: TlsConfig | None) -> tuple[int, str | None]:

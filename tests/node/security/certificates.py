@@ -18,7 +18,7 @@ def cluster(directory: Path, name: str = "shop", ids: tuple[str, ...] = ("a", "b
         PeerConfig(id=peer_id, raft=UNUSED_ADDRESS, http=UNUSED_ADDRESS, data=directory / "data" / peer_id)
         for peer_id in ids
     )
-    return ClusterConfig(cluster=name, peers=peers, tls=certs.default_paths(directory))
+    return ClusterConfig(cluster=name, peers=peers, tls=TlsConfig.in_directory(directory))
 
 
 def with_certificates(directory: Path, name: str = "shop", ids: tuple[str, ...] = ("a", "b", "c")) -> ClusterConfig:

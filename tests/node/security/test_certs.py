@@ -7,8 +7,9 @@ from cryptography import x509
 from msgspec import structs
 
 from quorate.node.config import Address, ConfigError, certificate
-from quorate.node.config.certificate import CertificateIdentity, UntrustedCertificateError, identity_uri, parse_identity
+from quorate.node.config.certificate import CertificateIdentity, identity_uri, parse_identity
 from quorate.node.security import certs
+from quorate.tls_errors import UntrustedCertificateError
 from tests.node.security.certificates import cluster, files_of, with_certificates
 
 

@@ -13,9 +13,10 @@ import pytest
 from msgspec import structs
 
 from quorate.node.config import ClusterConfig, TlsConfig, TokensConfig
-from quorate.node.config.certificate import CertificateIdentity, UntrustedCertificateError
+from quorate.node.config.certificate import CertificateIdentity
 from quorate.node.security import certs
 from quorate.node.security.tls import ReloadableTls, identify_certificate, verify_peer
+from quorate.tls_errors import UntrustedCertificateError
 from tests.node.security.certificates import ManualClock, files_of, rotate_at, with_certificates
 
 LONG_AGO = datetime(2020, 1, 1, tzinfo=UTC)
@@ -182,7 +183,7 @@ def test_certificate_of_another_cluster_is_rejected_despite_same_ca(tmp_path: Pa
     mall.mkdir()
     for name in ("ca.pem", "ca.key"):
         (mall / name).write_bytes((tmp_path / name).read_bytes())
-    other = structs.replace(config, cluster="mall", tls=certs.default_paths(mall))
+    other = structs.replace(config, cluster="mall", tls=TlsConfig.in_directory(mall))
     ca, ca_key = certs._read_ca(mall)
     for path, content in certs._issue_all(other, mall, ca, ca_key, ca.not_valid_after_utc).items():
         path.write_bytes(content)

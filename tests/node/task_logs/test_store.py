@@ -59,7 +59,7 @@ async def test_oldest_logs_are_deleted_and_their_age_is_remembered_after_a_resta
 
 
 async def test_obsolete_logs_are_deleted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(store_module, "SWEEP_INTERVAL_S", 0.01)
+    monkeypatch.setattr(store_module, "idle_delay_s", lambda _now: 0.01)
     store, settings = open_store(tmp_path, 10, lambda log: log.attempt == 2)
     for attempt in range(1, 4):
         LogWriter(settings, LogId(TASK, 1, attempt), store.record_size).write(1, "info", "stdout", "x")

@@ -158,7 +158,7 @@ def test_exit_code_is_unchanged_if_standard_error_is_a_closed_pipe() -> None:
 
 async def test_peer_warns_while_it_waits_for_its_first_worker(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(supervisor, "SLOW_START_S", 0.01)
-    monkeypatch.setattr(pool, "IDLE_CHECK_S", 0.02)
+    monkeypatch.setattr(pool, "RECOVERY_CHECK_S", 0.02)
     with capture_logs() as events:
         async with pool_harness(processes=True):
             assert "worker_start_slow" in [event["event"] for event in events]

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from quorate.consensus.protocol.members import ConfChange
 from quorate.node.admin.join_bundle import JoinBundleIssuer, JoinRejectedError
-from quorate.node.config import Address, ClusterConfig, PeerConfig, ShardConfig, TokensConfig, load
+from quorate.node.config import Address, ClusterConfig, PeerConfig, ShardConfig, TlsConfig, TokensConfig, load
 from quorate.node.http import HttpSettings
 from quorate.node.security import certs
 from quorate.node.security.tokens import create
@@ -30,7 +30,7 @@ def config(tmp_path: Path) -> ClusterConfig:
     plain = ClusterConfig(cluster="shop", peers=(peer,), tokens=TokensConfig(tmp_path / "tokens.yaml"))
     certs.create(plain, tmp_path / "certs")
     create(tmp_path / "tokens.yaml", "robot")
-    return replace(plain, tls=certs.default_paths(tmp_path / "certs"))
+    return replace(plain, tls=TlsConfig.in_directory(tmp_path / "certs"))
 
 
 @pytest.fixture
@@ -61,7 +61,7 @@ async def test_joining_peer_receives_id_role_and_config_files(site: Site, tmp_pa
     assert config.peer("d").raft == at(7109)
     assert config.peer("a").http == at(1), "the file uses the currently advertised address"
     assert (config.peer("a").region, config.peer("a").bind) == ("eu-west", "")
-    assert config.tls == certs.default_paths(directory / "certs")
+    assert config.tls == TlsConfig.in_directory(directory / "certs")
     assert "robot" in data["bundle"]["tokens"].values()
     assert "BEGIN CERTIFICATE" in data["bundle"]["certificate"]
 

@@ -144,7 +144,7 @@ async def test_incidents_are_reported_for_a_limited_time(site: Site, monkeypatch
     now = site.peer.now()
     for second in range(1, RECENT_S + 2):
         monkeypatch.setattr(site.peer, "now", lambda second=second: now + second)
-        service.monitor.sample_if_due()
+        service.monitor.sample_if_due(service.peer.status())
     assert await problems(site) == {}
 
 
