@@ -38,11 +38,6 @@ from quorate.scheduling.model import hlc
 from quorate.scheduling.model.task import TERMINAL_STATES, AttemptOutcome, NewTask, Stopping, Task, TaskId
 
 NEVER = float("inf")
-MAX_ROUNDS = 4
-"""The maximum number of times that one `Peer.step` call runs Raft.
-
-Raft runs more than once because applying a log entry can produce new proposals, which should be sent immediately.
-"""
 WAITING_LINGER_S = 0.1
 """How long a peer continues to ask for immediate commits after a client has waited for one."""
 
@@ -69,6 +64,8 @@ class Peer:
         self.raft = self.replica.raft
         self.on_retired: Callable[[], None] = lambda: None
         """Called when this peer stops serving for good. See `Replica.retirement`."""
+        self.on_waiting: Callable[[], None] = lambda: None
+        """Called when a client starts to wait on a follower, whose next step asks the leader for deferred entries."""
         self.on_telemetry: Callable[[PeerId, messages.TelemetryMessage], None] = lambda _sender, _message: None
         """Called with each message about task logs or progress, which are kept outside this layer."""
 
@@ -320,10 +317,13 @@ class Peer:
         if found is not None and found.state in TERMINAL_STATES:
             callback(found)
             return lambda: None
+        if not self.raft.leading:
+            self.on_waiting()
         return self.replica.reactor.wait(task, callback)
 
     def subscribe(self, after: tuple[int, int] | None, sink: EventSink) -> Subscription:
         """Subscribe to the events after a position, or to future events if `after` is None."""
+        self.on_waiting()
         return self.replica.reactor.subscribe(after, sink)
 
     def status(self) -> PeerStatus:
@@ -376,29 +376,27 @@ class Peer:
         if reads.open:
             reads.has_leader = raft.leader is not None
             reads.request_index(self.now())  # The following Raft step sends the request.
-        rounds = 1
-        while True:
-            raft.step()
-            now, leader_id, term = self.now(), raft.leader, raft.term
-            if leader_id != leader.leader_id or term != leader.term:
-                leader.on_leader_change(leader_id, term)
-                ticker.request_tick()
-            if raft.leading:
-                leader.step(now)
-            if now >= ticker.due:
-                ticker.begin(now)
-            elif replica.machine.ready_count or attempts.busy or attempts.delegated.due != NEVER:
-                attempts.step(now)
-            if replica.machine.schedules.records:
-                self.leadership.cron.step(now)
-            if reads.open:
-                replica.step_reads(leader_id, now)
-            if proposer.pending and now >= proposer.due:
-                replica.forwarder.step(leader_id, now)
-            # If committed entries remain, Raft has used its budget for applying and asks for another step at once.
-            if not raft.leading or not leader.append_batch(now) or rounds == MAX_ROUNDS or raft.unapplied:
-                break
-            rounds += 1
+        raft.step()
+        now, leader_id, term = self.now(), raft.leader, raft.term
+        if leader_id != leader.leader_id or term != leader.term:
+            leader.on_leader_change(leader_id, term)
+            ticker.request_tick()
+        if raft.leading:
+            leader.step(now)
+        if now >= ticker.due:
+            ticker.begin(now)
+        elif replica.machine.ready_count or attempts.busy or attempts.delegated.due != NEVER:
+            attempts.step(now)
+        if replica.machine.schedules.records:
+            self.leadership.cron.step(now)
+        if reads.open:
+            replica.step_reads(leader_id, now)
+        if proposer.pending and now >= proposer.due:
+            replica.forwarder.step(leader_id, now)
+        if raft.leading:
+            leader.append_batch(now)
+        else:
+            raft.request_updates(now)
         if now >= ticker.due:
             ticker.finish(now)
 
@@ -457,8 +455,8 @@ class Peer:
         self.ports.history.advance(index)
         replica.divergence.on_applied(before, index, machine)
         replica.compact_if_state_shrank()
-        if machine.ready_count:
-            self.raft.expedite()  # Any peer may claim the ready tasks.
+        if machine.ready_count or machine.stopping:
+            self.raft.expedite()  # Any peer may have to claim a task or to stop a handler.
         if self.execution.journals.polls:
             self.execution.journals.step(self.now())
         if machine.pauses:
@@ -466,9 +464,10 @@ class Peer:
 
     def _sample_waiting(self) -> bool:
         """Return whether anything but an attempt's completion is waiting for a commit here, or did so recently."""
-        replica, now = self.replica, self.now()
-        has_requests = len(replica.proposer.pending) > self.execution.attempts.finishing or replica.reads.open
-        if has_requests or replica.reactor.waiting or replica.waiters.waiting or self.execution.journals.polls:
+        replica, now, pending = self.replica, self.now(), len(self.replica.proposer.pending)
+        has_requests = (pending and pending > self.execution.attempts.finishing) or replica.reads.open
+        has_waiters = replica.reactor.waiting or replica.reactor.streams or replica.waiters.by_request
+        if has_requests or has_waiters or self.execution.journals.polls:
             self._waiting_until = now + WAITING_LINGER_S
         return now < self._waiting_until
 

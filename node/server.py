@@ -224,6 +224,7 @@ class Node:
         on_loaded()
         self.driver = EventLoopDriver(loop, self.peer, self._on_step_error)
         self._cleanups.append(self.driver.stop)
+        self.peer.on_waiting = self.driver.wake
         self.history.on_repaired = self._on_history_repaired
         self.peer.execution.proctor.on_lease_changed = self.pool.supervisor.set_lease
         self.peer.execution.attempts.on_effects_rejected = self._on_effects_rejected

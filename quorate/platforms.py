@@ -11,6 +11,7 @@ import os
 import threading
 import time
 from collections.abc import Callable
+from functools import partial
 from typing import Any, TypeVar
 
 from quorate.errors import QuorateError
@@ -50,9 +51,8 @@ def require_linux(action: str, alternative: str) -> None:
         raise UnsupportedPlatformError(f"{action} requires Linux. Use a Linux container, or {alternative}.")
 
 
-def boottime_s() -> float:
-    """Return monotonic seconds that include the time for which the host was suspended."""
-    return time.monotonic() if _BOOT_CLOCK is None else time.clock_gettime(_BOOT_CLOCK)
+boottime_s: Callable[[], float] = time.monotonic if _BOOT_CLOCK is None else partial(time.clock_gettime, _BOOT_CLOCK)
+"""Returns monotonic seconds that include the time for which the host was suspended."""
 
 
 def register_at_fork(**callbacks: Callable[[], object]) -> None:

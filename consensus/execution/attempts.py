@@ -22,7 +22,7 @@ from quorate.consensus.execution.planner import Planner, UrgentQueue
 from quorate.consensus.execution.plugins import RecoveryPlanner, TaskAnnotator
 from quorate.consensus.execution.proctor import Proctor
 from quorate.consensus.execution.successors import find_successors
-from quorate.consensus.fsm import StateMachine
+from quorate.consensus.fsm import PeerSession, StateMachine
 from quorate.consensus.fsm.records.sort_keys import sort_priority
 from quorate.consensus.protocol.commands import (
     Claim,
@@ -291,9 +291,10 @@ class AttemptManager:
     def claim_with_submission(self, tasks: Sequence[NewTask]) -> None:
         """Claim newly submitted tasks in the same batch as their submission, if no ready task is ahead of them.
 
-        Each task is claimed for the least loaded peer. It then needs only two Raft commits: one to submit and claim it,
-        and one for its result. If the submission is rejected, the claim is rejected too. A rejected claim does not
-        affect the submission. A bulk submission is not claimed here, because the claim would overtake it.
+        Short tasks stay on this peer, and any other is claimed for the least loaded peer. A task then needs only two
+        Raft commits: one to submit and claim it, and one for its result. If the submission is rejected, the claim is
+        rejected too. A rejected claim does not affect the submission. A bulk submission is not claimed here, because
+        the claim would overtake it.
         """
         machine = self._replica.machine
         session = machine.sessions.get(self._settings.me)
@@ -313,11 +314,22 @@ class AttemptManager:
         claimable = [task for task in tasks if self._can_claim_immediately(task)]
         if not claimable:
             return
-        claimable.sort(key=lambda task: -task.priority)
         free = self.free_slots()
+        if self._are_short(claimable, session, free):
+            self._claim(session.peer, [(task.id, 0, task.handler) for task in claimable], self._replica.propose)
+            return
+        claimable.sort(key=lambda task: -task.priority)
         placed = self.planner.place_new(machine, claimable, self._nearby_peers(), len(self._held), free)
         for peer, assigned in placed.items():
             self._claim(peer, [(task.id, 0, task.handler) for task in assigned], self._replica.propose)
+
+    def _are_short(self, tasks: Sequence[NewTask], session: PeerSession, free: int) -> bool:
+        """Return whether this peer can finish `tasks` so soon that moving them to other peers would not pay."""
+        held = len(self._held) + self.planner.claiming + len(tasks)
+        for handler in {task.handler for task in tasks}:
+            if handler not in session.info.handlers or held > self._ports.work.short_slots_for(handler):
+                return False
+        return len(tasks) <= free and self._replica.machine.takes_tasks(session.peer)
 
     def _claim_successors(self, task: TaskId, children: Sequence[NewTask] = ()) -> None:
         """Claim the tasks that become ready when the result of `task`, which has just finished, is committed."""

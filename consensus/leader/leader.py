@@ -11,14 +11,13 @@ Invariants:
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import chain, repeat
 
-from quorate.consensus.fsm.codec import read_command
 from quorate.consensus.fsm.machine import ApplyResult
 from quorate.consensus.leader.clock import LeaderClock, SkewTracker
 from quorate.consensus.leader.leases import LeaseTracker
 from quorate.consensus.leader.pacing import BulkPacer, CommitDelay
 from quorate.consensus.leader.transfer import LeaderHealth, TransferPolicy
 from quorate.consensus.protocol import codec
-from quorate.consensus.protocol.commands import Claim, Limits, Outcome, SetLimits
+from quorate.consensus.protocol.commands import Limits, Outcome, SetLimits
 from quorate.consensus.protocol.commands.entry import Expiry
 from quorate.consensus.protocol.messages import Forward, ForwardRejected, StatusReport, StatusReportReply
 from quorate.consensus.protocol.ports import PeerId
@@ -28,10 +27,6 @@ from quorate.consensus.replica.replica import Replica
 from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.placement.candidate import PeerLoad
 
-MAX_DEFERRABLE_OPS = 4
-"""An entry with more operations goes to all followers at once, because deferring it would save comparatively little."""
-MAX_CLAIM_BYTES = 1_024
-"""Larger operations are not searched for claims. Their delegates get the entry when it has been committed."""
 SET_LIMITS_TIMEOUT_S = 60.0
 CLOCK_CHECKPOINT_MS = 300_000
 """How often an idle leader logs the cluster monotonic time while a timeout or delay is running.
@@ -60,6 +55,11 @@ class Leader:
 
         Timers fire only when a log entry is applied, so an idle leader appends an empty entry at this time.
         """
+        self._check_at = -NEVER
+        """The time of the next check of leases, clocks and health, which need not run for every entry."""
+        self._should_check_timestamps = False
+        self._expiry_at = NEVER
+        """A lower bound of the time at which the next session expires."""
         self._clock: LeaderClock | None = None
         """The clock of this term, or None unless this peer is a confirmed leader."""
         self._clock_term = 0
@@ -99,6 +99,10 @@ class Leader:
         if self._bulk.index:
             self._bulk.observe(self._replica.raft.applied_index, now)
             self._batch.max_bulk_work = self._bulk.max_queued_work
+        if now < self._check_at and not (self._replica.stopping or self._replica.machine.pauses):
+            return
+        self._check_at, self._should_check_timestamps = now + self._replica.settings.heartbeat_s / 2, True
+        self._expiry_at = self.leases.next_expiry(now)
         if self._clock is not None and self._replica.machine.limits is not self._limits:
             self._sync_limits(now)
         self.transfer_policy.step(now)
@@ -114,6 +118,7 @@ class Leader:
         if raft.propose(self._encode_entry(clock, [], first_of_term=True)):
             self._clock, self._clock_term, self._limits = clock, raft.term, None
             self.leases.begin_term(now)
+            self._check_at = -NEVER
 
     def on_applied(self, applied: ApplyResult) -> None:
         """React to a log entry that opened or ended sessions."""
@@ -124,6 +129,7 @@ class Leader:
             replica.cluster_time.observe(replica.machine.term, replica.machine.elapsed)
         if self._clock is not None:
             self.leases.on_sessions_changed(applied.changed_peers, applied.changed_clients)
+            self._expiry_at = -NEVER
 
     def _sync_limits(self, now: float) -> None:
         """Propose the limits in the leader's configuration file for the whole cluster, at most once per term."""
@@ -176,46 +182,41 @@ class Leader:
 
     # --- appending entries
 
-    def append_batch(self, now: float) -> bool:
-        """Append a log entry if operations are queued, a timer is due or a session expires. Return whether it did.
+    def append_batch(self, now: float) -> None:
+        """Append and replicate a log entry if operations are queued, a timer is due or a session expires.
 
         Nothing is appended until the previous entry is flushed to disk. Writing a snapshot does not prevent appending.
         """
         clock, raft, batch = self._clock, self._replica.raft, self._batch
         self.due = NEVER  # A pending flush or leadership transfer triggers a step when it completes.
-        if len(batch) > batch.reserved_count:
+        if batch.regular.ops:
             self._delay.on_request(raft.commit_index)
-        expiry_at = self.leases.next_expiry(now)
-        if clock is None or not raft.accepting or raft.flushed_index != raft.last_index:
-            return False
-        bulk_count = batch.bulk_count if batch.waiting else 0
-        bulk_at = self._bulk.next_at if bulk_count else NEVER
-        is_bulk = now >= bulk_at
-        has_ops = is_bulk or len(batch.waiting) > bulk_count
-        if not has_ops and now < expiry_at and not (raft.applied_index == raft.last_index and self._is_due(clock, now)):
+        if clock is None or raft.flushed_index != raft.last_index or not raft.accepting:
+            return
+        if now >= self._expiry_at:
+            self._expiry_at = self.leases.next_expiry(now)
+        expiry_at, bulk_at = self._expiry_at, self._bulk.next_at if batch.bulk.ops else NEVER
+        is_bulk, reserved = now >= bulk_at, len(batch.reserved.ops)
+        queued = reserved + len(batch.regular.ops)
+        if not (is_bulk or queued or now >= expiry_at or self._is_due(clock, now)):
             self.due = min(self.due, bulk_at, expiry_at)
-            return False
-        queued = len(batch) - bulk_count
-        if has_ops and not is_bulk and self._delay.should_wait(queued, batch.reserved_count, batch.reserved_work, now):
+            return
+        if queued and not is_bulk and self._delay.should_wait(queued, reserved, batch.reserved.work, now):
             self.due = min(self._delay.until, bulk_at)
-            return False
+            return
         if self._transfer_if_skewed():
-            return False
+            return
         if is_bulk:
             op = batch.take_bulk()
             self._bulk.on_appended(raft.last_index + 1, op.work, now)
             ops = [op.data]
         else:
-            self._delay.on_appended(raft.last_index + 1, queued, batch.reserved_count)
+            self._delay.on_appended(raft.last_index + 1, queued, reserved)
             ops = batch.take()
         expiry = self.leases.take_expiry(now, raft.last_index + 1) if now >= expiry_at else None
         self._hit("batch.propose")
-        entry = self._encode_entry(clock, ops, expiry)
-        is_deferrable = not is_bulk and 0 < len(ops) <= MAX_DEFERRABLE_OPS and expiry is None
-        if is_deferrable:
-            for peer in _delegates_of(ops):
-                raft.expedite(peer)  # The peer must acknowledge the entry before it may start the attempt.
-        return raft.propose(entry, is_deferrable=is_deferrable)
+        raft.propose(self._encode_entry(clock, ops, expiry))
+        raft.replicate(now)
 
     def _encode_entry(
         self, clock: LeaderClock, ops: Sequence[bytes], expiry: Expiry | None = None, *, first_of_term: bool = False
@@ -226,13 +227,17 @@ class Leader:
 
     def _is_due(self, clock: LeaderClock, now: float) -> bool:
         """Return whether a state machine timer is due. If none is, set `due` to the next one."""
+        if self._replica.raft.applied_index < self._replica.raft.last_index:
+            return False
         elapsed_due, scheduling_due = self._replica.machine.next_due()
-        elapsed, wall_ms = clock.elapsed(now), self.wall_ms()
-        if self._are_timestamps_stale(clock, elapsed, wall_ms):
-            return True
+        elapsed = clock.elapsed(now)
+        if self._should_check_timestamps:
+            self._should_check_timestamps = False
+            if self._are_timestamps_stale(clock, elapsed, self.wall_ms()):
+                return True
         wait_ms = NEVER if elapsed_due is None else elapsed_due - elapsed
         if scheduling_due is not None:
-            wait_ms = min(wait_ms, scheduling_due - wall_ms + clock.adjustments.setback_ms)
+            wait_ms = min(wait_ms, scheduling_due - self.wall_ms() + clock.adjustments.setback_ms)
         if wait_ms <= 0:
             return True
         self.due = now + wait_ms / 1000
@@ -272,6 +277,7 @@ class Leader:
     def skip_time(self, skipped_s: Mapping[PeerId, float]) -> None:
         """Advance cluster monotonic time and the known wall clocks. See `Peer.skip_time`."""
         own_s = skipped_s[self._me]
+        self._check_at = -NEVER
         self._skew.skip_time(skipped_s)
         self._replica.cluster_time.skip_time(own_s)
         if self._clock is not None:
@@ -373,12 +379,6 @@ class Leader:
     def replication_lag(self) -> Mapping[PeerId, int]:
         """The number of entries by which each member trails the leader, as last reported by the leader."""
         return self._replica.raft.replication_lag() if self._replica.raft.leading else self._replication_lag
-
-
-def _delegates_of(ops: Iterable[bytes]) -> list[PeerId]:
-    """Return the peers for which other peers have made claims in these operations."""
-    commands = [read_command(codec.decode_op(op).command) for op in ops if len(op) <= MAX_CLAIM_BYTES]
-    return [command.peer for command in commands if type(command) is Claim and command.delegated]
 
 
 def _ignore(_outcome: Outcome, _index: int) -> None:

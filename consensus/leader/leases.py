@@ -233,7 +233,7 @@ class LeaseTracker:
     # --- expiry
 
     def next_expiry(self, now: float) -> float:
-        """Return the monotonic time at which the next `Expiry` is due. Call this in every step of the leader."""
+        """Return the monotonic time at which the next `Expiry` is due. Call this at least once per heartbeat."""
         running = self._running_time(now)
         due = min(self._peers.first_deadline(), self._clients.first_deadline(), self._revocations.first_deadline())
         silence_at = self._silences.first_deadline()

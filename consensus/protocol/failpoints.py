@@ -9,15 +9,14 @@ from typing import Protocol
 
 
 class Failpoints(Protocol):
-    def hit(self, point: str) -> None:
+    def hit(self, point: str, /) -> object:
         """Report that execution has reached a failpoint. The simulator may crash the peer here."""
 
 
 class NoFailpoints:
     """The production implementation, which ignores failpoints."""
 
-    def hit(self, point: str) -> None:
-        """Do nothing."""
+    hit = staticmethod(id)  # A built-in function without effects costs a third of an empty method.
 
 
 NO_FAILPOINTS = NoFailpoints()

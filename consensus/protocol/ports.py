@@ -141,6 +141,12 @@ class WorkerPort(Protocol):
         in a worker of its own because it has lost a shared worker.
         """
 
+    def short_slots_for(self, handler: str) -> int:
+        """Return how many tasks of a handler this peer should run itself before it spreads them over the cluster.
+
+        The number is 0 unless the handler is known to be short, and never exceeds `slots_for`.
+        """
+
     def notify_lease_lost(self) -> None:
         """Signal `ctx.lost` to every running handler."""
 

@@ -40,23 +40,23 @@ class ConfChanger:
         self._goal = self._next_goal = 0
         """The log index that a learner must reach to be promoted to voter.
 
-        The target moves forward periodically: at the time `_goal_until`, `_next_goal` becomes the new `_goal`.
+        The target moves forward periodically: at the time `goal_until`, `_next_goal` becomes the new `_goal`.
         """
-        self._goal_until = float("-inf")
+        self.goal_until = float("-inf")
         self._began_at = 0.0
 
     def begin_term(self, now: float) -> None:
-        self._goal_until = float("-inf")
+        self.goal_until = float("-inf")
         self._began_at = now
 
     def step(self, now: float, commit_index: int) -> None:
         """Promote learners that have caught up, and give up leadership if this peer is no longer a voter."""
-        if now >= self._goal_until:
-            first_check = self._goal_until == float("-inf")
+        if now >= self.goal_until:
+            first_check = self.goal_until == float("-inf")
             # A new leader may not know the commit index yet, so it assumes that all earlier entries are committed.
             committed = max(commit_index, self._state.first_of_term - 1)
             self._goal = committed if first_check else self._next_goal
-            self._next_goal, self._goal_until = committed, now + self._settings.election_min_s
+            self._next_goal, self.goal_until = committed, now + self._settings.election_min_s
         if not self._roster.is_voter:
             if self.may_change(commit_index):
                 self._transfer_leadership(now)

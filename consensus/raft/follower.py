@@ -43,6 +43,8 @@ class RaftFollower:
         self._state_hash = state_hash
         self.is_waiting: Callable[[], bool] = lambda: True
         """A function that returns whether this peer needs to learn of each commit at once."""
+        self.is_deferred = False
+        """Whether the last reply allowed the leader to hold back updates."""
         self._term = 0
         self._verified = 0
         self._epoch = 0
@@ -80,7 +82,7 @@ class RaftFollower:
         if term != self._term:  # The log must be verified again against the log of a new leader.
             self._term, self._verified = term, 0
             self._probe = self._acked_probe = 0
-            self._acked_epoch = -1
+            self._acked_epoch, self.is_deferred = -1, False
         self._elections.heard_from_leader()
         return True
 
@@ -130,7 +132,7 @@ class RaftFollower:
     def _reject(self, sender: PeerId, resume_after: int) -> None:
         """Reject an append and tell the leader where to resume: the end of this log or the commit index."""
         self._counters.rejects += 1
-        self.ack_pending = False
+        self.ack_pending = self.is_deferred = False
         self._failpoints.hit("send.reject")
         reply = self._reply(ok=False, match=resume_after, epoch=self._epoch, probe=self._probe)
         self._gate.send(sender, reply)
@@ -144,7 +146,7 @@ class RaftFollower:
         state = self._state
         leader = state.leader
         if leader is None or self._term != state.term:
-            self.ack_pending = False
+            self.ack_pending = self.is_deferred = False
             return
         if self._log.flushed_term != state.term:
             return
@@ -157,7 +159,9 @@ class RaftFollower:
         self._acked_probe, self._acked_epoch = self._probe, self._epoch
         self._acked_at = now
         self._failpoints.hit("send.ack")
-        self._wire.send(leader, self._reply(ok=True, match=match, epoch=self._epoch, probe=self._probe))
+        reply = self._reply(ok=True, match=match, epoch=self._epoch, probe=self._probe)
+        self.is_deferred = not reply.is_waiting
+        self._wire.send(leader, reply)
 
     def _reply(self, *, ok: bool, match: int, epoch: int, probe: int) -> AppendEntriesReply:
         index, state_hash = self._state_hash()

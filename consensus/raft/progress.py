@@ -16,12 +16,12 @@ class FollowerProgress:
         floor: The first epoch of this connection and term. All older replies are dropped.
         confirmed: Whether the follower has accepted an append in this epoch, which enables pipelining.
         is_waiting: Whether the follower needs every update at once.
+        rank: Sorts the followers by their acknowledged index, and then by who acknowledged it first.
         flush_ms: The disk latency that the follower last reported in this term and connection, or infinity.
     """
 
     __slots__ = (
         "_engine",
-        "_peer",
         "applied",
         "commit_sent",
         "confirmed",
@@ -33,20 +33,23 @@ class FollowerProgress:
         "inflight",
         "inflight_bytes",
         "is_waiting",
+        "peer",
         "probe_echoed",
         "probe_sent",
+        "rank",
         "transfer",
         "voter",
     )
 
     def __init__(self, peer: PeerId, engine: Engine) -> None:
-        self._peer = peer
+        self.peer = peer
         self._engine = engine
         self.epoch = self.floor = 0
         self.confirmed = False
         self.connected = False
         self.voter = False
         self.is_waiting = True
+        self.rank = (0, 0)
         self.flush_ms = inf
         self.inflight: deque[tuple[int, int]] = deque()
         """The last index and the size of each unacknowledged append."""
@@ -62,7 +65,7 @@ class FollowerProgress:
     @property
     def match(self) -> int:
         """The highest index that the follower has verified and flushed."""
-        return self._engine.match_index[self._peer]
+        return self._engine.match_index[self.peer]
 
     @property
     def is_known(self) -> bool:
@@ -72,7 +75,7 @@ class FollowerProgress:
     @property
     def next(self) -> int:
         """The next index to send."""
-        return self._engine.next_index[self._peer]
+        return self._engine.next_index[self.peer]
 
     def new_epoch(self) -> None:
         self.epoch += 1
@@ -85,8 +88,8 @@ class FollowerProgress:
     def restart(self, last_index: int) -> None:
         """Discard everything in flight after a new connection or term."""
         self.transfer = None
-        self.flush_ms = inf
-        self._engine.next_index[self._peer] = last_index + 1
+        self.flush_ms, self.rank = inf, (0, 0)
+        self._engine.next_index[self.peer] = last_index + 1
         self.new_epoch()
         self.floor = self.epoch
 

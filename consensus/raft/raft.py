@@ -268,11 +268,10 @@ class Raft(RaftView):
             if self._components.follower.ack_pending:
                 self._components.follower.send_ack(self.clock.monotonic())
 
-    def propose(self, entry: bytes, *, is_deferrable: bool = False) -> bool:
+    def propose(self, entry: bytes) -> bool:
         """Append an entry to the log. On success, `last_index` is the index of the new entry.
 
-        Return False if this peer is not the leader or is transferring leadership. An entry that `is_deferrable` goes to
-        a quorum at once, and may reach the other followers slightly later.
+        Return False if this peer is not the leader or is transferring leadership.
 
         Raises:
             ValueError: The entry exceeds `MAX_ENTRY_BYTES`.
@@ -284,14 +283,23 @@ class Raft(RaftView):
             return False
         components.core.engine.propose(entry)
         components.core.counters.proposed += 1
-        if is_deferrable:
-            components.replication.deferrable_index = self.last_index
         return True
+
+    def replicate(self, now: float) -> None:
+        """Send the proposed entries and start flushing them, without waiting for the next step."""
+        self._components.replication.send(now)
+        self._core.gate.flush()
 
     def expedite(self, peer: PeerId | None = None) -> None:
         """Make the leader send new entries and the commit index at once to one follower, or to all of them."""
         if self.leading:
             self._components.replication.expedite(peer)
+
+    def request_updates(self, now: float) -> None:
+        """On a follower that has started to wait since the last step, ask the leader to stop deferring updates."""
+        follower = self._components.follower
+        if follower.is_deferred and follower.is_waiting():
+            follower.send_ack(now)
 
     def set_waiting_check(self, is_waiting: Callable[[], bool]) -> None:
         """Set the function that tells the leader whether this peer needs to learn of each commit at once."""
@@ -372,11 +380,10 @@ class Raft(RaftView):
 
     def step(self) -> None:
         """Process the inputs received since the last step and any expired timers."""
-        components = self._components
+        components, now = self._components, self.clock.monotonic()
         if components.applier.running is not None:
             raise RuntimeError(f"entry {components.applier.running} could not be applied; this peer has stopped")
         if self._bootstrapped:
-            now = self.clock.monotonic()
             if now >= self._check_at:
                 self._check_at = now + self.settings.heartbeat_s / 2
                 components.disk_watchdog.check(now)
@@ -386,7 +393,7 @@ class Raft(RaftView):
                 self._save_commit_at = NEVER
                 self._core.log.save_commit()
         elif self._identity_durable:
-            self._step_bootstrap(components, self.clock.monotonic())
+            self._step_bootstrap(components, now)
         self._core.gate.flush()
 
     def _step_bootstrap(self, components: RaftComponents, now: float) -> None:
@@ -398,9 +405,10 @@ class Raft(RaftView):
 
     def _step_member(self, components: RaftComponents, now: float) -> None:
         """Step the components that have work. The idle checks are inline because this is the hot path."""
-        replication = components.replication
+        replication, follower, roster = components.replication, components.follower, self._core.roster
         if self.leading:
-            is_due = self.committed < self.flushed_index or now >= replication.heartbeat_at
+            matched = max(self._core.engine.match_index.values(), default=0) if roster.majority > 1 else NEVER
+            is_due = self.committed < min(self.flushed_index, matched) or now >= replication.heartbeat_at
             if is_due and not (now < self._deferred_until and self._is_quorum_late(now)):
                 self._core.engine.tick_leader(replication.countable_matches())
         elif now > self.election_at and not self._postpone_election(now) and components.elections.run_pre_vote(now):
@@ -411,38 +419,35 @@ class Raft(RaftView):
         if self.leading:
             replication.send(now)
         if self.commit_index != self._commit_seen:
-            self._on_commit(self._core)
+            self._on_commit(self._core, now)
         if self.busy:
             self._core.contacts.step(now)
             components.transfer.step(now)
-        if self.leading:
-            self._step_leader(components, now)
-        elif components.read_index.busy:
+        if self.leading and (now >= components.confchange.goal_until or replication.learners or not roster.is_voter):
+            components.confchange.step(now, self.commit_index)
+            self._send_if_leading(now)
+        if components.read_index.busy:
             components.read_index.step(now)
+            self._send_if_leading(now)
         if self.busy:
             components.snapshot_receiver.step()
             self.busy = components.busy
         components.compaction.step()
-        if components.follower.ack_pending:
-            components.follower.send_ack(now)
+        if follower.ack_pending:
+            follower.send_ack(now)
 
-    def _on_commit(self, core: RaftContext) -> None:
+    def _send_if_leading(self, now: float) -> None:
+        if self.leading:
+            self._components.replication.send(now)
+
+    def _on_commit(self, core: RaftContext, now: float) -> None:
         self.failpoints.hit("commit.advance")
-        self._commit_seen = self.commit_index
+        self._commit_seen, config = self.commit_index, self.config
         if self.committed > core.log.saved_commit:  # Under load, the flush of the next entries saves it earlier.
-            self._save_commit_at = self.clock.monotonic() + self.settings.heartbeat_s / 2
-        core.voters.on_commit(self.commit_index)
-        config = self.config
+            self._save_commit_at = now + self.settings.heartbeat_s / 2
+        if config.index > core.voters.identity.config_index:
+            core.voters.on_commit(self.commit_index)
         core.contacts.on_commit(config if config.index <= self.commit_index else core.log.config_at(self.commit_index))
-
-    def _step_leader(self, components: RaftComponents, now: float) -> None:
-        replication, commit_index = components.replication, self.commit_index
-        last_index, probe = self.last_index, replication.probe
-        components.confchange.step(now, commit_index)
-        if components.read_index.busy:
-            components.read_index.step(now)
-        if self.last_index != last_index or replication.probe != probe:
-            replication.send(now)  # Send the entries and probes added above.
 
     def wake_at(self) -> float:
         """Return the time at which `step()` must run if no input arrives."""
@@ -452,11 +457,7 @@ class Raft(RaftView):
         if self._core.gate.ready_to_flush or (self.applied_index < self.commit_index and self.can_apply()):
             return self.clock.monotonic()
         replication = components.replication
-        wake = (
-            min(replication.heartbeat_at, replication.deferred_until)
-            if self.leading
-            else components.elections.wake_at()
-        )
+        wake = min(replication.heartbeat_at, replication.hedge_at) if self.leading else components.elections.wake_at()
         wake = min(wake, self._save_commit_at)
         if components.read_index.busy:
             wake = min(wake, components.read_index.wake_at())

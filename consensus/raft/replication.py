@@ -11,12 +11,14 @@ Invariants:
   rejections of earlier messages are ignored.
 - A reply is ignored if it is from an earlier term or connection, or if the follower has since restarted or replaced its
   disk.
-- An update that a follower is not waiting for is deferred by at most `defer_s`, so that it can share a message with the
-  next one. Enough followers to form a quorum always get new entries at once.
+- The fastest followers that form a quorum get new entries at once, and so does a follower that is waiting for commits.
+  The others get them with the next heartbeat, or after `hedge_s` if the quorum has not answered by then.
 
 The rules on rejections and replies correct PySyncObj's defects L1 and S14, which `consensus/DESIGN.md` describes.
 """
 
+from itertools import count
+from operator import attrgetter, itemgetter
 from typing import TypeVar
 
 from quorate.consensus.protocol.messages import AppendEntries, AppendEntriesReply, SnapshotReply
@@ -30,6 +32,7 @@ from quorate.consensus.raft.snapshot_send import SnapshotSender
 T = TypeVar("T", int, float)
 
 NEVER = float("inf")
+_by_rank, _command_of = attrgetter("rank"), itemgetter(0)
 
 
 class Replication:
@@ -52,21 +55,18 @@ class Replication:
         """The progress of every member and of recently removed peers."""
         self.heartbeat_at = float("-inf")
         """The time of the next heartbeat."""
-        self.deferred_until = NEVER
-        """The time at which deferred updates must be sent."""
-        self.deferrable_index = 0
-        """The last entry that only a quorum needs at once."""
-        self._urgent_index = 0
-        """The last entry that every follower needs at once."""
+        self.hedge_at = NEVER
+        """The time at which all followers get the entries up to `_hedged_index`, unless those are committed by then."""
+        self._hedged_index = 0
+        self._urgent_index = self._urgent_commit = 0
+        """The last entry and the commit index that every follower needs at once."""
+        self._acknowledgements = count()
         self.probe = 0
         """The number of the latest ReadIndex round, which followers echo."""
         self.learners = False
         """Whether a learner or nonvoter has replied in this term."""
         self._last_broadcast: tuple[int, int, int] | None = None
-        """The last log index, commit index and ReadIndex round that were sent to every connected follower.
-
-        It is None if some follower has not been sent all three yet.
-        """
+        """The log index, commit index and ReadIndex round that `send` has handled, or None if it must run again."""
         core.contacts.when_changed(self._sync_contacts)
 
     def _sync_contacts(self) -> None:
@@ -94,7 +94,7 @@ class Replication:
 
     def disconnected(self, peer: PeerId) -> None:
         if progress := self.progress.get(peer):
-            progress.connected = False
+            progress.connected, self._last_broadcast = False, None
             progress.restart(self._state.last_index)
 
     def begin_term(self) -> None:
@@ -103,72 +103,61 @@ class Replication:
             progress.voter = False
             progress.probe_echoed = 0
             progress.restart(self._state.last_index)
-        self.heartbeat_at = float("-inf")
+        self.heartbeat_at, self.hedge_at = -NEVER, NEVER
         self.learners = False
 
     # --- sending
 
     def expedite(self, peer: PeerId | None) -> None:
         """Send the pending updates of one follower, or of all followers, in the next call of `send`."""
+        self._last_broadcast = None
         if peer is None:
-            self.deferred_until = -NEVER
+            self._urgent_index = max(self._urgent_index, self._state.last_index)
+            self._urgent_commit = self._state.commit_index
         elif progress := self.progress.get(peer):
-            progress.is_waiting, self._last_broadcast = True, None
+            progress.is_waiting = True
 
     def send(self, now: float) -> None:
         """Send pending entries, commit updates, read probes and heartbeats."""
-        latest, heartbeat = (self._state.last_index, self._state.commit_index, self.probe), now >= self.heartbeat_at
-        is_overdue = now >= self.deferred_until
-        if latest == self._last_broadcast and not heartbeat and not is_overdue:
-            return
-        if latest[0] != self.deferrable_index:
-            self._urgent_index = latest[0]
-        if heartbeat:
+        last_index, commit_index = self._state.last_index, self._state.commit_index
+        if commit_index >= self._hedged_index:
+            self.hedge_at = NEVER
+        if heartbeat := now >= self.heartbeat_at:
             self.heartbeat_at = now + self._settings.heartbeat_s
-        self._last_broadcast = latest
-        due: list[PeerId] = []
-        deferred: list[PeerId] = []
-        for peer, progress in self.progress.items():
+            self._urgent_index = last_index + 1  # All followers race for the next entry, which ranks them again.
+        if heartbeat or now >= self.hedge_at:
+            self.hedge_at = NEVER
+            self.expedite(None)
+        if (last_index, commit_index, self.probe) == self._last_broadcast:
+            return
+        self._last_broadcast = last_index, commit_index, self.probe
+        if due := self._choose_recipients(now, heartbeat=heartbeat):
+            self._engine.send_appends(due, self._send_append)
+
+    def _choose_recipients(self, now: float, *, heartbeat: bool) -> list[PeerId]:
+        """Return the followers that get an append now, and send snapshot chunks to those that need them."""
+        state, due = self._state, []
+        is_committed = state.commit_index == state.last_index
+        missing = 0 if is_committed else self._roster.majority - self._roster.is_voter
+        for progress in sorted(self.progress.values(), key=_by_rank):
+            peer, next_index = progress.peer, self._engine.next_index[progress.peer]
             if not progress.connected:
                 continue
-            if progress.transfer is None and progress.next <= self._log.base_index:
-                progress.transfer = self._snapshots.begin(now)
-            if progress.transfer is not None:
-                self._snapshots.send(peer, progress, now, self._state.term, self.probe, heartbeat=heartbeat)
-            elif heartbeat or self._has_update(progress):
-                (due if heartbeat or is_overdue or self._is_urgent(progress) else deferred).append(peer)
-        self._complete_quorum(due, deferred)
-        self.deferred_until = min(self.deferred_until, now + self._settings.defer_s) if deferred else NEVER
-        if due:
-            self._engine.send_appends(due, self._send_append)
-        for peer, progress in self.progress.items():
-            is_behind = progress.next <= latest[0] and peer not in deferred
-            if progress.connected and (is_behind or progress.transfer is not None):
+            if progress.transfer is not None or next_index <= self._log.base_index:
+                progress.transfer = progress.transfer or self._snapshots.begin(now)
+                self._snapshots.send(peer, progress, now, state.term, self.probe, heartbeat=heartbeat)
                 self._last_broadcast = None
-
-    def _is_urgent(self, progress: FollowerProgress) -> bool:
-        return progress.is_waiting or progress.next <= self._urgent_index or progress.probe_sent < self.probe
-
-    def _complete_quorum(self, due: list[PeerId], deferred: list[PeerId]) -> None:
-        """Move followers from `deferred` to `due`, most up to date first, until a quorum gets the last entry."""
-        progress, last_index = self.progress, self._state.last_index
-        if not deferred or self._state.commit_index == last_index:
-            return
-        voters = [peer for peer in self._roster.others if self.counts(peer) and progress[peer].connected]
-        covered = [peer for peer in voters if peer in due or progress[peer].next > last_index]
-        missing = self._roster.majority - self._roster.is_voter - len(covered)
-        if missing <= 0:
-            return
-        candidates = [peer for peer in voters if peer in deferred and peer not in covered]
-        for peer in sorted(candidates, key=lambda peer: -progress[peer].match)[:missing]:
-            deferred.remove(peer)
-            due.append(peer)
-
-    def _has_update(self, progress: FollowerProgress) -> bool:
-        state = self._state
-        if progress.commit_sent < state.commit_index or progress.probe_sent < self.probe:
-            return True
-        return progress.next <= state.last_index and self._window_is_open(progress)
+                continue
+            has_entries = next_index <= state.last_index and self._window_is_open(progress)
+            is_in_quorum = missing > 0 and (has_entries or next_index > state.last_index) and self.counts(peer)
+            missing -= is_in_quorum
+            needs_entries = has_entries and (is_in_quorum or progress.is_waiting or next_index <= self._urgent_index)
+            needed_commit = state.commit_index if progress.is_waiting else self._urgent_commit
+            if heartbeat or needs_entries or progress.commit_sent < needed_commit or progress.probe_sent < self.probe:
+                due.append(peer)
+            elif has_entries and not is_committed and self.hedge_at == NEVER:
+                self.hedge_at, self._hedged_index = now + self._settings.hedge_s, state.last_index
+        return due
 
     def _window_is_open(self, progress: FollowerProgress) -> bool:
         if not progress.confirmed:
@@ -181,7 +170,7 @@ class Replication:
         progress, state = self.progress[peer], self._state
         if entries and self._window_is_open(progress):
             self._failpoints.hit("send.append")
-            progress.sent(entries[-1][1], sum([len(command) for command, _, _ in entries]))
+            progress.sent(entries[-1][1], sum(map(len, map(_command_of, entries))))
         elif entries:  # PySyncObj has no flow control, so take the entries back and send only a heartbeat.
             entries, self._engine.next_index[peer] = [], previous + 1
         progress.commit_sent, progress.probe_sent = state.commit_index, self.probe
@@ -220,9 +209,11 @@ class Replication:
             return False
         progress.confirmed = progress.confirmed or current
         progress.applied, progress.flush_ms = message.applied, message.flush_ms
-        if message.is_waiting and not progress.is_waiting:
+        if message.is_waiting > progress.is_waiting or self._engine.next_index[sender] <= last_index:
             self._last_broadcast = None
         progress.is_waiting = message.is_waiting
+        if -message.match < progress.rank[0]:
+            progress.rank = -message.match, next(self._acknowledgements)
         self._deliver(sender, message, message.match, matched=True)
         return True
 

@@ -36,6 +36,7 @@ class LeadershipTransfer:
         self._failpoints.hit("transfer.begin")
         self._target = max(candidates, key=lambda peer: self._replication.progress[peer].match)
         self.in_progress = self._state.busy = True
+        self._replication.expedite(None)
         self._deadline = now + self._settings.election_min_s
         return True
 

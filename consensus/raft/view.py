@@ -1,7 +1,5 @@
 """Read-only accessors for an opened Raft node."""
 
-from typing import NoReturn
-
 from quorate.consensus.protocol.lineage import Lineage
 from quorate.consensus.protocol.ports import Clock, PeerId
 from quorate.consensus.raft.components import RaftComponents
@@ -29,12 +27,6 @@ class RaftView(RaftState):
         self._was_current_at = float("-inf")
         self._catch_up_goal = (float("inf"), float("-inf"))
         """A commit index that this peer is applying its log up to, and a time at which that index was current."""
-
-    def __getattr__(self, name: str) -> NoReturn:
-        """Raise a clear error if the node is used before `open()`."""
-        if name in ("_components", "_core"):
-            raise RuntimeError("call Raft.open() first")
-        raise AttributeError(name)
 
     @property
     def log(self) -> RaftLog:

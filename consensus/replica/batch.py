@@ -12,7 +12,8 @@ Invariants:
 """
 
 from collections import deque
-from typing import NamedTuple
+
+import msgspec
 
 from quorate.consensus.protocol.commands import (
     AppendJournal,
@@ -49,14 +50,14 @@ def count_work(command: Command) -> int:
     return 1
 
 
-class QueuedOp(NamedTuple):
+class QueuedOp(msgspec.Struct, frozen=True, gc=False):
     origin: PeerId
     number: int
     data: bytes
     work: int = 1
 
 
-class _OpQueue:
+class OpQueue:
     """A FIFO queue that tracks the total size and work of its operations."""
 
     def __init__(self) -> None:
@@ -79,33 +80,16 @@ class OpBatch:
     """The leader's queue of operations for upcoming log entries."""
 
     def __init__(self) -> None:
-        self._regular = _OpQueue()
-        self._reserved = _OpQueue()
-        self._bulk = _OpQueue()
+        self.regular = OpQueue()
+        self.reserved = OpQueue()
+        self.bulk = OpQueue()
         self.max_bulk_work = MAX_BULK_WORK
         self.waiting: set[bytes] = set()
         """All queued operations, used to drop resent duplicates."""
 
-    def __len__(self) -> int:
-        return len(self.waiting)
-
-    @property
-    def bulk_count(self) -> int:
-        """The number of queued bulk operations."""
-        return len(self._bulk.ops)
-
-    @property
-    def reserved_count(self) -> int:
-        """The number of queued operations that use the reserved capacity."""
-        return len(self._reserved.ops)
-
-    @property
-    def reserved_work(self) -> int:
-        return self._reserved.work
-
     def add(self, op: QueuedOp) -> bool:
         """Queue an operation. Return False if the queue is full."""
-        queue, max_work = (self._bulk, self.max_bulk_work) if op.work > ENTRY_WORK else (self._regular, MAX_WORK)
+        queue, max_work = (self.bulk, self.max_bulk_work) if op.work > ENTRY_WORK else (self.regular, MAX_WORK)
         return self._push(queue, op, MAX_BYTES, is_full=bool(queue.ops) and queue.work + op.work > max_work)
 
     def add_reserved(self, op: QueuedOp) -> bool:
@@ -114,9 +98,9 @@ class OpBatch:
         Return False if that space is full. This should not happen, because each peer limits its pending operations and
         the space is large enough for all peers together.
         """
-        return self._push(self._reserved, op, RESERVED_BYTES, is_full=len(self._reserved.ops) >= RESERVED_OPS)
+        return self._push(self.reserved, op, RESERVED_BYTES, is_full=len(self.reserved.ops) >= RESERVED_OPS)
 
-    def _push(self, queue: _OpQueue, op: QueuedOp, max_bytes: int, *, is_full: bool) -> bool:
+    def _push(self, queue: OpQueue, op: QueuedOp, max_bytes: int, *, is_full: bool) -> bool:
         if op.data in self.waiting:
             return True
         if is_full or queue.size_bytes + len(op.data) > max_bytes:
@@ -137,7 +121,7 @@ class OpBatch:
         """
         taken: list[bytes] = []
         remaining_bytes, remaining_work = ENTRY_BYTES, ENTRY_WORK
-        for queue in (self._reserved, self._regular):
+        for queue in (self.reserved, self.regular):
             ops, is_first = queue.ops, True
             while ops and (is_first or (ops[0].work <= remaining_work and len(ops[0].data) <= remaining_bytes)):
                 op, is_first = queue.pop(), False
@@ -149,13 +133,13 @@ class OpBatch:
 
     def take_bulk(self) -> QueuedOp:
         """Remove and return the oldest bulk operation."""
-        op = self._bulk.pop()
+        op = self.bulk.pop()
         self.waiting.remove(op.data)
         return op
 
     def drain(self) -> list[QueuedOp]:
         """Remove and return all queued operations, starting with those in the reserved queue."""
-        queues = (self._reserved, self._regular, self._bulk)
+        queues = (self.reserved, self.regular, self.bulk)
         everything = [op for queue in queues for op in queue.ops]
         for queue in queues:
             queue.clear()

@@ -318,7 +318,7 @@ class Forwarder:
         self,
         proposer: Proposer,
         send: Callable[[PeerId, Message], bool],
-        hit: Callable[[str], None],
+        hit: Callable[[str], object],
     ) -> None:
         self._proposer = proposer
         self._send = send

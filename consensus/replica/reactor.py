@@ -67,6 +67,10 @@ class Subscription:
             indexed = [item for item in indexed if (item.at, item.n) > after]
         self.sink(indexed)
 
+    def expedite(self) -> None:
+        """Ask for each commit at once. A follower otherwise applies entries in batches."""
+        self._reactor.streams.add(self)
+
     def close(self) -> None:
         self._reactor.unsubscribe(self)
 
@@ -85,13 +89,11 @@ class Reactor:
         self._tail: deque[IndexedEvent] = deque(maxlen=capacity)
         self._subscriptions: list[Subscription] = []
         self._waiters: dict[TaskId, list[TaskCallback]] = {}
-        self._waiting = 0
+        self.waiting = 0
+        self.streams: set[Subscription] = set()
+        """The subscriptions on which a client waits."""
         self._complete_since = (0, 0)
         """The position after which the buffer contains every event."""
-
-    @property
-    def waiting(self) -> int:
-        return self._waiting
 
     def publish(self, index: int, events: Sequence[Event]) -> None:
         if not events:
@@ -143,21 +145,21 @@ class Reactor:
                 callbacks = self._waiters.pop(event.task, None)
                 if callbacks is None:
                     continue
-                self._waiting -= len(callbacks)
+                self.waiting -= len(callbacks)
                 for callback in callbacks:
                     callback(event.record)
 
     def wait(self, task: TaskId, callback: TaskCallback) -> Callable[[], None]:
         """Invoke `callback` when the task ends. Return a function that cancels the wait."""
         self._waiters.setdefault(task, []).append(callback)
-        self._waiting += 1
+        self.waiting += 1
 
         def stop() -> None:
             waiters = self._waiters.get(task)
             if waiters is None or callback not in waiters:
                 return
             waiters.remove(callback)
-            self._waiting -= 1
+            self.waiting -= 1
             if not waiters:
                 del self._waiters[task]
 
@@ -169,7 +171,7 @@ class Reactor:
     def wake(self, task: TaskId, record: Task | None) -> None:
         """Wake the waiters of a task that a snapshot or fetched history shows to be finished or purged."""
         callbacks = self._waiters.pop(task, [])
-        self._waiting -= len(callbacks)
+        self.waiting -= len(callbacks)
         for callback in callbacks:
             callback(record)
 
@@ -196,6 +198,7 @@ class Reactor:
         return subscription
 
     def unsubscribe(self, subscription: Subscription) -> None:
+        self.streams.discard(subscription)
         if subscription in self._subscriptions:
             self._subscriptions.remove(subscription)
 

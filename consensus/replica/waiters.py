@@ -27,14 +27,14 @@ GONE = WaitResult("lost", "the request no longer exists")
 
 
 class CoordinationWaiters:
-    def __init__(self, machine: Callable[[], StateMachine], hit: Callable[[str], None]) -> None:
+    def __init__(self, machine: Callable[[], StateMachine], hit: Callable[[str], object]) -> None:
         self._machine = machine
         self._hit = hit
-        self._waiters: dict[int, list[WaitCallback]] = {}
+        self.by_request: dict[int, list[WaitCallback]] = {}
 
     @property
     def waiting(self) -> int:
-        return len(self._waiters)
+        return len(self.by_request)
 
     def wait(self, request: int, callback: WaitCallback) -> Callable[[], None]:
         """Wait for the lock request, barrier generation or vote with this number.
@@ -45,14 +45,14 @@ class CoordinationWaiters:
         if result is not None:
             callback(result)
             return lambda: None
-        self._waiters.setdefault(request, []).append(callback)
+        self.by_request.setdefault(request, []).append(callback)
         return lambda: self._stop(request, callback)
 
     def on_events(self, events: Sequence[Event]) -> None:
-        if not self._waiters:
+        if not self.by_request:
             return
         for event in events:
-            if isinstance(event, LockEvent) and event.request in self._waiters and event.kind not in NON_FINAL_EVENTS:
+            if isinstance(event, LockEvent) and event.request in self.by_request and event.kind not in NON_FINAL_EVENTS:
                 if event.kind != "granted":
                     self._wake(event.request, WaitResult(event.kind, event.detail))
                 elif event.last:
@@ -62,7 +62,7 @@ class CoordinationWaiters:
 
     def resync(self) -> None:
         """Wake the requests whose wait has ended according to a newly installed snapshot, which emits no events."""
-        for request in list(self._waiters):
+        for request in list(self.by_request):
             result = self._current_result(request)
             if result is not None:
                 self._wake(request, result)
@@ -77,13 +77,13 @@ class CoordinationWaiters:
         return GRANTED if coordination.is_fully_granted(request) else None
 
     def _wake(self, request: int, result: WaitResult) -> None:
-        for callback in self._waiters.pop(request, []):
+        for callback in self.by_request.pop(request, []):
             self._hit("waiter.wake")
             callback(result)
 
     def _stop(self, request: int, callback: WaitCallback) -> None:
-        waiters = self._waiters.get(request)
+        waiters = self.by_request.get(request)
         if waiters is not None and callback in waiters:
             waiters.remove(callback)
             if not waiters:
-                del self._waiters[request]
+                del self.by_request[request]

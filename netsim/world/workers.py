@@ -180,6 +180,7 @@ class SimWorkers:
         self.lease_losses = 0
         self.run_s = (0.001, 0.2)
         self.failure_rate = 0.1
+        self.short_slots = 0
 
     def start(self, attempt: Attempt) -> None:
         self.running[(attempt.task, attempt.fence)] = attempt
@@ -244,6 +245,9 @@ class SimWorkers:
     def slots_for(self, _handler: str) -> int:
         """Return how many attempts the peer may run at once. Simulated workers do not prefetch additional tasks."""
         return SLOTS
+
+    def short_slots_for(self, _handler: str) -> int:
+        return self.short_slots
 
     def notify_lease_lost(self) -> None:
         """Record that the peer has reported the loss of its session to its workers.

@@ -15,9 +15,7 @@ ENTROPY_BLOCK_BYTES = 4096
 class BootClock:
     """A `ports.Clock` that advances during suspend, so that a resumed host knows that its sessions have expired."""
 
-    def monotonic(self) -> float:
-        """Return the seconds since boot, including time spent suspended."""
-        return boottime_s()
+    monotonic = staticmethod(boottime_s)
 
     def wall_ms(self) -> int:
         """Return Unix time in milliseconds. It may jump in either direction."""

@@ -9,6 +9,9 @@ PREFETCH_MS = 10.0
 This keeps threads busy while the next claim is being committed, but is small enough to leave work for idle peers.
 """
 MAX_PREFETCH = 256
+SHORT_WORK_MS = 25.0
+"""The run time of the tasks that a peer keeps for itself when it accepts them. Any more work is spread."""
+MAX_SHORT_TASKS = 32
 
 
 class HandlerEstimate:
@@ -31,6 +34,13 @@ class HandlerEstimate:
     def may_need_core(self) -> bool:
         """Whether the handler is CPU-bound, or has not finished on this peer yet."""
         return self.ran_ms is None or self.cpu_ms >= CPU_BOUND_MS
+
+    @property
+    def short_count(self) -> int:
+        """The number of attempts that together still count as short. It is 0 for an unknown or CPU-bound handler."""
+        if self.ran_ms is None or self.cpu_ms >= CPU_BOUND_MS:
+            return 0
+        return int(SHORT_WORK_MS / max(self.ran_ms, SHORT_WORK_MS / MAX_SHORT_TASKS))
 
 
 def prefetch_count(threads: int, mean_ms: float | None, stalled_ms: float) -> int:

@@ -32,7 +32,7 @@ from quorate.node.handlers.effects import verify_child_effects, verify_child_req
 from quorate.node.handlers.registry import HandlerManifest, HandlerSources, HandlerTraits
 from quorate.node.system.housekeeping import IDLE_INTERVAL_S, idle_delay_s
 from quorate.node.task_logs.files import LogId
-from quorate.node.workers.estimates import MAX_PREFETCH, HandlerEstimate, prefetch_count
+from quorate.node.workers.estimates import MAX_PREFETCH, SHORT_WORK_MS, HandlerEstimate, prefetch_count
 from quorate.node.workers.interruption import CLEANUP_S, join_stack, timeout_error
 from quorate.node.workers.ipc import (
     DELIVERIES_MAX,
@@ -225,6 +225,13 @@ class WorkerPool:
             return self._thread_jobs + self.settings.max_async
         prefetch = 0 if traits.isolated else self._prefetch(self._estimates.get(handler, NO_ESTIMATE))
         return self._async_jobs + self.settings.max_threads + prefetch
+
+    def short_slots_for(self, handler: str) -> int:
+        """Return how many attempts of a handler count as short. None does once an attempt here has proved long."""
+        oldest = next(iter(self._jobs.values()), None)
+        if oldest is not None and (time.monotonic() - oldest.queued_at) * 1000 > SHORT_WORK_MS:
+            return 0
+        return min(self._estimates.get(handler, NO_ESTIMATE).short_count, self.slots_for(handler))
 
     @property
     def _thread_jobs(self) -> int:

@@ -101,6 +101,9 @@ class LockstepWorkers:
     def slots_for(self, _handler: str) -> int:
         return SLOTS
 
+    def short_slots_for(self, _handler: str) -> int:
+        return 0
+
     def notify_lease_lost(self) -> None:
         for run in list(self.runs.values()):
             run.context.lost.set("lost")

@@ -87,10 +87,12 @@ def run(cluster: LiveCluster, via: str, handler: str, args: Any) -> Any:
     return task
 
 
-def test_default_placement_spreads_sequential_and_concurrent_tasks(cluster: LiveCluster) -> None:
-    eventually(lambda: {run(cluster, "a", "shop.mail", [1])["peer"] for _ in range(3)} == set("abc"), 30.0, "spread")
-    sequential = Counter(run(cluster, "a", "shop.mail", [1])["peer"] for _ in range(300))
-    assert min(sequential[peer] for peer in cluster.ids) >= 30, sequential
+def test_default_placement_keeps_short_tasks_and_spreads_long_ones(cluster: LiveCluster) -> None:
+    def peers_of(count: int, seconds: float) -> Counter[str]:
+        return Counter(run(cluster, "a", "builtin.sleep", {"seconds": seconds})["peer"] for _ in range(count))
+
+    eventually(lambda: peers_of(3, 0.05).keys() == set("abc"), 30.0, "long tasks are spread")
+    eventually(lambda: peers_of(10, 0).keys() == {"a"}, 30.0, "short tasks stay")
     tasks = [cluster.submit("a", "builtin.sleep", args={"seconds": 4}) for _ in range(12)]
     concurrent = Counter(cluster.wait_for_task("a", task)["peer"] for task in tasks)
     assert min(concurrent[peer] for peer in cluster.ids) >= 2, concurrent

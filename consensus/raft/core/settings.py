@@ -36,8 +36,8 @@ class RaftSettings(msgspec.Struct, frozen=True, kw_only=True):
     inflight_bytes: int = 4 * MIB
     inflight_messages: int = 64
     """The maximum number of unacknowledged appends per follower."""
-    defer_s: float = 0.01
-    """How long the leader may hold back an update that a follower is not waiting for, to combine it with the next."""
+    hedge_s: float = 0.005
+    """How long the leader waits for the fastest quorum before it sends an entry to the other followers as well."""
     chunk_bytes: int = 256 * 1024
     inflight_chunks: int = 4
 

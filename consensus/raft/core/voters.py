@@ -121,8 +121,6 @@ class VoterEligibility:
     def on_commit(self, commit_index: int) -> None:
         """Persist this peer's role when a newer configuration commits."""
         identity = self.identity
-        if self._log.config.index <= identity.config_index:
-            return
         committed = self._log.config_at(max(commit_index, self._log.base_index))
         if committed.index > identity.config_index:
             self.update(role=role_in(committed, identity), config_index=committed.index)

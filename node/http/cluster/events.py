@@ -192,6 +192,7 @@ class _EventStream:
     async def run(self, after: tuple[int, int] | None, first: bytes = b"") -> web.StreamResponse:
         self._last_id = after or self._last_id
         subscription = self._service.peer.subscribe(after, self._on_events)
+        subscription.expedite()
         # The replayed events may exceed the limit of one stream. Counting them would make every resumption fail.
         self._limit = self._size + self._service.settings.limits.event_buffer_bytes
         try:

@@ -5,7 +5,6 @@ import pytest
 from quorate.consensus.protocol.messages import AppendEntries, AppendEntriesReply
 from tests.consensus.raft.lab import SMALL
 from tests.consensus.raft.scripted import (
-    CLUSTER_SIZES,
     acknowledge,
     connect,
     elected,
@@ -16,12 +15,13 @@ from tests.consensus.raft.scripted import (
 )
 from tests.consensus.raft.solo import SoloRaft
 
-DEFER_S = SMALL.defer_s
+HEDGE_S = SMALL.hedge_s
 
 
 def quiet_leader(peers: int = 3) -> SoloRaft:
     """Return a leader whose followers are up to date and are not waiting for commits."""
     solo = leader(peers)
+    assert solo.raft.propose(b"race")
     acknowledge(solo, *solo.voters[1:], is_waiting=False)
     return solo
 
@@ -38,60 +38,66 @@ def with_deferred_commit() -> SoloRaft:
     """Return a leader that has committed an entry and is holding back the commit index from both followers."""
     solo = quiet_leader()
     assert solo.raft.propose(b"submission")
-    assert recipients(solo) == ["b", "c"]
-    for peer in "bc":
-        reply(solo, peer, is_waiting=False)
+    assert recipients(solo) == ["b"]
+    reply(solo, "b", is_waiting=False)
     assert recipients(solo) == []
     assert solo.raft.commit_index == solo.raft.last_index
     return solo
 
 
-def test_commit_index_is_deferred_until_its_timer_fires() -> None:
+def test_committed_entry_reaches_the_other_followers_with_the_next_heartbeat() -> None:
     solo = with_deferred_commit()
-    assert solo.raft.wake_at() - solo.now == pytest.approx(DEFER_S, abs=0.0005)
-    assert recipients(solo, DEFER_S / 2) == []
-    assert recipients(solo, DEFER_S / 2) == ["b", "c"]
+    assert solo.raft.wake_at() - solo.now > 2 * HEDGE_S
+    assert recipients(solo, 2 * HEDGE_S) == []
+    assert recipients(solo, SMALL.heartbeat_s) == ["b", "c"]
     assert solo.all(AppendEntries)[-1].commit == solo.raft.last_index
-    assert solo.raft.wake_at() - solo.now > 2 * DEFER_S
+    assert [command for command, _, _ in solo.all(AppendEntries)[-1].entries] == [b"\x00submission"]
 
 
-def test_deferred_commit_index_shares_a_message_with_the_next_entry() -> None:
-    solo = with_deferred_commit()
+def test_first_entry_after_a_heartbeat_goes_to_every_follower() -> None:
+    solo = quiet_leader()
+    recipients(solo, SMALL.heartbeat_s)
     assert solo.raft.propose(b"submission")
     assert recipients(solo) == ["b", "c"]
-    assert recipients(solo, DEFER_S) == []
 
 
-@pytest.mark.parametrize(("peers", "needed"), CLUSTER_SIZES)
-def test_deferrable_entry_goes_to_a_quorum_at_once_and_to_the_others_later(peers: int, needed: int) -> None:
+def test_quorum_consists_of_the_followers_that_answered_first() -> None:
+    solo = leader()
+    assert solo.raft.propose(b"race")
+    acknowledge(solo, "c", "b", is_waiting=False)
+    assert solo.raft.propose(b"completion")
+    assert recipients(solo) == ["c"]
+
+
+@pytest.mark.parametrize(("peers", "needed"), [(3, 1), (4, 2), (5, 2)])
+def test_entry_goes_to_the_other_followers_if_the_quorum_is_slow(peers: int, needed: int) -> None:
     solo = quiet_leader(peers)
-    assert solo.raft.propose(b"completion", is_deferrable=True)
+    assert solo.raft.propose(b"completion")
     assert recipients(solo) == list(solo.voters[1 : needed + 1])
-    assert recipients(solo, DEFER_S) == list(solo.voters[needed + 1 :])
+    assert solo.raft.wake_at() - solo.now == pytest.approx(HEDGE_S, abs=0.0005)
+    assert recipients(solo, HEDGE_S) == list(solo.voters[needed + 1 :])
 
 
 def test_later_update_does_not_extend_the_deferral() -> None:
     solo = quiet_leader()
     for _ in range(2):
-        assert solo.raft.propose(b"completion", is_deferrable=True)
+        assert solo.raft.propose(b"completion")
         assert recipients(solo) == ["b"]
-        solo.now += DEFER_S * 0.6
+        solo.now += HEDGE_S * 0.6
     assert recipients(solo) == ["c"]
 
 
-@pytest.mark.parametrize(("peers", "expected"), [(3, ["c"]), (5, ["b", "c"])])
-def test_waiting_follower_gets_a_deferrable_entry_and_counts_towards_the_quorum(
-    peers: int, expected: list[str]
-) -> None:
+@pytest.mark.parametrize(("peers", "expected"), [(3, ["b", "c"]), (5, ["b", "c"])])
+def test_waiting_follower_gets_an_entry_without_replacing_a_faster_one(peers: int, expected: list[str]) -> None:
     solo = quiet_leader(peers)
     acknowledge(solo, "c", is_waiting=True)
-    assert solo.raft.propose(b"completion", is_deferrable=True)
+    assert solo.raft.propose(b"completion")
     assert recipients(solo) == expected
 
 
 def test_quorum_is_not_extended_while_its_acknowledgements_are_in_flight() -> None:
     solo = quiet_leader(5)
-    assert solo.raft.propose(b"completion", is_deferrable=True)
+    assert solo.raft.propose(b"completion")
     assert recipients(solo) == ["b", "c"]
     solo.raft.expedite("b")
     assert recipients(solo) == []
@@ -99,27 +105,24 @@ def test_quorum_is_not_extended_while_its_acknowledgements_are_in_flight() -> No
 
 def test_quorum_is_completed_again_after_a_follower_disconnects() -> None:
     solo = quiet_leader(5)
-    assert solo.raft.propose(b"submission")
-    solo.settle()
-    assert solo.raft.propose(b"completion", is_deferrable=True)
+    assert solo.raft.propose(b"completion")
     assert recipients(solo) == ["b", "c"]
     solo.raft.disconnected("c")
-    for peer in "bd":
-        reply(solo, peer, is_waiting=False)
     assert recipients(solo) == ["d"]
 
 
 def test_quorum_consists_of_the_most_up_to_date_followers() -> None:
     solo = quiet_leader()
     assert solo.raft.propose(b"submission")
+    assert recipients(solo, HEDGE_S) + recipients(solo, HEDGE_S) == ["b", "c"]
     acknowledge(solo, "c", is_waiting=False)
-    assert solo.raft.propose(b"completion", is_deferrable=True)
+    assert solo.raft.propose(b"completion")
     assert recipients(solo) == ["c"]
 
 
 def test_quorum_excludes_a_disconnected_follower() -> None:
     solo = quiet_leader()
-    assert solo.raft.propose(b"completion", is_deferrable=True)
+    assert solo.raft.propose(b"completion")
     solo.raft.disconnected("b")
     assert recipients(solo) == ["c"]
 
@@ -128,7 +131,7 @@ def test_quorum_excludes_a_disconnected_follower() -> None:
 def test_quorum_excludes_a_follower_that_cannot_vote(is_waiting: bool, expected: list[str]) -> None:
     solo = quiet_leader()
     acknowledge(solo, "b", is_waiting=is_waiting, voter=False)
-    assert solo.raft.propose(b"completion", is_deferrable=True)
+    assert solo.raft.propose(b"completion")
     assert recipients(solo) == expected
 
 
@@ -137,7 +140,7 @@ def test_quorum_excludes_a_follower_whose_window_is_full() -> None:
     connect(solo, "b")  # A new connection allows only one unacknowledged append.
     assert solo.raft.propose(b"submission")
     assert recipients(solo) == ["b", "c"]
-    assert solo.raft.propose(b"completion", is_deferrable=True)
+    assert solo.raft.propose(b"completion")
     assert recipients(solo) == ["c"]
 
 
@@ -188,6 +191,18 @@ def test_acknowledgement_reports_whether_the_follower_is_waiting(is_waiting: boo
     solo.append("b", 1, (1, 0), [b"entry"])
     solo.settle()
     assert solo.all(AppendEntriesReply)[-1].is_waiting is (is_waiting is not False)
+
+
+def test_follower_tells_the_leader_once_that_it_has_started_to_wait() -> None:
+    solo, waiters = follower(), list[str]()
+    solo.raft.set_waiting_check(lambda: bool(waiters))
+    solo.append("b", 1, (1, 0), [b"entry"])
+    solo.settle()
+    before = len(solo.all(AppendEntriesReply))
+    waiters.append("client")
+    solo.raft.request_updates(solo.now)
+    solo.raft.request_updates(solo.now)
+    assert [message.is_waiting for message in solo.all(AppendEntriesReply)[before:]] == [True]
 
 
 def test_follower_is_caught_up_only_once_it_has_applied_the_leaders_commit_index() -> None:

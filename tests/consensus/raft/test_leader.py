@@ -95,9 +95,9 @@ def test_leader_keeps_leadership_if_and_only_if_majority_responds(peers: int) ->
         solo.become_leader()
         answered = dict.fromkeys(solo.voters[1:], solo.now)
         while solo.raft.leading:
-            solo.now += 0.071
+            solo.now += 0.103  # The leader checks its quorum once per heartbeat.
             for peer in answered:
-                if rng.random() < 0.07:
+                if rng.random() < 0.1:
                     solo.acknowledge(peer, 1)
                     answered[peer] = solo.now
             solo.step()

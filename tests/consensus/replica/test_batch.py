@@ -42,7 +42,7 @@ def test_taking_operations_from_full_batch_makes_room_for_new_ones() -> None:
         for number in range(3):
             assert batch.add(QueuedOp("a", number, bytes([round_, number]) * (ENTRY_BYTES // 2)))
         assert not batch.add(QueuedOp("a", 3, b"x" * ENTRY_BYTES))
-        while len(batch):
+        while len(batch.waiting):
             assert batch.take()
 
 
@@ -55,7 +55,7 @@ def test_resent_operation_is_queued_once() -> None:
     assert batch.add(QueuedOp("a", 1, b"one")), "the state machine deduplicates operations that left the queue"
     assert [waiting.number for waiting in batch.drain()] == [1]
     assert batch.add(QueuedOp("a", 1, b"one"))
-    assert len(batch) == 1
+    assert len(batch.waiting) == 1
 
 
 def test_entry_is_limited_by_the_work_of_its_operations() -> None:
@@ -107,7 +107,10 @@ def test_one_operation_for_many_tasks_is_not_delayed(
 ) -> None:
     batch = OpBatch()
     assert batch.add_reserved(QueuedOp("a", 1, b"operation", count_work(command_of(tasks))))
-    assert delay_under_load().should_wait(len(batch), batch.reserved_count, batch.reserved_work, 1.0) is is_delayed
+    assert (
+        delay_under_load().should_wait(len(batch.waiting), len(batch.reserved.ops), batch.reserved.work, 1.0)
+        is is_delayed
+    )
 
 
 def test_delay_ends_when_a_request_arrives() -> None:

@@ -5,6 +5,7 @@ They cover the PySyncObj defects S1, S2, S8 and S14, which `consensus/DESIGN.md`
 
 from msgspec.structs import replace
 
+from quorate.consensus.protocol.commands import Cancel
 from quorate.consensus.protocol.messages import AppendEntries, AppendEntriesReply, Message, SnapshotChunk, TimeoutNow
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.storage.snapshot import snapshot_index
@@ -13,7 +14,7 @@ from tests.mutation.scenarios.interceptor import HeldMessage, MessageInterceptor
 
 ENTRY_COUNT = 60
 COMMIT_S = 0.0051
-"""The longest round trip and flush in the simulator. A commit that had to wait for `defer_s` takes longer."""
+"""The longest round trip and flush in the simulator. A commit that had to wait for `hedge_s` takes longer."""
 
 
 def snapshot_sent_to_diverged_peer() -> None:
@@ -280,26 +281,27 @@ def read_from_leader_with_one_of_four_followers() -> None:
     cluster.finish()
 
 
-def tasks_finish_while_no_client_waits() -> None:
-    """Let tasks finish in a quiet cluster. Each result must commit at once, and reach every peer soon afterwards."""
+def each_follower_freezes_between_entries() -> None:
+    """Freeze each follower in turn while nobody waits on it. The other one must get the next entry in its place."""
     cluster = ScenarioCluster(39)
     leader = cluster.leader()
-    for peer in cluster.ids:
-        cluster.workers(peer).run_s, cluster.workers(peer).failure_rate = (0.5, 0.6), 0.0
-    for _ in range(5):
-        _finish_unobserved_task(cluster, leader)
+    raft = cluster.peer(leader).raft
+    for frozen in cluster.others(leader) * 5:
+        cluster.run(0.53)
+        for _ in range(2):  # The first entry after a heartbeat goes to every follower.
+            _commit_entry(cluster, leader, COMMIT_S)
+        cluster.world.freeze(frozen)
+        _commit_entry(cluster, leader, COMMIT_S + raft.settings.hedge_s)
+        cluster.world.thaw(frozen)
     cluster.finish()
 
 
-def _finish_unobserved_task(cluster: ScenarioCluster, leader: PeerId) -> None:
-    raft = cluster.peer(leader).raft
-    reply = cluster.submit(leader, [cluster.new_task(leader)])
-    cluster.run(0.4)
-    index = raft.last_index + 1
-    cluster.run_until(lambda: raft.last_index == index, 1.0, "the result is appended")
-    cluster.run_until(lambda: raft.commit_index == index, COMMIT_S, "the result is committed")
-    within_s = raft.settings.defer_s + COMMIT_S
-    cluster.run_until(lambda: cluster.ended_everywhere(reply.task), within_s, "every peer has the result")
+def _commit_entry(cluster: ScenarioCluster, leader: PeerId, within_s: float) -> None:
+    peer = cluster.peer(leader)
+    index = peer.raft.last_index + 1
+    peer.propose(Cancel(peer.new_id(), ""), peer.now() + 1.0, lambda _outcome, _index: None)
+    cluster.world.wake(leader)
+    cluster.run_until(lambda: peer.raft.commit_index >= index, within_s, "the entry is committed")
 
 
 def _make_leader(cluster: ScenarioCluster, target: PeerId) -> None:

@@ -165,6 +165,9 @@ class _NullPorts:
     def slots_for(self, _handler: str) -> int:
         return 0
 
+    def short_slots_for(self, _handler: str) -> int:
+        return 0
+
     def notify_lease_lost(self) -> None: ...
 
 

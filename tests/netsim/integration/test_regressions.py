@@ -125,6 +125,9 @@ class RecordingWorkers:
     def slots_for(self, _handler: str) -> int:
         raise AssertionError("unexpected request for slots")
 
+    def short_slots_for(self, _handler: str) -> int:
+        return 0
+
     def notify_lease_lost(self) -> None:
         raise AssertionError("unexpected session loss")
 

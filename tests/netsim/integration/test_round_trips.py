@@ -1,6 +1,7 @@
 """Tests for the number of log entries and messages that single tasks need."""
 
 from collections import Counter
+from functools import partial
 
 import pytest
 
@@ -10,7 +11,7 @@ from quorate.consensus.protocol.messages import AppendEntries
 from quorate.netsim.scenario.scenario import Conditions
 from quorate.netsim.world.world import World
 from tests.netsim.cluster import ended_everywhere, leader_id, others, running, start_peers, submit, wait_for_reply
-from tests.netsim.integration.test_spreading import run_task
+from tests.netsim.integration.test_spreading import keep_short_tasks, run_task
 
 INSTANT = b'{"run_s":0.0001,"failures":0}'
 TASKS = 60
@@ -59,6 +60,42 @@ def test_client_that_awaits_each_result_is_never_delayed(via: str, monkeypatch: 
     assert total_s(quiet_cluster()) == pytest.approx(normal_s, rel=0.2)
 
 
+def test_client_that_starts_to_wait_on_a_quiet_follower_is_answered_at_once() -> None:
+    world = quiet_cluster()
+    leader = leader_id(world)
+    keep_short_tasks(world)
+    for via in others(world, leader) * 3:
+        world.run(0.33)
+        reply = submit(world, leader, args=INSTANT)
+        assert wait_for_reply(world, reply)
+        ended: list[object] = []
+        peer = running(world, via)
+        peer.on_waiting = partial(world.wake, via)
+        peer.wait(reply.task, ended.append)
+        assert world.run_until(partial(bool, ended), 0.01)
+
+
+def test_event_stream_on_a_follower_gets_each_entry_at_once() -> None:
+    world = quiet_cluster()
+    leader = leader_id(world)
+    keep_short_tasks(world)
+    for via in others(world, leader):
+        running(world, via).subscribe(None, lambda _events: None).expedite()
+    for _ in range(10):
+        run_task(world, leader)
+        world.run(0.003)
+        assert len({running(world, peer).machine.index for peer in world.ids}) == 1
+
+
+def test_short_tasks_need_one_append_per_entry(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = quiet_cluster()
+    keep_short_tasks(world)
+    appends = count_appends(world, monkeypatch)
+    for _ in range(TASKS):
+        run_task(world, leader_id(world))
+    assert appends.total() < 2.3 * TASKS
+
+
 def test_follower_without_clients_gets_fewer_appends(monkeypatch: pytest.MonkeyPatch) -> None:
     world = quiet_cluster()
     gateway, bystander = others(world, leader_id(world))
@@ -70,13 +107,13 @@ def test_follower_without_clients_gets_fewer_appends(monkeypatch: pytest.MonkeyP
 
 
 @pytest.mark.parametrize("peers", [3, 5])
-def test_deferred_updates_reach_every_follower_before_the_next_heartbeat(peers: int) -> None:
+def test_deferred_updates_reach_every_follower_with_the_next_heartbeat(peers: int) -> None:
     world = quiet_cluster(peers)
     leader = running(world, leader_id(world))
     for _ in range(10):
         run_task(world, leader.id)
         index = leader.machine.index
-        world.run(3 * leader.raft.settings.defer_s)
+        world.run(1.1 * leader.raft.settings.heartbeat_s)
         assert all(running(world, peer).machine.index >= index for peer in world.ids)
 
 

@@ -68,6 +68,43 @@ def test_sequential_tasks_spread_evenly_with_two_commits_each(via: str) -> None:
     assert machine.index - first_index == 2 * 30
 
 
+def keep_short_tasks(world: World) -> World:
+    """Make every peer regard up to two tasks as short."""
+    for peer in world.ids:
+        workers = running(world, peer).ports.work
+        assert isinstance(workers, SimWorkers)
+        workers.short_slots = 2
+    return world
+
+
+@pytest.mark.parametrize("via", "abc")
+def test_short_tasks_run_where_they_were_accepted(via: str) -> None:
+    world = keep_short_tasks(cluster())
+    world.run(0.2)
+    for _ in range(9):
+        run_task(world, via)
+    assert starts(world) == {via: 9}
+
+
+@pytest.mark.parametrize("batch", [1, 12])
+def test_burst_of_a_short_handler_spreads(batch: int) -> None:
+    world = keep_short_tasks(cluster())
+    world.run(0.2)
+    for _ in range(12 // batch):
+        submit_batch(world, "a", batch, FOUR_SECONDS)
+    world.run(0.5)
+    assert starts(world) == {"a": 4, "b": 4, "c": 4}
+
+
+def test_short_task_obeys_placement_and_pauses() -> None:
+    world = keep_short_tasks(cluster())
+    run_until_started(world, chain_of(world, 1, options=TaskOptions(prefer=(Constraint("peer", "in", ("c",)),))))
+    assert starts(world) == {"c": 1}
+    propose(world, "a", Pause("peer", "a"))
+    assert run_until_started(world, chain_of(world, 1), 2) == 1
+    assert "a" not in starts(world)
+
+
 @pytest.mark.parametrize("vias", ["aaaaaaaaaaaa", "abcabcabcabc", "bbbbbcccccaa"])
 def test_concurrent_tasks_spread_evenly(vias: str) -> None:
     world = cluster()
