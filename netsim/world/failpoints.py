@@ -1,13 +1,11 @@
-"""Count failpoint hits, and kill a process when it reaches an armed failpoint.
+"""The failpoints of a simulation, at which a process can be killed.
 
 Invariants:
 - Every failpoint and disk operation is counted by name. A soak test fails if one is never reached.
 - An armed failpoint fires once. `Killed` unwinds the peer's stack, so none of its code continues.
 """
 
-from collections import Counter
 from collections.abc import Mapping
-from typing import Protocol
 
 from quorate.consensus.protocol.failpoints import FAILPOINTS
 from quorate.consensus.protocol.ports import Create, DiskOp, Remove, Rename, Sync, Write
@@ -36,33 +34,3 @@ class Killed(BaseException):
         super().__init__(f"{peer} was killed at {point}")
         self.peer = peer
         self.point = point
-
-
-class FailpointHost(Protocol):
-    """A host. `armed` is the failpoint at which its process will be killed, or None."""
-
-    id: str
-    armed: str | None
-
-
-class FailpointCounter(Protocol):
-    """Counts the hits of each failpoint across all hosts."""
-
-    reached: Counter[str]
-
-
-class SimFailpoints:
-    """Implements the failpoint interface for one peer and its disk."""
-
-    def __init__(self, world: FailpointCounter, host: FailpointHost) -> None:
-        self._reached = world.reached
-        self._host = host
-
-    def hit(self, point: str) -> None:
-        self._reached[point] += 1
-        if self._host.armed == point:
-            self._host.armed = None
-            raise Killed(self._host.id, point)
-
-    def before_disk_op(self, op: DiskOp) -> None:
-        self.hit(DISK_FAILPOINTS[type(op)])

@@ -12,8 +12,7 @@ Invariants:
 from collections.abc import Callable, Container, Iterator, Mapping
 from typing import Any, Protocol
 
-from quorate.consensus.protocol.lineage import Lineage
-from quorate.consensus.protocol.messages import Hello
+from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.ports import MAX_FRAME_BYTES, PeerId
 from quorate.netsim.scenario.trace import Trace
 from quorate.netsim.world.clock import SeededEntropy
@@ -27,23 +26,6 @@ LOSS_RATE, DUPLICATION_RATE = 0.02, 0.02
 """The fractions of frames that are lost and duplicated in datagram mode."""
 
 
-class NetworkEndpoint(Protocol):
-    """The part of a running peer that the network uses."""
-
-    @property
-    def can_send_hello(self) -> bool: ...
-
-    def hello(self) -> Hello: ...
-
-    def on_hello(self, hello: Hello) -> str | None: ...
-
-    def on_lineage(self, peer: PeerId, lineage: Lineage) -> None: ...
-
-    def on_connected(self, peer: PeerId) -> None: ...
-
-    def on_disconnected(self, peer: PeerId) -> None: ...
-
-
 class SimConnection:
     """A one-directional connection. Only the peer that dialed sends on it.
 
@@ -51,8 +33,6 @@ class SimConnection:
         half_open: The receiver no longer knows about the connection.
         delivers: Frames in flight still arrive. After a drop, this is true only for the `stale_frames` fault.
     """
-
-    __slots__ = ("arrives_at", "delivers", "half_open", "held", "held_bytes")
 
     def __init__(self) -> None:
         self.delivers = True
@@ -67,20 +47,6 @@ class SimConnection:
 
 class SimLink:
     """One direction between two peers, with the faults that currently block, stall or delay it."""
-
-    __slots__ = (
-        "added_s",
-        "blocked",
-        "blocked_since",
-        "connection",
-        "dialling",
-        "distance_s",
-        "entropy",
-        "source",
-        "stale_connections",
-        "stalled",
-        "target",
-    )
 
     def __init__(self, source: PeerId, target: PeerId, entropy: SeededEntropy) -> None:
         self.source = source
@@ -97,7 +63,7 @@ class SimLink:
 
 
 class NetworkEnvironment(Protocol):
-    """The part of `World` that the network uses."""
+    """The part of `SimCluster` that the network uses."""
 
     now: float
     ids: tuple[PeerId, ...]
@@ -107,7 +73,7 @@ class NetworkEnvironment(Protocol):
     def at(self, time: float, call: Any, *args: Any) -> None: ...
     def pending_calls(self, *, is_periodic: bool) -> Iterator[PendingCall]: ...
     def stream(self, name: str) -> SeededEntropy: ...
-    def endpoint(self, peer: PeerId) -> NetworkEndpoint | None: ...
+    def running(self, peer: PeerId) -> Peer | None: ...
     def is_frozen(self, peer: PeerId) -> bool: ...
     def wake(self, peer_id: PeerId) -> None: ...
     def deliver(self, source: PeerId, target: PeerId, frame: bytes) -> bool: ...
@@ -274,14 +240,14 @@ class SimNetwork:
         world, back = self._world, self.links[link.target, link.source]
         if link.blocked or back.blocked or world.is_frozen(link.source) or world.is_frozen(link.target):
             return False
-        return world.endpoint(link.source) is not None and world.endpoint(link.target) is not None
+        return world.running(link.source) is not None and world.running(link.target) is not None
 
     def dial(self, source: PeerId, target: PeerId) -> None:
         """Try to connect immediately."""
         link = self.links[source, target]
         if link.connection is not None:
             return
-        dialler, acceptor = self._world.endpoint(source), self._world.endpoint(target)
+        dialler, acceptor = self._world.running(source), self._world.running(target)
         if dialler is None or acceptor is None or not (dialler.can_send_hello and acceptor.can_send_hello):
             return
         if acceptor.on_hello(hello := dialler.hello()) is not None:
@@ -316,7 +282,7 @@ class SimNetwork:
                 self._world.after(deliver_after_s, self._deliver, link, connection, frame)
             connection.held = []
         self.dial_soon(source, target)
-        dialler = self._world.endpoint(source)
+        dialler = self._world.running(source)
         if dialler is not None:
             self._world.wake(source)
             dialler.on_disconnected(target)

@@ -1,15 +1,19 @@
-"""Derive a simulated peer's settings, and the capabilities that it advertises, from the scenario.
+"""Create a simulated peer, with the settings, capabilities and release that the scenario gives it.
 
-Invariant: the functions are pure, so a peer gets the same configuration after every restart.
+Invariant: a peer gets the same configuration after every restart.
 """
 
 from typing import Final
 
+import msgspec
 from msgspec.structs import replace
 
+from quorate.consensus.fsm.codec import read_command, read_entry
+from quorate.consensus.peer import Peer
+from quorate.consensus.protocol import levels
 from quorate.consensus.protocol.commands import Limits, PeerDescriptor
 from quorate.consensus.protocol.levels import NEWEST, OLDEST
-from quorate.consensus.protocol.ports import PeerId
+from quorate.consensus.protocol.ports import PeerId, Ports
 from quorate.consensus.replica.settings import LeadershipSettings, PeerSettings
 from quorate.netsim.scenario.operations import RATE_BOUND
 from quorate.netsim.scenario.scenario import LOCAL_SHARD, OTHER_SHARDS, Conditions
@@ -65,3 +69,50 @@ def build_session_info(conditions: Conditions, peer: PeerId, base: PeerDescripto
     region = next((name for name, peers in conditions.regions.items() if peer in peers), "")
     resources = conditions.resources.get(peer, {})
     return replace(base, region=region, resources=resources) if region or resources else base
+
+
+UNDECODABLE = msgspec.msgpack.encode(None)
+
+_encode = msgspec.msgpack.Encoder().encode
+_decode = msgspec.msgpack.Decoder().decode
+
+
+def create_peer(settings: PeerSettings, ports: Ports, *, bootstrap: bool) -> Peer:
+    """Create a peer that supports only the feature levels (protocol versions) in `settings`."""
+    kind = Peer if settings.levels[1] >= levels.NEWEST else OlderPeer
+    return kind(settings, ports, bootstrap=bootstrap)
+
+
+class OlderPeer(Peer):
+    """Simulate older releases in a mixed-version cluster.
+
+    An older peer is the current `Peer` restricted to a lower feature level (protocol version). It sends no newer
+    commands and treats newer commands as undecodable, as the real older release would.
+    """
+
+    def apply(self, index: int, term: int, entry: bytes) -> None:
+        super().apply(index, term, downgrade_entry(entry, self.settings.levels[1]))
+
+
+def downgrade_entry(entry: bytes, newest: int) -> bytes:
+    """Make a log entry look as it would to an older release whose highest protocol version is `newest`.
+
+    Each command that needs a later version is replaced with bytes that cannot be decoded.
+    """
+    decoded = read_entry(entry)
+    if decoded is None:
+        return entry
+    ops = [
+        op if _is_known(op.command, newest) else msgspec.structs.replace(op, command=UNDECODABLE) for op in decoded.ops
+    ]
+    return _encode(replace(decoded, ops=ops))
+
+
+def _is_known(data: bytes, newest: int) -> bool:
+    command = read_command(data)
+    if command is None:
+        return False
+    try:
+        return bool(_decode(levels.encode(command, newest)) == _decode(data))
+    except levels.FeatureLevelError:
+        return False

@@ -31,7 +31,7 @@ class PendingCall(NamedTuple):
 
 
 class Timeline(TimeSource):
-    """The base class that gives `World` its event loop."""
+    """The base class that gives `SimCluster` its event loop."""
 
     def __init__(self) -> None:
         self.now = 0.0

@@ -31,10 +31,11 @@ from quorate.netsim.scenario.scenario import MAX_PEERS, Conditions
 from quorate.netsim.scenario.scenario import Fault as FaultData
 from quorate.netsim.scenario.trace import Trace
 from quorate.netsim.scenario.violation import Violation
+from quorate.netsim.world.cluster import AttemptCallback
 from quorate.netsim.world.faults.registry import FAULT_KINDS, ActiveFault
 from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.workers import SLOTS, WorkObserver
-from quorate.netsim.world.world import AttemptCallback, World
+from quorate.netsim.world.world import World
 from quorate.node.handlers import builtin
 from quorate.node.handlers.builtin_workflows import ready_made_workflows
 from quorate.node.handlers.registry import Definition, HandlerRegistry

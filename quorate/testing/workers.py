@@ -15,9 +15,10 @@ from msgspec.structs import replace
 
 from quorate.consensus.protocol.handler_rpc import AwaitGrant, ReadJournal, RpcRequest, RpcResponse
 from quorate.netsim.world.clock import ContinuousClock
+from quorate.netsim.world.cluster import AttemptCallback
 from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.workers import SLOTS, WorkObserver
-from quorate.netsim.world.world import AttemptCallback, World
+from quorate.netsim.world.world import World
 from quorate.node.handlers.registry import HandlerRegistry
 from quorate.node.workers.interruption import CLEANUP_S, find_threads, format_stack, grace_s, timeout_error
 from quorate.node.workers.invocation import copy_variables, invoke_handler

@@ -2,14 +2,12 @@
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from typing import TYPE_CHECKING, ClassVar
+from typing import ClassVar
 
 from quorate.consensus.protocol.ports import PeerId
 from quorate.netsim.scenario.scenario import Fault
 from quorate.netsim.world.clock import SeededEntropy
-
-if TYPE_CHECKING:
-    from quorate.netsim.world.world import World
+from quorate.netsim.world.cluster import SimCluster
 
 EndFault = Callable[[], None]
 
@@ -40,17 +38,17 @@ class FaultKind(ABC):
         self.rng = rng
 
     @abstractmethod
-    def inject(self, world: "World") -> EndFault | None:
+    def inject(self, world: SimCluster) -> EndFault | None:
         """Apply the fault and return a function that ends it, or None if the fault had no target."""
 
-    def targets(self, world: "World") -> list[PeerId]:
+    def targets(self, world: SimCluster) -> list[PeerId]:
         """Return the peers that the fault targets (`Fault.on`), resolving roles such as `leader`.
 
         Defaults to all peers.
         """
         return resolve_peers(world, self.fault.on, []) if self.fault.on else list(world.ids)
 
-    def other_side(self, world: "World") -> list[PeerId]:
+    def other_side(self, world: SimCluster) -> list[PeerId]:
         """Return the peers on the other side of a network fault (`Fault.to`). Defaults to all that are not targets."""
         targets = self.targets(world)
         return [peer for peer in resolve_peers(world, self.fault.to or ("others",), targets) if peer not in targets]
@@ -77,7 +75,7 @@ class FaultKind(ABC):
         return default if self.fault.for_s is None else self.fault.for_s
 
 
-def resolve_peers(world: "World", names: tuple[str, ...], targets: list[PeerId]) -> list[PeerId]:
+def resolve_peers(world: SimCluster, names: tuple[str, ...], targets: list[PeerId]) -> list[PeerId]:
     """Convert peer IDs and role names, such as `leader`, to a sorted list of distinct peer IDs.
 
     The role name `others` selects all peers that are not in `targets`.
@@ -95,7 +93,7 @@ def resolve_peers(world: "World", names: tuple[str, ...], targets: list[PeerId])
     return [peer for peer in world.ids if peer in found]
 
 
-def _with_role(world: "World", role: str) -> list[PeerId]:
+def _with_role(world: SimCluster, role: str) -> list[PeerId]:
     """Return a list with one running peer that has the given role (leader or follower), or an empty list."""
     leader = world.leader()
     if role == "leader":

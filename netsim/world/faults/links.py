@@ -4,14 +4,11 @@ Each fault affects the links between the peers in `Fault.on` and the peers in `F
 """
 
 from abc import abstractmethod
-from typing import TYPE_CHECKING
 
 from quorate.consensus.protocol.ports import PeerId
+from quorate.netsim.world.cluster import SimCluster
 from quorate.netsim.world.faults.base import EndFault, FaultKind, nothing_to_undo
-
-if TYPE_CHECKING:
-    from quorate.netsim.world.network import SimConnection, SimLink
-    from quorate.netsim.world.world import World
+from quorate.netsim.world.network import SimConnection, SimLink
 
 Pairs = list[tuple[PeerId, PeerId]]
 MAX_LINK_DELAY_S = 600.0
@@ -21,10 +18,10 @@ class _BlockedLinks(FaultKind):
     has_other_side = True
 
     @abstractmethod
-    def pairs(self, world: "World") -> Pairs:
+    def pairs(self, world: SimCluster) -> Pairs:
         """Return the (source, target) links to block."""
 
-    def inject(self, world: "World") -> EndFault | None:
+    def inject(self, world: SimCluster) -> EndFault | None:
         pairs = self.pairs(world)
         for source, target in pairs:
             world.network.block(source, target)
@@ -39,14 +36,14 @@ class _BlockedLinks(FaultKind):
 class Partition(_BlockedLinks):
     """Blocks all traffic between the peers in `Fault.on` and those in `Fault.to` (by default, all other peers)."""
 
-    def pairs(self, world: "World") -> Pairs:
+    def pairs(self, world: SimCluster) -> Pairs:
         return [pair for a in self.targets(world) for b in self.other_side(world) for pair in ((a, b), (b, a))]
 
 
 class PartialPartition(_BlockedLinks):
     """Blocks traffic between two peers, while the other peers can still reach both."""
 
-    def pairs(self, world: "World") -> Pairs:
+    def pairs(self, world: SimCluster) -> Pairs:
         a, b = self.targets(world)[:1], self.other_side(world)[:1]
         return [(x, y) for x, y in ((*a, *b), (*b, *a))] if a and b else []
 
@@ -54,14 +51,14 @@ class PartialPartition(_BlockedLinks):
 class OneWayPartition(_BlockedLinks):
     """Blocks traffic from the peers in `Fault.on` to those in `Fault.to`, but not in the opposite direction."""
 
-    def pairs(self, world: "World") -> Pairs:
+    def pairs(self, world: SimCluster) -> Pairs:
         return [(a, b) for a in self.targets(world) for b in self.other_side(world)]
 
 
 class _LinkFault(FaultKind):
     has_other_side = True
 
-    def links(self, world: "World") -> "list[SimLink]":
+    def links(self, world: SimCluster) -> list[SimLink]:
         return [world.network.links[a, b] for a in self.targets(world) for b in self.other_side(world)]
 
 
@@ -70,7 +67,7 @@ class ConnectionReset(_LinkFault):
 
     has_duration = False
 
-    def inject(self, world: "World") -> EndFault | None:
+    def inject(self, world: SimCluster) -> EndFault | None:
         up = [link for link in self.links(world) if link.connection is not None]
         for link in up:
             world.network.drop(link.source, link.target)
@@ -83,7 +80,7 @@ class HalfOpen(_LinkFault):
     The connections are reset when the fault ends.
     """
 
-    def inject(self, world: "World") -> EndFault | None:
+    def inject(self, world: SimCluster) -> EndFault | None:
         affected: list[tuple[SimLink, SimConnection]] = []
         for link in self.links(world):
             if link.connection is not None:
@@ -101,7 +98,7 @@ class HalfOpen(_LinkFault):
 class Stall(_LinkFault):
     """Buffers frames until the fault ends, without dropping the connection."""
 
-    def inject(self, world: "World") -> EndFault | None:
+    def inject(self, world: SimCluster) -> EndFault | None:
         links = self.links(world)
         for link in links:
             world.network.stall(link.source, link.target)
@@ -118,7 +115,7 @@ class SlowLink(_LinkFault):
 
     bounds = (0.0, MAX_LINK_DELAY_S)
 
-    def inject(self, world: "World") -> EndFault | None:
+    def inject(self, world: SimCluster) -> EndFault | None:
         added = self.amount_or(0.1)
         links = self.links(world)
         links += [world.network.links[link.target, link.source] for link in links]
@@ -143,7 +140,7 @@ class StaleFrames(_LinkFault):
 
     STALL_S = 0.3
 
-    def inject(self, world: "World") -> EndFault | None:
+    def inject(self, world: SimCluster) -> EndFault | None:
         links = [link for link in self.links(world) if link.connection is not None]
         after = self.amount_or(0.3)
         for link in links:
@@ -152,7 +149,7 @@ class StaleFrames(_LinkFault):
         return nothing_to_undo if links else None
 
     @staticmethod
-    def _reconnect(world: "World", link: "SimLink", connection: "SimConnection", after_s: float) -> None:
+    def _reconnect(world: SimCluster, link: SimLink, connection: SimConnection, after_s: float) -> None:
         if link.connection is connection:
             world.network.drop(link.source, link.target, deliver_after_s=after_s)
         world.network.unstall(link.source, link.target)

@@ -1,7 +1,6 @@
 """Membership changes, revocations and attacks by former members."""
 
 from functools import partial
-from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -12,10 +11,8 @@ from quorate.consensus.protocol.members import ConfChange, Role
 from quorate.consensus.protocol.messages import AppendEntries, ConfChangeRequest, RequestVote
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.protocol.revocations import Certificate, Revocation, RevocationChange
+from quorate.netsim.world.cluster import SimCluster
 from quorate.netsim.world.faults.base import EndFault, FaultKind, nothing_to_undo
-
-if TYPE_CHECKING:
-    from quorate.netsim.world.world import World
 
 ROLES: dict[str, Role | None] = {"voter": "voter", "nonvoter": "nonvoter", "out": None}
 REVOKE_TIMEOUT_S = 5.0
@@ -32,7 +29,7 @@ class MembershipFault(FaultKind):
     needs_amount = True
     has_duration = False
 
-    def inject(self, world: "World") -> EndFault | None:
+    def inject(self, world: SimCluster) -> EndFault | None:
         leader = world.leader()
         if leader is None or world.has_unverified_disk():
             return None
@@ -47,7 +44,7 @@ class Revoke(FaultKind):
 
     has_duration = False
 
-    def inject(self, world: "World") -> EndFault | None:
+    def inject(self, world: SimCluster) -> EndFault | None:
         targets = self.targets(world)
         peers = [host.peer for host in world.live() if host.id in targets and host.peer is not None]
         for peer in peers:
@@ -58,7 +55,7 @@ class Revoke(FaultKind):
         return nothing_to_undo if peers else None
 
 
-def _record_revocation(world: "World", peer: Peer, entry: Revocation, outcome: Outcome, index: int) -> None:
+def _record_revocation(world: SimCluster, peer: Peer, entry: Revocation, outcome: Outcome, index: int) -> None:
     if isinstance(outcome, Done):
         world.acknowledged_revocations.append((peer.raft.bootstrap_id, index, entry.id))
 
@@ -72,7 +69,7 @@ class Impostor(FaultKind):
 
     has_duration = False
 
-    def inject(self, world: "World") -> EndFault | None:
+    def inject(self, world: SimCluster) -> EndFault | None:
         targets = self.targets(world)
         victims = [host.peer for host in world.live() if host.id in targets and host.peer is not None]
         victims = [peer for peer in victims if _knows_members(peer)]
@@ -94,14 +91,14 @@ def _knows_members(peer: Peer) -> bool:
     return peer.id in raft.config.members and raft.config.index <= raft.applied_index
 
 
-def _forge_handshake(world: "World", victim: Peer, name: PeerId) -> None:
+def _forge_handshake(world: SimCluster, victim: Peer, name: PeerId) -> None:
     incarnation = victim.raft.incarnation_of(name) or 1  # Another number would be rejected as that of a clone.
     hello = replace(victim.hello(), peer=name, disk="stolen", incarnation=incarnation, config=10**9, member=True)
     if victim.on_hello(hello, Certificate("peer", name, serial="1", issued_ms=0)) is None:
         world.intrusions.append(f"peer {victim.id} accepted a handshake with the stolen key of {name}")
 
 
-def _forge_frames(world: "World", victim: Peer, name: PeerId) -> None:
+def _forge_frames(world: SimCluster, victim: Peer, name: PeerId) -> None:
     raft = victim.raft
     before, term = (raft.term, raft.leader, raft.last_index), raft.term + 1_000
     for message in (

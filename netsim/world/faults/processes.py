@@ -1,15 +1,12 @@
-"""Faults that stop, suspend, slow down or overload peer processes, or transfer their leadership."""
-
-from typing import TYPE_CHECKING
+"""Faults that stop, suspend, slow down or overload peers, transfer their leadership or disturb their clocks."""
 
 from quorate.consensus.protocol.levels import NEWEST, OLDEST
 from quorate.consensus.protocol.messages import TimeoutNow
 from quorate.consensus.protocol.ports import PeerId
+from quorate.netsim.scenario.operations import RATE_BOUND
+from quorate.netsim.world.cluster import SimCluster
 from quorate.netsim.world.failpoints import ALL_FAILPOINTS
 from quorate.netsim.world.faults.base import EndFault, FaultKind, nothing_to_undo, resolve_peers
-
-if TYPE_CHECKING:
-    from quorate.netsim.world.world import World
 
 MAX_DURATION_S = 3_600.0
 MAX_BURST = 10_000.0
@@ -19,7 +16,7 @@ MAX_BURST = 10_000.0
 class _Outage(FaultKind):
     """Keeps the affected peers down for `for_s` seconds."""
 
-    def inject(self, world: "World") -> EndFault | None:
+    def inject(self, world: SimCluster) -> EndFault | None:
         peers = self.targets(world)
         for peer in peers:
             world.keep_down(peer)
@@ -31,7 +28,7 @@ class _Outage(FaultKind):
 
         return restart if peers else None
 
-    def take_down(self, world: "World", peer: PeerId) -> None:
+    def take_down(self, world: SimCluster, peer: PeerId) -> None:
         world.kill(peer)
 
 
@@ -42,14 +39,14 @@ class Kill(_Outage):
 class PowerLoss(_Outage):
     """Cuts the power. Each unsynced disk sector may be lost."""
 
-    def take_down(self, world: "World", peer: PeerId) -> None:
+    def take_down(self, world: SimCluster, peer: PeerId) -> None:
         world.lose_power(peer)
 
 
 class TornWrite(_Outage):
     """Cuts the power in the middle of the last write."""
 
-    def take_down(self, world: "World", peer: PeerId) -> None:
+    def take_down(self, world: SimCluster, peer: PeerId) -> None:
         world.tear_write(peer)
 
 
@@ -58,7 +55,7 @@ class KillAll(_Outage):
 
     is_cluster_wide = True
 
-    def inject(self, world: "World") -> EndFault | None:
+    def inject(self, world: SimCluster) -> EndFault | None:
         for peer in world.ids:
             world.keep_down(peer)
             self.take_down(world, peer)
@@ -72,14 +69,14 @@ class KillAll(_Outage):
 class PowerLossAll(KillAll):
     """Cuts the power of all peers at once."""
 
-    def take_down(self, world: "World", peer: PeerId) -> None:
+    def take_down(self, world: SimCluster, peer: PeerId) -> None:
         world.lose_power(peer)
 
 
 class RestartAlone(FaultKind):
     """Cuts the power of all peers. The targets restart at once, and the others when the fault ends."""
 
-    def inject(self, world: "World") -> EndFault | None:
+    def inject(self, world: SimCluster) -> EndFault | None:
         first = self.targets(world)
         restarts = PendingRestarts(world, list(world.ids))
         for peer in world.ids:
@@ -93,7 +90,7 @@ class RestartAlone(FaultKind):
 class PendingRestarts:
     """Tracks stopped peers so that each one is restarted exactly once."""
 
-    def __init__(self, world: "World", peers: list[PeerId]) -> None:
+    def __init__(self, world: SimCluster, peers: list[PeerId]) -> None:
         self._world = world
         self.down = peers
 
@@ -115,7 +112,7 @@ class RollingKill(FaultKind):
 
     bounds = (0.0, MAX_DURATION_S)
 
-    def inject(self, world: "World") -> EndFault | None:
+    def inject(self, world: SimCluster) -> EndFault | None:
         peers = self.targets(world)
         interval_s = self.duration_or(5.0) / max(1, len(peers))
         restarts = PendingRestarts(world, [])
@@ -143,7 +140,7 @@ class KillTwice(FaultKind):
 
     bounds = (0.0, MAX_DURATION_S)
 
-    def inject(self, world: "World") -> EndFault | None:
+    def inject(self, world: SimCluster) -> EndFault | None:
         peers = self.targets(world)
         restarts = PendingRestarts(world, list(peers))
         for peer in peers:
@@ -153,7 +150,7 @@ class KillTwice(FaultKind):
             world.after(first, self._restart_briefly, world, peer, restarts)
         return restarts.restart_all
 
-    def _restart_briefly(self, world: "World", peer: PeerId, restarts: PendingRestarts) -> None:
+    def _restart_briefly(self, world: SimCluster, peer: PeerId, restarts: PendingRestarts) -> None:
         if peer not in restarts.down:
             return
         world.allow_restart(peer)
@@ -161,7 +158,7 @@ class KillTwice(FaultKind):
         world.after(self.rng.random() * 0.2, self._kill_again, world, peer, restarts)
 
     @staticmethod
-    def _kill_again(world: "World", peer: PeerId, restarts: PendingRestarts) -> None:
+    def _kill_again(world: SimCluster, peer: PeerId, restarts: PendingRestarts) -> None:
         if peer in restarts.down:
             world.kill(peer)
 
@@ -177,7 +174,7 @@ class KillAt(FaultKind):
     needs_amount = True
     loses_power = False
 
-    def inject(self, world: "World") -> EndFault | None:
+    def inject(self, world: SimCluster) -> EndFault | None:
         hosts = [world.hosts[peer] for peer in self.targets(world)]
         point = self.fault.amount
         assert isinstance(point, str), f"{self.fault.do} needs the name of a failpoint, got {point!r}"
@@ -202,7 +199,7 @@ class PowerLossAt(KillAt):
 class Freeze(FaultKind):
     """Suspends the process until the fault ends, like SIGSTOP and SIGCONT."""
 
-    def inject(self, world: "World") -> EndFault | None:
+    def inject(self, world: SimCluster) -> EndFault | None:
         processes = [
             (peer, world.hosts[peer].boot_id) for peer in self.targets(world) if world.running(peer) is not None
         ]
@@ -222,7 +219,7 @@ class CpuStarvation(FaultKind):
 
     bounds = (0.0, MAX_DURATION_S)
 
-    def inject(self, world: "World") -> EndFault | None:
+    def inject(self, world: SimCluster) -> EndFault | None:
         delay_s = self.amount_or(0.25)
         hosts = [world.hosts[peer] for peer in self.targets(world)]
         for host in hosts:
@@ -240,7 +237,7 @@ class VersionChange(_Outage):
 
     bounds = (OLDEST, NEWEST)
 
-    def take_down(self, world: "World", peer: PeerId) -> None:
+    def take_down(self, world: SimCluster, peer: PeerId) -> None:
         world.install(peer, int(self.amount_or(NEWEST)))
 
 
@@ -251,7 +248,7 @@ class TransferFault(FaultKind):
     is_cluster_wide = True
     has_duration = False
 
-    def inject(self, world: "World") -> EndFault | None:
+    def inject(self, world: SimCluster) -> EndFault | None:
         leader = world.leader()
         to = resolve_peers(world, self.fault.to, []) if len(self.fault.to) == 1 else []
         if leader is None or not leader.raft.transfer(to[0] if to else None):
@@ -268,7 +265,7 @@ class Campaign(FaultKind):
 
     has_duration = False
 
-    def inject(self, world: "World") -> EndFault | None:
+    def inject(self, world: SimCluster) -> EndFault | None:
         targets = self.targets(world)
         rafts = [host.peer.raft for host in world.live() if host.peer is not None and host.id in targets]
         followers = [(raft, raft.leader) for raft in rafts if raft.role == "follower" and raft.leader is not None]
@@ -286,10 +283,58 @@ class Overload(FaultKind):
     bounds = (1.0, MAX_BURST)
     has_duration = False
 
-    def inject(self, world: "World") -> EndFault | None:
+    def inject(self, world: SimCluster) -> EndFault | None:
         peers = [peer for peer in self.targets(world) if world.running(peer) is not None]
         if world.clients is None:
             return None
         for peer in peers:
             world.clients.burst(peer, int(self.amount_or(200.0)))
         return nothing_to_undo if peers else None
+
+
+MAX_JUMP_S = 2e9
+"""The largest wall clock jump that a scenario may request, in seconds (enough to go back to 1970)."""
+
+
+class ClockJump(FaultKind):
+    """Shifts the wall clock by `amount` seconds until the fault ends. The default is random, within one hour."""
+
+    bounds = (-MAX_JUMP_S, MAX_JUMP_S)
+
+    def inject(self, world: SimCluster) -> EndFault | None:
+        by_ms = int(1_000 * self.amount_or(self.rng.between(-3_600.0, 3_600.0)))
+        clocks = [world.hosts[peer].clock for peer in self.targets(world)]
+        for clock in clocks:
+            clock.wall_offset_ms += by_ms
+
+        def restore() -> None:
+            for clock in clocks:
+                clock.wall_offset_ms -= by_ms
+
+        return restore if clocks else None
+
+
+class ClockRate(FaultKind):
+    """Makes a peer's monotonic clock run faster or slower by the factor `amount`.
+
+    The default is a random factor between 0.99 and 1.01. The factor must stay within the clock drift that the peers are
+    configured to tolerate, because Quorate's guarantees do not cover larger drift.
+    """
+
+    bounds = (1.0 - RATE_BOUND, 1.0 + RATE_BOUND)
+
+    def inject(self, world: SimCluster) -> EndFault | None:
+        factor = self.amount_or(self.rng.between(0.99, 1.01))
+        hosts = [world.hosts[peer] for peer in self.targets(world)]
+        for host in hosts:
+            host.rates.append(factor)
+            host.update_clock_rate()
+            world.wake(host.id)
+
+        def restore() -> None:
+            for host in hosts:
+                host.rates.remove(factor)
+                host.update_clock_rate()
+                world.wake(host.id)
+
+        return restore if hosts else None

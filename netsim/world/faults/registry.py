@@ -1,14 +1,10 @@
 """The registry of fault kinds, and the handle for an active fault."""
 
-from typing import TYPE_CHECKING
-
 from quorate.netsim.scenario.scenario import Fault
 from quorate.netsim.scenario.streams import FAULT_STREAMS
-from quorate.netsim.world.faults import clocks, disks, images, links, members, processes
+from quorate.netsim.world.cluster import SimCluster
+from quorate.netsim.world.faults import disks, links, members, processes
 from quorate.netsim.world.faults.base import EndFault, FaultKind
-
-if TYPE_CHECKING:
-    from quorate.netsim.world.world import World
 
 FAULT_KINDS: dict[str, type[FaultKind]] = {
     "partition": links.Partition,
@@ -39,23 +35,23 @@ FAULT_KINDS: dict[str, type[FaultKind]] = {
     "revoke": members.Revoke,
     "impostor": members.Impostor,
     "wipe": disks.Wipe,
-    "revert": images.Revert,
-    "clone": images.Clone,
+    "revert": disks.Revert,
+    "clone": disks.Clone,
     "bit_rot": disks.BitRot,
     "disk_slow": disks.DiskSlow,
     "disk_hang": disks.DiskHang,
     "disk_error": disks.DiskError,
     "disk_full": disks.DiskFull,
-    "clock_jump": clocks.ClockJump,
-    "clock_jump_all": clocks.ClockJump,
-    "clock_rate": clocks.ClockRate,
+    "clock_jump": processes.ClockJump,
+    "clock_jump_all": processes.ClockJump,
+    "clock_rate": processes.ClockRate,
 }
 
 
 class ActiveFault:
     """A fault that has been injected and can be ended."""
 
-    def __init__(self, world: "World", fault: Fault, number: int, end: EndFault) -> None:
+    def __init__(self, world: SimCluster, fault: Fault, number: int, end: EndFault) -> None:
         self._world = world
         self._fault = fault
         self._number = number
@@ -92,7 +88,7 @@ def trace_fields(fault: Fault, number: int) -> dict[str, str | int | float]:
     return fields
 
 
-def inject_fault(world: "World", fault: Fault, number: int) -> ActiveFault | None:
+def inject_fault(world: SimCluster, fault: Fault, number: int) -> ActiveFault | None:
     """Inject a fault now. Returns None if it had no target, and raises `KeyError` for an unknown kind."""
     stream = f"fault {fault.at!r} {FAULT_STREAMS.get(fault.do, fault.do)} {','.join(fault.on)} {','.join(fault.to)}"
     kind = FAULT_KINDS[fault.do](fault, world.stream(stream))

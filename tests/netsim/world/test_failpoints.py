@@ -7,18 +7,10 @@ import pytest
 from quorate.consensus.protocol.ports import Create, Remove, Rename, Sync, Write
 from quorate.netsim.runner.play import play
 from quorate.netsim.scenario.streams import FAILPOINT_ORDER
-from quorate.netsim.world.failpoints import ALL_FAILPOINTS, DISK_FAILPOINTS, Killed, SimFailpoints
+from quorate.netsim.world.cluster import SimProcess
+from quorate.netsim.world.failpoints import ALL_FAILPOINTS, DISK_FAILPOINTS, Killed
+from quorate.netsim.world.world import World
 from tests.netsim.soak import table as soak
-
-
-class _World:
-    def __init__(self) -> None:
-        self.reached: Counter[str] = Counter()
-
-
-class _Machine:
-    id = "b"
-    armed: str | None = None
 
 
 def test_every_failpoint_can_be_chosen_by_random_scenario_generation() -> None:
@@ -26,16 +18,17 @@ def test_every_failpoint_can_be_chosen_by_random_scenario_generation() -> None:
 
 
 def test_every_failpoint_hit_is_counted() -> None:
-    world = _World()
-    points = SimFailpoints(world, _Machine())
+    world = World(0)
+    points = SimProcess(world, world.hosts["b"])
     points.hit("wal.append")
     points.hit("wal.append")
     assert world.reached == {"wal.append": 2}
 
 
 def test_armed_failpoint_kills_the_peer_only_once() -> None:
-    host = _Machine()
-    points = SimFailpoints(_World(), host)
+    world = World(0)
+    host = world.hosts["b"]
+    points = SimProcess(world, host)
     host.armed = "wal.rotate"
     points.hit("wal.append")
     with pytest.raises(Killed, match=r"b was killed at wal\.rotate"):
@@ -54,8 +47,9 @@ def test_simulated_kill_is_not_caught_by_except_exception_clause() -> None:
     ids=lambda op: type(op).__name__,
 )
 def test_every_disk_operation_is_a_failpoint(op: Create | Write | Sync | Rename | Remove) -> None:
-    world = _World()
-    SimFailpoints(world, _Machine()).before_disk_op(op)
+    world = World(0)
+    SimProcess(world, world.hosts["b"])
+    world.hosts["b"].disk.before_op(op)
     assert world.reached == {DISK_FAILPOINTS[type(op)]: 1}
 
 
