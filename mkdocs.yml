@@ -52,29 +52,29 @@ nav:
       - celery.md
   - How-to guides:
       - guide/index.md
-      - Running tasks:
+      - Essentials:
           - guide/client.md
-          - guide/types.md
-          - guide/workers.md
-          - guide/hooks.md
-          - guide/tracing.md
-          - guide/logging.md
+          - guide/workflows.md
           - guide/retries.md
+          - guide/schedules.md
+          - guide/workers.md
+      - More about tasks:
+          - guide/types.md
           - guide/timeouts.md
           - guide/unique-tasks.md
           - guide/priorities.md
-          - guide/schedules.md
           - guide/placement.md
           - guide/circuit-breakers.md
-          - guide/task-configs.md
-          - guide/builtin-handlers.md
-      - Web frameworks:
-          - guide/django.md
-          - guide/fastapi.md
-      - Workflows:
-          - guide/workflows.md
           - guide/atomic-effects.md
           - guide/checkpoints.md
+          - guide/task-configs.md
+          - guide/builtin-handlers.md
+      - Integrations:
+          - guide/django.md
+          - guide/fastapi.md
+          - guide/hooks.md
+          - guide/logging.md
+          - guide/tracing.md
       - Coordination:
           - guide/locks.md
           - guide/fencing.md
