@@ -13,11 +13,8 @@ from quorate.netsim.checkers.attempts import (
     RetriesEnforced,
     WithdrawnNeverStarted,
 )
+from quorate.netsim.checkers.barriers import AtomicBarriers, IdempotentIncrements, VoteOutcome, WaitersServed
 from quorate.netsim.checkers.claims import ClaimedInTime, DependencyOrder, NoStarvation, PriorityOrder
-from quorate.netsim.checkers.coordination import coordination_checkers
-from quorate.netsim.checkers.coordination.holders import OneElected
-from quorate.netsim.checkers.coordination.outages import SessionsSurviveOutage
-from quorate.netsim.checkers.coordination.session_loss import LossReportedOnce
 from quorate.netsim.checkers.core.checker import Checker
 from quorate.netsim.checkers.core.client_record import ClientRecord
 from quorate.netsim.checkers.core.commits import CommitTracker, FlushedMajority, ProgressTracker
@@ -49,9 +46,13 @@ from quorate.netsim.checkers.handlers import (
     SuspectsIsolated,
     ValidStart,
 )
-from quorate.netsim.checkers.islands.conflicts import ConflictResolutionChecker
-from quorate.netsim.checkers.islands.offline import island_checkers
-from quorate.netsim.checkers.islands.reconciliation import OfflineResultsAccounted
+from quorate.netsim.checkers.islands import (
+    ConflictResolutionChecker,
+    IslandRunsOnce,
+    OfflineResultsAccounted,
+    OutboxDelivered,
+    PartitionDetected,
+)
 from quorate.netsim.checkers.leases import LeaseSafety, LeasesHonored, RecoveryTracked, SessionsSettle
 from quorate.netsim.checkers.limits import (
     BreakersEnforced,
@@ -59,6 +60,16 @@ from quorate.netsim.checkers.limits import (
     PausesEnforced,
     QuotasEnforced,
     ThrottlesEnforced,
+)
+from quorate.netsim.checkers.locks import (
+    AtomicAcquire,
+    FencedWrites,
+    LossReportedOnce,
+    MutualExclusion,
+    OneElected,
+    SessionsSurviveOutage,
+    TokenRotation,
+    WaitQueueOrder,
 )
 from quorate.netsim.checkers.membership import (
     ConfigurationInForce,
@@ -118,6 +129,7 @@ def all_checkers(world: World, record: ClientRecord) -> list[Checker]:
     progress, logs = ProgressTracker(), DurableLogs(world)
     event_log, commits = MergedEventLog(), CommitTracker(progress, logs)
     ledger = Ledger(progress, event_log, logs, commits)
+    coordination = record.coordination
     return [
         *_core_checkers(world, record, progress, event_log, logs, commits),
         RetriesEnforced(event_log),
@@ -157,8 +169,21 @@ def all_checkers(world: World, record: ClientRecord) -> list[Checker]:
         EveryEventOnce(world, event_log, record),
         WaitResults(world, event_log, record),
         *scheduling_checkers(world, record, ledger),
-        *coordination_checkers(world, record, event_log, ledger),
-        *island_checkers(world, record),
+        FencedWrites(event_log, coordination),
+        AtomicAcquire(coordination),
+        OneElected(event_log),
+        MutualExclusion(event_log, coordination),
+        WaitQueueOrder(event_log, coordination),
+        TokenRotation(event_log, coordination),
+        AtomicBarriers(event_log, coordination),
+        VoteOutcome(ledger, coordination),
+        IdempotentIncrements(coordination),
+        LossReportedOnce(event_log),
+        SessionsSurviveOutage(ledger),
+        WaitersServed(world, coordination),
+        OutboxDelivered(world, record),
+        IslandRunsOnce(world, record),
+        PartitionDetected(world),
         OfflinePausesEnforced(world, ledger, logs, commits),
         OfflineResultsAccounted(world, ledger),
         ConflictResolutionChecker(world, ledger),
@@ -311,15 +336,6 @@ def scheduling_checkers(world: World, record: ClientRecord, ledger: Ledger) -> l
     ]
 
 
-def checkers_for_partial_run(world: World, record: ClientRecord) -> list[Checker]:
-    """Create the checkers for a simulation that may stop while tasks are still unfinished.
-
-    This returns every checker except those that require tasks to finish.
-    """
-    skipped = TasksFinish | WorkflowsContinue | DescendantsEnd
-    return [checker for checker in all_checkers(world, record) if not isinstance(checker, skipped)]
-
-
 __all__ = [
     "SETTLE_WITHIN_S",
     "Checker",
@@ -327,6 +343,5 @@ __all__ = [
     "InvariantMonitor",
     "all_checkers",
     "application_checkers",
-    "checkers_for_partial_run",
     "raft_checkers",
 ]

@@ -13,7 +13,7 @@ from collections import Counter
 
 from quorate.consensus.protocol.commands import RejectCheckpoint, RestoreCheckpoint, SaveCheckpoint
 from quorate.consensus.protocol.events import SessionEvent, TaskEvent
-from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
+from quorate.netsim.checkers.core.checker import Checker, CheckTrigger, Cursor
 from quorate.netsim.checkers.core.event_log import MergedEventLog
 from quorate.netsim.checkers.core.ledger import Ledger, LedgerChecker, LedgerEntry
 from quorate.netsim.world.host import SimHost
@@ -145,11 +145,10 @@ class WithdrawnNeverStarted(Checker):
     trigger = CheckTrigger.EVENTS
 
     def __init__(self, world: World, event_log: MergedEventLog) -> None:
-        self._world = world
         self._event_log = event_log
         self._withdrawn: set[int] = set()
         self._started: set[int] = set()
-        self._starts_read = 0
+        self._starts = Cursor(world.started_attempts)
 
     def step(self, _host: SimHost) -> None:
         for _, event in self._event_log.tasks:
@@ -162,10 +161,9 @@ class WithdrawnNeverStarted(Checker):
         self._read_starts()
 
     def _read_starts(self) -> None:
-        for start in self._world.started_attempts[self._starts_read :]:
+        for start in self._starts.take():
             self._started.add(start.attempt.fence)
             self._check(start.attempt.task, start.peer, start.attempt.fence)
-        self._starts_read = len(self._world.started_attempts)
 
     def _check(self, task: TaskId, peer: str, fence: int) -> None:
         if fence in self._started and fence in self._withdrawn:
@@ -264,7 +262,6 @@ class CheckpointResumes(LedgerChecker):
 
     def __init__(self, world: World, ledger: Ledger) -> None:
         super().__init__(ledger)
-        self._world = world
         self._fences: dict[TaskId, int] = {}
         """The fencing token of each running attempt."""
         self._newest: dict[TaskId, frozenset[bytes]] = {}
@@ -277,7 +274,7 @@ class CheckpointResumes(LedgerChecker):
         """
         self._expected: dict[int, frozenset[bytes]] = {}
         """Maps a fencing token to the checkpoints from which that attempt may resume."""
-        self._read = 0
+        self._starts = Cursor(world.started_attempts)
         self._unconfirmed: list[StartedAttempt] = []
 
     def read(self, entry: LedgerEntry) -> None:
@@ -289,8 +286,7 @@ class CheckpointResumes(LedgerChecker):
                 self._overridden.add(command.task)
         for event in entry.tasks:
             self._on_event(event)
-        starts = [*self._unconfirmed, *self._world.started_attempts[self._read :]]
-        self._read, self._unconfirmed = len(self._world.started_attempts), []
+        starts, self._unconfirmed = [*self._unconfirmed, *self._starts.take()], []
         for start in starts:
             self._check_start(start)
 

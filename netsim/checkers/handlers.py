@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 from quorate.consensus.fsm.store.throttles import key_of
 from quorate.consensus.protocol.events import SessionEvent, TaskEvent
-from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
+from quorate.netsim.checkers.core.checker import Checker, CheckTrigger, Cursor
 from quorate.netsim.checkers.core.commits import ProgressTracker
 from quorate.netsim.checkers.core.event_log import MergedEventLog
 from quorate.netsim.world.host import SimHost
@@ -40,7 +40,6 @@ class ValidStart(Checker):
     trigger = CheckTrigger.STATE_CHANGE
 
     def __init__(self, world: World, progress: ProgressTracker, event_log: MergedEventLog) -> None:
-        self._world = world
         self._progress = progress
         self._event_log = event_log
         self._grants: dict[int, ObservedGrant] = {}
@@ -50,7 +49,7 @@ class ValidStart(Checker):
         """The log index and result of each task that succeeded."""
         self._running: dict[tuple[str, int], dict[TaskId, int]] = {}
         """The fencing tokens of running attempts, by peer and boot ID."""
-        self._starts_read = self._finishes_read = 0
+        self._starts, self._finishes = Cursor(world.started_attempts), Cursor(world.finished_attempts)
         self._finished_unread: set[int] = set()
         """The fencing tokens of attempts that started and finished between two checks.
 
@@ -70,19 +69,17 @@ class ValidStart(Checker):
                 self._highest = max(self._highest, event.fence)
             elif event.state is State.SUCCEEDED:
                 self._results[event.task] = (index, event.record.result or b"")
-        if self._unconfirmed or len(self._world.started_attempts) > self._starts_read:
-            self._check_new_starts(host)
+        if starts := [*self._unconfirmed, *self._starts.take()]:
+            self._check_new_starts(host, starts)
 
-    def _check_new_starts(self, host: SimHost) -> None:
-        for finished in self._world.finished_attempts[self._finishes_read :]:
+    def _check_new_starts(self, host: SimHost, starts: list[StartedAttempt]) -> None:
+        for finished in self._finishes.take():
             running = self._running.get((finished.peer, finished.boot_id), {})
             if running.get(finished.task) == finished.fence:
                 del running[finished.task]
             elif finished.fence in self._grants:
                 self._finished_unread.add(finished.fence)
-        self._finishes_read = len(self._world.finished_attempts)
-        starts = [*self._unconfirmed, *self._world.started_attempts[self._starts_read :]]
-        self._starts_read, self._unconfirmed = len(self._world.started_attempts), []
+        self._unconfirmed = []
         for start in starts:
             if start.attempt.fence > self._highest and (host.id, host.boot_id) != (start.peer, start.boot_id):
                 self._unconfirmed.append(start)
@@ -189,20 +186,17 @@ class NoOverlap(Checker):
     trigger = CheckTrigger.STATE_CHANGE
 
     def __init__(self, world: World, event_log: MergedEventLog) -> None:
-        self._world = world
         self._event_log = event_log
         self._claims: dict[int, TaskEvent] = {}
         """The claims of the attempts that have not finished and whose peer still has its session, by fencing token."""
         self._started: set[int] = set()
         self._limits: dict[tuple[str, str], int] = {}
         """The highest concurrency limit that any task has given to each throttle."""
-        self._starts_read = self._finishes_read = 0
+        self._starts, self._finishes = Cursor(world.started_attempts), Cursor(world.finished_attempts)
 
     def step(self, _host: SimHost) -> None:
-        world = self._world
-        self._started.update([start.attempt.fence for start in world.started_attempts[self._starts_read :]])
-        self._started.difference_update([end.fence for end in world.finished_attempts[self._finishes_read :]])
-        self._starts_read, self._finishes_read = len(world.started_attempts), len(world.finished_attempts)
+        self._started.update([start.attempt.fence for start in self._starts.take()])
+        self._started.difference_update([end.fence for end in self._finishes.take()])
         for _, _, event in self._event_log.new:
             if isinstance(event, SessionEvent) and event.kind in ("closed", "expired", "replaced"):
                 self._claims = {fence: claim for fence, claim in self._claims.items() if claim.peer != event.peer}

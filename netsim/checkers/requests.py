@@ -17,7 +17,7 @@ from quorate.consensus.protocol.messages import (
 )
 from quorate.consensus.raft import Raft
 from quorate.consensus.raft.core.log import REGULAR
-from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
+from quorate.netsim.checkers.core.checker import Checker, CheckTrigger, Cursor
 from quorate.netsim.checkers.core.client_record import ClientHistoryEntry, ClientRecord, ObservedRead, ObservedRequest
 from quorate.netsim.checkers.core.commits import CommitTracker
 from quorate.netsim.checkers.core.event_log import MergedEventLog
@@ -51,21 +51,16 @@ class OneResponse(Checker):
     trigger = CheckTrigger.PERIODIC
 
     def __init__(self, world: World, record: ClientRecord) -> None:
-        self._record = record
-        self._requests_read = self._responses_read = 0
+        self._requests, self._responses = Cursor(record.requests), Cursor(record.responses)
+        self._order = count()
         self._open: dict[str, list[tuple[float, int, ObservedRequest]]] = {host: [] for host in world.hosts}
         self._stepped_at: dict[str, float] = {}
         self._resumed_at: dict[str, float] = {}
 
     def step(self, host: SimHost) -> None:
-        record = self._record
-        while self._requests_read < len(record.requests):
-            request = record.requests[self._requests_read]
-            heapq.heappush(self._open[request.peer], (request.deadline, self._requests_read, request))
-            self._requests_read += 1
-        while self._responses_read < len(record.responses):
-            request = record.responses[self._responses_read]
-            self._responses_read += 1
+        for request in self._requests.take():
+            heapq.heappush(self._open[request.peer], (request.deadline, next(self._order), request))
+        for request in self._responses.take():
             if request.response_count > 1:
                 raise self.violation(
                     f"peer {request.peer} sent {request.response_count} responses to the single request '{request}'"
@@ -95,8 +90,7 @@ class ReadsSeeAcknowledged(Checker):
 
     def __init__(self, event_log: MergedEventLog, record: ClientRecord) -> None:
         self._event_log = event_log
-        self._record = record
-        self._read = 0
+        self._responses, self._reads = Cursor(record.responses), Cursor(record.reads)
         self._acknowledged_to = [0]
         """A running maximum: element n is the highest log index among the first n responses sent to clients."""
 
@@ -105,15 +99,12 @@ class ReadsSeeAcknowledged(Checker):
 
     def end(self) -> None:
         """Check the linearizable reads that have completed since this checker last ran."""
-        responses, reached = self._record.responses, self._acknowledged_to
-        while len(reached) <= len(responses):
-            outcome = responses[len(reached) - 1].outcome
-            done = outcome.value if isinstance(outcome, Done) else ()
+        reached = self._acknowledged_to
+        for response in self._responses.take():
+            done = response.outcome.value if isinstance(response.outcome, Done) else ()
             reached.append(max([reached[-1], *(self._event_log.accepted.get(TaskId(task), 0) for task in done)]))
-        reads = self._record.reads
-        while self._read < len(reads):
-            self._check(reads[self._read])
-            self._read += 1
+        for read in self._reads.take():
+            self._check(read)
 
     def _check(self, read: ObservedRead) -> None:
         must_see = self._acknowledged_to[read.responses_before]
@@ -152,7 +143,7 @@ class LeadershipConfirmed(Checker):
         """The position in `_order` of each request, and the highest commit index at that time."""
         self._expiries: dict[tuple[str | int, ...], int] = {}
         """The index of the last uncommitted expiry when a keepalive was first sent to the leader of a term."""
-        self._reads_checked = 0
+        self._reads = Cursor(record.reads)
         sent.readers.append(self._on_message)
 
     def _on_message(self, raft: Raft, target: str, message: Message) -> None:
@@ -191,14 +182,13 @@ class LeadershipConfirmed(Checker):
 
     def end(self) -> None:
         """Check the reads that clients have completed, including those that the leader served without a message."""
-        reads, responses = self._record.reads, self._record.responses
-        for read in reads[self._reads_checked :]:
+        responses = self._record.responses
+        for read in self._reads.take():
             writes = (response for response in responses[: read.responses_before] if response.do != "keepalive")
             acknowledged = max((write.index for write in writes), default=0)
             if read.applied < acknowledged:
                 text = f"peer {read.peer} serves a read without log entry {acknowledged}, which was acknowledged"
                 raise self.violation(text)
-        self._reads_checked = len(reads)
 
 
 def _last_expiry(leader: Raft) -> int:

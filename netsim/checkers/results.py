@@ -4,7 +4,7 @@ from typing import NamedTuple
 
 from quorate.consensus.protocol.commands import AppendJournal, Finish, FinishOp, Reconcile, StageTasks
 from quorate.consensus.protocol.events import TaskEvent
-from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
+from quorate.netsim.checkers.core.checker import Checker, CheckTrigger, Cursor
 from quorate.netsim.checkers.core.client_record import ClientRecord
 from quorate.netsim.checkers.core.event_log import MergedEventLog
 from quorate.netsim.checkers.core.ledger import Ledger, LedgerChecker, LedgerEntry
@@ -42,7 +42,7 @@ class OneResult(Checker):
         self._running: dict[TaskId, int] = {}
         self._ended: dict[TaskId, CommittedResult] = {}
         self._succeeded: set[tuple[TaskId, int]] = set()
-        self._finishes_read = 0
+        self._finishes = Cursor(world.finished_attempts)
 
     def step(self, _host: SimHost) -> None:
         for index, event in self._event_log.tasks:
@@ -74,10 +74,9 @@ class OneResult(Checker):
             )
         if event.handler != HANDLER:
             return
-        for finished in self._world.finished_attempts[self._finishes_read :]:
+        for finished in self._finishes.take():
             if finished.outcome == "succeeded":
                 self._succeeded.add((finished.task, finished.fence))
-        self._finishes_read = len(self._world.finished_attempts)
         if record.runtime is not None and record.runtime.island_stamp:
             self._check_offline_result(record)
             return

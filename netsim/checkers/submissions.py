@@ -16,7 +16,7 @@ Invariants:
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import Done, Refused
 from quorate.consensus.protocol.events import TaskEvent
-from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
+from quorate.netsim.checkers.core.checker import Checker, CheckTrigger, Cursor
 from quorate.netsim.checkers.core.client_record import ClientRecord
 from quorate.netsim.checkers.core.commits import ProgressTracker
 from quorate.netsim.checkers.core.event_log import MergedEventLog
@@ -37,7 +37,7 @@ class TaskDurability(Checker):
         self._progress = progress
         self._event_log = event_log
         self._record = record
-        self._read = 0
+        self._responses = Cursor(record.responses)
         self._accepted: dict[TaskId, int] = {}
         """The log index at which each acknowledged task was accepted."""
         self._unconfirmed: list[tuple[TaskId, int, str]] = []
@@ -56,12 +56,9 @@ class TaskDurability(Checker):
             self._check_peer(host.peer)
 
     def _read_responses(self) -> None:
-        responses = self._record.responses
         if self._unconfirmed:
             self._recheck_unconfirmed()
-        while self._read < len(responses):
-            request = responses[self._read]
-            self._read += 1
+        for request in self._responses.take():
             if request.do == "submit" and isinstance(request.outcome, Done):
                 self._on_acknowledged(request.key, request.peer, request.index, request.outcome)
 
@@ -114,8 +111,7 @@ class RejectedNeverApplied(Checker):
 
     def __init__(self, event_log: MergedEventLog, record: ClientRecord) -> None:
         self._event_log = event_log
-        self._record = record
-        self._read = 0
+        self._responses = Cursor(record.responses)
         self._rejected: dict[TaskId, str] = {}
 
     def step(self, _host: SimHost) -> None:
@@ -125,10 +121,7 @@ class RejectedNeverApplied(Checker):
         self._read_responses()
 
     def _read_responses(self) -> None:
-        responses = self._record.responses
-        while self._read < len(responses):
-            request = responses[self._read]
-            self._read += 1
+        for request in self._responses.take():
             if not isinstance(request.outcome, Refused):
                 continue
             for task in request.ids:
@@ -153,7 +146,7 @@ class NoDuplicates(Checker):
     def __init__(self, event_log: MergedEventLog, record: ClientRecord) -> None:
         self._event_log = event_log
         self._record = record
-        self._read = 0
+        self._responses = Cursor(record.responses)
         self._ids: set[TaskId] = set()
         self._keys: dict[tuple[str, str], TaskId] = {}
         self._returned: dict[str, str] = {}
@@ -176,10 +169,7 @@ class NoDuplicates(Checker):
                 )
 
     def _read_responses(self) -> None:
-        responses = self._record.responses
-        while self._read < len(responses):
-            request = responses[self._read]
-            self._read += 1
+        for request in self._responses.take():
             if request.key in self._record.purged_keys:
                 continue
             if request.do == "submit" and isinstance(request.outcome, Done):

@@ -91,7 +91,7 @@ TOPOLOGIES: Weighted[tuple[int, int]] = ((18, (3, 0)), (1, (2, 0)), (2, (4, 1)),
 
 def generate_aimed_scenario(seed: int, profile: Profile, conditions: Conditions, rng: SeededEntropy) -> Scenario:
     """Generate a scenario for a profile with `Conditions.raft_only`."""
-    peers, spares = _pick(rng, TOPOLOGIES)
+    peers, spares = rng.weighted_choice(TOPOLOGIES)
     conditions = replace(
         conditions,
         peers=peers,
@@ -101,19 +101,19 @@ def generate_aimed_scenario(seed: int, profile: Profile, conditions: Conditions,
     )
     ids = peer_names(peers)
     mix, gap_s = _subset(rng, OPERATIONS), 1.0 / rng.between(*profile.rate)
-    operations = tuple(_operation(rng, at, _pick(rng, mix), ids) for at in _times(rng, gap_s, profile.seconds))
+    operations = tuple(_operation(rng, at, rng.weighted_choice(mix), ids) for at in _times(rng, gap_s, profile.seconds))
     moments, disruptions = _subset(rng, MOMENTS), _subset(rng, DISRUPTIONS)
-    change = _fault(_pick(rng, CHANGES), "one")
+    change = _fault(rng.weighted_choice(CHANGES), "one")
     faults: list[Fault] = []
     for at in _times(rng, rng.between(*profile.fault_interval_s), profile.seconds):
-        moment = _pick(rng, moments)
-        faults += _disrupt(rng, at, moment, _pick(rng, disruptions), ids)
+        moment = rng.weighted_choice(moments)
+        faults += _disrupt(rng, at, moment, rng.weighted_choice(disruptions), ids)
         if rng.with_probability(0.3):
-            faults += _disrupt(rng, at, moment, _pick(rng, disruptions), ids)
+            faults += _disrupt(rng, at, moment, rng.weighted_choice(disruptions), ids)
         if rng.with_probability(0.5):
-            faults += _disrupt(rng, at, _pick(rng, CONSEQUENCES), _pick(rng, disruptions), ids)
+            faults += _disrupt(rng, at, rng.weighted_choice(CONSEQUENCES), rng.weighted_choice(disruptions), ids)
         if moment == "member.change" or rng.with_probability(0.2):
-            when = "" if moment == "member.change" else _pick(rng, (*MOMENTS, *CONSEQUENCES))
+            when = "" if moment == "member.change" else rng.weighted_choice((*MOMENTS, *CONSEQUENCES))
             faults += _disrupt(rng, at, when, (change,), ids)
     return Scenario(
         name=f"{profile.name} {seed}",
@@ -128,7 +128,7 @@ def generate_aimed_scenario(seed: int, profile: Profile, conditions: Conditions,
 def _disrupt(
     rng: SeededEntropy, at: float, when: str, templates: Sequence[Fault], ids: tuple[str, ...]
 ) -> Iterator[Fault]:
-    one, for_s = ids[rng.below(len(ids))], _log_uniform(rng, *_pick(rng, DURATIONS_S))
+    one, for_s = rng.choice(ids), _log_uniform(rng, *rng.weighted_choice(DURATIONS_S))
     sides: dict[tuple[str, ...], tuple[str, ...]] = {
         ("one",): (one,),
         ("some",): tuple(peer for peer in ids if peer != one),
@@ -143,13 +143,13 @@ def _disrupt(
             on=sides.get(template.on, template.on),
             to=sides.get(template.to, template.to),
             for_s=for_s if kind.has_duration else None,
-            amount=_pick(rng, ROLES) if template.do == "member" else size if kind.bounds else None,
+            amount=rng.weighted_choice(ROLES) if template.do == "member" else size if kind.bounds else None,
         )
 
 
 def _operation(rng: SeededEntropy, at: float, do: str, ids: tuple[str, ...]) -> Operation:
     keys = {"read": ("",), "reopen_peer_session": ("", f"v{at}")}.get(do, SESSIONS)
-    return Operation(at=at, do=do, via=ids[rng.below(len(ids))], key=keys[rng.below(len(keys))])
+    return Operation(at=at, do=do, via=rng.choice(ids), key=rng.choice(keys))
 
 
 def _times(rng: SeededEntropy, mean_gap_s: float, seconds: float) -> Iterator[float]:
@@ -164,12 +164,3 @@ def _log_uniform(rng: SeededEntropy, low: float, high: float) -> float:
 
 def _subset(rng: SeededEntropy, choices: Weighted[T]) -> Weighted[T]:
     return [choice for choice in choices if rng.with_probability(KEEP_PROBABILITY)] or choices
-
-
-def _pick(rng: SeededEntropy, choices: Weighted[T]) -> T:
-    point = rng.random() * sum(weight for weight, _ in choices)
-    for weight, choice in choices:
-        point -= weight
-        if point < 0:
-            return choice
-    return choices[0][1]

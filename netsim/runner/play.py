@@ -162,7 +162,7 @@ def _report(world: World, scenario: Scenario, clients: SimClients, monitor: Inva
         operations=clients.responses,
         accepted=len(clients.acknowledged),
         attempts=len(world.finished_attempts),
-        stale_writes=clients.record.coordination.stale_writes,
+        stale_writes=sum(not write.accepted for write in clients.record.coordination.writes),
         faults=dict(sorted(world.injected.items())),
         failpoints=dict(sorted(world.reached.items())),
         checks=monitor.check_counts(),

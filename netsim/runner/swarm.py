@@ -78,9 +78,9 @@ FAULT_RANGES: dict[str, FaultRanges] = {
     "freeze": FaultRanges((0.1, 6.0)),
     "starve": FaultRanges((1.0, 9.0), lambda rng: round(rng.between(0.05, 0.4), 3)),
     "kill": FaultRanges((0.0, 2.0)),
-    "kill_at": FaultRanges((0.5, 5.0), lambda rng: _POINTS[rng.below(len(_POINTS))]),
+    "kill_at": FaultRanges((0.5, 5.0), lambda rng: rng.choice(_POINTS)),
     "power": FaultRanges((0.0, 2.0)),
-    "power_at": FaultRanges((0.5, 5.0), lambda rng: _POINTS[rng.below(len(_POINTS))]),
+    "power_at": FaultRanges((0.5, 5.0), lambda rng: rng.choice(_POINTS)),
     "torn_write": FaultRanges((0.0, 2.0)),
     "kill_all": FaultRanges((0.1, 2.0), is_cluster_wide=True),
     "power_all": FaultRanges((0.1, 2.0), is_cluster_wide=True),
@@ -103,7 +103,7 @@ FAULT_RANGES: dict[str, FaultRanges] = {
     "disk_error": FaultRanges((0.1, 2.0)),
     "disk_full": FaultRanges((0.3, 2.0), lambda rng: "enospc" if rng.with_probability(0.5) else "floor"),
     "clock_jump": FaultRanges((0.5, 5.0), lambda rng: round(rng.between(-3_600.0, 3_600.0), 1)),
-    "clock_jump_all": FaultRanges((0.5, 9.0), lambda rng: _JUMPS_S[rng.below(len(_JUMPS_S))], is_cluster_wide=True),
+    "clock_jump_all": FaultRanges((0.5, 9.0), lambda rng: rng.choice(_JUMPS_S), is_cluster_wide=True),
     "clock_rate": FaultRanges((0.5, 5.0), lambda rng: round(rng.between(0.99, 1.01), 4)),
 }
 
@@ -156,12 +156,7 @@ def _faults(rng: SeededEntropy, profile: Profile, ids: tuple[str, ...]) -> tuple
 
 
 def _pick(rng: SeededEntropy, weights: dict[str, float]) -> str:
-    point = rng.random() * sum(weights.values())
-    for kind, weight in weights.items():
-        point -= weight
-        if point < 0:
-            return kind
-    return next(iter(weights))
+    return rng.weighted_choice([(weight, name) for name, weight in weights.items()])
 
 
 def _fault(rng: SeededEntropy, at: float, kind: str, ids: tuple[str, ...], profile: Profile) -> Fault:
@@ -170,11 +165,11 @@ def _fault(rng: SeededEntropy, at: float, kind: str, ids: tuple[str, ...], profi
     to: tuple[str, ...] = ()
     if ranges.has_other_side:
         others = [peer for peer in ids if peer not in on] or list(ids)
-        to = (others[rng.below(len(others))],)
+        to = (rng.choice(others),)
     for_s = round(profile.duration_factor * rng.between(*ranges.for_s), 3) if ranges.for_s is not None else None
     amount = ranges.amount(rng)
     if kind == "kill_at" and profile.failpoints:
-        amount = profile.failpoints[rng.below(len(profile.failpoints))]
+        amount = rng.choice(profile.failpoints)
     return Fault(at=at, do=kind, on=on, to=to, for_s=for_s, amount=amount)
 
 
@@ -184,7 +179,7 @@ def _pick_targets(rng: SeededEntropy, ids: tuple[str, ...], multi_target: bool) 
         return ("leader",)
     if multi_target and len(ids) > 3 and rng.with_probability(0.5):
         return tuple(peer for peer in ids if rng.with_probability(0.4)) or ids[:1]
-    return (ids[rng.below(len(ids))],)
+    return (rng.choice(ids),)
 
 
 # --- Workload
@@ -219,13 +214,13 @@ def _slow_operations(
     """
     rng = SeededEntropy(f"{scenario.seed} slow clients")
     slow = [
-        Operation(at=round(rng.between(FIRST_OPERATION_S, until / 2), 4), do="subscribe", via=ids[rng.below(len(ids))])
+        Operation(at=round(rng.between(FIRST_OPERATION_S, until / 2), 4), do="subscribe", via=rng.choice(ids))
         for _ in range(rng.below(MAX_SUBSCRIBERS + 1))
     ]
     for operation in generated:
         at = round(operation.at + rng.random() * MAX_WAIT_DELAY_S, 4)
         if operation.do == "submit" and rng.with_probability(WAIT_PROBABILITY) and at < scenario.seconds:
-            slow.append(Operation(at=at, do="wait", via=ids[rng.below(len(ids))], key=operation.key))
+            slow.append(Operation(at=at, do="wait", via=rng.choice(ids), key=operation.key))
     return [operation for operation in slow if operation.at < scenario.seconds]
 
 
@@ -249,14 +244,14 @@ def _operations(
     run_s: tuple[float, float],
 ) -> list[Operation]:
     do = _pick(rng, mix)
-    via = ids[rng.below(len(ids))]
+    via = rng.choice(ids)
     if do in ("submit", "twin") or not keys:
         keys.append(f"k{len(keys) + 1}")
         first = Operation(at=at, do="submit", via=via, key=keys[-1], flow=random_flow(rng, run_s))
-        other = ids[rng.below(len(ids))]
+        other = rng.choice(ids)
         return [first, replace(first, via=other)] if do == "twin" and other != via else [first]
     recent = keys[-RECENT_KEYS:]
-    key = "" if do in ("read", "list") else recent[rng.below(len(recent))]
+    key = "" if do in ("read", "list") else rng.choice(recent)
     return [Operation(at=at, do=do, via=via, key=key)]
 
 

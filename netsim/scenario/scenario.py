@@ -3,7 +3,9 @@
 Invariant: a scenario contains everything that determines a run, so it can be saved, edited, shrunk and replayed.
 """
 
-import msgspec
+# ruff: noqa: RUF012 - msgspec copies mutable defaults
+
+from typing import TypeVar
 
 from quorate.consensus.protocol.levels import NEWEST
 from quorate.netsim.scenario.operations import (
@@ -12,9 +14,12 @@ from quorate.netsim.scenario.operations import (
     OperationParams,
     Priority,
     Seconds,
+    StrictSpec,
     TaskOptionsSpec,
 )
 from quorate.scheduling.model.breaker import BreakerRule
+
+ParamsT = TypeVar("ParamsT", bound=StrictSpec)
 
 PEER_NAMES = "abcdefghi"
 MAX_PEERS = len(PEER_NAMES)
@@ -26,11 +31,7 @@ LOCAL_SHARD = "office"
 OTHER_SHARDS = ("north", "south")
 
 
-class _Data(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, kw_only=True):
-    """Base class for immutable scenario data that rejects unknown fields and omits defaults when encoded."""
-
-
-class Conditions(_Data, frozen=True):
+class Conditions(StrictSpec, frozen=True):
     """The environment for the whole run. Each pair is the (minimum, maximum) of a uniform distribution."""
 
     peers: int = 3
@@ -89,7 +90,7 @@ class Conditions(_Data, frozen=True):
     """Whether to check only Raft and leases, but after every step and message. The scenario cannot contain tasks."""
 
 
-class Fault(_Data, frozen=True):
+class Fault(StrictSpec, frozen=True):
     """A fault to inject.
 
     Attributes:
@@ -112,7 +113,7 @@ class Fault(_Data, frozen=True):
     when: str = ""
 
 
-class TaskFlow(_Data, frozen=True, tag="task"):
+class TaskFlow(StrictSpec, frozen=True, tag="task"):
     """A task graph (flow) that consists of one task.
 
     Attributes:
@@ -130,13 +131,13 @@ class TaskFlow(_Data, frozen=True, tag="task"):
     script: HandlerScript | None = None
 
 
-class SequentialFlow(_Data, frozen=True, tag="sequence"):
+class SequentialFlow(StrictSpec, frozen=True, tag="sequence"):
     """A task graph (flow) in which each part depends on the previous part."""
 
     parts: tuple["Flow", ...]
 
 
-class ParallelFlow(_Data, frozen=True, tag="parallel"):
+class ParallelFlow(StrictSpec, frozen=True, tag="parallel"):
     """A task graph (flow) whose parts run concurrently."""
 
     parts: tuple["Flow", ...]
@@ -146,7 +147,7 @@ Flow = TaskFlow | SequentialFlow | ParallelFlow
 """A recursively defined task graph."""
 
 
-class Operation(_Data, frozen=True):
+class Operation(StrictSpec, frozen=True):
     """One client operation.
 
     Attributes:
@@ -165,6 +166,10 @@ class Operation(_Data, frozen=True):
     key: str = ""
     flow: Flow | None = None
     params: OperationParams | None = None
+
+    def params_as(self, kind: type[ParamsT]) -> ParamsT:
+        """Return the parameters, or the defaults of their type if the operation has none."""
+        return self.params if isinstance(self.params, kind) else kind()
 
 
 SHARD_OPERATIONS = (
@@ -194,7 +199,7 @@ SESSION_OPERATIONS = ("open_session", "open_and_lock", "keepalive", "close_sessi
 """Single requests that are never retried. The key names a client session, or is an optional version label."""
 
 
-class Load(_Data, frozen=True):
+class Load(StrictSpec, frozen=True):
     """A random workload that is generated from the seed.
 
     Attributes:
@@ -215,7 +220,7 @@ class Load(_Data, frozen=True):
     """
 
 
-class Scenario(_Data, frozen=True):
+class Scenario(StrictSpec, frozen=True):
     """A complete description of a run.
 
     Attributes:

@@ -7,10 +7,13 @@ could observe, and leave all verification to the checkers.
 from collections.abc import Callable
 from typing import Literal
 
+import msgspec
+
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import Cancel, Done, Outcome, Refused
 from quorate.consensus.protocol.ports import PeerId
 from quorate.netsim.checkers.core.client_record import ClientHistoryEntry, ClientRecord, HistoryValue, ObservedRequest
+from quorate.netsim.linearizability.history import EventType
 from quorate.netsim.scenario.scenario import (
     CONTROL_OPERATIONS,
     COORDINATION_OPERATIONS,
@@ -28,7 +31,6 @@ from quorate.netsim.workload.outbox import SimOutboxClient
 from quorate.netsim.workload.sessions import send_session_request
 from quorate.netsim.workload.slow_clients import SlowClients, pick_live_host
 from quorate.netsim.world.clock import SeededEntropy
-from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.world import World
 from quorate.scheduling.model.task import TaskId
 
@@ -41,29 +43,16 @@ MAX_TRIES = 100
 PERMANENT_REJECTIONS = ("key_reused", "unknown_dependency", "too_large")
 
 
-class SimRequest:
+class SimRequest(msgspec.Struct):
     """A request that a simulated client has sent to a peer."""
 
-    __slots__ = ("answered", "boot_id", "number", "observed", "operation", "peer", "rng", "timed_out", "tries")
-
-    def __init__(
-        self,
-        number: int,
-        operation: Operation,
-        host: SimHost,
-        observed: ObservedRequest,
-        tries: int,
-        rng: SeededEntropy,
-    ) -> None:
-        self.number = number
-        self.operation = operation
-        self.observed = observed
-        self.peer = host.id
-        self.boot_id = host.boot_id
-        self.tries = tries
-        self.rng = rng
-        self.answered = False
-        self.timed_out = False
+    number: int
+    operation: Operation
+    observed: ObservedRequest
+    tries: int
+    rng: SeededEntropy
+    is_open: bool = True
+    """Whether the client is still waiting for the response."""
 
 
 class SimClients:
@@ -143,7 +132,7 @@ class SimClients:
                 return
         elif do in ("cancel", "retry", "get") and key not in self.accepted:
             return  # The task that the operation refers to was never acknowledged.
-        host = self._pick_host(operation, tries, rng)
+        host = pick_live_host(self._world, "any" if tries else operation.via, rng)
         if host is None or host.peer is None:
             self._resend_later(operation, tries, rng)
             return
@@ -152,7 +141,7 @@ class SimClients:
         self.open += 1
         deadline = peer.now() + self._deadline_s
         observed = self.record.add_request(host.id, host.boot_id, do, key, deadline)
-        request = SimRequest(self.requests, operation, host, observed, tries, rng)
+        request = SimRequest(self.requests, operation, observed, tries, rng)
         self._world.after(self._deadline_s + SLACK_S, self._on_timeout, request)
         self._world.wake(host.id)
         _SENDERS[do](self, request, peer, deadline)
@@ -174,10 +163,6 @@ class SimClients:
             assert do == "wait", f"unknown operation {do!r}"
             if operation.key in self.accepted:
                 self._slow.wait(self.accepted[operation.key], operation, rng)
-
-    def _pick_host(self, operation: Operation, tries: int, rng: SeededEntropy) -> SimHost | None:
-        """Pick the host to send a request to: the one that the scenario names or, for a retry, any running host."""
-        return pick_live_host(self._world, "any" if tries else operation.via, rng)
 
     def _submit(self, request: SimRequest, peer: Peer, deadline: float) -> None:
         operation = request.operation
@@ -263,9 +248,9 @@ class SimClients:
 
     def _mark_answered(self, request: SimRequest) -> bool:
         """Mark a request as answered, and return whether the client was still waiting for it."""
-        if request.answered or request.timed_out:
+        if not request.is_open:
             return False
-        request.answered = True
+        request.is_open = False
         self.open -= 1
         self.responses += 1
         return True
@@ -280,9 +265,9 @@ class SimClients:
 
     def _on_timeout(self, request: SimRequest) -> None:
         """Abandon a request whose peer crashed, froze or missed the deadline."""
-        if request.answered:
+        if not request.is_open:
             return
-        request.timed_out = True
+        request.is_open = False
         self.open -= 1
         self._record_response(request, "info", None, "gone")
         if request.operation.do == "submit":
@@ -295,37 +280,18 @@ class SimClients:
     # --- History
 
     def _record_invocation(self, request: SimRequest, value: HistoryValue) -> None:
-        world, operation = self._world, request.operation
-        self.record.history.append(
-            ClientHistoryEntry(request.number, "invoke", operation.do, operation.key, value, world.now)
-        )
-        world.trace.record(
-            world.now,
-            "invoke",
-            request.peer,
-            n=request.number,
-            client=operation.key,
-            do=operation.do,
-            key=operation.key,
-        )
+        self._record(request, "invoke", value, do=request.operation.do, key=request.operation.key)
 
     def _record_response(
         self, request: SimRequest, kind: Literal["ok", "fail", "info"], value: HistoryValue, outcome: str
     ) -> None:
-        world, operation = self._world, request.operation
-        self.record.history.append(
-            ClientHistoryEntry(request.number, kind, operation.do, operation.key, value, world.now)
-        )
-        detail = value if isinstance(value, str) else ""
-        world.trace.record(
-            world.now,
-            "response",
-            request.peer,
-            n=request.number,
-            client=operation.key,
-            outcome=outcome,
-            detail=detail,
-        )
+        self._record(request, kind, value, outcome=outcome, detail=value if isinstance(value, str) else "")
+
+    def _record(self, request: SimRequest, kind: EventType, value: HistoryValue, **fields: str) -> None:
+        """Add an event to the client history, and to the trace with the given fields."""
+        now, operation, event = self._world.now, request.operation, "invoke" if kind == "invoke" else "response"
+        self.record.history.append(ClientHistoryEntry(request.number, kind, operation.do, operation.key, value, now))
+        self._world.trace.record(now, event, request.observed.peer, n=request.number, client=operation.key, **fields)
 
 
 _SENDERS: dict[str, Callable[[SimClients, SimRequest, Peer, float], None]] = {

@@ -111,7 +111,7 @@ class ControlClient:
         elif operation.do in SHARD_OPERATIONS:
             self._shards.send(operation, rng)
         elif operation.do == "deploy":
-            params = operation.params if isinstance(operation.params, DeployParams) else DeployParams()
+            params = operation.params_as(DeployParams)
             self._deploy(params.peer, operation.key, params.version)
         else:
             self._send_request(operation, rng)
@@ -153,11 +153,10 @@ class ControlClient:
 
     def _command(self, operation: Operation, peer: Peer) -> Command | None:
         """Build the Raft command for a scenario operation, or return None if the object to act on does not exist."""
-        key, params = operation.key, operation.params
-        task = self._accepted.get(key)
+        key, task = operation.key, self._accepted.get(operation.key)
         match operation.do:
             case "set_schedule":
-                return _set_schedule(key, params if isinstance(params, ScheduleParams) else ScheduleParams(), peer)
+                return _set_schedule(key, operation.params_as(ScheduleParams), peer)
             case "delete_schedule" | "pause_schedule":
                 return (DeleteSchedule if operation.do == "delete_schedule" else PauseSchedule)(SCHEDULE_NAMESPACE, key)
             case "resume_schedule":
@@ -165,17 +164,13 @@ class ControlClient:
             case "trigger":
                 return TriggerSchedule(SCHEDULE_NAMESPACE, key, peer.new_id())
             case "set_namespace":
-                limits = params if isinstance(params, NamespaceParams) else NamespaceParams()
+                limits = operation.params_as(NamespaceParams)
                 return SetNamespace(key, limits.weight, limits.live, limits.running, limits.rate)
-            case "pause":
+            case "pause" | "resume":
                 kind, _, name = key.partition(" ")
-                return Pause(kind, name)  # type: ignore[arg-type]  # the state machine rejects invalid kinds
-            case "resume":
-                kind, _, name = key.partition(" ")
-                return Resume(kind, name)  # type: ignore[arg-type]  # the state machine rejects invalid kinds
+                return (Pause if operation.do == "pause" else Resume)(kind, name)  # type: ignore[arg-type]  # the state machine rejects invalid kinds
             case "prioritize":
-                priority_params = params if isinstance(params, PriorityParams) else PriorityParams()
-                return SetPriority(task, priority_params.priority) if task is not None else None
+                return None if task is None else SetPriority(task, operation.params_as(PriorityParams).priority)
             case _:
                 return _rollout(operation)
 
@@ -204,7 +199,7 @@ class ControlClient:
         key = operation.key
         self._kv_requests += 1
         process = self._kv_requests
-        params = operation.params if isinstance(operation.params, KvParams) else KvParams()
+        params = operation.params_as(KvParams)
         client_key = (operation.via, key)
         known = self._known.get(client_key, (0, None))
 
@@ -321,7 +316,7 @@ class ControlClient:
 def _rollout(operation: Operation) -> SetRollout | FinishRollout:
     if operation.do != "roll_out":
         return FinishRollout(operation.key, "promoted" if operation.do == "promote" else "rolled_back")
-    params = operation.params if isinstance(operation.params, RolloutParams) else RolloutParams()
+    params = operation.params_as(RolloutParams)
     rule = BreakerRule(failures=params.failures, percent=20) if params.failures else None
     return SetRollout(operation.key, "handler", "1", "2", params.percent * 100, rule=rule)
 

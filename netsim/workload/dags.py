@@ -24,7 +24,7 @@ MAX_DEPTH = 3
 
 def random_flow(rng: SeededEntropy, run_s: tuple[float, float]) -> Flow:
     """Generate a random task graph. Most are a single task, and the rest are nested sequential and parallel parts."""
-    namespace = NAMESPACES[rng.below(len(NAMESPACES))]
+    namespace = rng.choice(NAMESPACES)
     return _random_subflow(rng, run_s, namespace, 0 if rng.with_probability(0.2) else MAX_DEPTH)
 
 

@@ -1,18 +1,21 @@
-"""Generate random task options, handler behavior and administrative operations from a seed.
+"""Generate random task options, handler behavior, and control and coordination operations from a seed.
 
 Invariant: each kind of workload has its own random number generator, so enabling one does not change the output of the
 others.
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import get_args
 
 from msgspec.structs import replace
 
 from quorate.netsim.scenario.operations import (
+    BarrierParams,
+    CounterParams,
     DeployParams,
     HandlerScript,
     KvParams,
+    LockParams,
     NamespaceParams,
     OutboxParams,
     PriorityParams,
@@ -20,18 +23,149 @@ from quorate.netsim.scenario.operations import (
     ScheduleParams,
     TaskOptionsSpec,
     UniqueParams,
+    VoteParams,
     WorkflowAction,
     WorkflowParams,
     WorkflowStop,
 )
 from quorate.netsim.scenario.scenario import Conditions, Flow, Operation, Scenario, SequentialFlow, TaskFlow, peer_names
 from quorate.netsim.scenario.streams import GENERATOR_STREAMS
-from quorate.netsim.workload.coordination_generators import COORDINATION_GENERATORS, OperationGenerator, Time
 from quorate.netsim.workload.dags import NAMESPACES
 from quorate.netsim.world.clock import SeededEntropy
 from quorate.netsim.world.workers import HANDLER
 from quorate.scheduling.model.options import DeadlineAction, OnConflict, OnPartition
 from quorate.scheduling.model.schedules import CatchUp, Overlap
+from quorate.scheduling.policy.votes import Choice, VoteRule
+
+Time = float
+OperationGenerator = Callable[[SeededEntropy, Time, int, Conditions], Iterator[Operation]]
+"""A function that yields random client operations for a scenario.
+
+It takes a random number generator, the start time, the number of times it was called before, and the scenario's
+`Conditions`.
+"""
+
+CLOCK_RATES = (0.98, 1.02)
+"""Range of client clock speeds.
+
+Even combined with peer clock drift, it stays within the drift that leases tolerate.
+"""
+TTLS_S = (1.0, 3.0)
+FREEZE_S = (0.2, 6.0)
+"""Range of client freeze durations. Most freezes outlast the session TTL."""
+
+
+def _locks(rng: SeededEntropy, at: Time, _count: int, _conditions: Conditions) -> Iterator[Operation]:
+    params = LockParams(
+        clock_rate=round(rng.between(*CLOCK_RATES), 4),
+        ttl_s=round(rng.between(*TTLS_S), 1),
+        freeze_s=round(rng.between(*FREEZE_S), 2) if rng.with_probability(0.25) else 0.0,
+        crashes=rng.with_probability(0.12),
+        priority=5 * rng.below(2) if rng.with_probability(0.4) else 0,
+        wait_s=round(rng.between(0.0, 1.0), 2) if rng.with_probability(0.15) else 600.0,
+        for_s=round(rng.between(0.02, 0.3), 3),
+        times=1 + rng.below(3),
+    )
+    kind, name = rng.below(12), f"l{rng.below(3)}"
+    if kind < 6:
+        also = tuple(f"l{n}" for n in range(3) if n > int(name[1:]) and rng.with_probability(0.3))
+        params = replace(
+            params,
+            also=also,
+            shared=not also and rng.with_probability(0.3),
+            delay_s=0.5 if rng.with_probability(0.2) else 0.0,
+        )
+    elif kind < 8:
+        params, name = replace(params, kind="semaphore", permits=1 + rng.below(3)), "places"
+    elif kind < 10:
+        params, name = replace(params, kind="election", for_s=3 * params.for_s), "office"
+    elif kind == 10:
+        max_hold_s = round(rng.between(0.2, 1.0), 2)
+        params, name = (
+            replace(params, kind="ring", max_hold_s=max_hold_s, for_s=3 * params.for_s, priority=rng.below(3)),
+            "round",
+        )
+    else:
+        params, name = replace(params, kind="membership", for_s=5 * params.for_s), "crew"
+    if round(params.for_s * 1000) % 8 == 0:  # Some of these holders are too slow to confirm the revocation.
+        params = replace(params, is_revoked=True, for_s=4 * params.ttl_s if params.times == 1 else params.for_s)
+    yield Operation(at=at, do="acquire", key=name, params=params)
+
+
+def _barriers(rng: SeededEntropy, at: Time, count: int, _conditions: Conditions) -> Iterator[Operation]:
+    parties, rounds = 2 + rng.below(3), 1 + rng.below(3)
+    timeout_s, breaks = round(rng.between(1.0, 8.0), 1), rng.with_probability(0.5)
+    missing, late_s = rng.with_probability(0.15), rng.between(0.0, 4.0) if rng.with_probability(0.4) else 0.0
+    for n in range(parties - missing):
+        params = BarrierParams(
+            party=f"p{n}",
+            parties=parties,
+            rounds=rounds,
+            timeout_s=timeout_s,
+            on_death="break" if breaks else "shrink",
+            clock_rate=round(rng.between(*CLOCK_RATES), 4),
+            ttl_s=round(rng.between(*TTLS_S), 1),
+            freeze_s=round(rng.between(*FREEZE_S), 2) if rng.with_probability(0.1) else 0.0,
+            crashes=rng.with_probability(0.1),
+        )
+        yield Operation(
+            at=round(at + rng.random() * 0.6 + (0.0 if n else late_s), 4),
+            do="arrive",
+            key=f"barrier{count}",
+            params=params,
+        )
+
+
+def _counters(rng: SeededEntropy, at: Time, _count: int, _conditions: Conditions) -> Iterator[Operation]:
+    yield Operation(
+        at=at, do="increment", key=f"c{rng.below(2)}", params=CounterParams(twice=rng.with_probability(0.4))
+    )
+
+
+def _double_barriers(rng: SeededEntropy, at: Time, count: int, _conditions: Conditions) -> Iterator[Operation]:
+    parties, on_death = 2 + rng.below(3), "break" if rng.with_probability(0.5) else "shrink"
+    for n in range(parties):
+        params = BarrierParams(
+            party=f"p{n}",
+            parties=parties,
+            rounds=1 + count % 2,
+            timeout_s=6.0,
+            on_death="break" if on_death == "break" else "shrink",
+            inside_s=round(rng.between(0.01, 1.5), 2),
+            clock_rate=round(rng.between(*CLOCK_RATES), 4),
+            crashes=rng.with_probability(0.05),
+            freeze_s=round(rng.between(*FREEZE_S), 2) if rng.with_probability(0.1) else 0.0,
+        )
+        yield Operation(at=round(at + rng.random() * 0.6, 4), do="arrive", key=f"doors{count}", params=params)
+
+
+VOTE_RULES: tuple[VoteRule, ...] = ("majority", "weighted", "unanimous")
+VOTES: tuple[Choice, ...] = ("yes", "yes", "no", "yes", "abstain")
+
+
+def _votes(rng: SeededEntropy, at: Time, count: int, _conditions: Conditions) -> Iterator[Operation]:
+    params = VoteParams(
+        voters=2 + rng.below(4),
+        rule=rng.choice(VOTE_RULES),
+        veto=rng.with_probability(0.3),
+        timeout_s=round(rng.between(0.5, 4.0), 1),
+    )
+    for n in range(params.voters):
+        ballot = replace(params, voter=n, choice=rng.choice(VOTES), crashes=rng.with_probability(0.1))
+        yield Operation(at=round(at + rng.random(), 4), do="vote", key=f"vote{count}", params=ballot)
+
+
+def _rings(rng: SeededEntropy, at: Time, _count: int, _conditions: Conditions) -> Iterator[Operation]:
+    params = LockParams(
+        kind="ring",
+        priority=rng.below(4),
+        max_hold_s=round(rng.between(0.3, 1.0), 2),
+        for_s=round(rng.between(0.2, 0.6), 2),
+        crashes=rng.with_probability(0.1),
+        times=1 + rng.below(3),
+    )
+    yield Operation(at=at, do="acquire", key="round", params=params)
+
 
 THROTTLES = {"two-at-once": (2, 0), "three-a-second": (0, 3), "both": (3, 6)}
 """The concurrency limit and the starts per second of each throttle."""
@@ -80,19 +214,19 @@ def _with_options(rng: SeededEntropy, flow: Flow, share: float, conditions: Cond
 
 
 def _random_options(rng: SeededEntropy, conditions: Conditions) -> TaskOptionsSpec:
-    options = TaskOptionsSpec(queue=QUEUES[rng.below(len(QUEUES))])
+    options = TaskOptionsSpec(queue=rng.choice(QUEUES))
     names = sorted(THROTTLES)
     if rng.with_probability(0.4):
-        throttle = names[rng.below(len(names))]
+        throttle = rng.choice(names)
         concurrency, per_second = THROTTLES[throttle]
         options = replace(options, throttle=throttle, concurrency=concurrency, per_second=per_second)
     if conditions.resources and rng.with_probability(0.4):
         options = replace(options, requires={"gpu": 500 * (1 + rng.below(2))})
     if conditions.regions and rng.with_probability(0.3):
         regions = sorted(conditions.regions)
-        options = replace(options, regions=(regions[rng.below(len(regions))],))
+        options = replace(options, regions=(rng.choice(regions),))
     if rng.with_probability(0.3):
-        at_deadline = AT_DEADLINE[rng.below(len(AT_DEADLINE))]
+        at_deadline = rng.choice(AT_DEADLINE)
         options = replace(options, deadline_s=round(rng.between(*DEADLINE_S), 3), at_deadline=at_deadline)
     if rng.with_probability(0.2):
         options = replace(options, total_timeout_s=round(rng.between(*TOTAL_S), 3))
@@ -134,7 +268,7 @@ def generate_controls(
         while (at := at + rng.random() * 2.0 / rates[kind]) < until:
             generated = list(GENERATORS[kind](rng, round(at, 4), count, scenario.conditions))
             operations += [
-                replace(operation, via=ids[rng.below(len(ids))], at=min(operation.at, until)) for operation in generated
+                replace(operation, via=rng.choice(ids), at=min(operation.at, until)) for operation in generated
             ]
             count += 1
     return operations
@@ -145,15 +279,15 @@ def _schedules(rng: SeededEntropy, at: Time, count: int, _conditions: Conditions
     if count < 2 or rng.with_probability(0.3):
         params = ScheduleParams(
             every_s=1 + rng.below(2),
-            overlap=OVERLAPS[rng.below(len(OVERLAPS))],
-            catch_up=CATCH_UPS[rng.below(len(CATCH_UPS))],
+            overlap=rng.choice(OVERLAPS),
+            catch_up=rng.choice(CATCH_UPS),
             run_s=round(rng.between(0.01, 1.2), 3),
             failures=rng.below(3),
         )
         yield Operation(at=at, do="set_schedule", key=key, params=params)
         return
     verbs = ("trigger", "pause_schedule", "delete_schedule", "trigger")
-    verb = verbs[rng.below(len(verbs))]
+    verb = rng.choice(verbs)
     yield Operation(at=at, do=verb, key=key)
     if verb == "pause_schedule":
         yield Operation(at=round(at + rng.random() * MAX_PAUSE_S, 4), do="resume_schedule", key=key)
@@ -191,8 +325,8 @@ def _debounce(rng: SeededEntropy, at: Time, count: int, _conditions: Conditions)
 
 
 def _workflows(rng: SeededEntropy, at: Time, count: int, _conditions: Conditions) -> Iterator[Operation]:
-    actions = [ACTIONS[rng.below(len(ACTIONS))] for _ in range(1 + rng.below(6))]
-    stop = STOPS[rng.below(len(STOPS))]
+    actions = [rng.choice(ACTIONS) for _ in range(1 + rng.below(6))]
+    stop = rng.choice(STOPS)
     if stop == "retry":
         actions.insert(rng.below(len(actions)), "fail")
     elif rng.with_probability(0.5 if stop else 0.3):
@@ -216,11 +350,11 @@ def _tenants(rng: SeededEntropy, at: Time, _count: int, _conditions: Conditions)
         running=1 + rng.below(4) if rng.with_probability(0.5) else 0,
         rate=10 + rng.below(30) if rng.with_probability(0.3) else 0,
     )
-    yield Operation(at=at, do="set_namespace", key=NAMESPACES[rng.below(len(NAMESPACES))], params=params)
+    yield Operation(at=at, do="set_namespace", key=rng.choice(NAMESPACES), params=params)
 
 
 def _pauses(rng: SeededEntropy, at: Time, _count: int, _conditions: Conditions) -> Iterator[Operation]:
-    key = PAUSED[rng.below(len(PAUSED))]
+    key = rng.choice(PAUSED)
     yield Operation(at=at, do="pause", key=key)
     yield Operation(at=round(at + rng.random() * MAX_PAUSE_S, 4), do="resume", key=key)
 
@@ -266,11 +400,11 @@ def _outbox(rng: SeededEntropy, at: Time, count: int, conditions: Conditions) ->
         failures=failures,
         run_offline=rng.with_probability(0.8),
         on_conflict=RULES[count % len(RULES)],
-        on_partition=ON_PARTITION[rng.below(len(ON_PARTITION))],
+        on_partition=rng.choice(ON_PARTITION),
     )
     peers = peer_names(conditions.peers)
     for _ in range(1 + rng.below(3) if rng.with_probability(0.5) else 1):
-        via = peers[rng.below(len(peers))]
+        via = rng.choice(peers)
         yield Operation(at=at, do="submit_outbox", via=via, key=f"outbox{count}", params=params)
 
 
@@ -309,6 +443,11 @@ GENERATORS: dict[str, OperationGenerator] = {
     "purges": _purges,
     "rollouts": _rollouts,
     "namespace_moves": _namespace_moves,
-    **COORDINATION_GENERATORS,
+    "locks": _locks,
+    "barriers": _barriers,
+    "counters": _counters,
+    "double_barriers": _double_barriers,
+    "votes": _votes,
+    "rings": _rings,
 }
 """The functions that generate additional workloads, by the name that enables them in `Load.controls`."""

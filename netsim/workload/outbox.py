@@ -38,8 +38,10 @@ class SimOutboxClient:
         host = pick_live_host(self._world, operation.via, rng)
         if host is None or host.peer is None:
             return
-        peer, params = host.peer, operation.params if isinstance(operation.params, OutboxParams) else OutboxParams()
+        peer, params = host.peer, operation.params_as(OutboxParams)
         args = msgspec.json.encode(HandlerBehavior(params.run_s, params.failures))
+        merge = merge_handler_for(params.on_conflict)
+        partition = PartitionOptions(params.on_partition, params.run_offline, params.on_conflict, merge, COMPENSATION)
         task = NewTask(
             peer.new_id(),
             HANDLER,
@@ -48,15 +50,7 @@ class SimOutboxClient:
             digest=hashlib.blake2b(args, digest_size=16).digest(),
             timeout_ms=TIMEOUT_MS + round(params.run_s * 1000),
             retry=RETRY,
-            options=TaskOptions(
-                partition=PartitionOptions(
-                    params.on_partition,
-                    params.run_offline,
-                    params.on_conflict,
-                    merge_handler_for(params.on_conflict),
-                    COMPENSATION,
-                )
-            ),
+            options=TaskOptions(partition=partition),
         )
         self._record.outbox_keys[task.id] = operation.key
         self._record.outbox_owners[task.id] = host.id

@@ -71,7 +71,7 @@ class ShardClient:
             return
         self._world.trace.record(self._world.now, "control", host.id, do=operation.do, key=namespace)
         if operation.do == "write_namespace":
-            self._write(peer, namespace, WRITES[rng.below(len(WRITES))], rng)
+            self._write(peer, namespace, rng.choice(WRITES), rng)
         elif operation.do == "empty_namespace":
             self._empty(peer, namespace, _finished_tasks(host, peer, namespace))
         elif operation.do == "transfer_namespace":
@@ -83,7 +83,7 @@ class ShardClient:
         elif operation.do == "return_namespace":
             self._return(peer, namespace, rng)
         elif records := [record for record in self._sent if record.namespace == namespace]:
-            self._propose(peer, RecordOwners(tuple(records[rng.below(len(records))] for _ in range(1 + rng.below(3)))))
+            self._propose(peer, RecordOwners(tuple(rng.choice(records) for _ in range(1 + rng.below(3)))))
 
     def _propose(self, peer: Peer, command: Command, write: NamespaceWrite | None = None) -> None:
         deadline = peer.now() + self._world.conditions.deadline_s

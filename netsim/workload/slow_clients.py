@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 
 from quorate.consensus.replica.reactor import IndexedEvent, Subscription
-from quorate.netsim.checkers.core.client_record import ClientRecord, ObservedStream, ObservedWait
+from quorate.netsim.checkers.core.client_record import GAP, ClientRecord, ObservedStream, ObservedWait
 from quorate.netsim.checkers.core.event_log import summarize_event
 from quorate.netsim.scenario.scenario import Operation
 from quorate.netsim.world.clock import SeededEntropy
@@ -33,7 +33,7 @@ def pick_live_host(world: World, via: str, rng: SeededEntropy) -> SimHost | None
         for host in live:
             if host.id in named:
                 return host
-    return live[rng.below(len(live))] if live else None
+    return rng.choice(live) if live else None
 
 
 class SlowClients:
@@ -99,7 +99,7 @@ class SlowSubscriber:
         after = self._stream.position
         self._subscription = host.peer.subscribe(after, self._sink_of(buffer))
         if self._subscription.gap:
-            self._stream.add_gap()
+            self._stream.events.append(GAP)
         self._buffer_limit = len(buffer) + self._buffer_events
         at, n = after
         self._world.trace.record(self._world.now, "subscribe", host.id, after=f"{at}.{n}", gap=self._subscription.gap)
@@ -129,7 +129,7 @@ class SlowSubscriber:
         for _ in range(min(waiting, self._batch_size) if self._clients.is_slow else waiting):
             indexed = self._buffer.popleft()
             if indexed is None:
-                self._stream.add_gap()
+                self._stream.events.append(GAP)
             else:
                 self._stream.add_event(indexed.at, indexed.n, summarize_event(indexed.event))
 
@@ -147,7 +147,7 @@ class SlowWaiter:
         self._via = via
         self._rng = rng
         self._wait: ObservedWait | None = None
-        self._stop: Callable[[], None] = _noop
+        self._stop: Callable[[], None] = lambda: None
 
     def connect(self) -> None:
         host = pick_live_host(self._world, self._via, self._rng)
@@ -167,7 +167,3 @@ class SlowWaiter:
             return
         self._stop()  # This is harmless if the peer has crashed.
         self._world.after(self._rng.between(0.1, 4.0), self.connect)
-
-
-def _noop() -> None:
-    """Do nothing. This is the placeholder callback of a client that has not started waiting for its task yet."""

@@ -38,7 +38,7 @@ class UniqueKeyClient:
         if host is None or host.peer is None:
             return
         peer, key = host.peer, operation.key
-        params = operation.params if isinstance(operation.params, UniqueParams) else UniqueParams()
+        params = operation.params_as(UniqueParams)
         task = NewTask(
             peer.new_id(),
             HANDLER,

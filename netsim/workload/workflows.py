@@ -34,7 +34,7 @@ class WorkflowClient:
         self._world = world
         self._record = record
         self._key = operation.key
-        self._params = operation.params if isinstance(operation.params, WorkflowParams) else WorkflowParams()
+        self._params = operation.params_as(WorkflowParams)
         self._rng = rng
         self._changed_at = world.now + self._params.change_s if self._params.change_s else -CHANGE_S
         self._deadline_ms = WALL_START_MS + round((world.now + self._params.stop_s) * 1000)

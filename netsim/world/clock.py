@@ -6,8 +6,10 @@ Invariant: simulated code never reads a real clock.
 """
 
 import random
-from collections.abc import Callable
-from typing import Any
+from collections.abc import Callable, Sequence
+from typing import Any, TypeVar
+
+T = TypeVar("T")
 
 WALL_START_MS = 1_750_000_000_000
 """The Unix time at which all wall clocks start by default."""
@@ -113,6 +115,18 @@ class SeededEntropy:
     def below(self, n: int) -> int:
         """Return a uniformly distributed integer from 0 to n - 1."""
         return int(self.random() * n)
+
+    def choice(self, items: Sequence[T]) -> T:
+        return items[self.below(len(items))]
+
+    def weighted_choice(self, choices: Sequence[tuple[float, T]]) -> T:
+        """Choose among (weight, item) pairs, and return the item."""
+        point = self.random() * sum(weight for weight, _ in choices)
+        for weight, item in choices:
+            point -= weight
+            if point < 0:
+                return item
+        return choices[0][1]
 
     def between(self, low: float, high: float) -> float:
         return low + (high - low) * self.random()

@@ -270,7 +270,7 @@ class SimDisk:
         names = [name for name in sorted(self.files) if any(self.files[name].data)]
         if not names:
             return False
-        data = self.files[names[entropy.below(len(names))]].data
+        data = self.files[entropy.choice(names)].data
         used = len(data.rstrip(b"\0"))
         for _ in range(bits):
             data[entropy.below(used)] ^= 1 << entropy.below(8)

@@ -12,6 +12,8 @@ Invariants:
 from collections.abc import Callable, Container, Iterator, Mapping
 from typing import Any, Protocol
 
+import msgspec
+
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.ports import MAX_FRAME_BYTES, PeerId
 from quorate.netsim.scenario.trace import Trace
@@ -45,21 +47,20 @@ class SimConnection:
         self.half_open, self.delivers = True, False
 
 
-class SimLink:
+class SimLink(msgspec.Struct, eq=False):
     """One direction between two peers, with the faults that currently block, stall or delay it."""
 
-    def __init__(self, source: PeerId, target: PeerId, entropy: SeededEntropy) -> None:
-        self.source = source
-        self.target = target
-        self.entropy = entropy
-        self.connection: SimConnection | None = None
-        self.dialling = False
-        self.blocked = 0
-        self.stalled = 0
-        self.blocked_since: float | None = None
-        self.added_s: list[float] = []
-        self.distance_s = 0.0
-        self.stale_connections: list[SimConnection] = []
+    source: PeerId
+    target: PeerId
+    entropy: SeededEntropy
+    connection: SimConnection | None = None
+    dialling: bool = False
+    blocked: int = 0
+    stalled: int = 0
+    blocked_since: float | None = None
+    added_s: list[float] = []
+    distance_s: float = 0.0
+    stale_connections: list[SimConnection] = []
 
 
 class NetworkEnvironment(Protocol):

@@ -63,7 +63,7 @@ class ChaosInjector:
             for kind in kinds
             if self._random.with_probability(COMMON_PROBABILITY if kind in COMMON_KINDS else RARE_PROBABILITY)
         ]
-        self._mix = selected or [kinds[self._random.below(len(kinds))]]
+        self._mix = selected or [self._random.choice(kinds)]
         self._rules: list[ActiveFault] = []
         self._awaiting_effect = False
         self._schedule_next()
@@ -87,7 +87,7 @@ class ChaosInjector:
         if leader is not None and self._random.with_probability(LEADER_PROBABILITY):
             self._inject(leader.id)
         else:
-            self._inject(self._world.ids[self._random.below(len(self._world.ids))])
+            self._inject(self._random.choice(self._world.ids))
 
     def _inject_at_effect(self, effect: Effect) -> None:
         self._awaiting_effect = False
@@ -99,7 +99,7 @@ class ChaosInjector:
         tolerated = (len(self._world.ids) - 1) // 2
         if len(self._rules) >= tolerated and not self._random.with_probability(QUORUM_LOSS_PROBABILITY):
             return
-        kind = self._mix[self._random.below(len(self._mix))]
+        kind = self._random.choice(self._mix)
         duration_s = self._random.between(*(SHORT_S if self._random.with_probability(SHORT_PROBABILITY) else LONG_S))
         amount = FAULT_RANGES[kind].amount(self._random) if FAULT_KINDS[kind].needs_amount else None
         rule = self._world.inject(Fault(at=self._world.now, do=kind, on=(peer,), for_s=duration_s, amount=amount))

@@ -1,9 +1,13 @@
 """The base class of all checkers."""
 
+from collections.abc import Sequence
 from enum import Enum
+from typing import Generic, TypeVar
 
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.host import SimHost
+
+T = TypeVar("T")
 
 
 class CheckTrigger(Enum):
@@ -41,3 +45,16 @@ class Checker:
     def violation(self, text: str) -> Violation:
         """Return the error that reports a violation of this invariant."""
         return Violation(self.name, text)
+
+
+class Cursor(Generic[T]):
+    """A position in a list that only grows."""
+
+    def __init__(self, items: Sequence[T]) -> None:
+        self._items = items
+        self._position = 0
+
+    def take(self) -> Sequence[T]:
+        """Return the items that were appended since the last call."""
+        start, self._position = self._position, len(self._items)
+        return self._items[start:]

@@ -4,11 +4,129 @@ Duplicate responses are recorded too, so that checkers can detect them. Deadline
 received the request.
 """
 
+from collections.abc import Callable
 from typing import Literal, NamedTuple
 
+import msgspec
+
 from quorate.consensus.protocol.commands import Outcome, OwnerRecord
-from quorate.netsim.checkers.core.coordination_record import CoordinationRecord
+from quorate.scheduling.model.limits import PrimitiveKind
 from quorate.scheduling.model.task import Task, TaskId
+
+PrimitiveKey = tuple[str, str, str]
+"""The (kind, namespace, name) of a lock, semaphore or election."""
+
+
+def _always_false() -> bool:
+    return False
+
+
+class FencedWrite(NamedTuple):
+    """A client's write to an external resource that a lock protects.
+
+    `address` identifies the lock, and `request` is the number of the request with which the client acquired it.
+    """
+
+    address: PrimitiveKey
+    request: int
+    fence: int
+    accepted: bool
+
+
+class ObservedAcquisition(msgspec.Struct, eq=False):
+    """One client's use of a lock or semaphore, which it may acquire repeatedly.
+
+    The client requests `share` permits out of a total of `limit`. A share of 0 means exclusive access.
+    """
+
+    kind: PrimitiveKind
+    namespace: str
+    names: tuple[str, ...]
+    share: int
+    limit: int
+    priority: int
+    session: str
+    is_finished: bool = False
+    fences: list[int] = []
+    """The fencing tokens that the client received in its latest acquisition, one for each lock."""
+    assumes_held: Callable[[], bool] = _always_false
+    """Returns whether the client currently considers itself the holder of all requested locks."""
+
+    @property
+    def weight(self) -> int:
+        """The number of permits that this acquisition uses. An exclusive lock uses all of them."""
+        return self.share or self.limit
+
+    def __str__(self) -> str:
+        return f"{self.kind} {' and '.join(self.names)}"
+
+
+class ObservedArrival(msgspec.Struct, eq=False):
+    """One arrival at a barrier.
+
+    Attributes:
+        party: Name of the arriving party. Empty if the client only waits.
+        nth: How many times this party has arrived, including this time.
+        generation: Identifies the use of the barrier that this arrival belongs to, or 0 before the response.
+        outcome: The reported outcome of that generation.
+        leaves: For a departure from a double barrier, the generation that the party entered. Otherwise 0.
+    """
+
+    name: str
+    party: str
+    nth: int
+    leaves: int = 0
+    generation: int = 0
+    outcome: str = ""
+    is_finished: bool = False
+    is_inside: Callable[[], bool] = _always_false
+    """Returns whether the client currently considers itself inside a double barrier."""
+
+    def __str__(self) -> str:
+        return f"{self.party} at {self.name}"
+
+
+class ObservedBallot(msgspec.Struct, eq=False):
+    """The ballot of one simulated client in a vote, and the outcome that the client received.
+
+    `vote` is the ID that the cluster assigned to the vote. It is 0 until the client learns that ID.
+    """
+
+    name: str
+    voter: str
+    vote: int = 0
+    outcome: str = ""
+    is_finished: bool = False
+
+    def __str__(self) -> str:
+        return f"voter {self.voter} of {self.name}"
+
+
+class ObservedIncrement(msgspec.Struct, eq=False):
+    """One increment of a counter, which a client may send several times with one idempotency key.
+
+    `open` is the number of those requests that are unanswered. `numbers` holds the counter value in each response.
+    """
+
+    counter: str
+    key: str
+    open: int = 0
+    numbers: list[int] = []
+
+
+class CoordinationRecord:
+    def __init__(self) -> None:
+        self.acquisitions: dict[str, ObservedAcquisition] = {}
+        """The record of each client's use of a lock or semaphore, by the name of the client's session."""
+        self.grants: list[tuple[ObservedAcquisition, list[int]]] = []
+        """Every successful acquisition that was reported to a client, with its fencing tokens."""
+        self.sessions: dict[str, Callable[[], bool]] = {}
+        """For each session, a function that returns whether its client currently considers it valid."""
+        self.writes: list[FencedWrite] = []
+        self.arrivals: list[ObservedArrival] = []
+        self.ballots: list[ObservedBallot] = []
+        self.increments: list[ObservedIncrement] = []
+
 
 HistoryValue = str | int | None | tuple[str | int, ...]
 
@@ -33,7 +151,7 @@ class ClientHistoryEntry(NamedTuple):
     time: float
 
 
-class ObservedRequest:
+class ObservedRequest(msgspec.Struct, eq=False):
     """The record of one request that a simulated client sent to one peer.
 
     Attributes:
@@ -42,36 +160,31 @@ class ObservedRequest:
         outcome: The latest response. Always None for reads.
     """
 
-    __slots__ = ("boot_id", "deadline", "do", "ids", "index", "key", "outcome", "peer", "response_count")
-
-    def __init__(self, peer: str, boot_id: int, do: str, key: str, deadline: float) -> None:
-        self.peer = peer
-        self.boot_id = boot_id
-        self.do = do
-        self.key = key
-        self.deadline = deadline
-        self.ids: tuple[TaskId, ...] = ()
-        self.response_count = 0
-        self.outcome: Outcome | None = None
-        self.index = 0
+    peer: str
+    boot_id: int
+    do: str
+    key: str
+    deadline: float
+    ids: tuple[TaskId, ...] = ()
+    response_count: int = 0
+    outcome: Outcome | None = None
+    index: int = 0
 
     def __str__(self) -> str:
         return f"{self.do} {self.key}".rstrip()
 
 
-class ObservedRead:
+class ObservedRead(msgspec.Struct, eq=False):
     """The record of one linearizable read.
 
     `responses_before` is the number of responses that clients had received when the read began. The read must see every
     write that those responses acknowledged.
     """
 
-    __slots__ = ("applied", "index", "peer", "responses_before")
-
-    def __init__(self, peer: str, responses_before: int) -> None:
-        self.peer = peer
-        self.responses_before = responses_before
-        self.index = self.applied = -1
+    peer: str
+    responses_before: int
+    index: int = -1
+    applied: int = -1
 
 
 class ObservedPurge(NamedTuple):
@@ -98,37 +211,28 @@ GAP = None
 """Marks the point in a stream at which the peer reported missing events."""
 
 
-class ObservedStream:
+class ObservedStream(msgspec.Struct, eq=False):
     """The events that one subscriber read. Each is (log index, position in the entry, summary) or `GAP`."""
 
-    __slots__ = ("events", "position")
-
-    def __init__(self) -> None:
-        self.events: list[tuple[int, int, EventSummary] | None] = []
-        self.position = (0, 0)
-        """The (log index, position within the log entry) of the last event that the subscriber read."""
+    events: list[tuple[int, int, EventSummary] | None] = []
+    position: tuple[int, int] = (0, 0)
+    """The (log index, position within the log entry) of the last event that the subscriber read."""
 
     def add_event(self, index: int, n: int, summary: EventSummary) -> None:
         self.events.append((index, n, summary))
         self.position = (index, n)
 
-    def add_gap(self) -> None:
-        self.events.append(GAP)
 
-
-class ObservedWait:
+class ObservedWait(msgspec.Struct, eq=False):
     """The record of a client that waited for a task to finish.
 
     `record` is the task as the peer last reported it to that client.
     """
 
-    __slots__ = ("calls", "peer", "record", "task")
-
-    def __init__(self, peer: str, task: TaskId) -> None:
-        self.peer = peer
-        self.task = task
-        self.calls = 0
-        self.record: Task | None = None
+    peer: str
+    task: TaskId
+    calls: int = 0
+    record: Task | None = None
 
     def notify(self, record: Task | None) -> None:
         self.calls += 1

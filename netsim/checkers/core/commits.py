@@ -8,6 +8,8 @@ from collections import defaultdict
 from functools import partial
 from typing import NamedTuple
 
+import msgspec
+
 from quorate.consensus.fsm import StateMachine
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.members import RaftConfig
@@ -16,7 +18,7 @@ from quorate.netsim.checkers.core.durable_log import FIRST_INDEX, UNCHANGED, Dur
 from quorate.netsim.world.host import SimHost
 
 
-class HostProgress:
+class HostProgress(msgspec.Struct, eq=False):
     """A peer's Raft term and log indexes as of its latest step (one iteration of its event loop).
 
     Attributes:
@@ -26,28 +28,18 @@ class HostProgress:
         role_changed: Whether the role or the term changed in this step.
     """
 
-    __slots__ = (
-        "applied",
-        "applied_before",
-        "boot_id",
-        "commit",
-        "commit_before",
-        "peer",
-        "restarted",
-        "restored",
-        "role",
-        "role_changed",
-        "state",
-        "term",
-    )
-
-    def __init__(self) -> None:
-        self.peer: Peer | None = None
-        self.state: StateMachine | None = None
-        self.boot_id = -1
-        self.restarted = self.restored = self.role_changed = False
-        self.role = ""
-        self.term = self.commit = self.commit_before = self.applied = self.applied_before = 0
+    peer: Peer | None = None
+    state: StateMachine | None = None
+    boot_id: int = -1
+    restarted: bool = False
+    restored: bool = False
+    role_changed: bool = False
+    role: str = ""
+    term: int = 0
+    commit: int = 0
+    commit_before: int = 0
+    applied: int = 0
+    applied_before: int = 0
 
 
 class ProgressTracker(Checker):

@@ -140,13 +140,10 @@ class LedgerChecker(Checker, ABC):
         """Check one log entry. Raises `Violation` on failure."""
 
 
-class _ProposerState:
-    __slots__ = ("floor", "incarnation", "seen")
-
-    def __init__(self, incarnation: int) -> None:
-        self.incarnation = incarnation
-        self.floor = 0
-        self.seen: set[int] = set()
+class _ProposerState(msgspec.Struct, eq=False):
+    incarnation: int
+    floor: int = 0
+    seen: set[int] = set()
 
 
 _read_entry = msgspec.msgpack.Decoder(_RawEntry).decode

@@ -1,12 +1,4 @@
-"""A simulated client that acquires locks, semaphore permits, leadership or a ring token.
-
-Invariants:
-- The client checks its session before each write. It may freeze between the check and the write, and then only fencing
-  protects the resource.
-- If its peer fails, a waiting client retries on another peer with the same key and keeps its queue position.
-- A ring token may be held only for a limited time. The client does not know exactly when it was given the token, so it
-  counts from the last instant at which it certainly did not have it.
-"""
+"""A simulated client of locks, semaphores, elections and token rings, and the resources that they protect."""
 
 import math
 from functools import partial
@@ -15,13 +7,39 @@ from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import Acquire, ForceRelease, Refused, Release
 from quorate.consensus.protocol.commands.coordination import EXCLUSIVE, MEMBERS_MAX, UNLIMITED
 from quorate.consensus.replica.waiters import WaitResult
-from quorate.netsim.checkers.core.coordination_record import CoordinationRecord, ObservedAcquisition
+from quorate.netsim.checkers.core.client_record import (
+    CoordinationRecord,
+    FencedWrite,
+    ObservedAcquisition,
+    PrimitiveKey,
+)
 from quorate.netsim.scenario.operations import LockParams
-from quorate.netsim.workload.coordination.fenced_resources import FencedResources
-from quorate.netsim.workload.coordination.long_poll import LongPoll
-from quorate.netsim.workload.coordination.requester import SimRequester, SimResponse
-from quorate.netsim.workload.coordination.session import SimSession
+from quorate.netsim.workload.coordination.requester import LongPoll, SimRequester, SimResponse, SimSession
 from quorate.scheduling.policy.lease import safe_lease_s
+
+
+class FencedResources:
+    """The simulated external resources that locks protect, one per lock. Each rejects stale fencing tokens.
+
+    A resource remembers the highest token that it has seen and rejects writes with a lower one. It knows nothing else
+    about the lock.
+    """
+
+    def __init__(self, record: CoordinationRecord) -> None:
+        self._record = record
+        self._highest: dict[PrimitiveKey, int] = {}
+
+    def write(self, address: PrimitiveKey, request: int, fence: int) -> bool:
+        """Attempt a write and return whether it was accepted.
+
+        `request` is the number of the request that acquired the lock.
+        """
+        accepted = fence >= self._highest.get(address, 0)
+        if accepted:
+            self._highest[address] = fence
+        self._record.writes.append(FencedWrite(address, request, fence, accepted))
+        return accepted
+
 
 NAMESPACE = "default"
 WRITES = 3
@@ -47,7 +65,7 @@ class SimLockClient:
         self._record = record
         self._resources = resources
         self._params = params
-        self._session = SimSession(requester, record, params.ttl_s, self._on_session_lost)
+        self._session = SimSession(requester, record, params.ttl_s, self._stop)
         names = tuple(dict.fromkeys((name, *params.also)))
         share, limit = EXCLUSIVE, UNLIMITED
         if params.kind == "semaphore":
@@ -69,7 +87,7 @@ class SimLockClient:
         """The time on the client's clock until which it may hold the lock, provided that its session stays valid."""
 
     def start(self) -> None:
-        self._record.add_acquisition(self._acquisition)
+        self._record.acquisitions[self._host.name] = self._acquisition
         self._session.open(self._enqueue)
 
     @property
@@ -201,11 +219,8 @@ class SimLockClient:
 
         release()
 
-    def _on_session_lost(self) -> None:
-        self._stop()
-
     def _stop(self) -> None:
         self._held_until = -math.inf
         if not self._acquisition.is_finished:
             self._acquisition.is_finished = True
-            self._session.close(lambda: None)
+            self._session.close()

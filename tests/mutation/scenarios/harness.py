@@ -13,8 +13,9 @@ from quorate.consensus.protocol.commands import Done, Limits, Outcome, Refused
 from quorate.consensus.protocol.levels import OLDEST
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.replica.settings import LeadershipSettings, PeerSettings
-from quorate.netsim.checkers import SETTLE_WITHIN_S, ClientRecord, InvariantMonitor, checkers_for_partial_run
-from quorate.netsim.checkers.core.liveness import detect_busy_loop
+from quorate.netsim.checkers import SETTLE_WITHIN_S, Checker, ClientRecord, InvariantMonitor, all_checkers
+from quorate.netsim.checkers.core.liveness import TasksFinish, detect_busy_loop
+from quorate.netsim.checkers.workflows import DescendantsEnd, WorkflowsContinue
 from quorate.netsim.runner.play import play
 from quorate.netsim.scenario.scenario import Scenario
 from quorate.netsim.scenario.violation import Violation
@@ -246,3 +247,12 @@ class ScenarioCluster:
 def play_or_raise(scenario: Scenario) -> None:
     if (violation := play(scenario).violation) is not None:
         raise violation
+
+
+def checkers_for_partial_run(world: World, record: ClientRecord) -> list[Checker]:
+    """Create the checkers for a simulation that may stop while tasks are still unfinished.
+
+    This returns every checker except those that require tasks to finish.
+    """
+    skipped = TasksFinish | WorkflowsContinue | DescendantsEnd
+    return [checker for checker in all_checkers(world, record) if not isinstance(checker, skipped)]

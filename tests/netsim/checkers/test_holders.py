@@ -4,9 +4,9 @@ import pytest
 
 from quorate.consensus.protocol.events import LockEvent
 from quorate.consensus.replica.reactor import IndexedEvent
-from quorate.netsim.checkers.coordination.holders import MutualExclusion
-from quorate.netsim.checkers.core.coordination_record import CoordinationRecord, ObservedAcquisition
+from quorate.netsim.checkers.core.client_record import CoordinationRecord, ObservedAcquisition
 from quorate.netsim.checkers.core.event_log import MergedEventLog
+from quorate.netsim.checkers.locks import MutualExclusion
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.world import World
 
@@ -26,7 +26,7 @@ def check_grants(*granted: str) -> None:
         acquisition = ObservedAcquisition("ring", "default", ("round",), 0, 1, 0, session)
         acquisition.assumes_held = lambda session=session: session == "s2"  # type: ignore[misc]  # lambda default
         acquisition.fences = [granted.index(session) + 1]
-        record.add_acquisition(acquisition)
+        record.acquisitions[session] = acquisition
     event_log.new = [IndexedEvent(60 + n, 0, grant(session, n)) for n, session in enumerate(granted, 1)]
     MutualExclusion(event_log, record).step(World(1).hosts["a"])
 

@@ -1,0 +1,225 @@
+"""Check barriers, votes and counters, and that no coordination client waits forever."""
+
+from itertools import product
+
+from quorate.consensus.protocol.commands import CastVote, OpenVote
+from quorate.consensus.protocol.events import BarrierEvent
+from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
+from quorate.netsim.checkers.core.client_record import CoordinationRecord, ObservedArrival
+from quorate.netsim.checkers.core.event_log import MergedEventLog
+from quorate.netsim.checkers.core.ledger import Ledger, LedgerChecker, LedgerEntry
+from quorate.netsim.checkers.core.liveness import LivenessChecker
+from quorate.netsim.world.host import SimHost
+from quorate.netsim.world.world import World
+
+
+class AtomicBarriers(Checker):
+    """Checks that either all parties pass a barrier or none does.
+
+    A barrier can be reused, and each use is called a generation. A double barrier synchronizes its parties both when
+    they enter and when they leave.
+
+    Invariants:
+    - A generation passes only when enough distinct parties have arrived.
+    - All parties of a generation receive the same outcome, which matches the event log.
+    - Each arrival belongs to one generation, and the same party's next arrival belongs to another.
+    - No party leaves a double barrier while another party of its generation still considers itself inside.
+    """
+
+    name = "atomic_barriers"
+    trigger = CheckTrigger.COORDINATION_EVENTS
+
+    def __init__(self, event_log: MergedEventLog, record: CoordinationRecord) -> None:
+        self._event_log = event_log
+        self._arrivals = record.arrivals
+        self._ended: dict[int, str] = {}
+        """The outcome of each generation (one use of a barrier), by generation number."""
+
+    def step(self, _host: SimHost) -> None:
+        for index, _, event in self._event_log.new:
+            if not isinstance(event, BarrierEvent):
+                continue
+            self._ended[event.number] = event.kind
+            if event.kind == "passed":
+                arrivals = [arrival for arrival in self._arrivals if arrival.name == event.name and arrival.party]
+                candidates = [arrival for arrival in arrivals if arrival.generation in (0, event.number)]
+                self._check(index, event, arrivals, candidates)
+
+    def _check(
+        self, index: int, event: BarrierEvent, arrivals: list[ObservedArrival], candidates: list[ObservedArrival]
+    ) -> None:
+        """Check that enough parties had arrived when a barrier opened.
+
+        When parties leave a double barrier, also check that none of them is still inside. Crashed parties are not
+        required to leave.
+        """
+        left = {arrival.leaves for arrival in candidates if arrival.leaves}
+        parties, needed = {arrival.party for arrival in candidates}, event.present if left else event.parties
+        if parties and len(parties) < needed:
+            raise self.violation(
+                f"log entry {index} opens barrier {event.name!r} although only {len(parties)} of {needed} parties have "
+                "arrived"
+            )
+        inside = [arrival.party for arrival in arrivals if arrival.generation in left and arrival.is_inside()]
+        if inside:
+            raise self.violation(
+                f"log entry {index} lets parties leave the double barrier {event.name!r} while party {inside[0]} is "
+                "still working inside it"
+            )
+
+    def end(self) -> None:
+        """Check that the barrier outcome reported to each party matches the cluster's event log."""
+        seen: set[tuple[str, str, int]] = set()
+        for arrival in self._arrivals:
+            if not arrival.outcome:
+                continue
+            ended = self._ended.get(arrival.generation, arrival.outcome)
+            if arrival.outcome != ended:
+                raise self.violation(
+                    f"barrier party {arrival} received the outcome {arrival.outcome} for generation "
+                    f"{arrival.generation}, but the event log records the outcome {ended}"
+                )
+            if arrival.party and (arrival.name, arrival.party, arrival.generation) in seen:
+                raise self.violation(
+                    f"barrier party {arrival} arrived twice, and both arrivals were assigned to the same barrier "
+                    f"generation {arrival.generation}"
+                )
+            seen.add((arrival.name, arrival.party, arrival.generation))
+
+
+CHOICES = ("yes", "no", "abstain")
+
+
+class _VoteModel:
+    def __init__(self, proposal: OpenVote, elapsed: int) -> None:
+        self.proposal = proposal
+        self.expires_at_ms = elapsed + proposal.timeout_ms
+        self.cast: dict[str, str] = {}
+        self.decided = ""
+
+    def outcome(self, cast: dict[str, str]) -> str:
+        """Return the outcome that the vote would have if no ballots other than those in `cast` arrived."""
+        proposal, by_weight = self.proposal, self.proposal.rule == "weighted"
+        weights = {voter.name: voter.weight if by_weight else 1 for voter in proposal.voters}
+        sums = {choice: sum(weights[name] for name, ballot in cast.items() if ballot == choice) for choice in CHOICES}
+        if any(voter.may_veto and cast.get(voter.name) == "no" for voter in proposal.voters):
+            return "rejected"
+        if proposal.rule == "unanimous" and sums["no"]:
+            return "rejected"
+        total = sum(weights.values())
+        if sum(sums.values()) < (proposal.quorum or (total if proposal.rule == "unanimous" else total // 2 + 1)):
+            return "undecided"
+        return "accepted" if sums["yes"] > sums["no"] else "rejected"
+
+    def possible_outcomes(self) -> set[str]:
+        """Return every outcome that the remaining voters could produce."""
+        missing = [voter.name for voter in self.proposal.voters if voter.name not in self.cast]
+        combinations = product(CHOICES, repeat=len(missing))
+        return {self.outcome(self.cast | dict(zip(missing, choices, strict=True))) for choices in combinations}
+
+
+class VoteOutcome(LedgerChecker):
+    """Checks that the outcome of a vote follows from the ballots.
+
+    These are votes that clients hold through the coordination API, not Raft elections.
+
+    Invariants:
+    - A vote is decided early only if no combination of the missing ballots could change the outcome.
+    - At the timeout, the ballots cast so far decide the vote.
+    - All voters receive the same outcome, which matches the event log.
+    """
+
+    name = "vote_outcome"
+
+    def __init__(self, ledger: Ledger, record: CoordinationRecord) -> None:
+        super().__init__(ledger)
+        self._ballots = record.ballots
+        self._votes: dict[str, _VoteModel] = {}
+
+    def read(self, entry: LedgerEntry) -> None:
+        for command in entry.commands:
+            if isinstance(command, OpenVote):
+                self._votes.setdefault(command.name, _VoteModel(command, entry.elapsed))
+            elif isinstance(command, CastVote):
+                vote = self._votes[command.name]
+                if not vote.decided:
+                    vote.cast.setdefault(command.voter, command.choice)
+        for event in entry.events:
+            if isinstance(event, BarrierEvent) and event.primitive == "vote":
+                self._check(entry, event, self._votes[event.name])
+
+    def _check(self, entry: LedgerEntry, event: BarrierEvent, vote: _VoteModel) -> None:
+        vote.decided = event.kind
+        decided_by_timeout = entry.elapsed >= vote.expires_at_ms and event.kind == vote.outcome(vote.cast)
+        if vote.possible_outcomes() != {event.kind} and not decided_by_timeout:
+            raise self.violation(
+                f"log entry {entry.at} decides vote {event.name!r} as {event.kind}, which does not follow from the "
+                f"ballots {vote.cast}"
+            )
+
+    def end(self) -> None:
+        for ballot in self._ballots:
+            decided = self._votes[ballot.name].decided if ballot.outcome else ""
+            if ballot.outcome != decided:
+                raise self.violation(
+                    f"{ballot} received the outcome {ballot.outcome}, but the event log shows that the vote is "
+                    f"{decided or 'open'}"
+                )
+
+
+class IdempotentIncrements(Checker):
+    """Checks that an increment with an idempotency key is applied once, however often it is sent.
+
+    Invariant: n distinct increments of a counter return exactly the values 1 to n.
+    """
+
+    name = "idempotent_increments"
+
+    def __init__(self, record: CoordinationRecord) -> None:
+        self._increments = record.increments
+
+    def end(self) -> None:
+        returned: dict[str, list[int]] = {}
+        for increment in self._increments:
+            numbers = sorted(set(increment.numbers))
+            if len(numbers) > 1:
+                raise self.violation(
+                    f"repeated requests to increment counter {increment.counter} with the same idempotency key "
+                    f"{increment.key} returned different values: {numbers}"
+                )
+            returned.setdefault(increment.counter, []).extend(numbers)
+        for counter, numbers in returned.items():
+            if sorted(numbers) != list(range(1, len(numbers) + 1)):
+                raise self.violation(
+                    f"{len(numbers)} increments of counter {counter} should have returned consecutive values starting "
+                    f"at 1, but returned duplicates or gaps (highest value: {max(numbers)})"
+                )
+
+
+class WaitersServed(LivenessChecker):
+    """Checks that no coordination client waits forever.
+
+    Simulated clients hold locks briefly, and none crashes after the faults end. Every waiter must therefore be served
+    or rejected before the run ends. This detects lost wake-ups and locks that a crashed holder never releases.
+    """
+
+    name = "waiters_served"
+
+    def __init__(self, world: World, record: CoordinationRecord) -> None:
+        super().__init__(world)
+        self._record = record
+
+    def outstanding(self) -> str:
+        for acquisition in self._record.acquisitions.values():
+            if not acquisition.is_finished:
+                return f"client {acquisition.session} has not finished acquiring and releasing {acquisition}"
+        for arrival in self._record.arrivals:
+            if not arrival.is_finished:
+                return f"barrier party {arrival} is still waiting for the other parties"
+        for ballot in self._record.ballots:
+            if not ballot.is_finished:
+                return f"{ballot} is still waiting for the outcome of the vote"
+        for increment in self._record.increments:
+            if increment.open:
+                return f"the request {increment.key} to increment counter {increment.counter} has not been answered"
+        return ""

@@ -1,0 +1,342 @@
+"""Check tasks that run on the minority side of a network partition (an island), and the merging of their results.
+
+Invariants:
+- Every task that a peer accepted into its local outbox eventually finishes in the cluster, or its peer reports why it
+  cannot.
+- A peer starts a task on its own (offline) only after it has been without a quorum for some time. Such an attempt has
+  no fencing token.
+- An outbox task starts offline only on the peer that accepted it. During one network partition, that peer starts each
+  idempotency key once, apart from retries, unless it restarts.
+- A member that cannot reach a quorum notifies its handlers within `NOTIFY_WITHIN_S`.
+"""
+
+from collections import Counter
+from collections.abc import Collection
+from typing import NamedTuple
+
+from quorate.consensus.fsm.records.conflicts import ConflictRecord
+from quorate.consensus.protocol.commands import OfflineResult, Reconcile, SetResult
+from quorate.consensus.protocol.members import majority_of
+from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
+from quorate.netsim.checkers.core.client_record import ClientRecord
+from quorate.netsim.checkers.core.ledger import Ledger, LedgerChecker, LedgerEntry
+from quorate.netsim.checkers.core.liveness import LivenessChecker
+from quorate.netsim.world.host import SimHost
+from quorate.netsim.world.workers import StartedAttempt, fences_in
+from quorate.netsim.world.world import World
+from quorate.scheduling.model.task import TERMINAL_STATES, State, Task, TaskId
+
+MIN_ISOLATION_S = 2.0
+"""Seconds for which a peer must have had no quorum before it may start tasks without the leader."""
+NOTIFY_WITHIN_S = 3.0
+TOLERANCE_S = 0.5
+"""Allowance for clock drift and for the interval between checks."""
+
+
+class OutboxDelivered(LivenessChecker):
+    name = "outbox_delivered"
+
+    def __init__(self, world: World, record: ClientRecord) -> None:
+        super().__init__(world)
+        self._record = record
+
+    def outstanding(self) -> str:
+        for host in self._world.live():
+            if host.live_peer.islands.outbox.waiting:
+                return f"{host.live_peer.islands.outbox.waiting} outbox entries are still pending on peer {host.id}"
+            if host.live_peer.islands.island.offline_log.episodes:
+                return (
+                    f"peer {host.id} has not uploaded the results that it produced without a quorum (last "
+                    f"rejection: {host.live_peer.islands.uploader.last_rejection or 'none'})"
+                )
+        return ""
+
+    def end(self) -> None:
+        super().end()
+        for peer_id, disk, number, key in self._record.outbox_receipts:
+            if disk != self._world.hosts[peer_id].disk.wipes:
+                continue  # The only disk that held the entry was wiped.
+            peer = self._world.running(peer_id)
+            entry = None if peer is None else peer.islands.outbox.entries.get(number)
+            if peer is None or entry is None:
+                raise self.violation(
+                    f"peer {peer_id} stored the submission with key {key!r} in its outbox (number {number}) and then "
+                    "lost it"
+                )
+            if entry.state == "unreadable" and self._world.injected["bit_rot"]:
+                continue  # The peer detected and reported the corruption.
+            if entry.state != "delivered":
+                raise self.violation(
+                    f"outbox entry {number} of peer {peer_id} (key {key!r}) was not delivered to the cluster; it is "
+                    f"{entry.state}: {entry.reason}"
+                )
+            for task in entry.task_ids:
+                found = peer.find(task)
+                if found is None or found.state not in TERMINAL_STATES or found.key != key:
+                    raise self.violation(
+                        f"the outbox submission with key {key!r} was delivered as task {task}, but the cluster has no "
+                        "finished task with that ID and key"
+                    )
+
+
+class IslandRunsOnce(Checker):
+    name = "island_runs_once"
+    trigger = CheckTrigger.PERIODIC
+
+    def __init__(self, world: World, record: ClientRecord) -> None:
+        self._world = world
+        self._record = record
+        self._read = 0
+        self._started: dict[str, set[tuple[int, str]]] = {}
+        """For each peer, the boot ID and idempotency key of the tasks that it has started in its current partition."""
+
+    def step(self, host: SimHost) -> None:
+        offline = self._world.offline_attempts[self._read :]
+        self._read += len(offline)
+        for started_at, start in offline:
+            self._check(started_at, start)
+        if not host.live_peer.islands.island.active:
+            self._started.pop(host.id, None)
+
+    def _check(self, started_at: float, start: StartedAttempt) -> None:
+        peer = self._world.running(start.peer)
+        # A negative value means that the peer has stopped, or has heard from a leader since the attempt started.
+        isolated_s = -1.0 if peer is None else peer.isolated_s - (self._world.now - started_at)
+        if 0.0 <= isolated_s < MIN_ISOLATION_S:
+            raise self.violation(
+                f"peer {start.peer} started task {start.attempt.task} without an assignment from the leader, but it "
+                "had not been cut off from the quorum for long enough to do so"
+            )
+        key = self._record.outbox_keys.get(start.attempt.task)
+        if key is None:
+            return
+        task, owner = start.attempt.task, self._record.outbox_owners[start.attempt.task]
+        if start.peer != owner:
+            raise self.violation(f"peer {start.peer} started task {task}, which peer {owner} had accepted")
+        if peer is None or start.attempt.attempt > 1 or self._world.hosts[owner].boot_id != start.boot_id:
+            return
+        started = self._started.setdefault(owner, set())
+        if (start.boot_id, key) in started:
+            raise self.violation(f"peer {owner} started the task with key {key!r} twice in one partition")
+        started.add((start.boot_id, key))
+
+
+class PartitionDetected(Checker):
+    name = "partition_detected"
+    trigger = CheckTrigger.PERIODIC
+
+    def __init__(self, world: World) -> None:
+        self._world = world
+        links, hosts = world.network.links, world.hosts
+        self._links = {
+            me: [(hosts[other], links[me, other], links[other, me]) for other in world.ids if other != me]
+            for me in world.ids
+        }
+        """For each peer, the other hosts with the outgoing and incoming link to each."""
+        self._quorum_reachable_at: dict[str, float] = {}
+        """The last time at which each peer could reach a quorum."""
+
+    def step(self, host: SimHost) -> None:
+        peer = host.peer
+        if peer is None or peer.raft.removed or self._reaches_majority(host.id, peer.raft.voters):
+            self._quorum_reachable_at[host.id] = self._world.now
+            return
+        partitioned_s = min(peer.isolated_s, self._world.now - self._quorum_reachable_at.get(host.id, 0.0))
+        if partitioned_s > NOTIFY_WITHIN_S + TOLERANCE_S and peer.execution.proctor.trusted(peer.now()):
+            raise self.violation(
+                f"peer {host.id} has been without a quorum for {partitioned_s:.1f} s, but still considers its session "
+                "valid"
+            )
+
+    def _reaches_majority(self, me: str, voters: Collection[str]) -> bool:
+        reachable = int(me in voters)
+        for other, outgoing, incoming in self._links[me]:
+            if other.peer is not None and not (other.freezes or outgoing.blocked or incoming.blocked):
+                reachable += other.id in voters
+        return reachable >= majority_of(voters)
+
+
+ResultKey = tuple[str, int]
+"""Identifies a result that was produced without a quorum, by its peer and the time at which the attempt ended."""
+
+
+class OfflineResultsAccounted(LivenessChecker):
+    """Checks that results uploaded after a network partition are reconciled correctly.
+
+    Invariants:
+    - Every successful result that a peer produced without a quorum (an offline result) is counted exactly once: either
+      it becomes the task's result, or it is recorded as a conflict. The exception is a task whose namespace has moved
+      to another shard.
+    - A conflict with the `compensate` policy is compensated and recorded as such.
+    - After all faults have ended, only conflicts that need an operator's intervention remain open.
+    """
+
+    name = "offline_results_accounted"
+
+    def __init__(self, world: World, ledger: Ledger) -> None:
+        super().__init__(world)
+        ledger.readers.append(self._read)
+        self._uploaded: dict[ResultKey, OfflineResult] = {}
+        self._accepted: Counter[ResultKey] = Counter()
+        """How many times each result from a minority partition became the outcome of a task."""
+        self._fences: set[int] = set()
+        """The fencing tokens of successful attempts."""
+
+    def _read(self, entry: LedgerEntry) -> None:
+        for command in entry.commands:
+            if isinstance(command, Reconcile):
+                done = [offline for offline in command.results if any(isinstance(op, SetResult) for op in offline.ops)]
+                self._uploaded.update({(offline.peer, offline.ended_stamp): offline for offline in done})
+        for event in entry.tasks:
+            if event.kind == "succeeded":
+                self._fences.add(event.fence)
+                runtime = event.record.runtime
+                if runtime is not None and runtime.island_stamp:
+                    self._accepted[event.record.peer, runtime.island_stamp] += 1
+
+    def _conflicts(self) -> list[ConflictRecord]:
+        peer = next((host.peer for host in self._world.live() if host.peer is not None), None)
+        return [] if peer is None else peer.machine.reconciliation.conflicts()
+
+    def _moved(self, offline: OfflineResult) -> bool:
+        peer = next((host.peer for host in self._world.live() if host.peer is not None), None)
+        return peer is not None and offline.new is not None and offline.new.namespace in peer.machine.shards.owners
+
+    def outstanding(self) -> str:
+        for conflict in self._conflicts():
+            if conflict.phase not in ("settled", "needs_intervention"):
+                return f"conflict {conflict.number} between task results is unresolved; its phase is {conflict.phase}"
+        return ""
+
+    def end(self) -> None:
+        super().end()
+        conflicts: dict[ResultKey, list[ConflictRecord]] = {}
+        for conflict in self._conflicts():
+            if conflict.island.state is State.SUCCEEDED:
+                conflicts.setdefault((conflict.island.peer, conflict.island.ended_stamp), []).append(conflict)
+        for key, offline in self._uploaded.items():
+            recorded = conflicts.get(key, [])
+            overruled = [conflict for conflict in recorded if conflict.outcome in ("cluster", "compensated")]
+            if self._accepted[key] > 1 or len(recorded) > 1 or (self._accepted[key] and overruled):
+                raise self.violation(
+                    f"the result that peer {offline.peer} produced for task {offline.task} during a network partition "
+                    "was merged into the cluster's state more than once"
+                )
+            if (
+                not self._accepted[key]
+                and not recorded
+                and offline.fence not in self._fences
+                and not self._moved(offline)
+            ):
+                raise self.violation(
+                    f"the result that peer {offline.peer} produced for task {offline.task} during a network partition "
+                    "was uploaded, but neither accepted nor recorded as a conflict"
+                )
+            for conflict in recorded:
+                self._check(conflict)
+
+    def _check(self, conflict: ConflictRecord) -> None:
+        if conflict.rule == "compensate" and conflict.outcome != "compensated" and conflict.phase == "settled":
+            raise self.violation(
+                f"result conflict {conflict.number} has the policy 'compensate', but it ended as {conflict.outcome} "
+                "instead of being compensated"
+            )
+
+
+class CompetingResult(NamedTuple):
+    """The outcome of one attempt of a task that may have run on several sides of a network partition.
+
+    It records when and on which peer the attempt ended. `result` is None if the attempt did not succeed.
+    """
+
+    stamp: int
+    peer: str
+    result: bytes | None = None
+
+
+class ConflictResolutionChecker(LedgerChecker):
+    """Checks which result is kept when a task ran on several sides of a network partition.
+
+    Invariant: the outcome depends on the task's conflict policy, and not on the order in which the minority partitions
+    (islands) rejoin the cluster.
+    - `keep_first` and `keep_latest` choose the earliest or the latest of all successful results.
+    - `merge` includes each result exactly once.
+    - `keep_majority` chooses the outcome from the majority side, or the earliest minority result if the majority has
+      none.
+    """
+
+    name = "conflict_resolution"
+
+    def __init__(self, world: World, ledger: Ledger) -> None:
+        super().__init__(ledger)
+        self._world = world
+        self._task_by_key: dict[tuple[str, str], TaskId] = {}
+        """Maps (namespace, idempotency key) to a task."""
+        self._majority_results: dict[TaskId, CompetingResult] = {}
+        """The task outcomes from the majority side of a network partition."""
+        self._fences: set[int] = set()
+        """The fencing tokens of the attempts that ended on the majority side of a network partition."""
+        self._offline_results: dict[CompetingResult, tuple[TaskId, tuple[str, str], int]] = {}
+        """The successful results that peers produced while they had no quorum.
+
+        Each maps to the task ID that the peer used, the task's (namespace, idempotency key) and the attempt's fencing
+        token.
+        """
+
+    def read(self, entry: LedgerEntry) -> None:
+        for command in entry.commands:
+            for offline in command.results if isinstance(command, Reconcile) else ():
+                result = next((op.result for op in offline.ops if isinstance(op, SetResult)), None)
+                if result is not None:
+                    name = ("", "") if offline.new is None else (offline.new.namespace, offline.new.key)
+                    self._offline_results[CompetingResult(max(1, offline.ended_stamp), offline.peer, result)] = (
+                        offline.task,
+                        name,
+                        offline.fence,
+                    )
+        for event in entry.tasks:
+            if event.kind == "submitted" and event.record.key:
+                self._task_by_key[event.record.namespace, event.record.key] = event.task
+            elif event.state in TERMINAL_STATES and _island_stamp(event.record) == 0:
+                self._majority_results[event.task] = CompetingResult(
+                    event.record.ended_stamp, event.record.peer, event.record.result
+                )
+                self._fences.add(event.fence)
+
+    def end(self) -> None:
+        peer = next(host.peer for host in self._world.live() if host.peer is not None)
+        overruled = {conflict.task for conflict in peer.machine.reconciliation.conflicts() if conflict.detail}
+        results: dict[TaskId, list[CompetingResult]] = {}
+        for competing, (task, name, fence) in self._offline_results.items():
+            if not fence or fence not in self._fences:
+                results.setdefault(self._task_by_key.get(name, task), []).append(competing)
+        for task, offline in results.items():
+            found = peer.find(task)
+            if found is not None and task not in overruled:
+                self._check(found, offline, self._majority_results.get(task))
+
+    def _check(self, task: Task, offline: list[CompetingResult], majority: CompetingResult | None) -> None:
+        island = None if task.options is None else task.options.partition
+        rule = "keep_majority" if island is None else island.on_conflict
+        results = [*offline, majority] if majority is not None and majority.result is not None else offline
+        if rule == "merge" and task.state is State.SUCCEEDED:
+            expected_fences = sorted([fence for competing in results for fence in fences_in(competing.result or b"")])
+            if fences_in(task.result or b"") != expected_fences:
+                raise self.violation(
+                    f"the merged result of task {task.id} should combine the attempts with the fencing tokens "
+                    f"{expected_fences}, but is {task.result!r}"
+                )
+        elif rule.startswith("keep"):
+            expected = max(results) if rule == "keep_latest" else min(results)
+            if majority is not None and rule == "keep_majority":
+                expected = majority
+            actual = _island_stamp(task) or task.ended_stamp, task.peer
+            if actual != expected[:2]:
+                raise self.violation(
+                    f"task {task.id} kept the result {actual}, but its conflict policy {rule} should choose {expected} "
+                    f"from {sorted(results)}"
+                )
+
+
+def _island_stamp(task: Task) -> int:
+    return 0 if task.runtime is None else task.runtime.island_stamp

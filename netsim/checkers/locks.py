@@ -1,0 +1,363 @@
+"""Check locks, semaphores, elections, token rings and the sessions of their clients.
+
+The checkers compare what clients observed with the cluster's events. They never inspect a peer's wait queues or
+sessions.
+
+Invariants:
+- When a client acquires a lock or semaphore, it and all clients that still believe they are holders must fit within the
+  holder limit. Each client uses its own clock to decide whether its lease is still valid. A lagging peer may report
+  several acquisitions at once, so the checker ignores holders that come later in the log than the acquisition being
+  checked.
+- An election has at most one leader and a token ring at most one token holder. Each new holder has a higher fencing
+  token.
+- A request for several locks acquires all of them or none.
+"""
+
+from collections import Counter
+from typing import NamedTuple, TypeGuard
+
+from quorate.consensus.fsm.codec import read_command
+from quorate.consensus.protocol.commands import IdempotentCommand, OpenClientSession, RenewClientSessions
+from quorate.consensus.protocol.events import ClientSessionEvent, Event, LockEvent
+from quorate.netsim.checkers.core.checker import Checker, CheckTrigger, Cursor
+from quorate.netsim.checkers.core.client_record import (
+    CoordinationRecord,
+    FencedWrite,
+    ObservedAcquisition,
+    PrimitiveKey,
+)
+from quorate.netsim.checkers.core.event_log import MergedEventLog
+from quorate.netsim.checkers.core.ledger import Ledger, LedgerChecker, LedgerEntry
+from quorate.netsim.world.host import SimHost
+
+EXCLUSIVE_KINDS = frozenset({"election", "ring"})
+
+
+def _is_grant(event: Event) -> TypeGuard[LockEvent]:
+    return isinstance(event, LockEvent) and event.kind == "granted"
+
+
+class MutualExclusion(Checker):
+    name = "mutual_exclusion"
+    trigger = CheckTrigger.COORDINATION_EVENTS
+
+    def __init__(self, event_log: MergedEventLog, record: CoordinationRecord) -> None:
+        self._event_log = event_log
+        self._record = record
+
+    def step(self, _host: SimHost) -> None:
+        grants = [(index, event) for index, _, event in self._event_log.new if _is_grant(event)]
+        for n, (index, grant) in enumerate(grants, 1):
+            self._check(index, grant, {(later.lease, later.fence) for _, later in grants[n:]})
+        for index, _, event in self._event_log.new:
+            if isinstance(event, ClientSessionEvent) and event.kind == "expired":
+                is_valid = self._record.sessions.get(event.session)
+                if is_valid is not None and is_valid():
+                    raise self.violation(
+                        f"log entry {index} expired session {event.session} while its client considered it valid"
+                    )
+
+    def _check(self, index: int, event: LockEvent, granted_since: set[tuple[str, int]]) -> None:
+        acquisitions = self._record.acquisitions
+        granted = acquisitions.get(event.lease)
+        if granted is None:
+            return
+        others = [
+            acquisition
+            for acquisition in acquisitions.values()
+            if acquisition is not granted
+            and acquisition.kind == granted.kind
+            and event.name in acquisition.names
+            and granted_since.isdisjoint((acquisition.session, fence) for fence in acquisition.fences)
+            and acquisition.assumes_held()
+        ]
+        if sum(acquisition.weight for acquisition in others) + granted.weight > granted.limit:
+            holders = ", ".join(acquisition.session for acquisition in others)
+            raise self.violation(
+                f"log entry {index} grants {granted} to session {event.lease}, but it is still in use by {holders}"
+            )
+
+
+class AtomicAcquire(Checker):
+    name = "atomic_acquire"
+    trigger = CheckTrigger.EVENTS
+
+    def __init__(self, record: CoordinationRecord) -> None:
+        self._grants = Cursor(record.grants)
+
+    def step(self, _host: SimHost) -> None:
+        for acquisition, fences in self._grants.take():
+            if len(fences) != len(acquisition.names) or not all(fences):
+                raise self.violation(
+                    f"session {acquisition.session} acquired {acquisition}, but did not receive a fencing token for "
+                    f"every lock: {fences}"
+                )
+
+
+class OneElected(Checker):
+    name = "one_elected"
+    trigger = CheckTrigger.COORDINATION_EVENTS
+
+    def __init__(self, event_log: MergedEventLog) -> None:
+        self._event_log = event_log
+        self._leaders: dict[PrimitiveKey, LockEvent] = {}
+        self._fences: dict[PrimitiveKey, int] = {}
+
+    def step(self, _host: SimHost) -> None:
+        for index, _, event in self._event_log.new:
+            if not isinstance(event, LockEvent) or event.primitive not in EXCLUSIVE_KINDS or event.kind == "proclaimed":
+                continue
+            address = event.primitive, event.namespace, event.name
+            leader = self._leaders.get(address)
+            if event.kind != "granted":
+                if leader is not None and leader.number == event.number:
+                    del self._leaders[address]
+                continue
+            primitive = f"{event.primitive} {event.name!r}"
+            if leader is not None:
+                raise self.violation(
+                    f"log entry {index} grants {primitive} to session {event.lease} while {leader.lease} holds it"
+                )
+            if event.fence <= self._fences.get(address, 0):
+                raise self.violation(
+                    f"log entry {index} grants {primitive} to session {event.lease} with non-increasing fencing token "
+                    f"{event.fence}"
+                )
+            self._leaders[address], self._fences[address] = event, event.fence
+
+
+class FencedWrites(Checker):
+    """Checks mutual exclusion at the resource that a lock protects.
+
+    Invariants:
+    - After a holder has written, the resource rejects writes from all earlier holders.
+    - The resource never rejects the latest holder.
+
+    The resource only compares fencing tokens, so both invariants depend on the token increasing every time the lock is
+    acquired.
+    """
+
+    name = "fenced_writes"
+    trigger = CheckTrigger.EVENTS
+
+    def __init__(self, event_log: MergedEventLog, record: CoordinationRecord) -> None:
+        self._event_log = event_log
+        self._writes = Cursor(record.writes)
+        self._grant_numbers: dict[tuple[PrimitiveKey, int], int] = {}
+        """The order in which each lock was acquired.
+
+        The key is (lock, request number). The value is 1 for the first request that acquired the lock, 2 for the
+        second, and so on.
+        """
+        self._grants: Counter[PrimitiveKey] = Counter()
+        self._last: dict[PrimitiveKey, int] = {}
+        """For each lock, the latest holder that wrote to the protected resource, numbered in acquisition order."""
+
+    def step(self, _host: SimHost) -> None:
+        for _, _, event in self._event_log.new:
+            if isinstance(event, LockEvent) and event.kind == "granted":
+                address = event.primitive, event.namespace, event.name
+                self._grants[address] += 1
+                self._grant_numbers[address, event.request] = self._grants[address]
+        self.end()
+
+    def _check(self, write: FencedWrite) -> None:
+        grant, last = self._grant_numbers.get((write.address, write.request), 0), self._last.get(write.address, 0)
+        resource = f"the resource protected by {write.address[0]} {write.address[2]!r}"
+        if write.accepted and grant < last:
+            raise self.violation(f"a write with the stale fencing token {write.fence} was accepted by {resource}")
+        if not write.accepted and grant > last:
+            raise self.violation(
+                f"{resource} rejected a write by the current lock holder, because the holder's fencing token "
+                f"{write.fence} is too low"
+            )
+        if write.accepted:
+            self._last[write.address] = grant
+
+    def end(self) -> None:
+        for write in self._writes.take():
+            self._check(write)
+
+
+MAX_PRIORITY = 100
+
+
+class WaitQueueOrder(Checker):
+    """Checks that no waiter acquires a lock before an earlier waiter of equal or higher priority.
+
+    Priority inheritance is the exception. A client that requests several locks can hold one while it waits for another,
+    and then inherits the priority of the clients that it blocks. The checker therefore allows such a client to overtake
+    any waiter.
+    """
+
+    name = "wait_queue_order"
+    trigger = CheckTrigger.COORDINATION_EVENTS
+
+    def __init__(self, event_log: MergedEventLog, record: CoordinationRecord) -> None:
+        self._event_log = event_log
+        self._acquisitions = record.acquisitions
+        self._served: dict[PrimitiveKey, dict[int, int]] = {}
+        """For each lock and priority, the arrival number of the newest waiter that has acquired the lock."""
+        self._dequeued: set[int] = set()
+        """The numbers of the acquire requests that are no longer waiting for a lock."""
+
+    def step(self, _host: SimHost) -> None:
+        for index, _, event in self._event_log.new:
+            if isinstance(event, LockEvent) and event.number not in self._dequeued:
+                acquisition = self._acquisitions.get(event.lease)
+                if acquisition is not None:
+                    self._on_first_event(index, event, acquisition)
+
+    def _on_first_event(self, index: int, event: LockEvent, acquisition: ObservedAcquisition) -> None:
+        """When a waiter leaves the queue, check that no later waiter of equal or lower priority was served first."""
+        self._dequeued.add(event.number)
+        if event.primitive == "ring":
+            return  # Token rings rotate instead of serving in order.
+        if event.fence and event.kind != "granted":
+            return  # This waiter got the lock, but the peer crashed before emitting that event.
+        served = self._served.setdefault((event.primitive, event.namespace, event.name), {})
+        for priority, number in served.items():
+            if priority <= acquisition.priority and number > event.number:
+                raise self.violation(
+                    f"client {event.lease} was still waiting for {acquisition} at log entry {index}, but a later "
+                    "waiter of equal or lower priority had already acquired it"
+                )
+        if event.kind == "granted":
+            priority = acquisition.priority if len(acquisition.names) == 1 else MAX_PRIORITY
+            served[priority] = max(served.get(priority, 0), event.number)
+
+
+class _TokenGrant(NamedTuple):
+    """One handover of the ring's token to a waiter. `previous_priority` is the priority of the previous holder."""
+
+    at: int
+    number: int
+    priority: int
+    previous_priority: int
+
+    def comes_after(self, number: int, priority: int) -> bool:
+        """Return whether the given waiter should have received the token before the waiter that did receive it."""
+        own_rank, other_rank = ((value >= self.previous_priority, -value) for value in (self.priority, priority))
+        return (*other_rank, number) < (*own_rank, self.number)
+
+
+class TokenRotation(Checker):
+    """Checks that the token of a token ring rotates in order.
+
+    A token ring is a lock that its clients hold in turn. The current holder is said to have the token.
+
+    Invariant: the token passes from the waiter with the highest priority to the one with the lowest, then starts over.
+    Waiters of equal priority are served in arrival order.
+    """
+
+    name = "token_rotation"
+    trigger = CheckTrigger.COORDINATION_EVENTS
+
+    def __init__(self, event_log: MergedEventLog, record: CoordinationRecord) -> None:
+        self._event_log = event_log
+        self._acquisitions = record.acquisitions
+        self._grants: dict[PrimitiveKey, list[_TokenGrant]] = {}
+        self._dequeued: set[int] = set()
+        """The numbers of the acquire requests that are no longer waiting for the ring's token."""
+
+    def step(self, _host: SimHost) -> None:
+        for index, _, event in self._event_log.new:
+            if isinstance(event, LockEvent) and event.primitive == "ring" and event.number not in self._dequeued:
+                self._dequeued.add(event.number)
+                self._on_first_event(index, event)
+
+    def _on_first_event(self, index: int, event: LockEvent) -> None:
+        """When a waiter leaves the queue, check that the token never skipped it while it was waiting."""
+        acquisition = self._acquisitions.get(event.lease)
+        if acquisition is None or (event.fence and event.kind != "granted"):
+            return  # This waiter got the token, but the peer crashed before emitting that event.
+        grants = self._grants.setdefault((event.primitive, event.namespace, event.name), [])
+        for grant in grants:
+            if grant.number > event.number and grant.comes_after(event.number, acquisition.priority):
+                raise self.violation(
+                    f"log entry {grant.at} passed the token of a token ring ({acquisition}) out of order: it skipped "
+                    f"client {event.lease}, which kept waiting until log entry {index}"
+                )
+        if event.kind == "granted":
+            previous_priority = grants[-1].priority if grants else 0
+            grants.append(_TokenGrant(index, event.number, acquisition.priority, previous_priority))
+
+
+class LossReportedOnce(Checker):
+    """Checks that when a client session ends, each lock that it held is reported as lost exactly once.
+
+    Invariant: after the cluster has settled, no session that has ended still holds a lock.
+    """
+
+    name = "loss_reported_once"
+    trigger = CheckTrigger.COORDINATION_EVENTS
+
+    def __init__(self, event_log: MergedEventLog) -> None:
+        self._event_log = event_log
+        self._held: dict[int, LockEvent] = {}
+        self._released: set[int] = set()
+        self._ended: set[str] = set()
+
+    def step(self, _host: SimHost) -> None:
+        for index, _, event in self._event_log.new:
+            if isinstance(event, ClientSessionEvent):
+                self._on_session_event(index, event)
+            elif isinstance(event, LockEvent) and event.kind != "proclaimed":
+                self._on_holder_event(index, event)
+
+    def _on_session_event(self, index: int, event: ClientSessionEvent) -> None:
+        if event.kind == "opened":
+            self._ended.discard(event.session)
+        elif event.session in self._ended:
+            raise self.violation(f"log entry {index} reports the end of session {event.session} a second time")
+        else:
+            self._ended.add(event.session)
+
+    def _on_holder_event(self, index: int, event: LockEvent) -> None:
+        held_lock = f"{event.primitive} {event.name!r} held by session {event.lease}"
+        if event.kind == "granted":
+            self._held[event.number] = event
+        elif event.number in self._released:
+            raise self.violation(f"log entry {index} reports the release of {held_lock} a second time ({event.kind})")
+        else:
+            self._released.add(event.number)
+            self._held.pop(event.number, None)
+
+    def end(self) -> None:
+        for event in self._held.values():
+            if event.lease in self._ended:
+                text = f"{event.primitive} {event.name!r} was not released when session {event.lease} ended"
+                raise self.violation(text)
+
+
+class SessionsSurviveOutage(LedgerChecker):
+    """Checks that a period without a leader never causes a session to expire.
+
+    Invariant: no client session expires within one TTL of a new leader's first log entry, unless the log shows that its
+    keepalives had stopped. The TTL is measured by the monotonic time that leaders record in log entries.
+    """
+
+    name = "sessions_survive_outage"
+
+    def __init__(self, ledger: Ledger) -> None:
+        super().__init__(ledger)
+        self._ttls: dict[str, int] = {}
+        self._silent: set[str] = set()
+        """The sessions that were recorded as silent and have not been renewed since."""
+
+    def read(self, entry: LedgerEntry) -> None:
+        self._silent.update(entry.silent)
+        for logged in entry.commands:
+            command = read_command(logged.command) if isinstance(logged, IdempotentCommand) else logged
+            if isinstance(command, OpenClientSession):
+                self._ttls[command.id] = command.ttl_ms
+            elif isinstance(command, RenewClientSessions):
+                self._silent.difference_update(command.ids)
+        for event in entry.events:
+            if isinstance(event, ClientSessionEvent) and event.kind == "expired" and event.session not in self._silent:
+                age_ms = entry.elapsed - entry.renewed
+                if age_ms < self._ttls.get(event.session, 0):
+                    raise self.violation(
+                        f"log entry {entry.at} expires session {event.session} only {age_ms} ms after a new leader "
+                        "took over, although a leader change must renew every session for its full TTL"
+                    )
