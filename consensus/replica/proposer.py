@@ -49,7 +49,7 @@ It must stay below the state machine's limit of 8,192.
 
 
 def _feature_level_message(level: int) -> str:
-    return f"this request needs feature level {level}; upgrade all voters and check `quorate cluster level show`"
+    return f"this request needs feature level {level}; upgrade all voters and check `quorate member list`"
 
 
 class PendingOp:

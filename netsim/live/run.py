@@ -70,7 +70,7 @@ def generate_task(rng: random.Random, key: str) -> dict[str, Any]:
 
 
 def save_evidence(directory: Path, evidence: Evidence, settings: LiveRunSettings, schedule: Sequence[Fault]) -> None:
-    """Save the history, requests, evidence and fault schedule next to the peers' logs."""
+    """Save the history, requests, evidence and fault schedule show to the peers' logs."""
     lines = msgspec.json.Encoder().encode_lines
     (directory / "history.jsonl").write_bytes(lines(history_lines(evidence)))
     (directory / "requests.jsonl").write_bytes(lines(evidence.requests))

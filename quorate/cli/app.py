@@ -18,17 +18,17 @@ SECTIONS = {
     "Tasks": (
         "tasks.submit",
         "tasks.task",
-        "tasks.logs",
+        "tasks.events:logs",
         "resources.schedule",
         "resources.config",
         "resources.rollout",
         "resources.breaker",
         "resources.namespace",
     ),
-    "Coordination": ("coordination.lock", "coordination.standby", "resources.kv", "coordination.coord"),
+    "Coordination": ("resources.supervision:lock", "resources.supervision:standby", "resources.kv", "resources.coord"),
     "Cluster": ("cluster.status", "cluster.top", "tasks.events", "cluster.member", "cluster.cluster", "cluster.island"),
     "Administration": ("admin.doctor", "admin.certs", "admin.tokens", "admin.snapshot", "admin.recover"),
-    "Tools": ("netsim.netsim", "admin.completion"),
+    "Tools": ("netsim.netsim",),
 }
 """The modules that define the top-level commands, by help section."""
 

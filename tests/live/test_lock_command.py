@@ -1,4 +1,4 @@
-"""`quorate lock` and `quorate coord election run` against three real peers."""
+"""`quorate lock` against three real peers."""
 
 import subprocess
 import sys
@@ -23,12 +23,12 @@ class Holders:
         self._endpoints = ",".join(f"127.0.0.1:{port}" for port in cluster.http_port.values())
         self._started: list[subprocess.Popen[str]] = []
 
-    def start(self, verb: str, *command: str) -> subprocess.Popen[str]:
+    def start(self, *command: str) -> subprocess.Popen[str]:
         arguments = [
             sys.executable,
             "-m",
             "quorate.cli",
-            *verb.split(),
+            "lock",
             "door",
             "--ttl",
             "3",
@@ -53,16 +53,15 @@ def holders(shared: LiveCluster) -> Iterator[Holders]:
 
 
 def test_lock_command_returns_child_exit_code(holders: Holders) -> None:
-    assert holders.start("lock", "sh", "-c", "exit 9").wait(TIMEOUT_S) == 9
+    assert holders.start("sh", "-c", "exit 9").wait(TIMEOUT_S) == 9
 
 
-@pytest.mark.parametrize("verb", ["lock", "coord election run"])
 def test_next_lock_holder_starts_only_after_command_of_killed_holder_has_stopped(
-    holders: Holders, tmp_path: Path, verb: str
+    holders: Holders, tmp_path: Path
 ) -> None:
-    first = holders.start(verb, sys.executable, "-S", WORKER_SCRIPT, str(tmp_path), "ignore-term", "daemon")
+    first = holders.start(sys.executable, "-S", WORKER_SCRIPT, str(tmp_path), "ignore-term", "daemon")
     eventually(lambda: len([*tmp_path.glob("*.stamp")]) == 2, TIMEOUT_S, "the first holder is working")
-    second = holders.start(verb, sys.executable, "-c", PRINT_FENCE_AND_TIME)
+    second = holders.start(sys.executable, "-c", PRINT_FENCE_AND_TIME)
     first.kill()
     killed_at = time.clock_gettime(time.CLOCK_BOOTTIME)
     output, _ = second.communicate(timeout=TIMEOUT_S)

@@ -250,10 +250,10 @@ def test_peer_joins_the_shard_of_its_token_and_member_commands_find_it(tmp_path:
         cluster.wait_until_ready("n")
         assert cluster.send("n", "POST", "/v1/tasks", {"handler": "builtin.noop"}).headers["Quorate-Shard"] == "office"
 
-        assert cli(cluster, "member", "promote", "n") == 1  # The peer `a` cannot know the shard of `n`.
+        assert cli(cluster, "member", "set-role", "n", "voter") == 1  # The peer `a` cannot know the shard of `n`.
         assert cli(cluster, "member", "add", "z") == 1
         assert capsys.readouterr().err.count("Select a shard") == 2
-        assert cli(cluster, "--shard", "north", "member", "promote", "n") == 0
+        assert cli(cluster, "--shard", "north", "member", "set-role", "n", "voter") == 0
         assert cli(cluster, "member", "drain", "b") == cli(cluster, "cluster", "resume", "peer", "b") == 0
         assert (members(cluster, "a"), members(cluster, "b")) == (["a"], ["b", "n"])
         assert cli(cluster, "--shard", "north", "member", "remove", "n") == 0

@@ -168,8 +168,8 @@ def test_progress_and_follow_continue_on_another_peer_after_a_failure(
     reader = next(peer for peer in cluster.ids if peer != first)
     with quorate.Client([cluster.url(reader)]) as client:
         eventually(lambda: client.progress(task).done == 400, 10.0, "the latest progress arrives")
-        assert main(["--endpoints", cluster.url(reader), "--output", "json", "task", "progress", task]) == 0
-        progress = json.loads(capsys.readouterr().out)
+        assert main(["--endpoints", cluster.url(reader), "--output", "json", "task", "show", task]) == 0
+        progress = json.loads(capsys.readouterr().out)["progress"]
         assert (progress["peer"], progress["total"], progress["message"]) == (first, 1_000, "resizing")
         assert "(40%)" in page(cluster, reader, f"id={task}")
         followed = client.logs(task, follow=True)

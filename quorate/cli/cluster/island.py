@@ -5,15 +5,50 @@ from typing import cast
 import click
 import msgspec
 
-from quorate.cli.cluster.outbox import outbox
 from quorate.cli.common.connection import CliConnection, with_connection
 from quorate.cli.common.errors import CommandError
 from quorate.cli.common.help import examples
 from quorate.cli.common.options import CONSISTENCY, LIMIT
-from quorate.cli.common.output import to_dict
 from quorate.client.protocol.filters import Consistency
 from quorate.errors import QuorateError
 from quorate.scheduling.model.limits import ConflictResolution
+
+OUTBOX_COLUMNS = ("number", "state", "accepted_at", "ids", "committed_ids", "offline_results", "reason")
+
+
+@click.group()
+def outbox() -> None:
+    """Inspect the tasks that wait on one peer for a quorum.
+
+    `quorate submit --outbox` stores them. Each peer has its own outbox. Select the peer with --endpoints.
+    """
+
+
+@outbox.command("list")
+@with_connection
+def list_entries(connection: CliConnection) -> None:
+    """List the submissions in a peer's outbox.
+
+    The outbox holds tasks that were submitted while the peer had no quorum. The table also shows how many of them have
+    already run during the network partition and have results that still need to be uploaded.
+    """
+    found = [msgspec.to_builtins(entry) for entry in connection.client().outbox.list()]
+    if not connection.output.is_json:
+        found = [{**entry, "offline_results": len(entry["offline_results"]) or None} for entry in found]
+    connection.output.rows(OUTBOX_COLUMNS, found)
+
+
+@outbox.command(epilog=examples("island outbox delete 7"))
+@click.argument("number", type=click.IntRange(1))
+@with_connection
+def delete(connection: CliConnection, number: int) -> None:
+    """Delete an entry from the peer's outbox.
+
+    A waiting entry is withdrawn. The command fails if the entry may have reached the cluster.
+    """
+    connection.client().outbox.delete(number)
+    connection.output.record({"number": number, "deleted": True})
+
 
 COLUMNS = ("id", "peer", "phase", "partitioned_at", "healed_at", "results", "imported", "adopted", "conflicts", "open")
 CONFLICT_COLUMNS = ("id", "task", "handler", "cause", "on_conflict", "phase", "outcome", "detail")
@@ -55,7 +90,7 @@ def list_reconciliations(
     with connection.client() as client:
         found = client.reconciliations.list(peer=peer, phase=phase or "", limit=limit, consistency=consistency)
         members = client.cluster().peers
-    connection.output.rows(COLUMNS, [msgspec.to_builtins(info) for info in found])
+    connection.output.rows(COLUMNS, found)
     for member in members:
         if member.connected and member.http and peer in ("", member.id):
             _report_pending_uploads(connection, member.id, member.http)
@@ -73,15 +108,6 @@ def _report_pending_uploads(connection: CliConnection, peer: str, http: str) -> 
     if info.pending_uploads or info.upload_error:
         blocker = f" (blocked by {info.upload_error})" if info.upload_error else ""
         click.echo(f"Peer {peer} has {info.pending_uploads} offline result(s) left to upload{blocker}.", err=True)
-
-
-@reconciliation.command("show", epilog=examples("island reconciliation show 12"))
-@click.argument("reconciliation_id", metavar="ID")
-@with_connection
-def show_reconciliation(connection: CliConnection, reconciliation_id: str) -> None:
-    """Show one peer's upload of results after a network partition."""
-    with connection.client() as client:
-        connection.output.record(to_dict(client.reconciliations.get(reconciliation_id)))
 
 
 @island.group()
@@ -109,11 +135,10 @@ def list_conflicts(
     A conflict arises when both sides of a network partition handled the same task.
     """
     phase = "open" if is_open else ""
-    with connection.client() as client:
-        found = client.reconciliations.conflicts(
-            limit, phase=phase, namespace=namespace, reconciliation=reconciliation_id
-        )
-    connection.output.rows(CONFLICT_COLUMNS, [msgspec.to_builtins(info) for info in found])
+    found = connection.client().reconciliations.conflicts(
+        limit, phase=phase, namespace=namespace, reconciliation=reconciliation_id
+    )
+    connection.output.rows(CONFLICT_COLUMNS, found)
 
 
 @conflict.command(epilog=examples("island conflict resolve 13 island"))
@@ -127,9 +152,8 @@ def resolve(connection: CliConnection, conflict_id: str, keep: str) -> None:
     result, and `island` keeps the minority's. `merge` combines them with the task's merge handler. `compensate` keeps
     the majority's result and runs a handler that undoes the minority's work.
     """
-    with connection.client() as client:
-        info = client.reconciliations.resolve(conflict_id, cast("ConflictResolution", keep))
-    connection.output.record(msgspec.to_builtins(info))
+    info = connection.client().reconciliations.resolve(conflict_id, cast("ConflictResolution", keep))
+    connection.output.record(info)
 
 
 @conflict.command("show", epilog=examples("island conflict show 13"))
@@ -137,5 +161,4 @@ def resolve(connection: CliConnection, conflict_id: str, keep: str) -> None:
 @with_connection
 def show_conflict(connection: CliConnection, conflict_id: str) -> None:
     """Show what each side of a network partition did with a task."""
-    with connection.client() as client:
-        connection.output.record(to_dict(client.reconciliations.conflict(conflict_id)))
+    connection.output.record(connection.client().reconciliations.conflict(conflict_id))

@@ -1,12 +1,9 @@
 """The `quorate member` commands, which manage the peers of a cluster."""
 
-from collections.abc import Callable
-
 import click
 import msgspec
 
 from quorate.api.cluster import MemberChangeInfo
-from quorate.cli.cluster.join_token import join_token
 from quorate.cli.common.connection import CliConnection, with_connection
 from quorate.cli.common.errors import CommandError, ExitCode
 from quorate.cli.common.help import examples
@@ -15,7 +12,68 @@ from quorate.cli.common.output import to_dict
 from quorate.cli.common.revocations import report_pending
 from quorate.client.protocol.filters import Consistency
 from quorate.client.resources.cluster import MemberRole
-from quorate.client.sync import Client
+
+
+@click.group()
+def join_token() -> None:
+    """Manage the tokens that let new peers join."""
+
+
+@join_token.command(epilog=examples("member join-token create --voter --ttl 600"))
+@click.option(
+    "--uses", type=click.IntRange(1, 64), default=1, help="Number of peers that can join with the token (default: 1)."
+)
+@click.option(
+    "--ttl",
+    type=click.FloatRange(1, 2_592_000),
+    default=3_600.0,
+    metavar="SECONDS",
+    help="Time until the token expires (default: 3600).",
+)
+@click.option("--voter", is_flag=True, help="Add the joining peers as voters instead of non-voting members.")
+@with_connection
+def create(connection: CliConnection, uses: int, ttl: float, voter: bool) -> None:
+    """Create a join token and print the command that uses it.
+
+    The token is shown only once.
+    """
+    created = connection.client().operations.create_join_token(
+        uses=uses, ttl=ttl, role="voter" if voter else "nonvoter"
+    )
+    if connection.output.is_json:
+        connection.output.record(created)
+        return
+    click.echo(f"quorate peer --join {created.url} --token {created.token}")
+    if created.url.startswith("https:") and not created.issues_certificates:
+        click.echo(
+            (
+                "This peer cannot issue certificates. Use a peer that has ca.key next to its ca.pem, or "
+                "provide certificates for the new peer."
+            ),
+            err=True,
+        )
+
+
+@join_token.command("list")
+@with_connection
+def list_tokens(connection: CliConnection) -> None:
+    """List join tokens and the peers that have used them."""
+    connection.output.rows(
+        ("id", "role", "uses", "joined", "expires_at", "principal"), connection.client().operations.join_tokens()
+    )
+
+
+@join_token.command(epilog=examples('member join-token revoke "$TOKEN_ID"'))
+@click.argument("token_id", metavar="ID")
+@with_connection
+def revoke(connection: CliConnection, token_id: str) -> None:
+    """Revoke a join token.
+
+    Peers that have already joined remain members.
+    """
+    connection.client().operations.revoke_join_token(token_id)
+    connection.output.record({"id": token_id, "revoked": True})
+
 
 MEMBER_COLUMNS = (
     "id",
@@ -30,6 +88,7 @@ MEMBER_COLUMNS = (
     "region",
     "http",
     "version",
+    "levels",
 )
 
 FAILURE_COLUMNS = (
@@ -60,10 +119,10 @@ def list_members(connection: CliConnection) -> None:
 
     A learner becomes a voter once it has caught up. Replication lag is measured in log entries. A peer runs tasks only
     while it has a session, a lease that it keeps renewing. SLOTS is the number of tasks that a peer can have running or
-    prefetched at a time. In a sharded cluster, this lists one shard, which --shard selects.
+    prefetched at a time. LEVELS is the range of feature levels that it supports. In a sharded cluster, this lists one
+    shard, which --shard selects.
     """
-    with connection.client() as client:
-        cluster = to_dict(client.cluster())
+    cluster = to_dict(connection.client().cluster())
     peers = [{**peer, "leads": peer["id"] == cluster["leader"]} for peer in cluster["peers"]]
     connection.output.rows(MEMBER_COLUMNS, peers)
     for peer in peers:
@@ -87,7 +146,7 @@ def add_member(connection: CliConnection, peer: str, raft: str, nonvoter: bool) 
     The peer can be started before or after this command. It joins as a learner and becomes a voter once it has caught
     up.
     """
-    _change(connection, lambda client: client.add_member(peer, "nonvoter" if nonvoter else "voter", raft))
+    _print_change(connection, connection.client().add_member(peer, "nonvoter" if nonvoter else "voter", raft))
 
 
 @member.command("remove", epilog=examples("member remove d"))
@@ -100,41 +159,28 @@ def remove_member(connection: CliConnection, peer: str) -> None:
     so far are revoked, so it needs a new one if it is added again. The exit code is 6 if the peer was removed but
     another shard has not received the revocation yet.
     """
-    _change(connection, lambda client: client.remove_member(peer))
+    _print_change(connection, connection.client().remove_member(peer))
 
 
-@member.command(epilog=examples("member promote d"))
+@member.command(epilog=examples("member set-role d voter"))
 @click.argument("peer")
+@click.argument("role", type=click.Choice(["voter", "nonvoter"]))
 @with_connection
-def promote(connection: CliConnection, peer: str) -> None:
-    """Make a non-voting member a voter."""
-    _change(connection, lambda client: _set_role(client, peer, "voter"))
+def set_role(connection: CliConnection, peer: str, role: MemberRole) -> None:
+    """Make a member a voter or a non-voter.
 
-
-@member.command(epilog=examples("member demote d"))
-@click.argument("peer")
-@with_connection
-def demote(connection: CliConnection, peer: str) -> None:
-    """Make a voter a non-voting member that still runs tasks."""
-    _change(connection, lambda client: _set_role(client, peer, "nonvoter"))
-
-
-def _set_role(client: Client, peer: str, role: MemberRole) -> MemberChangeInfo:
-    """Change a member's role.
-
-    Check first that the member exists, because `add_member` would otherwise add a mistyped ID as a new peer.
+    A non-voting member replicates the log and runs tasks.
     """
+    client = connection.client()
     status = client.cluster(all_shards=True)
     known = [name for shard in status.shards for name in shard.peers] or [info.id for info in status.peers]
-    if peer not in known:
+    if peer not in known:  # `add_member` would add a mistyped ID as a new peer.
         hint = f"The members are {', '.join(known)}. To add a peer, run `quorate member add {peer}`."
         raise CommandError(f"{peer!r} is not a member of this cluster", hint, ExitCode.NOT_FOUND)
-    return client.add_member(peer, role)
+    _print_change(connection, client.add_member(peer, role))
 
 
-def _change(connection: CliConnection, change: Callable[[Client], MemberChangeInfo]) -> None:
-    with connection.client() as client:
-        changed = change(client)
+def _print_change(connection: CliConnection, changed: MemberChangeInfo) -> None:
     pending = {field: names for field in ("pending", "pending_shards") if (names := getattr(changed, field))}
     connection.output.record({"id": changed.id, "role": changed.role or "none"} | pending)
     report_pending(changed.pending, changed.pending_shards)
@@ -151,8 +197,7 @@ def failures(connection: CliConnection, consistency: Consistency) -> None:
     that has their handlers. The columns EXPECTED S and RECOVERED S give the estimated and actual seconds until all of
     them ran again.
     """
-    with connection.client() as client:
-        found = [msgspec.to_builtins(entry) for entry in client.operations.failures(consistency)]
+    found = [msgspec.to_builtins(entry) for entry in connection.client().operations.failures(consistency)]
     if not connection.output.is_json:
         found = [
             entry | entry["assessment"] | entry["plan"] | entry["result"] | {"plan": entry["plan"]["action"]}
@@ -172,5 +217,4 @@ def drain(connection: CliConnection, peer: str, grace_period: float, reason: str
     The command returns when the peer runs no tasks and is not the leader. The peer accepts no new tasks, even after a
     restart, until you run `quorate cluster resume peer PEER`.
     """
-    with connection.client() as client:
-        connection.output.record(msgspec.to_builtins(client.operations.drain(peer, grace_period, reason=reason)))
+    connection.output.record(connection.client().operations.drain(peer, grace_period, reason=reason))

@@ -8,7 +8,8 @@ from quorate.cli.common.connection import CliConnection, with_connection
 from quorate.cli.common.output import format_value, to_dict
 
 STATUS_FIELDS = (
-    "cluster", "peer", "leader", "ready", "level", "next_level", "live_tasks", "stale_s", "unreachable", "quarantined",
+    "cluster", "peer", "role", "leader", "term", "commit_index", "ready", "level", "next_level", "live_tasks",
+    "stale_s", "island", "unreachable", "quarantined",
 )  # fmt: skip
 SHARD_COLUMNS = ("shard", "state", "leader", "peers", "online", "live_tasks", "namespaces")
 
@@ -24,8 +25,7 @@ def status(connection: CliConnection) -> None:
     In a sharded cluster, these fields describe the peer's own shard, and a table of all shards follows. A shard that is
     unreachable or has no quorum is marked there and does not make the command fail.
     """
-    with connection.client() as client:
-        cluster = to_dict(client.cluster(all_shards=True))
+    cluster = to_dict(connection.client().cluster(all_shards=True))
     output, shards = connection.output, cluster.get("shards")
     if not output.is_json and not cluster.get("ready"):
         cluster["ready"] = "no (run `quorate doctor` or request /readyz to find out why)"  # False would be omitted.

@@ -121,7 +121,7 @@ class CliConnection:
         """The shard that the user selected, or an empty string."""
 
     def client(self, only: str = "", shard: str | None = None) -> Client:
-        """Create a client.
+        """Create a client, which is closed when the command ends.
 
         Args:
             only: The URL that a peer announces. If it is given, the client contacts no other peer.
@@ -145,8 +145,10 @@ class CliConnection:
             arguments["endpoints"] = only
         timeout_s = self._options.get("timeout", TIMEOUT_S)
         client = Client(**arguments, timeout=timeout_s, connect_timeout=min(timeout_s, CONNECT_TIMEOUT_S))
+        context = click.get_current_context()
+        context.call_on_close(client.close)
         if not only:
-            click.get_current_context().call_on_close(lambda: _warn_if_partitioned(client))
+            context.call_on_close(lambda: _warn_if_partitioned(client))
         return client
 
     def _resolve_arguments(self) -> dict[str, Any]:

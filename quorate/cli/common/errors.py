@@ -94,7 +94,7 @@ def _describe_cluster_error(error: QuorateError) -> ErrorReport:
             hint = (
                 "A majority of the peers must be reachable. Check them with `quorate member list`. "
                 "Without a quorum, you can read with `--consistency stale` and store tasks with `quorate "
-                "island outbox put`."
+                "submit --outbox`."
             )
             return ErrorReport(message, _UNAVAILABLE_HINTS.get(error.kind, hint), ExitCode.NO_QUORUM)
         case RequestRejectedError():
@@ -108,7 +108,7 @@ _SHARD_HINT = "Nothing was changed. Select a shard with --shard NAME or QUORATE_
 _UNAVAILABLE_HINTS = {
     "shard_unreachable": (
         "Nothing was changed. Check the shard with `quorate status`, or store the task for later delivery with "
-        "`quorate island outbox put`."
+        "`quorate submit --outbox`."
     ),
     "wrong_shard": "Nothing was changed. `quorate status` reports conflicts between the cluster files.",
 }

@@ -18,7 +18,8 @@ class LazyGroup(click.Group):
     """A group that imports each subcommand on first use, which keeps startup fast.
 
     Args:
-        sections: Maps each help heading to modules under `quorate.cli`. A module defines the command of the same name.
+        sections: Maps each help heading to modules under `quorate.cli`. A module defines the command of the same name,
+            unless the entry has the form `module:command`.
     """
 
     def __init__(self, *args: Any, sections: Mapping[str, Sequence[str]], **kwargs: Any) -> None:
@@ -41,9 +42,10 @@ class LazyGroup(click.Group):
                 formatter.write_dl(rows)
 
     def _load(self, name: str) -> click.Command:
-        command: click.Command = getattr(importlib.import_module(f"quorate.cli.{self._modules[name]}"), name)
+        module = self._modules[name].partition(":")[0]
+        command: click.Command = getattr(importlib.import_module(f"quorate.cli.{module}"), name)
         return command
 
 
 def _command_name(module: str) -> str:
-    return module.rpartition(".")[2]
+    return module.replace(":", ".").rpartition(".")[2]

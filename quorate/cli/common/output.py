@@ -31,8 +31,9 @@ class Output:
         """Print one item of a stream as a line of JSON."""
         click.echo(msgspec.json.encode(value))
 
-    def record(self, value: Mapping[str, Any]) -> None:
+    def record(self, response: Mapping[str, Any] | msgspec.Struct) -> None:
         """Print one object, as JSON or with one non-empty field per line, followed by its traceback if it has one."""
+        value = _to_fields(response)
         if self.is_json:
             self.document(value)
             return
@@ -45,7 +46,7 @@ class Output:
         if traceback:
             click.echo("\n" + format_text(traceback.rstrip()))
 
-    def rows(self, columns: Sequence[str], values: Iterable[Mapping[str, Any]]) -> None:
+    def rows(self, columns: Sequence[str], values: Iterable[Mapping[str, Any] | msgspec.Struct]) -> None:
         """Print a table of the given columns, or a JSON array of the complete objects."""
         if self.is_json:
             self.document(list(values))
@@ -57,7 +58,7 @@ class Output:
         table = Table(box=None, pad_edge=False, header_style="bold")
         for column in columns:
             table.add_column(column.replace("_", " ").upper(), no_wrap=column in NO_WRAP_COLUMNS, overflow="fold")
-        for value in values:
+        for value in map(_to_fields, values):
             table.add_row(*(Text(format_field(column, value.get(column))) for column in columns))
         Console(width=None if sys.stdout.isatty() else PIPE_WIDTH).print(table)
 
@@ -100,6 +101,10 @@ def format_value(value: object) -> str:
         return ""
     text = value if isinstance(value, str) else "yes" if value is True else msgspec.json.encode(value).decode()
     return "".join(char if char.isprintable() else " " for char in text)
+
+
+def _to_fields(response: Mapping[str, Any] | msgspec.Struct) -> Mapping[str, Any]:
+    return response if isinstance(response, Mapping) else to_dict(response)
 
 
 def to_dict(response: object) -> dict[str, Any]:

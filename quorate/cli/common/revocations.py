@@ -6,19 +6,17 @@ import click
 
 from quorate.cli.common.connection import CliConnection
 from quorate.cli.common.errors import CommandError, ExitCode
-from quorate.cli.common.output import to_dict
 
 REVOCATION_COLUMNS = ("id", "principal", "revoked_at")
 
 
 def revoke(connection: CliConnection, *, tokens: Sequence[str] = (), certificates: Sequence[str] = ()) -> None:
     """Revoke credentials and print the result."""
-    with connection.client() as client:
-        result = client.operations.revoke(tokens=tokens, certificates=certificates)
+    result = connection.client().operations.revoke(tokens=tokens, certificates=certificates)
     if connection.output.is_json:
         connection.output.document(result)
     else:
-        connection.output.rows(REVOCATION_COLUMNS, map(to_dict, result.revoked))
+        connection.output.rows(REVOCATION_COLUMNS, result.revoked)
     report_pending(result.pending, result.pending_shards)
 
 

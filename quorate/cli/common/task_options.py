@@ -1,4 +1,4 @@
-"""Task options shared by `submit`, `schedule set` and `island outbox put`.
+"""Task options shared by `submit`, `schedule set` and `submit --outbox`.
 
 An omitted option falls back to the default of the handler, the queue or the cluster.
 """
@@ -9,6 +9,7 @@ import click
 import msgspec
 
 from quorate.conversion.plain import decode_exact
+from quorate.scheduling.placement.constraints import InvalidConstraintError, parse_constraints, parse_expressions
 
 
 def parse_handler_call(_ctx: click.Context, _param: click.Parameter, given: str | None) -> dict[str, Any] | None:
@@ -99,3 +100,24 @@ TASK_OPTIONS = (
         help="Accept the task even if no peer has registered its handler yet.",
     ),
 )
+
+
+def parse_amounts(_ctx: click.Context, _param: click.Parameter, given: tuple[str, ...]) -> dict[str, str]:
+    amounts: dict[str, str] = {}
+    for word in given:
+        name, equals, amount = word.partition("=")
+        if not equals or not amount:
+            raise click.BadParameter(f"got {word!r}, expected NAME=AMOUNT, e.g. cpu=2")
+        if name in amounts:
+            raise click.BadParameter(f"resource {name!r} is given more than once")
+        amounts[name] = amount
+    return amounts
+
+
+def parse_constraint_options(_ctx: click.Context, _param: click.Parameter, given: tuple[str, ...]) -> dict[str, Any]:
+    try:
+        document = parse_expressions(given)
+        parse_constraints(document)
+    except InvalidConstraintError as error:
+        raise click.BadParameter(str(error)) from None
+    return document

@@ -3,7 +3,6 @@
 from typing import Literal
 
 import click
-import msgspec
 
 from quorate.cli.common.connection import CliConnection, with_connection
 from quorate.cli.common.help import examples
@@ -20,9 +19,7 @@ def breaker() -> None:
 @with_connection
 def list_breakers(connection: CliConnection) -> None:
     """List breakers that have tripped or have recent failures."""
-    with connection.client() as client:
-        found = [msgspec.to_builtins(info) for info in client.breakers()]
-    connection.output.rows(COLUMNS, found)
+    connection.output.rows(COLUMNS, connection.client().breakers())
 
 
 @breaker.command(epilog=examples("breaker reset handler shop.charge"))
@@ -34,6 +31,5 @@ def reset(connection: CliConnection, kind: Literal["handler", "peer"], name: str
 
     This closes the breaker and clears its failure counts.
     """
-    with connection.client() as client:
-        client.reset_breaker(kind, name)
+    connection.client().reset_breaker(kind, name)
     connection.output.record({"kind": kind, "name": name, "state": "closed"})

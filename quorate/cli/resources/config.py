@@ -6,7 +6,6 @@ import click
 
 from quorate.cli.common.connection import CliConnection, with_connection
 from quorate.cli.common.help import examples
-from quorate.cli.common.output import to_dict
 
 COLUMNS = (
     "name",
@@ -49,25 +48,14 @@ def set_config(connection: CliConnection, name: str, timeout_: float | None, ina
     """
     fields |= {"timeout": timeout_, "active": False if inactive else None}
     settings: Any = {field: value for field, value in fields.items() if value is not None}
-    with connection.client() as client:
-        connection.output.record(to_dict(client.configs.set(name, **settings)))
-
-
-@config.command(epilog=examples("config show nightly"))
-@click.argument("name")
-@with_connection
-def show(connection: CliConnection, name: str) -> None:
-    """Show a task config."""
-    with connection.client() as client:
-        connection.output.record(to_dict(client.configs.get(name)))
+    connection.output.record(connection.client().configs.set(name, **settings))
 
 
 @config.command("list")
 @with_connection
 def list_configs(connection: CliConnection) -> None:
     """List task configs."""
-    with connection.client() as client:
-        connection.output.rows(COLUMNS, [to_dict(info) for info in client.configs.list()])
+    connection.output.rows(COLUMNS, connection.client().configs.list())
 
 
 @config.command(epilog=examples("config delete nightly"))
@@ -78,6 +66,5 @@ def delete(connection: CliConnection, name: str) -> None:
 
     Tasks that were already submitted with it are not affected.
     """
-    with connection.client() as client:
-        client.configs.delete(name)
+    connection.client().configs.delete(name)
     connection.output.record({"name": name, "deleted": True})

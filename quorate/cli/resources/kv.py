@@ -1,13 +1,11 @@
 """The `quorate kv` commands."""
 
 import click
-import msgspec
 
 from quorate.cli.common.arguments import parse_value
 from quorate.cli.common.connection import CliConnection, with_connection
 from quorate.cli.common.help import examples
 from quorate.cli.common.options import LIMIT, NAMESPACE
-from quorate.cli.common.output import to_dict
 
 COLUMNS = ("key", "version", "value", "at", "task", "principal")
 EXPECT = click.option(
@@ -29,8 +27,7 @@ def kv() -> None:
 @with_connection
 def get(connection: CliConnection, key: str, namespace: str) -> None:
     """Show a key's value and version."""
-    with connection.client() as client:
-        connection.output.record(to_dict(client.kv.get(key, namespace=namespace)))
+    connection.output.record(connection.client().kv.get(key, namespace=namespace))
 
 
 @kv.command(epilog=examples("kv put tax-rate 19", "kv put maintenance true --ttl 600 --expect 0"))
@@ -47,35 +44,8 @@ def put(connection: CliConnection, key: str, value: str, expect: int | None, ttl
 
     VALUE is parsed as JSON if possible and is otherwise a string.
     """
-    with connection.client() as client:
-        version = client.kv.put(key, parse_value(value), expect=expect, ttl=ttl, namespace=namespace)
+    version = connection.client().kv.put(key, parse_value(value), expect=expect, ttl=ttl, namespace=namespace)
     connection.output.record({"namespace": namespace, "key": key, "version": version})
-
-
-@kv.command(epilog=examples("kv increment visits 5"))
-@click.argument("key")
-@click.argument("delta", type=int, default=1)
-@NAMESPACE
-@with_connection
-def increment(connection: CliConnection, key: str, delta: int, namespace: str) -> None:
-    """Atomically add DELTA to a counter.
-
-    DELTA defaults to 1. Put -- before a negative value.
-    """
-    with connection.client() as client:
-        number = client.kv.increment(key, delta, namespace=namespace)
-    connection.output.record({"namespace": namespace, "key": key, "value": number})
-
-
-@kv.command(epilog=examples("kv watch tax-rate"))
-@click.argument("key")
-@NAMESPACE
-@with_connection
-def watch(connection: CliConnection, key: str, namespace: str) -> None:
-    """Print each change to a key as a JSON line."""
-    with connection.client() as client:
-        for event in client.events(primitive="value", name=key, namespace=namespace):
-            click.echo(msgspec.json.encode(event.data).decode())
 
 
 @kv.command(epilog=examples("kv delete tax-rate"))
@@ -85,8 +55,7 @@ def watch(connection: CliConnection, key: str, namespace: str) -> None:
 @with_connection
 def delete(connection: CliConnection, key: str, expect: int | None, namespace: str) -> None:
     """Delete a key, if it exists."""
-    with connection.client() as client:
-        client.kv.delete(key, expect=expect, namespace=namespace)
+    connection.client().kv.delete(key, expect=expect, namespace=namespace)
     connection.output.record({"namespace": namespace, "key": key, "deleted": True})
 
 
@@ -99,6 +68,4 @@ def list_values(connection: CliConnection, prefix: str, limit: int, namespace: s
     """List the entries whose keys start with PREFIX."""
     from itertools import islice
 
-    with connection.client() as client:
-        found = [to_dict(entry) for entry in islice(client.kv.list(prefix, namespace=namespace), limit)]
-    connection.output.rows(COLUMNS, found)
+    connection.output.rows(COLUMNS, islice(connection.client().kv.list(prefix, namespace=namespace), limit))

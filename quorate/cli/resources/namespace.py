@@ -3,13 +3,12 @@
 from typing import Any
 
 import click
-import msgspec
 
 from quorate.cli.common.connection import CliConnection, with_connection
 from quorate.cli.common.help import examples
 from quorate.client.resources.namespaces import NamespaceSettings
 
-COLUMNS = ("name", "weight", "live_now", "live", "running_now", "running", "rate", "closed")
+COLUMNS = ("name", "weight", "live_now", "live", "running_now", "running", "rate", "burst", "queues", "closed")
 
 
 @click.group()
@@ -21,17 +20,7 @@ def namespace() -> None:
 @with_connection
 def list_namespaces(connection: CliConnection) -> None:
     """List namespaces that have settings or unfinished tasks."""
-    with connection.client() as client:
-        connection.output.rows(COLUMNS, [msgspec.to_builtins(info) for info in client.namespaces.list()])
-
-
-@namespace.command(epilog=examples("namespace show shop"))
-@click.argument("name")
-@with_connection
-def show(connection: CliConnection, name: str) -> None:
-    """Show a namespace's settings and current usage."""
-    with connection.client() as client:
-        connection.output.record(msgspec.to_builtins(client.namespaces.get(name)))
+    connection.output.rows(COLUMNS, connection.client().namespaces.list())
 
 
 def _parse_weights(_ctx: click.Context, _param: click.Parameter, given: tuple[str, ...]) -> dict[str, int]:
@@ -73,8 +62,7 @@ def _parse_weights(_ctx: click.Context, _param: click.Parameter, given: tuple[st
 def set_namespace(connection: CliConnection, name: str, retries: int | None, **settings: Any) -> None:
     """Replace all settings of a namespace."""
     given: NamespaceSettings = {**settings, "retry": None if retries is None else {"max": retries}}  # type: ignore[typeddict-item]  # The option names match the keys.
-    with connection.client() as client:
-        connection.output.record(msgspec.to_builtins(client.namespaces.set(name, **given)))
+    connection.output.record(connection.client().namespaces.set(name, **given))
 
 
 @namespace.command(epilog=examples("namespace reset shop"))
@@ -85,6 +73,5 @@ def reset(connection: CliConnection, name: str) -> None:
 
     Its tasks are not affected.
     """
-    with connection.client() as client:
-        client.namespaces.reset(name)
+    connection.client().namespaces.reset(name)
     connection.output.record({"name": name, "reset": True})

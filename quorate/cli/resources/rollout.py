@@ -97,8 +97,7 @@ def start(
             rule["window"] = window
     elif failures is not None or window is not None:
         raise click.UsageError("--failures and --window require --rollback-at")
-    with connection.client() as client:
-        _show(connection, client.rollouts.start(name, new, **fields))
+    _show(connection, connection.client().rollouts.start(name, new, **fields))
 
 
 @rollout.command(epilog=examples("rollout promote shop.price"))
@@ -107,8 +106,7 @@ def start(
 @with_connection
 def promote(connection: CliConnection, name: str, reason: str) -> None:
     """Use the new version for all tasks."""
-    with connection.client() as client:
-        _show(connection, client.rollouts.promote(name, reason))
+    _show(connection, connection.client().rollouts.promote(name, reason))
 
 
 @rollout.command(epilog=examples("rollout rollback shop.price --reason 'wrong totals'"))
@@ -117,8 +115,7 @@ def promote(connection: CliConnection, name: str, reason: str) -> None:
 @with_connection
 def rollback(connection: CliConnection, name: str, reason: str) -> None:
     """Return all tasks to the old version immediately."""
-    with connection.client() as client:
-        _show(connection, client.rollouts.rollback(name, reason))
+    _show(connection, connection.client().rollouts.rollback(name, reason))
 
 
 @rollout.command(epilog=examples("rollout show shop.price"))
@@ -126,16 +123,16 @@ def rollback(connection: CliConnection, name: str, reason: str) -> None:
 @with_connection
 def show(connection: CliConnection, name: str) -> None:
     """Show a rollout and its history."""
-    with connection.client() as client:
-        connection.output.record(msgspec.to_builtins(client.rollouts.get(name)))
+    connection.output.record(connection.client().rollouts.get(name))
 
 
 @rollout.command("list")
 @with_connection
 def list_rollouts(connection: CliConnection) -> None:
     """List rollouts and compare their old and new versions."""
-    with connection.client() as client:
-        connection.output.rows(COLUMNS, [row for info in client.rollouts.list() for row in _variant_rows(info)])
+    connection.output.rows(
+        COLUMNS, [row for info in connection.client().rollouts.list() for row in _variant_rows(info)]
+    )
 
 
 @rollout.command(epilog=examples("rollout delete shop.price"))
@@ -146,6 +143,5 @@ def delete(connection: CliConnection, name: str) -> None:
 
     Each peer then uses its own default version of the handler, plugin or flag.
     """
-    with connection.client() as client:
-        client.rollouts.delete(name)
+    connection.client().rollouts.delete(name)
     connection.output.record({"name": name, "deleted": True})

@@ -76,7 +76,7 @@ def set_schedule(
             args,
             lambda parsed: client.schedules.set(name, rule, task | {"args": parsed}, namespace=namespace, **settings),
         )
-    connection.output.record(to_dict(info))
+    connection.output.record(info)
 
 
 SCHEDULE_FIELDS = ("zone", "jitter", "overlap", "catch_up", "catch_up_window", "deadline_after")
@@ -88,35 +88,31 @@ SCHEDULE_FIELDS = ("zone", "jitter", "overlap", "catch_up", "catch_up_window", "
 @with_connection
 def list_schedules(connection: CliConnection, namespace: str | None) -> None:
     """List schedules."""
-    with connection.client() as client:
-        connection.output.rows(COLUMNS, [to_dict(info) for info in client.schedules.list(namespace)])
+    connection.output.rows(COLUMNS, connection.client().schedules.list(namespace))
 
 
-@schedule.command(epilog=examples("schedule show nightly"))
-@click.argument("name")
-@NAMESPACE
-@with_connection
-def show(connection: CliConnection, name: str, namespace: str) -> None:
-    """Show a schedule and how often it has run."""
-    with connection.client() as client:
-        connection.output.record(to_dict(client.schedules.get(name, namespace=namespace)))
-
-
-@schedule.command("next", epilog=examples("schedule next nightly -n 5"))
+@schedule.command(epilog=examples("schedule show nightly -n 10"))
 @click.argument("name")
 @click.option(
-    "-n", "count", type=click.IntRange(1, 1_000), default=10, show_default=True, help="Number of occurrences to show."
+    "-n", "count", type=click.IntRange(0, 1_000), default=3, show_default=True, help="Number of occurrences to list."
 )
 @NAMESPACE
 @with_connection
-def next_occurrences(connection: CliConnection, name: str, count: int, namespace: str) -> None:
-    """List a schedule's next occurrences.
+def show(connection: CliConnection, name: str, count: int, namespace: str) -> None:
+    """Show a schedule and its next occurrences.
 
     Times are shown in the schedule's time zone and in UTC, with notes on daylight-saving changes.
     """
-    with connection.client() as client:
-        found = client.schedules.next(name, count, namespace=namespace)
-    connection.output.rows(("local", "at", "note"), [to_dict(info) for info in found])
+    client = connection.client()
+    info = to_dict(client.schedules.get(name, namespace=namespace))
+    upcoming = client.schedules.next(name, count, namespace=namespace) if count and not info["problem"] else []
+    if connection.output.is_json:
+        connection.output.document(info | {"occurrences": upcoming})
+        return
+    connection.output.record(info)
+    if upcoming:
+        click.echo()
+        connection.output.rows(("local", "at", "note"), upcoming)
 
 
 @schedule.command(epilog=examples("schedule pause nightly"))
@@ -125,8 +121,7 @@ def next_occurrences(connection: CliConnection, name: str, count: int, namespace
 @with_connection
 def pause(connection: CliConnection, name: str, namespace: str) -> None:
     """Pause a schedule."""
-    with connection.client() as client:
-        connection.output.record(to_dict(client.schedules.pause(name, namespace=namespace)))
+    connection.output.record(connection.client().schedules.pause(name, namespace=namespace))
 
 
 @schedule.command(epilog=examples("schedule resume nightly"))
@@ -138,8 +133,7 @@ def resume(connection: CliConnection, name: str, namespace: str) -> None:
 
     Occurrences during the pause are skipped.
     """
-    with connection.client() as client:
-        connection.output.record(to_dict(client.schedules.resume(name, namespace=namespace)))
+    connection.output.record(connection.client().schedules.resume(name, namespace=namespace))
 
 
 @schedule.command(epilog=examples("schedule trigger nightly"))
@@ -157,8 +151,7 @@ def trigger(connection: CliConnection, name: str, force: bool, key: str, namespa
 
     Nothing is printed if the run is queued behind an earlier one.
     """
-    with connection.client() as client:
-        handle = client.schedules.trigger(name, force=force, key=key, namespace=namespace)
+    handle = connection.client().schedules.trigger(name, force=force, key=key, namespace=namespace)
     if connection.output.is_json:
         connection.output.record({"task": None if handle is None else handle.id})
     elif handle is not None:
@@ -174,6 +167,5 @@ def delete(connection: CliConnection, name: str, namespace: str) -> None:
 
     Tasks that it has already created are not affected.
     """
-    with connection.client() as client:
-        client.schedules.delete(name, namespace=namespace)
+    connection.client().schedules.delete(name, namespace=namespace)
     connection.output.record({"namespace": namespace, "name": name, "deleted": True})

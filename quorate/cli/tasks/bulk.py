@@ -9,10 +9,8 @@ import msgspec
 from quorate.api.bulk import BulkAction, BulkPreviewInfo
 from quorate.cli.common.connection import CliConnection, with_connection
 from quorate.cli.common.errors import CommandError, ExitCode
-from quorate.cli.common.filters import FILTERS
 from quorate.cli.common.help import examples
-from quorate.cli.common.options import REASON, with_options
-from quorate.cli.common.output import to_dict
+from quorate.cli.common.options import FILTERS, REASON, with_options
 from quorate.client.protocol.bulk import DEFAULT_LIMIT, BulkReport
 
 _SELECTION = (
@@ -87,7 +85,7 @@ def _print_preview(connection: CliConnection, matches: BulkPreviewInfo) -> None:
         return
     click.echo(f"{matches.matched}{' and more' if matches.more else ''} tasks match")
     if matches.sample:
-        connection.output.rows(SAMPLE_COLUMNS, map(to_dict, matches.sample))
+        connection.output.rows(SAMPLE_COLUMNS, matches.sample)
 
 
 def _confirm(action: BulkAction, matches: BulkPreviewInfo, yes: int | None) -> None:

@@ -8,19 +8,19 @@ import msgspec
 from quorate.cli.common import arguments
 from quorate.cli.common.connection import CliConnection, with_connection
 from quorate.cli.common.errors import CommandError, ExitCode
-from quorate.cli.common.filters import parse_labels
 from quorate.cli.common.help import examples
-from quorate.cli.common.options import KEY, with_options
+from quorate.cli.common.options import KEY, parse_labels, with_options
 from quorate.cli.common.output import to_dict
 from quorate.cli.common.task_options import (
     DELAY,
     PARTITION,
     TASK_OPTIONS,
     UNIQUE_OPTIONS,
+    parse_amounts,
+    parse_constraint_options,
     parse_handler_call,
     parse_time_or_seconds,
 )
-from quorate.cli.tasks.placement import parse_amounts, parse_constraint_options
 from quorate.cli.tasks.wait import WAIT_TIMEOUT, print_results, wait_for_tasks
 from quorate.client.protocol.tasks import new_key
 from quorate.conversion.plain import decode_exact
@@ -112,6 +112,11 @@ def _parse_throttle(_ctx: click.Context, _param: click.Parameter, given: str | N
 )
 @PARTITION
 @click.option(
+    "--outbox",
+    is_flag=True,
+    help="If there is no quorum, store the task on the peer, which delivers it later. Print the outbox entry.",
+)
+@click.option(
     "--file",
     "source",
     type=click.File("rb"),
@@ -127,6 +132,7 @@ def submit(
     wait_timeout: float | None,
     source: BinaryIO | None,
     timeout_: float | None,
+    outbox: bool,
     **fields: Any,
 ) -> None:
     """Submit a task and print its ID.
@@ -140,6 +146,8 @@ def submit(
     rule = {"max": fields.pop("retries"), "preset": fields.pop("retry_preset"), "on": fields.pop("retry_on")}
     fields |= {"timeout": timeout_, "retry": {name: value for name, value in rule.items() if value is not None}}
     given = {name: value for name, value in fields.items() if value is not None and value not in ((), {})}
+    if outbox and (wait or source is not None):
+        raise click.UsageError("--outbox cannot be combined with --wait or --file.")
     if source is not None:
         if handler or given:
             raise click.UsageError("--file cannot be combined with HANDLER or task options.")
@@ -150,6 +158,13 @@ def submit(
     given["key"] = given.get("key") or new_key()
     with connection.client() as client:
         try:
+            if outbox:
+                put = client.outbox.put
+                entry = arguments.submit_with_args(
+                    args, lambda parsed: put({"handler": handler, "args": parsed, **given})
+                )
+                connection.output.record(entry)
+                return
             handle = arguments.submit_with_args(
                 args, lambda parsed: client.submit({"handler": handler, "args": parsed, **given})
             )

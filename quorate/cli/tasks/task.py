@@ -3,23 +3,87 @@
 import shutil
 import sys
 from itertools import islice
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
+from quorate.api.logs import ProgressInfo
 from quorate.api.tasks import TaskInfo
 from quorate.cli.common.arguments import parse_value
 from quorate.cli.common.connection import CliConnection, with_connection
-from quorate.cli.common.filters import FILTERS
 from quorate.cli.common.help import examples
-from quorate.cli.common.options import CONSISTENCY, KEY, LIMIT, REASON, with_options
+from quorate.cli.common.options import CONSISTENCY, FILTERS, KEY, LIMIT, REASON, with_options
 from quorate.cli.common.output import format_field, format_value, to_dict
 from quorate.cli.tasks.bulk import bulk
-from quorate.cli.tasks.checkpoint import checkpoint
-from quorate.cli.tasks.placement import placement
 from quorate.cli.tasks.replay import replay
 from quorate.cli.tasks.wait import wait
 from quorate.conversion.plain import decode_exact
+
+if TYPE_CHECKING:
+    pass
+
+CHECKPOINT_COLUMNS = ("checkpoint", "at", "attempt", "size_bytes", "valid", "rejected", "selected")
+
+
+@click.group()
+def checkpoint() -> None:
+    """List and restore a task's checkpoints."""
+
+
+@checkpoint.command("list", epilog=examples("task checkpoint list 01JD2X5Q8ZK4M7N9P3R6T1V0WB"))
+@click.argument("task", metavar="ID")
+@with_connection
+def list_checkpoints(connection: CliConnection, task: str) -> None:
+    """List a task's checkpoints, newest first."""
+    connection.output.rows(CHECKPOINT_COLUMNS, connection.client().checkpoints(task))
+
+
+@checkpoint.command(epilog=examples("task checkpoint restore 01JD2X5Q8ZK4M7N9P3R6T1V0WB 3"))
+@click.argument("task", metavar="ID")
+@click.argument("number", type=click.IntRange(1), metavar="N")
+@with_connection
+def restore(connection: CliConnection, task: str, number: int) -> None:
+    """Make a task's next attempt resume from checkpoint N.
+
+    If the task has failed, run `quorate task retry ID` afterwards.
+    """
+    connection.output.rows(CHECKPOINT_COLUMNS, connection.client().restore(task, number))
+
+
+PLACEMENT_COLUMNS = (
+    "peer",
+    "score",
+    "capability",
+    "performance",
+    "availability",
+    "free_slots",
+    "region",
+    "blocked_by",
+    "missing",
+)
+PLACEMENT_SUMMARY = ("id", "state", "reason", "strategy", "requires", "where", "prefer", "tasks_ahead")
+
+
+@click.command(epilog=examples("task placement 01JD2X5Q8ZK4M7N9P3R6T1V0WB"))
+@click.argument("task", metavar="ID")
+@with_connection
+def placement(connection: CliConnection, task: str) -> None:
+    """Rank the peers that could run a task.
+
+    The score and its components range from 0 to 1. For a peer that cannot run the task now, the table shows the reason
+    and what is missing.
+    """
+    report = to_dict(connection.client().placement(task))
+    if connection.output.is_json:
+        connection.output.record(report)
+        return
+    connection.output.record({name: report[name] for name in (*PLACEMENT_SUMMARY, "expected_start", "expected_run_s")})
+    suitable = [peer | peer["score_components"] for peer in report["recommended"]]
+    unsuitable = [peer | {"blocked_by": "unsuitable"} for peer in report["unsuitable"]]
+    connection.output.rows(
+        PLACEMENT_COLUMNS, [peer | {"missing": "; ".join(peer["missing"])} for peer in [*suitable, *unsuitable]]
+    )
+
 
 COLUMNS = ("id", "state", "handler", "attempt", "peer", "submitted_at", "ended_at", "reason")
 FULL_TABLE_WIDTH = 150
@@ -27,9 +91,9 @@ JOURNAL_ROWS = 100
 JOURNAL_DETAILS = ("error", "result", "due", "arguments", "problem", "reason", "obstacle")
 
 
-def _print_task(connection: CliConnection, info: TaskInfo) -> None:
+def _print_task(connection: CliConnection, info: TaskInfo, progress: ProgressInfo | None = None) -> None:
     """Print a task. Unless the output is JSON, omit the fields that have their default value."""
-    fields = to_dict(info)
+    fields = to_dict(info) | ({} if progress is None else {"progress": to_dict(progress)})
     if not connection.output.is_json:
         defaults = to_dict(TaskInfo(id="", state=info.state)) | {"state": None}
         fields = {name: value for name, value in fields.items() if value != defaults.get(name)}
@@ -67,17 +131,18 @@ def task() -> None:
 @CONSISTENCY
 @with_connection
 def show(connection: CliConnection, task_id: str, consistency: Any) -> None:
-    """Show a task, and the journal of a workflow.
+    """Show a task, with its progress or its journal.
 
     Fields that have their default value appear only in JSON output.
     """
     with connection.client() as client:
         info = client.task(task_id).info(consistency)
         entries = list(map(to_dict, client.journal(task_id, consistency))) if info.workflow else []
+        progress = client.progress(task_id, consistency) if info.state == "running" and not info.workflow else None
     if entries and connection.output.is_json:
         connection.output.document(to_dict(info) | {"journal": entries})
         return
-    _print_task(connection, info)
+    _print_task(connection, info, progress if progress and progress.status != "not_reported" else None)
     if entries:
         _print_journal(connection, entries)
 
@@ -93,8 +158,7 @@ def show(connection: CliConnection, task_id: str, consistency: Any) -> None:
 def list_tasks(connection: CliConnection, limit: int, state_reason: str | None, **filters: Any) -> None:
     """List unfinished and finished tasks, newest first."""
     filters["reason"] = state_reason
-    with connection.client() as client:
-        found = [to_dict(info) for info in islice(client.tasks(**filters), limit)]
+    found = [to_dict(info) for info in islice(connection.client().tasks(**filters), limit)]
     terminal_width = shutil.get_terminal_size().columns if sys.stdout.isatty() else None
     connection.output.rows(choose_columns(found, terminal_width), found)
 
@@ -119,8 +183,7 @@ def cancel(connection: CliConnection, task_id: str, reason: str, force: bool) ->
     If the task is running, its handler receives a cancellation signal. A workflow that has started is only asked to
     cancel, and runs its cleanup first.
     """
-    with connection.client() as client:
-        info = client.cancel(task_id, reason, force=force)
+    info = connection.client().cancel(task_id, reason, force=force)
     _print_task(connection, info)
     if not info.has_ended:
         click.echo(f"The workflow was asked to cancel. `quorate task wait {task_id}` waits for its cleanup.", err=True)
@@ -137,8 +200,7 @@ def signal(connection: CliConnection, task_id: str, name: str, value: str, key: 
 
     VALUE is parsed as JSON if possible and is otherwise a string. It defaults to null.
     """
-    with connection.client() as client:
-        _print_task(connection, client.signal(task_id, _JsonSignal(name), value, key=key or ""))
+    _print_task(connection, connection.client().signal(task_id, _JsonSignal(name), value, key=key or ""))
 
 
 @task.command(epilog=examples("task ready 01JD2X5Q8ZK4M7N9P3R6T1V0WB"))
@@ -148,8 +210,7 @@ def signal(connection: CliConnection, task_id: str, name: str, value: str, key: 
 @with_connection
 def ready(connection: CliConnection, task_id: str, not_before: str | None, skip: bool) -> None:
     """Allow a held task to run."""
-    with connection.client() as client:
-        _print_task(connection, client.ready(task_id, not_before, skip=skip))
+    _print_task(connection, connection.client().ready(task_id, not_before, skip=skip))
 
 
 @task.command(epilog=examples("task retry 01JD2X5Q8ZK4M7N9P3R6T1V0WB"))
@@ -160,18 +221,7 @@ def retry(connection: CliConnection, task_id: str) -> None:
 
     A workflow continues from the call that failed.
     """
-    with connection.client() as client:
-        _print_task(connection, client.retry(task_id))
-
-
-@task.command(epilog=examples("task progress 01JD2X5Q8ZK4M7N9P3R6T1V0WB"))
-@click.argument("task_id", metavar="ID")
-@CONSISTENCY
-@with_connection
-def progress(connection: CliConnection, task_id: str, consistency: Any) -> None:
-    """Show the latest progress of a running task or a workflow."""
-    with connection.client() as client:
-        connection.output.record(to_dict(client.progress(task_id, consistency)))
+    _print_task(connection, connection.client().retry(task_id))
 
 
 @task.command(epilog=examples("task why 01JD2X5Q8ZK4M7N9P3R6T1V0WB"))
@@ -179,8 +229,7 @@ def progress(connection: CliConnection, task_id: str, consistency: Any) -> None:
 @with_connection
 def why(connection: CliConnection, task_id: str) -> None:
     """Explain why a task is in its current state."""
-    with connection.client() as client:
-        explanation = to_dict(client.why(task_id))
+    explanation = to_dict(connection.client().why(task_id))
     if connection.output.is_json:
         connection.output.document(explanation)
         return

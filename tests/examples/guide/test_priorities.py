@@ -30,7 +30,7 @@ def test_namespace_settings_and_task_pauses_can_be_managed_from_the_cli(
 ) -> None:
     monkeypatch.setenv("QUORATE_ENDPOINTS", client.endpoints[0])
     assert main(["namespace", "set", "shop", "--weight", "3", "--running", "100", "--queue", "vip=10"]) == 0
-    assert main(["namespace", "show", "shop"]) == 0
+    assert main(["namespace", "list"]) == 0
     assert "vip" in capsys.readouterr().out
     assert main(["namespace", "reset", "shop"]) == 0
     assert client.namespaces.get("shop") == quorate.NamespaceInfo(

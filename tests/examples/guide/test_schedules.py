@@ -69,7 +69,7 @@ def run(
 def test_schedule_can_be_managed_from_the_cli(run: Callable[..., Any]) -> None:
     args = ("weekly", "0 6 * * mon", "guide.report", "shop=Rome", "--zone", "Europe/Rome", "--overlap", "queue")
     assert run("schedule", "set", *args)["args"] == {"shop": "Rome"}
-    upcoming = run("schedule", "next", "weekly", "-n", "3")
+    upcoming = run("schedule", "show", "weekly", "-n", "3")["occurrences"]
     assert ["T06:00:00" in item["local"] for item in upcoming] == [True] * 3
     assert run("schedule", "pause", "weekly")["paused"] is True
     assert run("schedule", "resume", "weekly")["paused"] is False

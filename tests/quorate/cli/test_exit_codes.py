@@ -54,7 +54,7 @@ def test_success_exits_0(run: Run, cluster: FakeCluster) -> None:
 
 def test_response_from_minority_partition_warns_on_stderr(run: Run, cluster: FakeCluster) -> None:
     cluster.peers[0].script.append((200, {"Quorate-Island": "a,c"}, msgspec.to_builtins(cluster_info(leader=None))))
-    shown = run("cluster", "leader", "show", "-o", "json")
+    shown = run("status", "-o", "json")
     assert (shown.code, json.loads(shown.out)["leader"]) == (0, None)
     assert "minority partition (a, c)" in shown.error
 
@@ -100,7 +100,6 @@ def test_member_list_suggests_removing_offline_member(run: Run, cluster: FakeClu
         ["--timeout", "0", "task", "list"],
         ["peer", "/no/such/file", "a"],
         ["doctor", "/no/such/file"],
-        ["completion", "tcsh"],
     ],
     ids=" ".join,
 )
@@ -232,10 +231,9 @@ def _hang_up_on(listener: socket.socket, callers: int, read_bytes: int) -> None:
         caller.close()
 
 
-def test_promote_and_demote_reject_unknown_member(run: Run) -> None:
-    for verb in ("promote", "demote"):
-        result = run("member", verb, "zz")
-        assert (result.code, "member add zz" in result.error) == (3, True)
+def test_set_role_rejects_unknown_member(run: Run) -> None:
+    result = run("member", "set-role", "zz", "voter")
+    assert (result.code, "member add zz" in result.error) == (3, True)
 
 
 def test_failed_rolling_restart_reports_which_peer_was_left_drained(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -260,11 +258,11 @@ def test_every_command_has_help(run: Run, command: list[str]) -> None:
 
 
 def test_unexpected_error_prints_no_traceback(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
-    def broken(*_: object) -> None:
+    def broken(*_: object, **_options: object) -> None:
         raise ZeroDivisionError("by zero")
 
     monkeypatch.setattr("quorate.client.sync.Client.cluster", broken)
-    result = run("cluster", "leader", "show")
+    result = run("status")
     assert result.code == 1
     assert "ZeroDivisionError: by zero" in result.error
     assert "QUORATE_DEBUG" in result.error
@@ -291,11 +289,6 @@ def test_shared_options_work_before_and_after_command(run: Run) -> None:
     assert json.loads(run("-o", "table", "task", "list", "-o", "json").out) == []
 
 
-@pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
-def test_completion_prints_shell_script(run: Run, shell: str) -> None:
-    assert "_QUORATE_COMPLETE" in run("completion", shell).out
-
-
 def test_submit_file_submits_one_task_per_line(run: Run, cluster: FakeCluster, tmp_path: Path) -> None:
     lines = [{"handler": "builtin.echo", "args": [n], "ref": f"r{n}"} for n in range(3)]
     file = tmp_path / "tasks.ndjson"
@@ -313,7 +306,7 @@ def test_inspection_commands_print_task_and_cluster_details(run: Run) -> None:
     assert "it is running" in run("task", "why", task).out
     assert json.loads(run("task", "cancel", task, "--reason", "no", "-o", "json").out)["reason"] == "no"
     assert "cancelled" in run("task", "list").out
-    assert "a" in run("cluster", "leader", "show").out
+    assert "a" in run("status").out
     assert len(run("member", "list").out.splitlines()) == 4
 
 

@@ -11,8 +11,7 @@ from rich.console import Console
 
 from quorate.api.tasks import TaskInfo
 from quorate.cli import main
-from quorate.cli.cluster.top import ClusterSample
-from quorate.cli.cluster.top_view import HEADER_LINES, render
+from quorate.cli.cluster.top import HEADER_LINES, ClusterSample, render
 from quorate.scheduling.model.task import State
 from tests.quorate.fake_cluster import NO_QUORUM, FakeCluster, ScriptedResponse
 from tests.quorate.responses import cluster_info, member_info

@@ -337,7 +337,7 @@ async def test_cli_lists_and_force_releases_locks(
         return code, capsys.readouterr().out
 
     async with client.election("head"):
-        assert "head" in (await run_cli("coord", "election", "list"))[1]
+        assert "head" in (await run_cli("coord", "lock", "list", "--kind", "election"))[1]
     grant = await client.lock("door").acquire()
     assert str(grant.fence) in (await run_cli("coord", "lock", "list"))[1]
     assert "holders" in (await run_cli("coord", "lock", "show", "door"))[1]

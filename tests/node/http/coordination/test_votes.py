@@ -90,7 +90,7 @@ async def test_sync_and_async_clients_can_run_a_vote_from_start_to_result(site: 
         assert (await waiter).is_accepted
 
 
-async def test_vote_can_be_run_from_start_to_close_with_the_cli(
+async def test_vote_can_be_listed_and_closed_with_the_cli(
     site: Site, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("QUORATE_ENDPOINTS", f"http://127.0.0.1:{site.port}")
@@ -99,10 +99,8 @@ async def test_vote_can_be_run_from_start_to_close_with_the_cli(
         code = await asyncio.to_thread(main, ["coord", "vote", *args, "-o", "json"])
         return code, capsys.readouterr().out
 
-    assert (await run("propose", "plan", "go", "--voter", "a=2", "--voter", "b", "--rule", "unanimous"))[0] == 0
-    assert (await run("propose", "plan", "go", "--voter", "a=x"))[0] == 1
-    assert '"ballots":{"a":"yes"}' in (await run("cast", "plan", "a", "yes"))[1]
-    assert '"state":"open"' in (await run("show", "plan"))[1]
+    await site.post("/v1/votes/plan/propose", {"value": "go", "voters": {"a": 2, "b": 1}, "rule": "unanimous"})
+    await site.post("/v1/votes/plan/cast", {"voter": "a", "choice": "yes"})
+    assert '"ballots":{"a":"yes"}' in (await run("list", "plan"))[1]
     assert '"state":"undecided"' in (await run("close", "plan"))[1]
-    assert '"state":"undecided"' in (await run("wait", "plan"))[1]
     assert '"name":"plan"' in (await run("list"))[1]

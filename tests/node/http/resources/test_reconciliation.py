@@ -147,7 +147,6 @@ async def test_conflicts_can_be_listed_and_resolved_with_both_client_and_cli(
         assert [
             item["id"] for item in await run_cli("conflict", "list", "--open", "--reconciliation", reconciliation.id)
         ] == [conflict.id]
-        assert (await run_cli("reconciliation", "show", reconciliation.id))["results"] == 2
         assert (await run_cli("conflict", "show", conflict.id))["phase"] == "needs_intervention"
         assert (await run_cli("conflict", "resolve", conflict.id, "island"))["outcome"] == "island"
         with pytest.raises(quorate.ConflictError):

@@ -1,7 +1,8 @@
-"""The `quorate standby` command."""
+"""The `quorate lock` and `quorate standby` commands, which run a child process while holding a lease."""
 
 from __future__ import annotations
 
+import contextlib
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -13,14 +14,127 @@ from quorate.cli.common.connection import CliConnection, with_connection
 from quorate.cli.common.errors import CommandError, ExitCode
 from quorate.cli.common.help import examples
 from quorate.cli.common.options import EXISTING_FILE, NAMESPACE
-from quorate.cli.coordination.supervision import GRACE, SupervisedGrant, report_exit, warn
-from quorate.supervise import StandbySettings, StandbySettingsError, TerminationRequested, read_settings, run_standby
+from quorate.errors import QuorateError
+from quorate.supervise import (
+    CommandNotStarted,
+    CommandOutcome,
+    CommandStopped,
+    StandbySettings,
+    StandbySettingsError,
+    StopPolicy,
+    TerminationRequested,
+    read_settings,
+    run_once,
+    run_standby,
+)
 from quorate.supervise.settings import parse_settings
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from quorate.api.locks import PrimitiveInfo
+    from quorate.client.coordination.grants import Grant
+
+TTL_S = 10.0
+
+
+class SupervisedGrant:
+    """Adapts a held lock or leadership to the lease interface that `quorate.supervise` expects."""
+
+    def __init__(self, grant: Grant) -> None:
+        self._grant = grant
+
+    @property
+    def fence(self) -> int:
+        return self._grant.fence
+
+    def trusted_until(self) -> float:
+        return self._grant.trusted_until
+
+    def is_lost(self) -> bool:
+        return self._grant.has_ended
+
+    def release(self) -> None:
+        # Errors are harmless: an unreleased lock expires with its session, and a lost lock was already reported.
+        with contextlib.suppress(QuorateError):
+            self._grant.release()
+
+
+GRACE = click.option(
+    "--grace",
+    type=click.FloatRange(min=0),
+    metavar="SECONDS",
+    help="Time between SIGTERM and SIGKILL when stopping COMMAND (default: as long as the TTL allows).",
+)
+
+
+def stop_policy(ttl_s: float, grace_s: float | None) -> StopPolicy:
+    from quorate.client.sessions.session import RENEWAL_TTL_FRACTION
+
+    try:
+        return StopPolicy.for_session(ttl_s, ttl_s * RENEWAL_TTL_FRACTION, grace_s)
+    except ValueError as error:
+        raise click.BadParameter(str(error), param_hint="--grace") from error
+
+
+def report_exit(outcome: CommandOutcome) -> int:
+    if isinstance(outcome, CommandStopped):
+        warn(f"the command was stopped: {outcome.reason}")
+    if isinstance(outcome, CommandNotStarted):
+        warn(f"the command could not be started: {outcome.reason}")
+    return outcome.exit_code
+
+
+def warn(message: str) -> None:
+    click.echo(f"quorate: {message}", err=True)
+
+
+@click.command(epilog=examples("lock migrations --wait-timeout 60 -- ./migrate.sh"))
+@click.argument("name")
+@click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
+@click.option(
+    "--ttl",
+    type=click.FloatRange(min=2),
+    default=TTL_S,
+    show_default=True,
+    metavar="SECONDS",
+    help="Session TTL. If the cluster is unreachable, COMMAND is stopped within this time.",
+)
+@GRACE
+@NAMESPACE
+@click.option(
+    "--wait-timeout",
+    type=click.FloatRange(min=0),
+    metavar="SECONDS",
+    help="Maximum time to wait for the lock (default: no limit).",
+)
+@with_connection
+def lock(
+    connection: CliConnection,
+    name: str,
+    command: tuple[str, ...],
+    ttl: float,
+    grace: float | None,
+    namespace: str,
+    wait_timeout: float | None,
+) -> int:
+    """Run a command while holding a distributed lock.
+
+    COMMAND receives the fencing token in QUORATE_FENCE. The exit code is that of COMMAND, 75 if it was stopped because
+    the lock was lost, or 126 or 127 if it could not start.
+
+    To inspect or force-release locks, use `quorate coord lock`.
+    """
+    policy = stop_policy(ttl, grace)
+    try:
+        with connection.client() as client:
+            primitive = client.lock(name, ttl=ttl, wait=wait_timeout, namespace=namespace)
+            return report_exit(
+                run_once(lambda: SupervisedGrant(primitive.acquire()), command, policy, {"QUORATE_LOCK": name}, warn)
+            )
+    except TerminationRequested as termination:
+        return termination.exit_code
+
 
 COMMAND = "quorate.command"
 COLUMNS = ("candidate", "state", "fence", "since")

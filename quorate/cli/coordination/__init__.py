@@ -1,1 +1,0 @@
-"""Commands for locks, elections, barriers and other coordination primitives."""
