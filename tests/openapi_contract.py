@@ -161,9 +161,12 @@ class Exchange:
 
 def _find_exchange(request: BaseRequest) -> Exchange | None:
     found = _router().find(request.raw_path.partition("?")[0]) if isinstance(request.protocol, HttpConnection) else None
-    if found is None or request.method not in found[0]:
+    if found is None or request.method not in found:
         return None
-    return Exchange(request, (found[0][request.method].endpoint.path, request.method.lower()), found[1])
+    template = found[request.method].endpoint.path
+    segments = zip(request.raw_path.partition("?")[0].split("/"), template.split("/"), strict=True)
+    parameter = next((segment for segment, declared in segments if declared.startswith("{")), "")
+    return Exchange(request, (template, request.method.lower()), parameter)
 
 
 @pytest.fixture(autouse=True)

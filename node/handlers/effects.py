@@ -29,6 +29,8 @@ from quorate.errors import QuorateError
 from quorate.node.security.authorization import AccessDeniedError, Permissions, identify_task
 from quorate.scheduling.model import ulid
 from quorate.scheduling.model.effects import (
+    KEY_DESCRIPTION,
+    KEY_PATTERN,
     Checkpoint,
     CustomEvent,
     DeleteValue,
@@ -53,8 +55,6 @@ STAGED_MAX_BYTES = 4 * 1024 * 1024
 EVENTS_MAX = 16
 """Maximum number of custom events that a handler can emit in one attempt. A task's timeline retains 64 events."""
 EVENT_MAX_BYTES = 1_024
-KEY_PATTERN = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.:-]{0,199}", re.ASCII)
-KEY_DESCRIPTION = "1 to 200 letters, digits, `_`, `.`, `:` and `-`, beginning with a letter, digit or `_`"
 IDENTIFIER_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}", re.ASCII)
 IDENTIFIER_DESCRIPTION = "1 to 63 letters, digits, `.`, `_` and `-`, beginning with a letter or digit"
 

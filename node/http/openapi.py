@@ -4,7 +4,7 @@ import inspect
 import re
 from collections.abc import Iterator, Sequence
 from functools import lru_cache
-from typing import Any, Final, get_args
+from typing import Any, Final
 
 import msgspec
 from aiohttp import web
@@ -12,196 +12,19 @@ from aiohttp import web
 from quorate.api import cluster as api
 from quorate.api import join_tokens
 from quorate.api.endpoint import ANY_PERMISSION, JSON, NDJSON, SSE, Endpoint, ResponseVariant, RetrySafety
-from quorate.api.events import GapInfo
-from quorate.api.logs import DEFAULT_PEER_TIMEOUT_S, MAX_NUMBER, MAX_TAIL, PEER_TIMEOUT_RANGE_S
+from quorate.api.events import EventId, GapInfo
 from quorate.api.outbox import OutboxEntryInfo
-from quorate.api.pauses import PauseScope
-from quorate.api.reconciliation import ReconciliationPhase
 from quorate.api.types import (
-    DEFAULT_PAGE_SIZE,
-    MAX_PAGE_SIZE,
-    MAX_WAIT_S,
-    ErrorName,
-    HandlerName,
-    Identifier,
-    PrimitiveName,
     ProblemInfo,
-    ScheduleName,
-    SearchText,
-    SessionId,
-    UlidString,
 )
-from quorate.consensus.fsm.records.conflicts import Phase
-from quorate.node.handlers.effects import KEY_PATTERN
+from quorate.node.http.parameters import json_schema, query_fields
 from quorate.node.http.request import MAX_TIMEOUT_S, MIN_TIMEOUT_S, HttpRequest
-from quorate.node.http.resources.kv import MAX_TTL_S
-from quorate.node.http.resources.schedules import MAX_OCCURRENCES
 from quorate.node.http.response import PROBLEM_JSON
 from quorate.node.http.route import ROUTES, route
 from quorate.node.http.service import HttpService
-from quorate.scheduling.model.journal import SIGNAL_NAME_PATTERN
-from quorate.scheduling.model.task import State
 
 VERSION: Final = "3.1.0"
 REF: Final = "#/components/schemas/{name}"
-_EVENT_ID: Final = r"^[0-9]{1,19}\.[0-9]{1,9}$"
-_QUERY: Final[dict[str, dict[str, Any]]] = {
-    "namespace": {**msgspec.json.schema(Identifier), "description": "Namespace name."},
-    "queue": {**msgspec.json.schema(Identifier), "description": "Queue name."},
-    "handler": {**msgspec.json.schema(HandlerName), "description": "Handler name."},
-    "state": {"type": "string", "enum": list(State), "description": "Task state."},
-    "peer": {"type": "string", "description": "Peer ID."},
-    "newer_in": {"type": "string", "description": "A shard with newer records, which the peer should read."},
-    "reconciliation": {"type": "integer", "minimum": 0, "description": "Reconciliation number."},
-    "task": {"type": "string", "description": "Task ID."},
-    "phase": {
-        "type": "string",
-        "enum": list(get_args(ReconciliationPhase)),
-        "description": "Phase of the reconciliation.",
-    },
-    "label": {"type": "string", "description": "Required labels, as comma-separated name=value pairs."},
-    "schedule": {**msgspec.json.schema(ScheduleName), "description": "Schedule, as namespace/name."},
-    "parent": {**msgspec.json.schema(UlidString), "description": "Match only the children of this task."},
-    "root": {**msgspec.json.schema(UlidString), "description": "Match only tasks that have this task as their root."},
-    "reason": {
-        "type": "string",
-        "description": "Match only tasks that are in their current state for this reason, such as `quota`.",
-    },
-    "error": {**msgspec.json.schema(ErrorName), "description": "Match only tasks whose latest error has this type."},
-    "search": {
-        **msgspec.json.schema(SearchText),
-        "description": "Case-sensitive text in the handler name, key, latest error or first 16 KiB of the arguments.",
-    },
-    "submitted_before": {
-        "type": "string",
-        "format": "date-time",
-        "description": "Match only tasks submitted before this time.",
-    },
-    "submitted_after": {
-        "type": "string",
-        "format": "date-time",
-        "description": "Match only tasks submitted after this time.",
-    },
-    "ended_before": {
-        "type": "string",
-        "format": "date-time",
-        "description": "Match only tasks that finished before this time.",
-    },
-    "ended_after": {
-        "type": "string",
-        "format": "date-time",
-        "description": "Match only tasks that finished after this time.",
-    },
-    "all_namespaces": {
-        "type": "boolean",
-        "default": False,
-        "description": "List all namespaces, sorted by namespace and name. It cannot be combined with `namespace`.",
-    },
-    "format": {"type": "string", "enum": ["json", "mermaid"], "default": "json", "description": "Output format."},
-    "n": {
-        "type": "integer",
-        "minimum": 1,
-        "maximum": MAX_OCCURRENCES,
-        "default": 10,
-        "description": "Number of upcoming run times of the schedule to return.",
-    },
-    "kind": {"type": "string", "enum": list(get_args(PauseScope)), "description": "Kind of paused object."},
-    "name": {
-        "type": "string",
-        "description": "Name of the paused or watched object. A queue is written as namespace/queue.",
-    },
-    "primitive": {
-        "type": "string",
-        "description": "Watch this kind of object instead of tasks, such as `lock`, `election` or `value`.",
-    },
-    "accept": {
-        "type": "string",
-        "enum": ["cluster", "local"],
-        "default": "cluster",
-        "description": "With `local`, a peer without quorum stores the tasks in its outbox and responds with 202.",
-    },
-    "ttl": {
-        "type": "number",
-        "minimum": 0,
-        "maximum": MAX_TTL_S,
-        "description": "Seconds until the key expires. 0 means never.",
-    },
-    "session": {**msgspec.json.schema(SessionId), "description": "Delete the key when this session ends."},
-    "limit": {
-        "type": "integer",
-        "minimum": 1,
-        "maximum": MAX_PAGE_SIZE,
-        "default": DEFAULT_PAGE_SIZE,
-        "description": "Maximum number of items per page.",
-    },
-    "window": {
-        "type": "string",
-        "enum": ["5m", "1h", "24h"],
-        "default": "5m",
-        "description": "The period to report, which is divided into 60 intervals.",
-    },
-    "prefix": {"type": "string", "description": "Return only keys or names with this prefix."},
-    "cursor": {"type": "string", "description": "Cursor returned with the previous page."},
-    "consistency": {
-        "type": "string",
-        "enum": ["linearizable", "stale"],
-        "default": "linearizable",
-        "description": "`stale` reads the local replica without quorum and reports its age in a header.",
-    },
-    "wait": {"type": "number", "minimum": 0, "maximum": MAX_WAIT_S, "description": "Seconds to wait for completion."},
-    "after": {"type": "string", "pattern": _EVENT_ID, "description": "Resume after this event ID."},
-    "attempt": {"type": "integer", "minimum": 1, "maximum": MAX_NUMBER, "description": "Return only this attempt."},
-    "after_line": {
-        "type": "integer",
-        "minimum": 0,
-        "maximum": MAX_NUMBER,
-        "description": "Return only lines with a higher number. Requires `attempt`.",
-    },
-    "tail": {
-        "type": "integer",
-        "minimum": 0,
-        "maximum": MAX_TAIL,
-        "description": "Return at most this many lines from the end of each attempt, instead of its first lines.",
-    },
-    "peer_timeout": {
-        "type": "number",
-        "minimum": PEER_TIMEOUT_RANGE_S[0],
-        "maximum": PEER_TIMEOUT_RANGE_S[1],
-        "default": DEFAULT_PEER_TIMEOUT_S,
-        "description": "Seconds to wait for the peer that ran an attempt before reporting it as unreachable.",
-    },
-    "verbose": {"type": "boolean", "default": False, "description": "List the result of every readiness check."},
-    "counts": {"type": "boolean", "default": False, "description": "Also count the matching tasks by state."},
-    "local": {"type": "boolean", "default": False, "description": "Do not contact other shards."},
-    "exclude": {"type": "string", "description": "Name of a readiness check to ignore."},
-}
-_QUERY_OVERRIDES: Final[dict[tuple[str, str], dict[str, Any]]] = {
-    ("session_open", "namespace"): {
-        **msgspec.json.schema(Identifier),
-        "description": "In a sharded cluster, a namespace of the shard in which the session can hold locks.",
-    },
-    ("get", "consistency"): {
-        **_QUERY["consistency"],
-        "enum": ["linearizable", "stale", "final"],
-        "description": (
-            f"{_QUERY['consistency']['description']} `final` is linearizable, except that a peer that is following the "
-            "leader reports a succeeded task without asking the leader."
-        ),
-    },
-    ("schedules", "limit"): {
-        "type": "integer",
-        "minimum": 1,
-        "maximum": MAX_PAGE_SIZE,
-        "description": "Maximum number of schedules per page. By default, all schedules are returned.",
-    },
-    ("conflicts", "phase"): {
-        "type": "string",
-        "enum": ["open", *get_args(Phase)],
-        "description": "Phase of the conflict.",
-    },
-}
-"""Query parameters that have another meaning in one operation, by operation and parameter name."""
-_REQUIRED_QUERY: Final = frozenset({("resume", "kind")})
 _HEADERS: Final[dict[str, dict[str, Any]]] = {
     "If-Match": {
         "type": "string",
@@ -235,7 +58,11 @@ _HEADERS: Final[dict[str, dict[str, Any]]] = {
         "description": "In a sharded cluster, the shard of an operation that names no namespace, task or session.",
     },
     "traceparent": {"type": "string", "description": "W3C trace context."},
-    "Last-Event-ID": {"type": "string", "pattern": _EVENT_ID, "description": "Resume after this event ID."},
+    "Last-Event-ID": {
+        "type": "string",
+        "pattern": json_schema(EventId)["pattern"],
+        "description": "Resume after this event ID.",
+    },
 }
 _RESPONSE_HEADERS: Final[dict[str, dict[str, Any]]] = {
     "Quorate-Peer": {"type": "string", "description": "ID of the peer that responded."},
@@ -306,22 +133,6 @@ _ERROR_HEADERS: Final = {
     **dict.fromkeys((429, 503, 504), ("Retry-After",)),
 }
 
-_PATH: Final[dict[str, dict[str, Any]]] = {
-    "id": {"type": "string", "description": "ID of the resource."},
-    "name": {**msgspec.json.schema(PrimitiveName), "description": "Name of the resource, percent-encoded."},
-    "key": {"type": "string", "pattern": f"^{KEY_PATTERN.pattern}$", "description": "Key in the key-value store."},
-    "number": {"type": "integer", "minimum": 0, "description": "Number of the record, as shown in its listing."},
-}
-_PATH_OVERRIDES: Final[dict[str, dict[str, Any]]] = {
-    "/v1/tasks/": {**msgspec.json.schema(UlidString), "description": "Task ID."},
-    "/v1/tasks/{id}/signals/": {"type": "string", "pattern": f"^{SIGNAL_NAME_PATTERN}$", "description": "Signal name."},
-    "/v1/sessions/": {**msgspec.json.schema(SessionId), "description": "Session ID."},
-    "/v1/namespaces/": _QUERY["namespace"],
-    "/v1/schedules/": {**msgspec.json.schema(Identifier), "description": "Schedule name."},
-    "/v1/configs/": {**msgspec.json.schema(Identifier), "description": "Task config name."},
-    "/v1/rollouts/": _QUERY["handler"],
-}
-"""Path parameters that have a more specific schema, by the part of the path that precedes them."""
 _ATTRIBUTE: Final = re.compile(r"^    (\w+): (.*(?:\n        .*)*)", re.MULTILINE)
 
 
@@ -366,13 +177,16 @@ def build_document(cluster: str) -> bytes:
 
 def _describe_properties(schema: dict[str, Any]) -> None:
     """Move the `Attributes` section of a struct's docstring to the descriptions of its properties."""
-    schema["description"], _, attributes = inspect.cleandoc(schema.get("description", "")).partition(
-        "\n\nAttributes:\n"
-    )
-    for name, text in _ATTRIBUTE.findall(attributes):
-        properties = schema["properties"]
-        renamed = name == "kind" and name not in properties
-        properties["type" if renamed else name]["description"] = " ".join(text.split())
+    schema["description"], attributes = _parse_attributes(schema.get("description", ""))
+    for name, text in attributes.items():
+        renamed = name == "kind" and name not in schema["properties"]
+        schema["properties"]["type" if renamed else name]["description"] = text
+
+
+def _parse_attributes(docstring: str) -> tuple[str, dict[str, str]]:
+    """Return the text before the `Attributes` section, and the description of each attribute."""
+    summary, _, section = inspect.cleandoc(docstring).partition("\n\nAttributes:\n")
+    return summary, {name: " ".join(text.split()) for name, text in _ATTRIBUTE.findall(section)}
 
 
 def _variants(endpoint: Endpoint[Any]) -> list[ResponseVariant]:
@@ -381,7 +195,7 @@ def _variants(endpoint: Endpoint[Any]) -> list[ResponseVariant]:
     variants = [ResponseVariant(endpoint.status, endpoint.content_type, "Success", types), *endpoint.variants]
     if endpoint.may_be_pending:
         variants.append(ResponseVariant(202, JSON, "Still waiting; repeat the request to continue waiting", types))
-    if "accept" in endpoint.query:
+    if endpoint.has_parameter("accept"):
         description = "With `accept=local` and no quorum: the tasks are stored only in this peer's outbox"
         variants.append(ResponseVariant(202, JSON, description, (OutboxEntryInfo,)))
     return variants
@@ -389,9 +203,9 @@ def _variants(endpoint: Endpoint[Any]) -> list[ResponseVariant]:
 
 def _error_statuses(endpoint: Endpoint[Any]) -> set[int]:
     statuses = {400, 403, 408, 421, 429, 431, 500, 503}
-    if not endpoint.public or "verbose" in endpoint.query:
+    if not endpoint.public or endpoint.has_parameter("verbose"):
         statuses.add(401)
-    if "{" in endpoint.path or "reconciliation" in endpoint.query or endpoint is join_tokens.AUTHORITIES:
+    if "{" in endpoint.path or endpoint.has_parameter("reconciliation") or endpoint is join_tokens.AUTHORITIES:
         statuses.add(404)
     if endpoint.retry is not RetrySafety.READ_ONLY:
         # The state machine may reject the command, or not apply it in time.
@@ -451,19 +265,24 @@ def _parameter(name: str, location: str, schema: dict[str, Any], *, required: bo
 
 
 def _parameters(endpoint: Endpoint[Any]) -> Iterator[dict[str, Any]]:
-    for name in endpoint.query:
-        key = (endpoint.name, name)
-        yield _parameter(name, "query", _QUERY_OVERRIDES.get(key, _QUERY[name]), required=key in _REQUIRED_QUERY)
+    descriptions: dict[str, str] = {}
+    for kind in reversed(endpoint.query.__mro__):
+        descriptions |= _parse_attributes(kind.__doc__ or "")[1]
+    for name, field in query_fields(endpoint.query).items():
+        default = {} if field.required or field.default in (None, "") else {"default": field.default}
+        schema = {**json_schema(field.type), **default, "description": descriptions[name]}
+        yield _parameter(name, "query", schema, required=field.required)
     for name in endpoint.headers if endpoint.public else (*endpoint.headers, "Quorate-Shard"):
         yield _parameter(name, "header", _HEADERS[name])
-    for found in re.finditer(r"{(\w+)}", endpoint.path):
-        prefix, name = endpoint.path[: found.start()], found[1]
-        yield _parameter(name, "path", _PATH_OVERRIDES.get(prefix, _PATH[name]), required=True)
+    for name, kind, description in endpoint.path_parameters:
+        yield _parameter(name, "path", {**json_schema(kind), "description": description}, required=True)
 
 
 def _describe_access(endpoint: Endpoint[Any]) -> str:
     if endpoint.public:
-        return "Requires no authentication" + (", unless `verbose` is set." if "verbose" in endpoint.query else ".")
+        return "Requires no authentication" + (
+            ", unless `verbose` is set." if endpoint.has_parameter("verbose") else "."
+        )
     if endpoint.permission == ANY_PERMISSION:
         return "Available to every principal, whatever its permissions."
     scope = "" if endpoint.namespaced else " for all namespaces"
@@ -489,7 +308,7 @@ def _operation(endpoint: Endpoint[Any]) -> dict[str, Any]:
 def _responses(endpoint: Endpoint[Any]) -> dict[str, Any]:
     """Describe every status that the endpoint can return. There is no `default`, so that tests notice a missing one."""
     headers = ["Quorate-Index", *endpoint.response_headers]
-    if "consistency" in endpoint.query:
+    if endpoint.has_parameter("consistency"):
         headers.append("Quorate-Stale-Seconds")
     if "Prefer" in endpoint.headers:
         headers.append("Preference-Applied")

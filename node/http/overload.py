@@ -269,7 +269,7 @@ class RequestPermit:
 
     async def wait_for_read(self) -> None:
         """Wait until the event loop has time for the request's read, if its cost depends on the size of the state."""
-        is_scan = "limit" in self._endpoint.query or self._endpoint.name in SCAN_OPERATIONS
+        is_scan = self._endpoint.has_parameter("limit") or self._endpoint.name in SCAN_OPERATIONS
         if is_scan and not await self._control.background.enter(MAX_QUEUE_S):
             raise self._control.reject("event_loop")
 

@@ -3,8 +3,8 @@
 import asyncio
 import math
 import re
-from collections.abc import AsyncIterator, Mapping, Sequence
-from typing import Any, Final, cast
+from collections.abc import AsyncIterator, Sequence
+from typing import Any, Final, Protocol, cast
 from urllib.parse import parse_qsl, unquote_to_bytes
 
 import msgspec
@@ -13,7 +13,7 @@ from aiohttp.web_request import BaseRequest
 
 from quorate.api.endpoint import ANY_PERMISSION, Endpoint, Permission
 from quorate.api.shards import FORWARDED_HEADER, PRINCIPAL_HEADER, SHARD_HEADER
-from quorate.api.types import MAX_WAIT_S, PATTERN_END, Identifier
+from quorate.api.types import MAX_WAIT_S, PATTERN_END
 from quorate.consensus.protocol.commands import Command, IdempotentCommand
 from quorate.consensus.protocol.commands.idempotency import scope_key
 from quorate.node.admission.errors import ProblemError, invalid_field, too_large
@@ -35,6 +35,12 @@ _TRACE: Final = re.compile(TRACEPARENT_PATTERN + PATTERN_END)
 _WAIT: Final = re.compile(r'^wait\s*=\s*"?([^";]*)"?\s*(?:;.*)?$', re.IGNORECASE)
 
 
+class BodyWriter(Protocol):
+    async def write(self, data: bytes, /) -> None: ...
+
+    async def write_eof(self) -> None: ...
+
+
 class HttpRequest:
     """An authenticated request. Its parsing methods raise `ProblemError` on invalid input.
 
@@ -42,70 +48,53 @@ class HttpRequest:
 
     Attributes:
         raw: The underlying aiohttp request.
-        caller: The principal and its permissions.
-        path_param: The decoded ID or name in the path. Empty if the path has no parameter.
+        caller: The principal and its permissions, once the server has authenticated the request.
+        permit: The request's share of the peer's capacity, once the server has admitted the request.
+        path: The path as it was received.
+        path_params: The decoded parameters in the path.
+        path_param: The first of them, which is an ID or a name. Empty if the path has no parameter.
         raw_path_param: The same parameter, still percent-encoded.
-        query: The query parameters, validated against the endpoint's declaration.
+        query: The text of each query parameter. Handlers receive the parsed query struct instead.
         query_string: The query as it was received.
         started: The time at which the request arrived, on the event loop's clock.
-        permit: The request's share of the peer's capacity.
-        applied_preference: Value for the `Preference-Applied` header. Empty unless the caller sent `Prefer: wait`.
-        age_headers: The headers that report the age of a stale read. A 404 response includes them too.
+        status: The status of the response, if the handler returns a struct.
+        index: The log index that this response reports. By default, it is the index when the handler returns.
+        response_headers: Further headers of this response.
     """
 
-    __slots__ = (
-        "_body",
-        "_limits",
-        "_permission",
-        "_settings",
-        "age_headers",
-        "applied_preference",
-        "caller",
-        "connection",
-        "path_param",
-        "permit",
-        "query",
-        "query_string",
-        "raw",
-        "raw_path_param",
-        "started",
-    )
+    caller: Caller
+    permit: RequestPermit
 
     def __init__(
-        self,
-        raw: BaseRequest,
-        endpoint: Endpoint[Any],
-        raw_path_param: str,
-        query: str,
-        caller: Caller,
-        settings: HttpSettings,
-        now: float,
-        permit: RequestPermit,
+        self, raw: BaseRequest, endpoint: Endpoint[Any], path: str, query: str, settings: HttpSettings
     ) -> None:
         self.raw = raw
-        self.permit = permit
-        self.raw_path_param = raw_path_param
-        self.path_param = _percent_decode(raw_path_param)
-        self.caller = caller
-        self._permission = endpoint.permission
+        self.headers = raw.headers
         self.connection = cast(HttpConnection, raw.protocol)
-        self.applied_preference = ""
-        self.age_headers: dict[str, str] | None = None
+        self.path = path
+        segments = zip(path.split("/"), endpoint.path.split("/"), strict=True) if endpoint.path_parameters else ()
+        encoded = [segment for segment, template in segments if template.startswith("{")]
+        self.path_params = [_percent_decode(segment) for segment in encoded]
+        self.raw_path_param, self.path_param = (encoded[0], self.path_params[0]) if encoded else ("", "")
         self.query: dict[str, str] = {}
         self.query_string = query
+        self.started = asyncio.get_running_loop().time()
+        self.status = endpoint.status
+        self.index: int | None = None
+        self.response_headers: dict[str, str] = {}
+        self._permission = endpoint.permission
         self._body: bytes | None = None
         self._settings = settings
         self._limits = settings.limits
-        self.started = now
 
     @property
     def task_id(self) -> TaskId:
         return TaskId(self.path_param)
 
     @property
-    def raw_last_param(self) -> str:
-        """The last segment of the path, which is the second parameter if there is one. It is percent-encoded."""
-        return self.raw.raw_path.partition("?")[0].rpartition("/")[2]
+    def applied_preference(self) -> str:
+        """The `wait` preference that `preferred_wait_s` has found, or ""."""
+        return self.response_headers.get("Preference-Applied", "")
 
     @property
     def principal(self) -> str:
@@ -114,17 +103,17 @@ class HttpRequest:
     @property
     def is_forwarded(self) -> bool:
         """Whether a peer of another shard sent the request. A client can claim this, so it grants nothing."""
-        return FORWARDED_HEADER in self.raw.headers
+        return FORWARDED_HEADER in self.headers
 
     @property
     def is_from_peer(self) -> bool:
         """Whether an authenticated peer sent the request. A public endpoint does not verify the header."""
-        return PRINCIPAL_HEADER in self.raw.headers and self._permission is not None
+        return PRINCIPAL_HEADER in self.headers and self._permission is not None
 
     @property
     def shard(self) -> str:
         """The shard that the request selects, or ""."""
-        return self.raw.headers.get(SHARD_HEADER, "")
+        return self.headers.get(SHARD_HEADER, "")
 
     def authorize(self, namespace: str | None, field: str = "namespace") -> None:
         """Require the endpoint's permission in a namespace that the request names. None means all namespaces."""
@@ -167,20 +156,20 @@ class HttpRequest:
 
     def timeout_s(self) -> float:
         """Return the time allowed for the cluster to respond, excluding any wait for tasks to finish."""
-        text = self.raw.headers.get("Quorate-Timeout")
+        text = self.headers.get("Quorate-Timeout")
         if text is None:
             return self._settings.request_timeout_s
-        return parse_seconds(text, "Quorate-Timeout", MIN_TIMEOUT_S, MAX_TIMEOUT_S)
+        return _parse_seconds(text, "Quorate-Timeout", MIN_TIMEOUT_S, MAX_TIMEOUT_S)
 
     def preferred_wait_s(self) -> float:
         """Return the seconds requested by `Prefer: wait=N` (RFC 7240), or 0. Other preferences are ignored."""
-        if "Prefer" not in self.raw.headers:
+        if "Prefer" not in self.headers:
             return 0.0
-        for preference in ",".join(self.raw.headers.getall("Prefer")).split(","):
+        for preference in ",".join(self.headers.getall("Prefer")).split(","):
             found = _WAIT.match(preference.strip())
             if found:
-                wait_s = parse_seconds(found[1].strip(), "Prefer", 0.0, MAX_WAIT_S)
-                self.applied_preference = f"wait={found[1].strip()}"
+                wait_s = _parse_seconds(found[1].strip(), "Prefer", 0.0, MAX_WAIT_S)
+                self.response_headers["Preference-Applied"] = f"wait={found[1].strip()}"
                 return wait_s
         return 0.0
 
@@ -193,14 +182,14 @@ class HttpRequest:
 
     def clamp_wait_s(self, wait_s: float) -> float:
         """Shorten `wait_s` so that the wait ends within the `Quorate-Timeout` of the request, if it has one."""
-        if "Quorate-Timeout" not in self.raw.headers:
+        if "Quorate-Timeout" not in self.headers:
             return wait_s
         spent_s = asyncio.get_running_loop().time() - self.started
         return min(wait_s, max(0.0, self.timeout_s() - spent_s))
 
     def idempotency_key(self) -> str:
         """Return the `Idempotency-Key` header without its optional quotes, or an empty string."""
-        text = self.raw.headers.get("Idempotency-Key")
+        text = self.headers.get("Idempotency-Key")
         if text is None:
             return ""
         quoted = _QUOTED.match(text)
@@ -213,12 +202,12 @@ class HttpRequest:
 
     def trace(self) -> str:
         """Return the `traceparent` header. An invalid value is ignored, as W3C Trace Context requires."""
-        text = self.raw.headers.get("traceparent")
+        text = self.headers.get("traceparent")
         return text if text is not None and _TRACE.match(text) else ""
 
     def content_type(self) -> str:
         """Return the lowercase media type. Reject compressed bodies and charsets other than UTF-8 with 415."""
-        headers = self.raw.headers
+        headers = self.headers
         kind, _, parameters = headers.get("Content-Type", "").partition(";")
         if parameters:
             charset = re.search(r"charset\s*=\s*\"?([^\s;\"]+)", parameters, re.IGNORECASE)
@@ -258,9 +247,9 @@ class HttpRequest:
 
     async def optional_json_body(self) -> bytes:
         """Read the body like `json_body`, but return `{}` if it is empty."""
-        if not self.raw.body_exists or self.raw.headers.get("Content-Length") == "0":
+        if self.headers.get("Content-Length") == "0" or not (self._body or self.raw.body_exists):
             return b"{}"
-        if not self.raw.headers.get("Content-Type"):
+        if not self.headers.get("Content-Type"):
             body = await self.body()
             if body:
                 raise ProblemError(
@@ -322,9 +311,14 @@ class HttpRequest:
             raise _body_too_large(limit)
         await self.send_continue()
 
+    async def start_response(self, response: web.StreamResponse, /) -> BodyWriter:
+        """Send the headers of a streaming response, and return the writer of its body."""
+        await response.prepare(self.raw)
+        return response
+
     async def send_continue(self) -> None:
         """Send `100 Continue` if the client is waiting for it."""
-        expected = self.raw.headers.get("Expect")
+        expected = self.headers.get("Expect")
         if expected is None:
             return
         if expected.lower() != "100-continue":
@@ -354,39 +348,7 @@ class HttpRequest:
             ) from None
 
 
-def parse_namespace(request: HttpRequest) -> str:
-    """Return the `namespace` query parameter or its default, after checking the caller's access to it."""
-    namespace = request.query.get("namespace", "default")
-    check_namespace_name(namespace)
-    request.authorize(namespace)
-    return namespace
-
-
-def parse_namespace_filter(request: HttpRequest) -> str | None:
-    """Return the `namespace` query parameter, or None for all namespaces, after checking the caller's access."""
-    namespace = request.query.get("namespace")
-    if namespace is not None:
-        check_namespace_name(namespace)
-    request.authorize(namespace)
-    return namespace
-
-
-def check_namespace_name(name: str, field: str = "namespace") -> None:
-    try:
-        msgspec.convert(name, Identifier)
-    except msgspec.ValidationError:
-        raise invalid_field(field, f"{name[:100]!r} is not a valid namespace name") from None
-
-
-def parse_flag(query: Mapping[str, str], name: str) -> bool:
-    """Parse a boolean query parameter. It is true if it has no value, as in `?verbose`, and false if it is missing."""
-    text = query.get(name, "false")
-    if text not in ("", "true", "false"):
-        raise invalid_field(name, f"got {text[:20]!r}, expected `true` or `false`")
-    return text != "false"
-
-
-def parse_seconds(text: str, field: str, minimum: float, maximum: float) -> float:
+def _parse_seconds(text: str, field: str, minimum: float, maximum: float) -> float:
     try:
         value = float(text) if len(text) <= 32 and text.isascii() else math.nan
     except ValueError:

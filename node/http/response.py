@@ -16,6 +16,8 @@ ISLAND_HEADER: Final = "Quorate-Island"
 """Response header that lists the peers on this side of a network partition. It is sent only without a quorum."""
 MEMBERS_HEADER: Final = "Quorate-Members"
 """Response header with the version of the member list. A client refreshes its peer addresses when it changes."""
+STALE_HEADER: Final = "Quorate-Stale-Seconds"
+"""Response header with the age of the state in a stale read."""
 
 Headers = dict[str, str]
 

@@ -1,5 +1,15 @@
-"""Decorators that bind handler functions to the endpoints declared in `quorate.api`."""
+"""Binds handler functions to the endpoints declared in `quorate.api`.
 
+A handler takes the service and the request, followed by `query` and `body` if it needs them. It returns the response
+struct, None for an empty response, or an aiohttp response for anything that is not one JSON document.
+
+Invariants, which hold when a handler starts:
+- The path parameters, the query and the body are valid.
+- The caller may access the namespace in the query.
+- If the query is a `ReadQuery`, the local replica is as recent as its consistency requires.
+"""
+
+import inspect
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar
@@ -7,16 +17,26 @@ from typing import Any, Final, NamedTuple, TypeVar
 from aiohttp import web
 
 from quorate.api.endpoint import Endpoint
+from quorate.api.parameters import Query, ReadQuery
+from quorate.api.types import EmptyRequest, UlidString
+from quorate.node.admission.decode import decode
+from quorate.node.admission.errors import no_such_task
+from quorate.node.http.parameters import parse_parameter, parse_query
 from quorate.node.http.request import HttpRequest
+from quorate.node.http.response import STALE_HEADER
+from quorate.node.http.serialization import encode
 from quorate.node.http.service import HttpService
+from quorate.scheduling.model.ulid import is_task_id
 
 KindT = TypeVar("KindT", bound=str)
+ResponseT = TypeVar("ResponseT")
+Handler = Callable[..., Awaitable[ResponseT | web.StreamResponse | None]]
 RouteHandler = Callable[[HttpService, HttpRequest], Awaitable[web.StreamResponse]]
-KindHandler = Callable[[KindT, HttpService, HttpRequest], Awaitable[web.StreamResponse]]
+Middleware = Callable[[Endpoint[Any], RouteHandler], RouteHandler]
 
 
 class Route(NamedTuple):
-    """An endpoint and the function that handles it."""
+    """An endpoint and the function that responds to its requests."""
 
     endpoint: Endpoint[Any]
     handler: RouteHandler
@@ -26,24 +46,92 @@ ROUTES: Final[list[Route]] = []
 """All registered routes. `router` imports the handler modules that fill this list."""
 
 
-def route(endpoint: Endpoint[Any]) -> Callable[[RouteHandler], RouteHandler]:
-    """Register the decorated function as the handler of `endpoint`."""
+def route(
+    endpoint: Endpoint[ResponseT], middleware: Middleware | None = None
+) -> Callable[[Handler[ResponseT]], Handler[ResponseT]]:
+    """Register the decorated function as the handler of `endpoint`. `middleware` sees each request first."""
 
-    def register(handler: RouteHandler) -> RouteHandler:
-        ROUTES.append(Route(endpoint, handler))
+    def register(handler: Handler[ResponseT]) -> Handler[ResponseT]:
+        bound = _bind(endpoint, handler)
+        ROUTES.append(Route(endpoint, bound if middleware is None else middleware(endpoint, bound)))
         return handler
 
     return register
 
 
-def route_kinds(endpoints: Mapping[KindT, Endpoint[Any]]) -> Callable[[KindHandler[KindT]], KindHandler[KindT]]:
+def route_kinds(endpoints: Mapping[KindT, Endpoint[ResponseT]]) -> Callable[[Handler[ResponseT]], Handler[ResponseT]]:
     """Register one handler for the same endpoint of several primitives, such as locks and semaphores.
 
     The handler receives the kind of primitive as its first argument.
     """
 
-    def register(handler: KindHandler[KindT]) -> KindHandler[KindT]:
-        ROUTES.extend(Route(endpoint, partial(handler, kind)) for kind, endpoint in endpoints.items())
+    def register(handler: Handler[ResponseT]) -> Handler[ResponseT]:
+        for kind, endpoint in endpoints.items():
+            route(endpoint)(partial(handler, kind))
         return handler
 
     return register
+
+
+def _bind(endpoint: Endpoint[Any], handler: Handler[Any]) -> RouteHandler:
+    """Return the function that calls a handler. Raise `TypeError` if the handler does not match the endpoint."""
+    signature = inspect.signature(handler)
+    parameters = signature.parameters
+    if signature.return_annotation is None and endpoint.response is not bytes:
+        raise TypeError(f"the handler of {endpoint.name!r} must return {endpoint.response.__name__}")
+    takes_query, takes_body = "query" in parameters, "body" in parameters
+    if takes_query and not issubclass(endpoint.query, parameters["query"].annotation):
+        raise TypeError(f"the handler of {endpoint.name!r} must take `query: {endpoint.query.__name__}`")
+    if takes_body and endpoint.requests != (parameters["body"].annotation,):
+        raise TypeError(f"the type of `body` in the handler of {endpoint.name!r} is not the endpoint's request type")
+    # A handler without `body` reads the body itself, as it must for a stream or for arbitrary JSON.
+    decodes_body = takes_body or endpoint.requests == (EmptyRequest,)
+
+    async def handle(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+        query = authorize_query(endpoint, request)
+        _check_path(endpoint, request)
+        arguments: dict[str, object] = {"query": query} if takes_query else {}
+        if decodes_body:
+            data = await (request.json_body() if endpoint.body_required else request.optional_json_body())
+            body = decode(data, endpoint.requests[0])
+            arguments |= {"body": body} if takes_body else {}
+        if isinstance(query, ReadQuery):
+            await prepare_read(service, request, query.consistency)
+        result = await handler(service, request, **arguments)
+        if isinstance(result, web.StreamResponse):
+            return result
+        index = service.peer.machine.index if request.index is None else request.index
+        content = b"" if result is None else encode(result)
+        return service.responses.json(content, status=request.status, index=index, headers=request.response_headers)
+
+    return handle
+
+
+def authorize_query(endpoint: Endpoint[Any], request: HttpRequest) -> Query:
+    """Return the query struct of a request, if the caller may access the namespace that it selects."""
+    query = parse_query(endpoint.query, request.query)
+    for namespace in query.scope:
+        request.authorize(namespace)
+    return query
+
+
+def _check_path(endpoint: Endpoint[Any], request: HttpRequest) -> None:
+    for parameter, text in zip(endpoint.path_parameters, request.path_params, strict=True):
+        if parameter.kind is UlidString and not is_task_id(text):
+            raise no_such_task(text)
+        parse_parameter(parameter.field, text, parameter.kind)
+
+
+async def prepare_read(service: HttpService, request: HttpRequest, consistency: str = "linearizable") -> int:
+    """Wait until the local replica can serve the request, and return its log index. Call it once per request.
+
+    A linearizable read fails with 503 without quorum. A stale read does not wait, and reports the age of the state.
+    """
+    timeout_s = request.timeout_s()
+    if consistency != "stale":
+        await service.gateway.read_index(timeout_s)
+    await request.permit.wait_for_read()  # One confirmation from the leader releases all waiting reads at once.
+    if consistency == "stale":
+        request.response_headers[STALE_HEADER] = f"{service.peer.status().stale_s:.3f}"
+    request.index = service.peer.machine.index  # A watcher continues with the events after this index.
+    return request.index

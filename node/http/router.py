@@ -62,18 +62,18 @@ class Router:
             if "{" in path
         }
 
-    def find(self, path: str) -> tuple[dict[str, Route], str] | None:
-        """Return the path's routes by method and its percent-encoded parameter, or None if nothing matches."""
+    def find(self, path: str) -> dict[str, Route] | None:
+        """Return the path's routes by method, or None if nothing matches."""
         exact = self._by_path.get(path)
         if exact is not None:
-            return exact, ""
+            return exact
         parts = path.split("/")
         for position in (3, 4):
             if position < len(parts) and parts[position]:
                 key = (*parts[:position], "", *parts[position + 1 :])
                 template = self._templates.get(key)
-                if template is None and len(key) > position + 2:  # The handler reads this second parameter itself.
+                if template is None and len(key) > position + 2:  # The last segment may be a second parameter.
                     template = self._templates.get((*key[:-1], ""))
                 if template is not None:
-                    return self._by_path[template], parts[position]
+                    return self._by_path[template]
         return None

@@ -48,7 +48,7 @@ from quorate.node.http.overload import AdmissionControl
 from quorate.node.http.overview.routes import list_and_group_failures
 from quorate.node.http.ports import HistoryList, HostStatus, IdentifyCertificate, SummarizeFailures, Wake
 from quorate.node.http.request import HttpRequest
-from quorate.node.http.response import ResponseBuilder
+from quorate.node.http.response import STALE_HEADER, ResponseBuilder
 from quorate.node.http.revocation_sync import RevocationSync
 from quorate.node.http.route import Route
 from quorate.node.http.router import Router
@@ -237,10 +237,10 @@ class HttpServer:
                 name = DASHBOARD_OPERATION
                 response = await self._handle_dashboard(raw)
             else:
-                routes, path_param, query = self._match_path(raw)
+                routes, path, query = self._match_path(raw)
                 route = self._match_method(routes, raw.method)
                 name = route.endpoint.name
-                response = await self._dispatch(route, raw, path_param, query, started)
+                response = await self._dispatch(route, HttpRequest(raw, route.endpoint, path, query, self._settings))
         except ProblemError as problem:
             response = connection.problem_response(raw, problem)
         except NoDescriptorError:
@@ -269,10 +269,11 @@ class HttpServer:
             self._dashboard = Dashboard(self._service, self._authenticator, self._call_api)
         return self._dashboard
 
-    async def _call_api(self, raw: BaseRequest) -> web.StreamResponse:
+    async def _call_api(self, endpoint: Endpoint[Any], request: HttpRequest) -> web.StreamResponse:
         """Handle an API request that the dashboard makes for a visitor."""
-        routes, path_param, query = self._match_path(raw)
-        return await self._dispatch(self._match_method(routes, raw.method), raw, path_param, query, self._loop.time())
+        routes = self._router.find(endpoint.path)
+        assert routes is not None
+        return await self._dispatch(routes[endpoint.method], request)
 
     def _match_path(self, raw: BaseRequest) -> tuple[dict[str, Route], str, str]:
         path, _, query = raw.raw_path.partition("?")
@@ -286,7 +287,7 @@ class HttpServer:
                 f"unknown path {path[:200]!r}; see /openapi.json for the available endpoints",
                 field="path",
             )
-        return (*found, query)
+        return found, path, query
 
     def _match_method(self, routes: dict[str, Route], method: str) -> Route:
         route = routes.get(method)
@@ -300,47 +301,48 @@ class HttpServer:
             )
         return route
 
-    async def _dispatch(
-        self, route: Route, raw: BaseRequest, path_param: str, query: str, now: float
-    ) -> web.StreamResponse:
-        connection = cast(HttpConnection, raw.protocol)
-        self._authenticator.check_origin(raw.headers)
+    async def _dispatch(self, route: Route, request: HttpRequest) -> web.StreamResponse:
+        self._authenticator.check_origin(request.headers)
         caller = _UNAUTHENTICATED
         if self.revocation_sync.is_pending and not route.endpoint.public and not self._service.peer.retirement:
-            await self._authenticate(raw)  # Invalid credentials need not wait.
+            await self._authenticate(request)  # Invalid credentials need not wait.
             await self.revocation_sync.wait()
-        if self._service.shards.enabled and not route.endpoint.public and PRINCIPAL_HEADER not in raw.headers:
+        if self._service.shards.enabled and not route.endpoint.public and PRINCIPAL_HEADER not in request.headers:
             await self._service.shards.revocations.wait_if_new_shard(is_new_peer=self.revocation_sync.is_new_peer)
-        if not route.endpoint.public or "verbose" in unquote(query):
-            caller = self._authorize(route.endpoint, await self._authenticate(raw))
+        if not route.endpoint.public or "verbose" in unquote(request.query_string):
+            caller = self._authorize(route.endpoint, await self._authenticate(request))
         principal = caller.principal
         if refusal := self._service.peer.retirement:
             allowed = DIAGNOSTIC_OPERATIONS if self._service.peer.superseded else QUARANTINE_OPERATIONS
             if route.endpoint.name not in allowed:
                 raise problem_from_outcome(refusal)
-        if principal != ANONYMOUS or not raw.can_read_body:
-            connection.mark_established()
+        if principal != ANONYMOUS or not request.raw.can_read_body:
+            request.mark_established()
         permit = self._service.admission.admit_request(route.endpoint)
-        request = HttpRequest(raw, route.endpoint, path_param, query, caller, self._settings, now, permit)
+        request.caller, request.permit = caller, permit
         status = INTERNAL_ERROR.status
         try:
             await permit.wait_for_turn()
             if self._service.peer.raft.is_replaying and route.endpoint.name not in DIAGNOSTIC_OPERATIONS:
                 await self._service.gateway.wait_for_replay(request.timeout_s())
-            request.query = request.parse_query(route.endpoint.query)
+            request.query = request.parse_query(route.endpoint.query.__struct_fields__)
             response = await self._route(route, request)
             status = response.status
             return response
         except ProblemError as problem:
             status = problem.status
-            if status == 404 and request.age_headers:
-                problem.headers = request.age_headers
+            if status == 404 and STALE_HEADER in request.response_headers:
+                problem.headers = {STALE_HEADER: request.response_headers[STALE_HEADER]}
             raise
         except AccessDeniedError as denial:
             status = 403
             raise forbidden(denial) from None
         except CorruptHistoryError:  # The lookup has started a repair. It may have followed a committed write.
-            outcome = HISTORY_INCOMPLETE if raw.method == "GET" else Unknown("this peer is repairing its task history")
+            outcome = (
+                HISTORY_INCOMPLETE
+                if route.endpoint.method == "GET"
+                else Unknown("this peer is repairing its task history")
+            )
             failure = problem_from_outcome(outcome)
             status = failure.status
             raise failure from None
@@ -360,11 +362,11 @@ class HttpServer:
             raise invalid_field(SHARD_HEADER, "this cluster has no shards; remove `--shard` or the header")
         return route.handler(self._service, request)
 
-    async def _authenticate(self, raw: BaseRequest) -> Caller:
-        connection = cast(HttpConnection, raw.protocol)
-        if PRINCIPAL_HEADER in raw.headers:
-            return await self._authenticator.authenticate_forwarded(raw.headers, connection)
-        principal = self._authenticator.authenticate(raw.headers.get("Authorization"), connection)
+    async def _authenticate(self, request: HttpRequest) -> Caller:
+        connection = request.connection
+        if PRINCIPAL_HEADER in request.headers:
+            return await self._authenticator.authenticate_forwarded(request.headers, connection)
+        principal = self._authenticator.authenticate(request.headers.get("Authorization"), connection)
         return identify(self._settings.principals, principal)
 
     def _authorize(self, endpoint: Endpoint[Any], caller: Caller) -> Caller:

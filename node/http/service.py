@@ -6,11 +6,10 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 
 import msgspec
-from aiohttp import web
 from prometheus_client import CollectorRegistry
 
 from quorate.api.shards import ShardStatusInfo
-from quorate.api.tasks import PREFERRED_PEER_HEADER
+from quorate.api.tasks import PREFERRED_PEER_HEADER, TaskInfo
 from quorate.consensus.intake.tasks import HISTORY_INCOMPLETE
 from quorate.consensus.peer import Peer
 from quorate.consensus.status import ReadinessCheck
@@ -147,9 +146,6 @@ class HttpService:
             info.args = OMITTED
         return encode(info)
 
-    def task_response(
-        self, task: Task, request: HttpRequest, index: int, *, status: int = 200, headers: dict[str, str] | None = None
-    ) -> web.Response:
-        if request.applied_preference:
-            headers = {**(headers or {}), "Preference-Applied": request.applied_preference}
-        return self.responses.json(self.encode_task(task, request), status=status, index=index, headers=headers)
+    def render_task(self, request: HttpRequest) -> TaskInfo:
+        """Return the current state of the task in the request's path."""
+        return render_task(self.require_task(request), self.peer.machine, request.caller)

@@ -1,7 +1,7 @@
 """The wire schema of the HTTP API, shared by the server, the OpenAPI document, the clients and the test fixture.
 
-Each module covers one resource. It defines request bodies (`*Request`), response bodies (`*Info`) and one `Endpoint`
-per operation.
+Each module covers one resource. It defines queries (`*Query`), request bodies (`*Request`), response bodies (`*Info`)
+and one `Endpoint` per operation.
 
 Requests reject unknown fields. Responses ignore them, so that an older client can talk to a newer peer. Times are
 RFC 3339 strings on the wire and timezone-aware `datetime` objects once decoded. Durations are in seconds.

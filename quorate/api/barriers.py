@@ -7,6 +7,7 @@ import msgspec
 from msgspec import Meta
 
 from quorate.api.endpoint import WAIT_HEADERS, Endpoint, RetrySafety
+from quorate.api.parameters import ListingQuery, NamespaceQuery, NamespaceReadQuery
 from quorate.api.types import Owner, SessionId, ShortText
 from quorate.scheduling.model.barrier import (
     MAX_BARRIER_TIMEOUT_MS,
@@ -179,8 +180,7 @@ LIST: Final = Endpoint(
     "List the barriers in use",
     BarrierListInfo,
     permission="read",
-    query=("namespace", "all_namespaces", "prefix", "limit", "cursor", "consistency"),
-    namespaced=True,
+    query=ListingQuery,
 )
 GET: Final = Endpoint(
     "GET",
@@ -189,8 +189,7 @@ GET: Final = Endpoint(
     "Get the state and arrivals of a barrier",
     BarrierInfo,
     permission="read",
-    query=("namespace", "consistency"),
-    namespaced=True,
+    query=NamespaceReadQuery,
 )
 RELEASE: Final = Endpoint(
     "POST",
@@ -201,8 +200,7 @@ RELEASE: Final = Endpoint(
     permission="operate",
     retry=RetrySafety.NOT_IDEMPOTENT,
     requests=(BarrierReleaseRequest,),
-    query=("namespace",),
-    namespaced=True,
+    query=NamespaceQuery,
 )
 ARRIVE: Final = Endpoint(
     "POST",
@@ -211,13 +209,10 @@ ARRIVE: Final = Endpoint(
     "Arrive at a barrier and wait for all parties; 409 if it breaks or times out",
     GenerationInfo,
     permission="submit",
-    retry=RetrySafety.IDEMPOTENT,
     requests=(BarrierArriveRequest,),
-    body_required=True,
     may_be_pending=True,
-    query=("namespace",),
+    query=NamespaceQuery,
     headers=("Idempotency-Key", *WAIT_HEADERS),
-    namespaced=True,
 )
 LEAVE: Final = Endpoint(
     "POST",
@@ -226,11 +221,8 @@ LEAVE: Final = Endpoint(
     "Wait until all parties are ready to leave a double barrier",
     GenerationInfo,
     permission="submit",
-    retry=RetrySafety.IDEMPOTENT,
     requests=(BarrierLeaveRequest,),
-    body_required=True,
     may_be_pending=True,
-    query=("namespace",),
+    query=NamespaceQuery,
     headers=("Idempotency-Key", *WAIT_HEADERS),
-    namespaced=True,
 )

@@ -7,6 +7,7 @@ import msgspec
 from msgspec import Meta
 
 from quorate.api.endpoint import Endpoint, RetrySafety
+from quorate.api.parameters import ReadQuery
 
 
 class BreakerResetRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -98,7 +99,7 @@ LIST: Final = Endpoint(
     "List circuit breakers that are not closed or have recent failures",
     BreakerListInfo,
     permission="read",
-    query=("consistency",),
+    query=ReadQuery,
 )
 RESET: Final = Endpoint(
     "POST",
@@ -109,5 +110,4 @@ RESET: Final = Endpoint(
     permission="operate",
     retry=RetrySafety.IDEMPOTENT,
     requests=(BreakerResetRequest,),
-    body_required=True,
 )

@@ -187,7 +187,6 @@ APPLY: Final = Endpoint(
     permission="operate",
     retry=RetrySafety.IDEMPOTENT,
     requests=(BulkRequest,),
-    body_required=True,
     content_type=NDJSON,
     other_responses=(BulkTrailerInfo,),
     variants=(ResponseVariant(200, JSON, "A preview, with `dry_run`", (BulkPreviewInfo,)),),

@@ -8,6 +8,7 @@ import msgspec
 from msgspec import Meta
 
 from quorate.api.endpoint import ANY_PERMISSION, Endpoint, ResponseVariant, RetrySafety
+from quorate.api.parameters import Query
 from quorate.api.shards import ShardStatusInfo
 from quorate.api.types import PATTERN_END, Reason
 from quorate.scheduling.model.task import State
@@ -296,6 +297,28 @@ class FeatureLevelInfo(msgspec.Struct):
     level: int
 
 
+class HealthCheckQuery(Query, kw_only=True):
+    """The options of a health check.
+
+    Attributes:
+        verbose: List the result of every readiness check.
+        exclude: Name of a readiness check to ignore.
+    """
+
+    verbose: bool = False
+    exclude: str | None = None
+
+
+class ClusterQuery(Query, kw_only=True):
+    """The options of a request for the cluster's status.
+
+    Attributes:
+        local: Do not contact other shards.
+    """
+
+    local: bool = False
+
+
 STATUS: Final = Endpoint(
     "GET",
     "/v1/cluster",
@@ -303,7 +326,7 @@ STATUS: Final = Endpoint(
     "Get the cluster status as seen by this peer",
     ClusterInfo,
     permission="read",
-    query=("local",),
+    query=ClusterQuery,
     headers=(),
     response_headers=("Quorate-Stale-Seconds",),
     namespaced=True,
@@ -335,7 +358,6 @@ ADD_MEMBER: Final = Endpoint(
     permission="admin",
     retry=RetrySafety.IDEMPOTENT,
     requests=(MemberRequest,),
-    body_required=True,
 )
 REMOVE_MEMBER: Final = Endpoint(
     "DELETE",
@@ -396,7 +418,7 @@ LIVEZ: Final = Endpoint(
     content_type="text/plain",
     variants=(ResponseVariant(503, "text/plain", "A check failed; the body lists every check"),),
     response_headers=("Quorate-Peer-Key", "Quorate-Shard-Group"),
-    query=("verbose", "exclude"),
+    query=HealthCheckQuery,
     headers=(),
     public=True,
 )
@@ -409,7 +431,7 @@ READYZ: Final = Endpoint(
     permission=None,
     content_type="text/plain",
     variants=(ResponseVariant(503, "text/plain", "A check failed; the body lists every check"),),
-    query=("verbose", "exclude"),
+    query=HealthCheckQuery,
     headers=(),
     public=True,
 )

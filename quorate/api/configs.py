@@ -7,6 +7,7 @@ import msgspec
 from msgspec import Meta
 
 from quorate.api.endpoint import TIMEOUT_HEADERS, Endpoint, RetrySafety
+from quorate.api.parameters import ReadQuery
 from quorate.api.tasks import StrategyName
 from quorate.api.types import MAX_TIMEOUT_S
 from quorate.scheduling.model.configs import RETRIES_MAX, TIMEOUT_MIN_S, Mode
@@ -96,7 +97,7 @@ LIST: Final = Endpoint(
     "List task configs",
     ConfigListInfo,
     permission="read",
-    query=("consistency",),
+    query=ReadQuery,
     namespaced=True,
 )
 GET: Final = Endpoint(
@@ -106,7 +107,7 @@ GET: Final = Endpoint(
     "Get a task config",
     ConfigInfo,
     permission="read",
-    query=("consistency",),
+    query=ReadQuery,
     response_headers=("ETag",),
     namespaced=True,
 )
@@ -117,10 +118,8 @@ PUT: Final = Endpoint(
     "Create or replace a task config; existing tasks are not affected",
     ConfigInfo,
     permission="operate",
-    retry=RetrySafety.IDEMPOTENT,
     requests=(ConfigRequest,),
     response_headers=("ETag",),
-    body_required=True,
     headers=("If-Match", "If-None-Match", *TIMEOUT_HEADERS),
 )
 DELETE: Final = Endpoint(
@@ -131,5 +130,4 @@ DELETE: Final = Endpoint(
     bytes,
     permission="operate",
     retry=RetrySafety.NOT_IDEMPOTENT,
-    status=204,
 )

@@ -1,12 +1,15 @@
 """The `Endpoint` declaration, which describes one HTTP operation to the server, OpenAPI and the clients."""
 
+import re
 from dataclasses import KW_ONLY, dataclass
 from enum import Enum
-from typing import Final, Generic, Literal, TypeVar, cast
+from functools import cached_property, partial
+from typing import Any, Final, Generic, Literal, NamedTuple, TypeVar, cast
 from urllib.parse import quote
 
 import msgspec
 
+from quorate.api.parameters import PATH_PARAMETERS, Query
 from quorate.errors import InvalidResponseError, OutcomeUnknownError, QuorateError
 
 JSON: Final = "application/json"
@@ -57,7 +60,15 @@ class ResponseVariant:
     types: tuple[type[msgspec.Struct], ...] = ()
 
 
-@dataclass(frozen=True, slots=True)
+class PathField(NamedTuple):
+    """The declaration of a path parameter."""
+
+    field: str
+    kind: Any
+    description: str
+
+
+@dataclass(frozen=True)
 class Endpoint(Generic[ResponseT]):
     """One operation of the HTTP API.
 
@@ -68,22 +79,23 @@ class Endpoint(Generic[ResponseT]):
         summary: One-line description for OpenAPI.
         response: Type of the response body, or of each line of a stream. `bytes` if the body is empty or untyped.
         requests: Accepted types of the request body.
-        body_required: Whether the request must have a body.
+        body_required: Whether the request must have a body. `PUT` and a required field imply this.
         accepts_any_json: Whether the body is an arbitrary JSON value instead of one of the request types.
         accepts_stream: Whether the body may also be NDJSON, with one value of the first request type per line.
-        status: Status code of a successful response.
+        status: Status code of a successful response. It is 204 for a write without a response type.
         content_type: Media type of a successful response.
         other_responses: Further types that a successful response or stream can contain.
         may_be_pending: Whether the operation responds with 202 when the caller has to keep waiting.
         variants: Responses with another status code or media type.
         response_headers: Headers of a successful response that the query parameters and request headers do not imply.
-        query: Accepted query parameters. The server rejects all others.
+        query: Type of the query, whose fields are the accepted parameters. The server rejects all others.
         headers: Request headers that the operation supports.
         permission: Permission that the caller needs, or `ANY_PERMISSION`. Only a public operation may have None.
         public: Whether the operation is available without authentication.
-        namespaced: Whether principals that are restricted to some namespaces may call the operation. Its handler
-            must then check every namespace that it accesses.
-        retry: Whether a client may safely repeat the request. `GET` and `HEAD` are always read-only.
+        namespaced: Whether principals that are restricted to some namespaces may call the operation. A query with a
+            `namespace` implies this, and the server checks that namespace. The handler must check any other.
+        retry: Whether a client may safely repeat the request. `GET` and `HEAD` are always read-only, and `PUT` and an
+            operation with an `Idempotency-Key` are always idempotent.
     """
 
     method: str
@@ -104,14 +116,35 @@ class Endpoint(Generic[ResponseT]):
     may_be_pending: bool = False
     variants: tuple[ResponseVariant, ...] = ()
     response_headers: tuple[str, ...] = ()
-    query: tuple[str, ...] = ()
+    query: type[Query] = Query
     headers: tuple[str, ...] = TIMEOUT_HEADERS
     public: bool = False
     namespaced: bool = False
 
     def __post_init__(self) -> None:
+        imply = partial(object.__setattr__, self)
         if self.method in ("GET", "HEAD"):
-            object.__setattr__(self, "retry", RetrySafety.READ_ONLY)
+            imply("retry", RetrySafety.READ_ONLY)
+        elif self.response is bytes:
+            imply("status", 204)
+        if self.method == "PUT" or "Idempotency-Key" in self.headers:
+            imply("retry", RetrySafety.IDEMPOTENT)
+        if self.method == "PUT" or any(map(_has_required_field, self.requests)):
+            imply("body_required", True)
+        if self.has_parameter("namespace"):
+            imply("namespaced", True)
+
+    def has_parameter(self, name: str) -> bool:
+        """Return whether the operation accepts a query parameter."""
+        return name in self.query.__struct_fields__
+
+    @cached_property
+    def path_parameters(self) -> list[PathField]:
+        """The parameters in the path, in order."""
+        return [
+            PathField(name, *PATH_PARAMETERS.get(f"{segment}/{{{name}}}") or PATH_PARAMETERS[f"{{{name}}}"])
+            for segment, name in re.findall(r"([^/]+)/{(\w+)}", self.path)
+        ]
 
     def format_path(self, parameter: PathParameter = "") -> str:
         """Return the request path, with the percent-encoded parameter or parameters in place of the placeholders."""
@@ -146,3 +179,7 @@ class Endpoint(Generic[ResponseT]):
             "check that the endpoint is a Quorate peer of a compatible version"
         )
         return InvalidResponseError(message) if self.retry is RetrySafety.READ_ONLY else OutcomeUnknownError(message)
+
+
+def _has_required_field(kind: type[msgspec.Struct]) -> bool:
+    return sum(default is not msgspec.NODEFAULT for default in kind.__struct_defaults__) < len(kind.__struct_fields__)

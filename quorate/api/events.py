@@ -1,12 +1,14 @@
 """Schemas and the endpoint for the event stream."""
 
 from datetime import datetime
-from typing import Any, Final
+from typing import Annotated, Any, Final
 
 import msgspec
+from msgspec import Meta
 
 from quorate.api.endpoint import NDJSON, SSE, TIMEOUT_HEADERS, Endpoint, ResponseVariant
-from quorate.api.tasks import EVENT_FILTERS
+from quorate.api.parameters import NamespaceFilterQuery
+from quorate.api.types import PATTERN_END, HandlerName, Identifier, ScheduleName
 from quorate.scheduling.model.task import State
 
 
@@ -252,6 +254,35 @@ _OTHER_EVENTS: Final = (
     KeyValueEventInfo,
     GapInfo,
 )
+EventId = Annotated[
+    str, Meta(pattern=r"^[0-9]{1,19}\.[0-9]{1,9}" + PATTERN_END, description="an event ID such as 1042.3")
+]
+
+
+class EventQuery(NamespaceFilterQuery, kw_only=True):
+    """Selects the events of a stream.
+
+    Attributes:
+        queue: Queue name.
+        state: Task state.
+        handler: Handler name.
+        label: Required labels, as comma-separated name=value pairs.
+        schedule: Schedule, as namespace/name.
+        primitive: Watch this kind of object instead of tasks, such as `lock`, `election` or `value`.
+        name: Name of the watched object.
+        after: Resume after this event ID.
+    """
+
+    queue: Identifier | None = None
+    state: State | None = None
+    handler: HandlerName | None = None
+    label: str | None = None
+    schedule: ScheduleName | None = None
+    primitive: str | None = None
+    name: str | None = None
+    after: EventId | None = None
+
+
 STREAM: Final = Endpoint(
     "GET",
     "/v1/events",
@@ -266,7 +297,6 @@ STREAM: Final = Endpoint(
             200, NDJSON, "One event per line, if `Accept` requests NDJSON", (TaskEventInfo, *_OTHER_EVENTS)
         ),
     ),
-    query=(*EVENT_FILTERS, "primitive", "name", "after"),
+    query=EventQuery,
     headers=("Last-Event-ID", *TIMEOUT_HEADERS),
-    namespaced=True,
 )

@@ -7,6 +7,7 @@ from typing import Any, Final
 import msgspec
 
 from quorate.api.endpoint import Endpoint
+from quorate.api.parameters import ReadQuery
 from quorate.api.pauses import PauseInfo
 from quorate.api.tasks import RecoveryPlanInfo
 from quorate.scheduling.model.task import State
@@ -252,7 +253,7 @@ WHY: Final = Endpoint(
     "Explain why a task is in its current state",
     ExplanationInfo,
     permission="read",
-    query=("consistency",),
+    query=ReadQuery,
     namespaced=True,
 )
 PLACEMENT: Final = Endpoint(
@@ -262,6 +263,6 @@ PLACEMENT: Final = Endpoint(
     "Rank the peers for a task and list unmet requirements",
     PlacementInfo,
     permission="read",
-    query=("consistency",),
+    query=ReadQuery,
     namespaced=True,
 )

@@ -9,6 +9,7 @@ from msgspec import Meta
 
 from quorate.api.cluster import ADDRESS, PEER_ID_PATTERN
 from quorate.api.endpoint import Endpoint, RetrySafety
+from quorate.api.parameters import ReadQuery
 from quorate.api.types import PATTERN_END
 
 
@@ -150,7 +151,7 @@ LIST: Final = Endpoint(
     "List join tokens and the peers that used them",
     JoinTokenListInfo,
     permission="admin",
-    query=("consistency",),
+    query=ReadQuery,
 )
 REVOKE: Final = Endpoint(
     "DELETE",
@@ -160,7 +161,6 @@ REVOKE: Final = Endpoint(
     bytes,
     permission="admin",
     retry=RetrySafety.NOT_IDEMPOTENT,
-    status=204,
 )
 AUTHORITIES: Final = Endpoint(
     "GET",
@@ -182,6 +182,5 @@ JOIN: Final = Endpoint(
     permission=None,
     retry=RetrySafety.IDEMPOTENT,
     requests=(JoinRequest,),
-    body_required=True,
     public=True,
 )

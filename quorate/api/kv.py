@@ -6,8 +6,12 @@ from typing import Annotated, Any, Final
 import msgspec
 from msgspec import Meta
 
-from quorate.api.endpoint import TIMEOUT_HEADERS, Endpoint, RetrySafety
+from quorate.api.endpoint import TIMEOUT_HEADERS, Endpoint
+from quorate.api.parameters import NamespaceQuery, NamespaceReadQuery, PrefixQuery
+from quorate.api.types import SessionId
 from quorate.scheduling.model.effects import COUNTER_MAX
+
+MAX_TTL_S: Final = 10 * 365 * 24 * 3600
 
 
 class IncrementRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -84,15 +88,20 @@ class KeyValueListInfo(msgspec.Struct):
     cursor: str | None = None
 
 
+class PutValueQuery(NamespaceQuery, kw_only=True):
+    """The lifetime of a value.
+
+    Attributes:
+        ttl: Seconds until the key expires. 0 means never.
+        session: Delete the key when this session ends.
+    """
+
+    ttl: Annotated[float, Meta(ge=0, le=MAX_TTL_S)] = 0
+    session: SessionId | None = None
+
+
 LIST: Final = Endpoint(
-    "GET",
-    "/v1/kv",
-    "kv_list",
-    "List key-value entries",
-    KeyValueListInfo,
-    permission="read",
-    query=("namespace", "prefix", "limit", "cursor", "consistency"),
-    namespaced=True,
+    "GET", "/v1/kv", "kv_list", "List key-value entries", KeyValueListInfo, permission="read", query=PrefixQuery
 )
 GET: Final = Endpoint(
     "GET",
@@ -101,9 +110,8 @@ GET: Final = Endpoint(
     "Get a key-value entry; the ETag is its version",
     KeyValueInfo,
     permission="read",
-    query=("namespace", "consistency"),
+    query=NamespaceReadQuery,
     response_headers=("ETag",),
-    namespaced=True,
 )
 PUT: Final = Endpoint(
     "PUT",
@@ -112,13 +120,10 @@ PUT: Final = Endpoint(
     "Store the JSON request body under a key",
     KeyVersionInfo,
     permission="submit",
-    retry=RetrySafety.IDEMPOTENT,
-    query=("namespace", "ttl", "session"),
+    query=PutValueQuery,
     accepts_any_json=True,
-    body_required=True,
     response_headers=("ETag",),
     headers=("If-Match", "If-None-Match", "Idempotency-Key", *TIMEOUT_HEADERS),
-    namespaced=True,
 )
 INCREMENT: Final = Endpoint(
     "POST",
@@ -127,12 +132,10 @@ INCREMENT: Final = Endpoint(
     "Increment a counter atomically",
     CounterInfo,
     permission="submit",
-    retry=RetrySafety.IDEMPOTENT,
     requests=(IncrementRequest,),
     body_required=True,
-    query=("namespace",),
+    query=NamespaceQuery,
     headers=("Idempotency-Key", *TIMEOUT_HEADERS),
-    namespaced=True,
 )
 DELETE: Final = Endpoint(
     "DELETE",
@@ -141,9 +144,6 @@ DELETE: Final = Endpoint(
     "Delete a key",
     bytes,
     permission="submit",
-    retry=RetrySafety.IDEMPOTENT,
-    status=204,
-    query=("namespace",),
+    query=NamespaceQuery,
     headers=("If-Match", "If-None-Match", "Idempotency-Key", *TIMEOUT_HEADERS),
-    namespaced=True,
 )

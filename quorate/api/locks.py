@@ -14,6 +14,7 @@ import msgspec
 from msgspec import Meta
 
 from quorate.api.endpoint import WAIT_HEADERS, Endpoint, RetrySafety
+from quorate.api.parameters import ListingQuery, NamespaceQuery, NamespaceReadQuery
 from quorate.api.sessions import Ttl
 from quorate.api.types import Key, Owner, PrimitiveName, Priority, SessionId, ShortText
 from quorate.scheduling.model.limits import MAX_LOCK_NAMES, PrimitiveKind
@@ -312,8 +313,7 @@ LIST: Final[Mapping[PrimitiveKind, Endpoint[PrimitiveListInfo]]] = {
         f"List the {kind}s in use",
         PrimitiveListInfo,
         permission="read",
-        query=("namespace", "all_namespaces", "prefix", "limit", "cursor", "consistency"),
-        namespaced=True,
+        query=ListingQuery,
     )
     for kind in _KINDS
 }
@@ -325,8 +325,7 @@ GET: Final[Mapping[PrimitiveKind, Endpoint[PrimitiveInfo]]] = {
         f"Get the {kind}'s holders and waiters",
         PrimitiveInfo,
         permission="read",
-        query=("namespace", "consistency"),
-        namespaced=True,
+        query=NamespaceReadQuery,
     )
     for kind in _KINDS
 }
@@ -338,13 +337,11 @@ ACQUIRE: Final[Mapping[PrimitiveKind, Endpoint[GrantInfo]]] = {
         f"{spec.acquire_summary}; 202 means that the request is still queued",
         GrantInfo,
         permission="submit",
-        retry=RetrySafety.IDEMPOTENT,
         requests=(spec.request,),
         body_required=True,
         may_be_pending=True,
-        query=("namespace",),
+        query=NamespaceQuery,
         headers=("Idempotency-Key", *WAIT_HEADERS),
-        namespaced=True,
     )
     for kind, spec in _KINDS.items()
 }
@@ -359,8 +356,7 @@ RENEW: Final[Mapping[PrimitiveKind, Endpoint[GrantInfo]]] = {
         retry=RetrySafety.IDEMPOTENT,
         requests=(RenewRequest,),
         body_required=True,
-        query=("namespace",),
-        namespaced=True,
+        query=NamespaceQuery,
     )
     for kind in _KINDS
 }
@@ -375,9 +371,7 @@ RELEASE: Final[Mapping[PrimitiveKind, Endpoint[bytes]]] = {
         retry=RetrySafety.IDEMPOTENT,
         requests=(ReleaseRequest,),
         body_required=True,
-        status=204,
-        query=("namespace",),
-        namespaced=True,
+        query=NamespaceQuery,
     )
     for kind, spec in _KINDS.items()
 }
@@ -391,8 +385,7 @@ FORCE_RELEASE: Final[Mapping[PrimitiveKind, Endpoint[RevokedFencesInfo]]] = {
         permission="operate",
         retry=RetrySafety.NOT_IDEMPOTENT,
         requests=(ForceReleaseRequest,),
-        query=("namespace",),
-        namespaced=True,
+        query=NamespaceQuery,
     )
     for kind in _KINDS
 }
@@ -406,10 +399,7 @@ PROCLAIM: Final[Mapping[PrimitiveKind, Endpoint[bytes]]] = {
         permission="submit",
         retry=RetrySafety.IDEMPOTENT,
         requests=(ProclaimRequest,),
-        body_required=True,
-        status=204,
-        query=("namespace",),
-        namespaced=True,
+        query=NamespaceQuery,
     )
     for kind, spec in _KINDS.items()
     if spec.request is CampaignRequest

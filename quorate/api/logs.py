@@ -1,17 +1,17 @@
 """Schemas and endpoints for the logs and the progress of a task's attempts."""
 
 from datetime import datetime
-from typing import Final, Literal
+from typing import Annotated, Final, Literal
 
 import msgspec
+from msgspec import Meta
 
 from quorate.api.endpoint import Endpoint
+from quorate.api.parameters import ReadQuery
 
 MAX_TAIL: Final = 1_000
 MAX_NUMBER: Final = 1 << 48
 """The highest attempt or line number in a request."""
-DEFAULT_PEER_TIMEOUT_S: Final = 2.0
-PEER_TIMEOUT_RANGE_S: Final = (0.05, 10.0)
 
 LogStatus = Literal["available", "empty", "expired", "unreachable", "unavailable"]
 
@@ -104,6 +104,30 @@ class ProgressInfo(msgspec.Struct):
     at: datetime | None = None
 
 
+class ProgressQuery(ReadQuery, kw_only=True):
+    """The options of a request to the peer that ran an attempt.
+
+    Attributes:
+        peer_timeout: Seconds to wait for the peer that ran an attempt before reporting it as unreachable.
+    """
+
+    peer_timeout: Annotated[float, Meta(ge=0.05, le=10.0)] = 2.0
+
+
+class LogsQuery(ProgressQuery, kw_only=True):
+    """Selects the log lines of a task.
+
+    Attributes:
+        attempt: Return only this attempt.
+        after_line: Return only lines with a higher number. Requires `attempt`.
+        tail: Return at most this many lines from the end of each attempt, instead of its first lines.
+    """
+
+    attempt: Annotated[int, Meta(ge=1, le=MAX_NUMBER)] | None = None
+    after_line: Annotated[int, Meta(ge=0, le=MAX_NUMBER)] | None = None
+    tail: Annotated[int, Meta(ge=0, le=MAX_TAIL)] | None = None
+
+
 LOGS: Final = Endpoint(
     "GET",
     "/v1/tasks/{id}/logs",
@@ -111,7 +135,7 @@ LOGS: Final = Endpoint(
     "Get the lines that the attempts of a task printed or logged",
     TaskLogsInfo,
     permission="read",
-    query=("attempt", "after_line", "tail", "peer_timeout", "consistency"),
+    query=LogsQuery,
     namespaced=True,
 )
 PROGRESS: Final = Endpoint(
@@ -121,6 +145,6 @@ PROGRESS: Final = Endpoint(
     "Get the latest progress of a running task",
     ProgressInfo,
     permission="read",
-    query=("peer_timeout", "consistency"),
+    query=ProgressQuery,
     namespaced=True,
 )

@@ -6,6 +6,7 @@ import msgspec
 from msgspec import Meta
 
 from quorate.api.endpoint import Endpoint, RetrySafety
+from quorate.api.parameters import PageQuery, ReadQuery
 from quorate.api.shards import MergedListInfo
 from quorate.api.tasks import RetryInfo, RetryRequest
 from quorate.api.types import MAX_QUOTA, Identifier
@@ -94,7 +95,7 @@ LIST: Final = Endpoint(
     "List namespaces with their settings and usage",
     NamespaceListInfo,
     permission="read",
-    query=("limit", "cursor", "consistency"),
+    query=PageQuery,
     namespaced=True,
 )
 GET: Final = Endpoint(
@@ -104,7 +105,7 @@ GET: Final = Endpoint(
     "Get the settings and usage of a namespace",
     NamespaceInfo,
     permission="read",
-    query=("consistency",),
+    query=ReadQuery,
     namespaced=True,
 )
 PUT: Final = Endpoint(
@@ -114,9 +115,7 @@ PUT: Final = Endpoint(
     "Replace the settings of a namespace",
     NamespaceInfo,
     permission="admin",
-    retry=RetrySafety.IDEMPOTENT,
     requests=(NamespaceRequest,),
-    body_required=True,
 )
 RESET: Final = Endpoint(
     "DELETE",
@@ -126,5 +125,4 @@ RESET: Final = Endpoint(
     bytes,
     permission="admin",
     retry=RetrySafety.IDEMPOTENT,
-    status=204,
 )

@@ -6,7 +6,9 @@ from typing import Any, Final
 import msgspec
 
 from quorate.api.endpoint import Endpoint, RetrySafety
+from quorate.api.parameters import PageSize, Query
 from quorate.api.tasks import ErrorInfo
+from quorate.api.types import DEFAULT_PAGE_SIZE
 
 
 class OfflineResultInfo(msgspec.Struct):
@@ -69,6 +71,18 @@ class OutboxInfo(msgspec.Struct):
     cursor: str | None
 
 
+class OutboxQuery(Query, kw_only=True):
+    """Selects a page of the outbox.
+
+    Attributes:
+        limit: Maximum number of items per page.
+        cursor: Cursor returned with the previous page.
+    """
+
+    limit: PageSize = DEFAULT_PAGE_SIZE
+    cursor: str | None = None
+
+
 LIST: Final = Endpoint(
     "GET",
     "/v1/outbox",
@@ -76,7 +90,7 @@ LIST: Final = Endpoint(
     "List the entries in this peer's outbox",
     OutboxInfo,
     permission="read",
-    query=("limit", "cursor"),
+    query=OutboxQuery,
     headers=(),
     namespaced=True,
 )
@@ -98,7 +112,6 @@ DELETE: Final = Endpoint(
     bytes,
     permission="submit",
     retry=RetrySafety.NOT_IDEMPOTENT,
-    status=204,
     headers=(),
     namespaced=True,
 )

@@ -9,6 +9,7 @@ from typing import Final, Literal
 import msgspec
 
 from quorate.api.endpoint import Endpoint
+from quorate.api.parameters import NamespaceFilterQuery
 
 Window = Literal["5m", "1h", "24h"]
 Severity = Literal["critical", "warning"]
@@ -165,6 +166,16 @@ class HealthInfo(msgspec.Struct):
     problems: list[HealthProblemInfo]
 
 
+class StatisticsQuery(NamespaceFilterQuery, kw_only=True):
+    """Selects the statistics to report.
+
+    Attributes:
+        window: The period to report, which is divided into 60 intervals.
+    """
+
+    window: Window = "5m"
+
+
 STATISTICS: Final = Endpoint(
     "GET",
     "/v1/statistics",
@@ -172,9 +183,8 @@ STATISTICS: Final = Endpoint(
     "Get recent throughput, failures, latency and queue depth",
     StatisticsInfo,
     permission="read",
-    query=("namespace", "window"),
+    query=StatisticsQuery,
     headers=(),
-    namespaced=True,
 )
 FAILURES: Final = Endpoint(
     "GET",
@@ -183,9 +193,8 @@ FAILURES: Final = Endpoint(
     "Count recently failed tasks by handler and error type",
     FailureSummaryInfo,
     permission="read",
-    query=("namespace",),
+    query=NamespaceFilterQuery,
     headers=(),
-    namespaced=True,
 )
 HEALTH: Final = Endpoint(
     "GET",
@@ -194,7 +203,6 @@ HEALTH: Final = Endpoint(
     "List current health problems with their runbooks",
     HealthInfo,
     permission="read",
-    query=("namespace",),
+    query=NamespaceFilterQuery,
     headers=(),
-    namespaced=True,
 )

@@ -7,6 +7,7 @@ import msgspec
 from msgspec import Meta
 
 from quorate.api.endpoint import Endpoint, RetrySafety
+from quorate.api.parameters import Query, ReadQuery
 from quorate.api.types import Reason
 
 PauseScope = Literal["cluster", "namespace", "queue", "handler", "peer"]
@@ -64,14 +65,20 @@ class PauseListInfo(msgspec.Struct):
     pauses: list[PauseInfo]
 
 
+class ResumeQuery(Query, kw_only=True):
+    """Selects the pause to end.
+
+    Attributes:
+        kind: Kind of paused object.
+        name: Name of the paused object. A queue is written as namespace/queue.
+    """
+
+    kind: PauseScope
+    name: str = ""
+
+
 LIST: Final = Endpoint(
-    "GET",
-    "/v1/pauses",
-    "pauses",
-    "List active pauses",
-    PauseListInfo,
-    permission="read",
-    query=("consistency",),
+    "GET", "/v1/pauses", "pauses", "List active pauses", PauseListInfo, permission="read", query=ReadQuery
 )
 PAUSE: Final = Endpoint(
     "POST",
@@ -82,7 +89,6 @@ PAUSE: Final = Endpoint(
     permission="operate",
     retry=RetrySafety.IDEMPOTENT,
     requests=(PauseRequest,),
-    body_required=True,
     namespaced=True,
 )
 RESUME: Final = Endpoint(
@@ -93,8 +99,7 @@ RESUME: Final = Endpoint(
     bytes,
     permission="operate",
     retry=RetrySafety.IDEMPOTENT,
-    status=204,
-    query=("kind", "name"),
+    query=ResumeQuery,
     namespaced=True,
 )
 PAUSE_PEER: Final = Endpoint(
@@ -115,5 +120,4 @@ RESUME_PEER: Final = Endpoint(
     bytes,
     permission="operate",
     retry=RetrySafety.IDEMPOTENT,
-    status=204,
 )

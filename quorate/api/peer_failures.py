@@ -7,6 +7,7 @@ from typing import Final
 import msgspec
 
 from quorate.api.endpoint import Endpoint
+from quorate.api.parameters import ReadQuery
 
 
 class FailureAssessmentInfo(msgspec.Struct):
@@ -96,5 +97,5 @@ LIST: Final = Endpoint(
     "List peer failures and their recovery, newest first",
     PeerFailureListInfo,
     permission="read",
-    query=("consistency",),
+    query=ReadQuery,
 )

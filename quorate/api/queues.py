@@ -7,6 +7,7 @@ from typing import Final
 import msgspec
 
 from quorate.api.endpoint import Endpoint
+from quorate.api.parameters import FilteredPageQuery
 from quorate.api.pauses import PauseInfo
 from quorate.api.shards import MergedListInfo
 
@@ -56,6 +57,5 @@ LIST: Final = Endpoint(
     "List queues with their unfinished tasks by state",
     QueueListInfo,
     permission="read",
-    query=("namespace", "limit", "cursor", "consistency"),
-    namespaced=True,
+    query=FilteredPageQuery,
 )

@@ -6,7 +6,9 @@ from typing import Any, Final, Literal
 import msgspec
 
 from quorate.api.endpoint import Endpoint, RetrySafety
+from quorate.api.parameters import FilteredPageQuery, PageQuery, ReadQuery, RecordNumber
 from quorate.api.tasks import ErrorInfo
+from quorate.api.types import HandlerName
 from quorate.scheduling.model.limits import ConflictResolution
 
 ReconciliationPhase = Literal["uploading", "open", "settled"]
@@ -175,6 +177,34 @@ class ConflictListInfo(msgspec.Struct):
     cursor: str | None = None
 
 
+class ReconciliationQuery(PageQuery, kw_only=True):
+    """Selects a page of reconciliations.
+
+    Attributes:
+        peer: Peer ID.
+        phase: Phase of the reconciliation.
+    """
+
+    peer: str | None = None
+    phase: ReconciliationPhase | None = None
+
+
+class ConflictQuery(FilteredPageQuery, kw_only=True):
+    """Selects a page of conflicts.
+
+    Attributes:
+        reconciliation: Reconciliation number.
+        phase: Phase of the conflict. `open` matches every phase but `settled`.
+        handler: Handler name.
+        task: Task ID.
+    """
+
+    reconciliation: RecordNumber | None = None
+    phase: Literal["open", "settled", "waiting", "merging", "compensating", "needs_intervention"] | None = None
+    handler: HandlerName | None = None
+    task: str | None = None
+
+
 LIST: Final = Endpoint(
     "GET",
     "/v1/reconciliations",
@@ -182,7 +212,7 @@ LIST: Final = Endpoint(
     "List the uploads of task results that peers produced during network partitions, newest first",
     ReconciliationListInfo,
     permission="read",
-    query=("peer", "phase", "limit", "cursor", "consistency"),
+    query=ReconciliationQuery,
 )
 GET: Final = Endpoint(
     "GET",
@@ -191,7 +221,7 @@ GET: Final = Endpoint(
     "Get one peer's upload of the task results that it produced during a network partition",
     ReconciliationInfo,
     permission="read",
-    query=("consistency",),
+    query=ReadQuery,
 )
 LIST_CONFLICTS: Final = Endpoint(
     "GET",
@@ -200,8 +230,7 @@ LIST_CONFLICTS: Final = Endpoint(
     "List conflicts over tasks that both sides of a network partition handled, newest first",
     ConflictListInfo,
     permission="read",
-    query=("reconciliation", "phase", "namespace", "handler", "task", "limit", "cursor", "consistency"),
-    namespaced=True,
+    query=ConflictQuery,
 )
 GET_CONFLICT: Final = Endpoint(
     "GET",
@@ -210,7 +239,7 @@ GET_CONFLICT: Final = Endpoint(
     "Get what each side of a network partition did with a task, and how the conflict is resolved",
     ConflictInfo,
     permission="read",
-    query=("consistency",),
+    query=ReadQuery,
     namespaced=True,
 )
 RESOLVE_CONFLICT: Final = Endpoint(
@@ -222,6 +251,5 @@ RESOLVE_CONFLICT: Final = Endpoint(
     permission="operate",
     retry=RetrySafety.IDEMPOTENT,
     requests=(ResolveRequest,),
-    body_required=True,
     namespaced=True,
 )

@@ -8,6 +8,7 @@ import msgspec
 from msgspec import Meta
 
 from quorate.api.endpoint import Endpoint, RetrySafety
+from quorate.api.parameters import ReadQuery
 from quorate.api.types import PATTERN_END
 
 _Token = Annotated[
@@ -137,7 +138,7 @@ LIST: Final = Endpoint(
     "List revoked tokens, certificates and peer identities",
     RevocationListInfo,
     permission="admin",
-    query=("consistency",),
+    query=ReadQuery,
 )
 DELETE: Final = Endpoint(
     "DELETE",
@@ -147,7 +148,6 @@ DELETE: Final = Endpoint(
     bytes,
     permission="admin",
     retry=RetrySafety.NOT_IDEMPOTENT,
-    status=204,
 )
 EXCHANGE: Final = Endpoint(
     "POST",
@@ -158,5 +158,4 @@ EXCHANGE: Final = Endpoint(
     permission="admin",
     retry=RetrySafety.IDEMPOTENT,
     requests=(RevocationExchangeRequest,),
-    body_required=True,
 )

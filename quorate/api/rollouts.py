@@ -8,6 +8,7 @@ import msgspec
 from msgspec import Meta
 
 from quorate.api.endpoint import Endpoint, RetrySafety
+from quorate.api.parameters import ReadQuery
 from quorate.api.types import PATTERN_END, Identifier, Reason
 from quorate.scheduling.model.limits import MAX_ROLLOUT_TARGETS
 from quorate.scheduling.model.rollout import VERSION_DESCRIPTION, VERSION_PATTERN, RolloutKind
@@ -164,13 +165,7 @@ class RolloutListInfo(msgspec.Struct):
 
 
 LIST: Final = Endpoint(
-    "GET",
-    "/v1/rollouts",
-    "rollouts",
-    "List rollouts",
-    RolloutListInfo,
-    permission="read",
-    query=("consistency",),
+    "GET", "/v1/rollouts", "rollouts", "List rollouts", RolloutListInfo, permission="read", query=ReadQuery
 )
 GET: Final = Endpoint(
     "GET",
@@ -179,7 +174,7 @@ GET: Final = Endpoint(
     "Get a rollout with statistics for both variants",
     RolloutInfo,
     permission="read",
-    query=("consistency",),
+    query=ReadQuery,
 )
 PUT: Final = Endpoint(
     "PUT",
@@ -188,9 +183,7 @@ PUT: Final = Endpoint(
     "Start or update a rollout",
     RolloutInfo,
     permission="operate",
-    retry=RetrySafety.IDEMPOTENT,
     requests=(RolloutRequest,),
-    body_required=True,
 )
 PROMOTE: Final = Endpoint(
     "POST",
@@ -220,5 +213,4 @@ DELETE: Final = Endpoint(
     bytes,
     permission="operate",
     retry=RetrySafety.NOT_IDEMPOTENT,
-    status=204,
 )

@@ -7,9 +7,10 @@ import msgspec
 from msgspec import Meta
 
 from quorate.api.endpoint import JSON, TIMEOUT_HEADERS, Endpoint, ResponseVariant, RetrySafety
+from quorate.api.parameters import NamespaceQuery, NamespaceReadQuery, PageSize, ReadQuery
 from quorate.api.shards import MergedListInfo
 from quorate.api.tasks import TaskRequest
-from quorate.api.types import MAX_TIMEOUT_S, EmptyRequest
+from quorate.api.types import MAX_TIMEOUT_S, EmptyRequest, Identifier
 from quorate.scheduling.model.schedules import MAX_JITTER_S, MAX_WINDOW_S, CatchUp, Overlap
 
 
@@ -168,15 +169,32 @@ class TriggerInfo(msgspec.Struct):
     task: str | None
 
 
+class ScheduleListQuery(ReadQuery, kw_only=True):
+    """Selects a page of schedules.
+
+    Attributes:
+        namespace: Namespace name. By default, all namespaces are included.
+        limit: Maximum number of schedules per page. By default, all schedules are returned.
+        cursor: Cursor returned with the previous page.
+    """
+
+    namespace: Identifier | None = None
+    limit: PageSize | None = None
+    cursor: str | None = None
+
+
+class OccurrenceQuery(NamespaceReadQuery, kw_only=True):
+    """Selects the upcoming runs of a schedule.
+
+    Attributes:
+        n: Number of upcoming run times of the schedule to return.
+    """
+
+    n: Annotated[int, Meta(ge=1, le=1_000)] = 10
+
+
 LIST: Final = Endpoint(
-    "GET",
-    "/v1/schedules",
-    "schedules",
-    "List schedules",
-    ScheduleListInfo,
-    permission="read",
-    query=("namespace", "limit", "cursor", "consistency"),
-    namespaced=True,
+    "GET", "/v1/schedules", "schedules", "List schedules", ScheduleListInfo, permission="read", query=ScheduleListQuery
 )
 GET: Final = Endpoint(
     "GET",
@@ -185,8 +203,7 @@ GET: Final = Endpoint(
     "Get a schedule",
     ScheduleInfo,
     permission="read",
-    query=("namespace", "consistency"),
-    namespaced=True,
+    query=NamespaceReadQuery,
 )
 PUT: Final = Endpoint(
     "PUT",
@@ -195,12 +212,9 @@ PUT: Final = Endpoint(
     "Create (201) or replace (200) a schedule",
     ScheduleInfo,
     permission="submit",
-    retry=RetrySafety.IDEMPOTENT,
     requests=(ScheduleRequest,),
     variants=(ResponseVariant(201, JSON, "The schedule was created", (ScheduleInfo,)),),
-    body_required=True,
-    query=("namespace",),
-    namespaced=True,
+    query=NamespaceQuery,
 )
 DELETE: Final = Endpoint(
     "DELETE",
@@ -210,9 +224,7 @@ DELETE: Final = Endpoint(
     bytes,
     permission="submit",
     retry=RetrySafety.IDEMPOTENT,
-    status=204,
-    query=("namespace",),
-    namespaced=True,
+    query=NamespaceQuery,
 )
 NEXT: Final = Endpoint(
     "GET",
@@ -221,8 +233,7 @@ NEXT: Final = Endpoint(
     "List the upcoming occurrences of a schedule",
     OccurrenceListInfo,
     permission="read",
-    query=("namespace", "n", "consistency"),
-    namespaced=True,
+    query=OccurrenceQuery,
 )
 PAUSE: Final = Endpoint(
     "POST",
@@ -233,8 +244,7 @@ PAUSE: Final = Endpoint(
     permission="operate",
     retry=RetrySafety.IDEMPOTENT,
     requests=(EmptyRequest,),
-    query=("namespace",),
-    namespaced=True,
+    query=NamespaceQuery,
 )
 RESUME: Final = Endpoint(
     "POST",
@@ -245,8 +255,7 @@ RESUME: Final = Endpoint(
     permission="operate",
     retry=RetrySafety.IDEMPOTENT,
     requests=(EmptyRequest,),
-    query=("namespace",),
-    namespaced=True,
+    query=NamespaceQuery,
 )
 TRIGGER: Final = Endpoint(
     "POST",
@@ -255,10 +264,8 @@ TRIGGER: Final = Endpoint(
     "Run a schedule once, in addition to its regular occurrences",
     TriggerInfo,
     permission="submit",
-    retry=RetrySafety.IDEMPOTENT,
     requests=(TriggerRequest,),
     status=201,
-    query=("namespace",),
+    query=NamespaceQuery,
     headers=("Idempotency-Key", *TIMEOUT_HEADERS),
-    namespaced=True,
 )

@@ -6,6 +6,7 @@ import msgspec
 from msgspec import Meta
 
 from quorate.api.endpoint import NDJSON, TIMEOUT_HEADERS, Endpoint, RetrySafety
+from quorate.api.parameters import Query, ReadQuery
 from quorate.api.types import EmptyRequest, Identifier, Key, PrimitiveName, ProblemInfo, ShortText, WaitSeconds
 from quorate.scheduling.model.limits import MAX_TTL_MS, MIN_TTL_MS, PrimitiveKind
 
@@ -140,6 +141,21 @@ class BatchItemInfo(msgspec.Struct, omit_defaults=True):
     problem: ProblemInfo | None = None
 
 
+class SessionQuery(Query, kw_only=True):
+    """Selects the shard of a new session.
+
+    Attributes:
+        namespace: In a sharded cluster, a namespace of the shard in which the session can hold locks.
+    """
+
+    namespace: Identifier | None = None
+
+    @property
+    def scope(self) -> tuple[str, ...]:
+        """The given namespace. A session belongs to no namespace, so a missing one requires no access."""
+        return (self.namespace,) if self.namespace else ()
+
+
 OPEN: Final = Endpoint(
     "POST",
     "/v1/sessions",
@@ -147,14 +163,11 @@ OPEN: Final = Endpoint(
     "Open a session",
     SessionInfo,
     permission="submit",
-    retry=RetrySafety.IDEMPOTENT,
     requests=(SessionRequest,),
     response_headers=("Location",),
-    body_required=True,
     status=201,
-    query=("namespace",),
+    query=SessionQuery,
     headers=("Idempotency-Key", *TIMEOUT_HEADERS),
-    namespaced=True,
 )
 GET: Final = Endpoint(
     "GET",
@@ -163,7 +176,7 @@ GET: Final = Endpoint(
     "Get a session and the locks that it holds or waits for",
     SessionDetailInfo,
     permission="read",
-    query=("consistency",),
+    query=ReadQuery,
     namespaced=True,
 )
 RENEW: Final = Endpoint(
@@ -186,7 +199,6 @@ ACQUIRE: Final = Endpoint(
     permission="submit",
     retry=RetrySafety.IDEMPOTENT,
     requests=(BatchAcquireRequest,),
-    body_required=True,
     content_type=NDJSON,
     namespaced=True,
 )
@@ -198,6 +210,5 @@ CLOSE: Final = Endpoint(
     bytes,
     permission="submit",
     retry=RetrySafety.IDEMPOTENT,
-    status=204,
     namespaced=True,
 )

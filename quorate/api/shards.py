@@ -6,6 +6,7 @@ from typing import Final, Literal
 import msgspec
 
 from quorate.api.endpoint import ANY_PERMISSION, Endpoint
+from quorate.api.parameters import Query
 from quorate.scheduling.model.shards import ShardMap
 from quorate.scheduling.model.task import State
 
@@ -179,6 +180,16 @@ class MergedListInfo(msgspec.Struct, kw_only=True):
     positions: list[int] | msgspec.UnsetType = msgspec.UNSET
 
 
+class OwnershipQuery(Query, kw_only=True):
+    """The options of a request for the owners of namespaces.
+
+    Attributes:
+        newer_in: A shard with newer records, which the peer should read.
+    """
+
+    newer_in: str = ""
+
+
 MAP: Final = Endpoint(
     "GET",
     "/v1/shards",
@@ -195,5 +206,5 @@ OWNERSHIP: Final = Endpoint(
     "Get the owners of namespaces as recorded in this shard's log",
     OwnershipInfo,
     permission="admin",
-    query=("newer_in",),
+    query=OwnershipQuery,
 )

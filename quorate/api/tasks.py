@@ -8,6 +8,7 @@ import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
 from quorate.api.endpoint import NDJSON, TIMEOUT_HEADERS, WAIT_HEADERS, Endpoint, ResponseVariant, RetrySafety
+from quorate.api.parameters import FilteredPageQuery, Query, ReadQuery
 from quorate.api.shards import MergedListInfo
 from quorate.api.types import (
     MAX_QUOTA,
@@ -24,6 +25,8 @@ from quorate.api.types import (
     ProblemInfo,
     Reason,
     Ref,
+    ScheduleName,
+    SearchText,
     Timestamp,
     Traceparent,
     UlidString,
@@ -42,20 +45,6 @@ MAX_DELAY_S: Final = 3_650 * 24 * 3600
 MAX_THROTTLE_STARTS: Final = 1_000
 MAX_THROTTLE_PERIOD_S: Final = 7 * 24 * 3600
 MAX_FILTER_LABELS: Final = 16
-EVENT_FILTERS: Final = ("namespace", "queue", "state", "handler", "label", "schedule")
-"""Query parameters that filter both the task list and the event stream."""
-TASK_FILTERS: Final = (
-    *EVENT_FILTERS,
-    "parent",
-    "root",
-    "reason",
-    "error",
-    "search",
-    "submitted_before",
-    "submitted_after",
-    "ended_before",
-    "ended_after",
-)
 
 AttemptSeconds = Annotated[
     float, Meta(ge=0, le=MAX_TIMEOUT_S, description=f"seconds per attempt, at most {MAX_TIMEOUT_S}; 0 for none")
@@ -775,6 +764,68 @@ class CheckpointListInfo(msgspec.Struct):
     resumes_from: int | None
 
 
+class SubmitQuery(Query, kw_only=True):
+    """The options of a submission.
+
+    Attributes:
+        accept: With `local`, a peer without quorum stores the tasks in its outbox and responds with 202.
+    """
+
+    accept: Literal["cluster", "local"] = "cluster"
+
+
+class TaskQuery(Query, kw_only=True):
+    """The options of a request for one task.
+
+    Attributes:
+        wait: Seconds to wait for completion.
+        consistency: `stale` reads the local replica without quorum and reports its age in a header. `final` is
+            linearizable, except that a peer that is following the leader reports a succeeded task without asking the
+            leader.
+    """
+
+    wait: WaitSeconds | None = None
+    consistency: Literal["linearizable", "stale", "final"] = "linearizable"
+
+
+class TaskListQuery(FilteredPageQuery, kw_only=True):
+    """Selects a page of tasks. All given filters must match.
+
+    Attributes:
+        queue: Queue name.
+        state: Task state.
+        handler: Handler name.
+        label: Required labels, as comma-separated name=value pairs.
+        schedule: Schedule, as namespace/name.
+        parent: Match only the children of this task.
+        root: Match only tasks that have this task as their root.
+        reason: Match only tasks that are in their current state for this reason, such as `quota`.
+        error: Match only tasks whose latest error has this type.
+        search: Case-sensitive text in the handler name, key, latest error or first 16 KiB of the arguments.
+        submitted_before: Match only tasks submitted before this time.
+        submitted_after: Match only tasks submitted after this time.
+        ended_before: Match only tasks that finished before this time.
+        ended_after: Match only tasks that finished after this time.
+        counts: Also count the matching tasks by state.
+    """
+
+    queue: Identifier | None = None
+    state: State | None = None
+    handler: HandlerName | None = None
+    label: str | None = None
+    schedule: ScheduleName | None = None
+    parent: UlidString | None = None
+    root: UlidString | None = None
+    reason: str | None = None
+    error: ErrorName | None = None
+    search: SearchText | None = None
+    submitted_before: Timestamp | None = None
+    submitted_after: Timestamp | None = None
+    ended_before: Timestamp | None = None
+    ended_after: Timestamp | None = None
+    counts: bool = False
+
+
 SUBMIT: Final = Endpoint(
     "POST",
     "/v1/tasks",
@@ -782,7 +833,6 @@ SUBMIT: Final = Endpoint(
     "Submit a task, an atomic batch or an NDJSON stream of tasks",
     TaskInfo,
     permission="submit",
-    retry=RetrySafety.IDEMPOTENT,
     requests=(TaskRequest, TaskBatchRequest),
     variants=(
         ResponseVariant(
@@ -790,23 +840,15 @@ SUBMIT: Final = Endpoint(
         ),
     ),
     response_headers=("Location", "Idempotent-Replayed", PREFERRED_PEER_HEADER),
-    body_required=True,
     accepts_stream=True,
     status=201,
     other_responses=(TaskBatchInfo,),
-    query=("accept",),
+    query=SubmitQuery,
     headers=("Idempotency-Key", "traceparent", *WAIT_HEADERS),
     namespaced=True,
 )
 LIST: Final = Endpoint(
-    "GET",
-    "/v1/tasks",
-    "list",
-    "List tasks, newest first",
-    TaskListInfo,
-    permission="read",
-    query=(*TASK_FILTERS, "counts", "limit", "cursor", "consistency"),
-    namespaced=True,
+    "GET", "/v1/tasks", "list", "List tasks, newest first", TaskListInfo, permission="read", query=TaskListQuery
 )
 WAIT: Final = Endpoint(
     "POST",
@@ -817,7 +859,6 @@ WAIT: Final = Endpoint(
     permission="read",
     retry=RetrySafety.READ_ONLY,
     requests=(WaitRequest,),
-    body_required=True,
     content_type=NDJSON,
     other_responses=(MissingTaskInfo,),
     namespaced=True,
@@ -829,7 +870,7 @@ GET: Final = Endpoint(
     "Get a task, optionally waiting for it to finish",
     TaskInfo,
     permission="read",
-    query=("wait", "consistency"),
+    query=TaskQuery,
     headers=WAIT_HEADERS,
     namespaced=True,
 )
@@ -840,7 +881,7 @@ EXISTS: Final = Endpoint(
     "Check whether a task exists",
     bytes,
     permission="read",
-    query=("consistency",),
+    query=ReadQuery,
     namespaced=True,
 )
 TIMELINE: Final = Endpoint(
@@ -850,7 +891,7 @@ TIMELINE: Final = Endpoint(
     "Get the timeline of a task",
     TimelineInfo,
     permission="read",
-    query=("consistency",),
+    query=ReadQuery,
     variants=(ResponseVariant(200, NDJSON, "One event per line, if `Accept` requests NDJSON", (TimelineEventInfo,)),),
     namespaced=True,
 )
@@ -861,7 +902,6 @@ READY: Final = Endpoint(
     "Allow a held task to run",
     TaskInfo,
     permission="operate",
-    retry=RetrySafety.IDEMPOTENT,
     requests=(ReadyRequest,),
     headers=("Idempotency-Key", *TIMEOUT_HEADERS),
     namespaced=True,
@@ -873,7 +913,6 @@ CANCEL: Final = Endpoint(
     "Cancel a task, or ask a started workflow to cancel",
     TaskInfo,
     permission="operate",
-    retry=RetrySafety.IDEMPOTENT,
     requests=(TaskCancelRequest,),
     headers=("Idempotency-Key", *TIMEOUT_HEADERS),
     namespaced=True,
@@ -885,7 +924,6 @@ RETRY: Final = Endpoint(
     "Retry a failed task",
     TaskInfo,
     permission="operate",
-    retry=RetrySafety.IDEMPOTENT,
     requests=(EmptyRequest,),
     headers=("Idempotency-Key", *TIMEOUT_HEADERS),
     namespaced=True,
@@ -897,7 +935,7 @@ CHECKPOINTS: Final = Endpoint(
     "List the checkpoints of a task",
     CheckpointListInfo,
     permission="read",
-    query=("consistency",),
+    query=ReadQuery,
     namespaced=True,
 )
 RESTORE: Final = Endpoint(
@@ -909,6 +947,5 @@ RESTORE: Final = Endpoint(
     permission="operate",
     retry=RetrySafety.IDEMPOTENT,
     requests=(CheckpointRestoreRequest,),
-    body_required=True,
     namespaced=True,
 )

@@ -7,7 +7,8 @@ from msgspec import Meta
 
 from quorate.api.barriers import DAY_S, MINUTE_S, Retention, Timeout
 from quorate.api.endpoint import WAIT_HEADERS, Endpoint, RetrySafety
-from quorate.api.types import EmptyRequest, Owner
+from quorate.api.parameters import NamespaceQuery, NamespaceReadQuery, PrefixQuery
+from quorate.api.types import EmptyRequest, Owner, WaitSeconds
 from quorate.scheduling.model.limits import MAX_VOTER_WEIGHT, MAX_VOTERS
 from quorate.scheduling.policy.votes import Choice, VoteRule
 
@@ -103,6 +104,16 @@ class VoteListInfo(msgspec.Struct):
     cursor: str | None = None
 
 
+class VoteQuery(NamespaceReadQuery, kw_only=True):
+    """The options of a request for a vote.
+
+    Attributes:
+        wait: Seconds to wait for completion.
+    """
+
+    wait: WaitSeconds | None = None
+
+
 PROPOSE: Final = Endpoint(
     "POST",
     "/v1/votes/{name}/propose",
@@ -112,10 +123,8 @@ PROPOSE: Final = Endpoint(
     permission="submit",
     retry=RetrySafety.IDEMPOTENT,
     requests=(ProposalRequest,),
-    body_required=True,
-    query=("namespace",),
+    query=NamespaceQuery,
     headers=WAIT_HEADERS,
-    namespaced=True,
 )
 CAST: Final = Endpoint(
     "POST",
@@ -126,10 +135,8 @@ CAST: Final = Endpoint(
     permission="submit",
     retry=RetrySafety.IDEMPOTENT,
     requests=(BallotRequest,),
-    body_required=True,
-    query=("namespace",),
+    query=NamespaceQuery,
     headers=WAIT_HEADERS,
-    namespaced=True,
 )
 CLOSE: Final = Endpoint(
     "POST",
@@ -140,9 +147,8 @@ CLOSE: Final = Endpoint(
     permission="operate",
     retry=RetrySafety.IDEMPOTENT,
     requests=(EmptyRequest,),
-    query=("namespace",),
+    query=NamespaceQuery,
     headers=WAIT_HEADERS,
-    namespaced=True,
 )
 LIST: Final = Endpoint(
     "GET",
@@ -151,8 +157,7 @@ LIST: Final = Endpoint(
     "List open and recently decided votes",
     VoteListInfo,
     permission="read",
-    query=("namespace", "prefix", "limit", "cursor", "consistency"),
-    namespaced=True,
+    query=PrefixQuery,
 )
 GET: Final = Endpoint(
     "GET",
@@ -161,7 +166,6 @@ GET: Final = Endpoint(
     "Get a vote, optionally waiting for the decision",
     VoteInfo,
     permission="read",
-    query=("namespace", "wait", "consistency"),
+    query=VoteQuery,
     headers=WAIT_HEADERS,
-    namespaced=True,
 )

@@ -5,7 +5,8 @@ from typing import Any, Final, Literal
 
 import msgspec
 
-from quorate.api.endpoint import TIMEOUT_HEADERS, Endpoint, RetrySafety
+from quorate.api.endpoint import TIMEOUT_HEADERS, Endpoint
+from quorate.api.parameters import PageQuery
 from quorate.api.tasks import ErrorInfo, TaskInfo
 
 
@@ -100,7 +101,6 @@ SIGNAL: Final = Endpoint(
     "Send a signal to a workflow",
     TaskInfo,
     permission="submit",
-    retry=RetrySafety.IDEMPOTENT,
     requests=(SignalRequest,),
     headers=("Idempotency-Key", *TIMEOUT_HEADERS),
     namespaced=True,
@@ -112,6 +112,6 @@ JOURNAL: Final = Endpoint(
     "Get the journal of a workflow",
     JournalInfo,
     permission="read",
-    query=("limit", "cursor", "consistency"),
+    query=PageQuery,
     namespaced=True,
 )

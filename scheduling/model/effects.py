@@ -6,6 +6,7 @@ Invariant: a side effect is self-contained data. All side effects of an attempt 
 add a new kind, extend the `Effect` union.
 """
 
+import re
 from hashlib import blake2b
 from typing import Annotated
 
@@ -23,6 +24,8 @@ from quorate.scheduling.model.types import Count, FencingToken, KvVersion, Ms
 
 CHECKSUM_BYTES = 16
 
+KEY_PATTERN = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.:-]{0,199}", re.ASCII)
+KEY_DESCRIPTION = "1 to 200 letters, digits, `_`, `.`, `:` and `-`, beginning with a letter, digit or `_`"
 COUNTER_MAX = (1 << 53) - 1
 """The largest integer that all JSON parsers represent exactly (RFC 8259, section 6)."""
 

@@ -9,8 +9,7 @@ Invariants:
 """
 
 import asyncio
-import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from math import inf
 from typing import Final, NamedTuple
 
@@ -19,16 +18,17 @@ from aiohttp import web
 
 from quorate.api import events as api
 from quorate.api.endpoint import NDJSON
-from quorate.api.events import GapInfo
+from quorate.api.events import EventId, EventQuery, GapInfo
 from quorate.consensus.fsm import TaskFilter
 from quorate.consensus.protocol.events import BarrierEvent, Event, LockEvent, TaskEvent, ValueEvent
 from quorate.consensus.replica.reactor import IndexedEvent
 from quorate.node.admission.errors import ProblemError, invalid_field
+from quorate.node.http.parameters import parse_parameter
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
 from quorate.node.http.serialization import encode
 from quorate.node.http.service import HttpService
-from quorate.node.http.tasks.filters import parse_filter
+from quorate.node.http.tasks.filters import build_filter
 
 RECONNECT_MS: Final = 1_000
 
@@ -36,7 +36,6 @@ HEARTBEAT_S: Final = 15.0
 STALLED_S: Final = 1.0
 """A stream counts as stalled if it has sent none of its buffered events for this long."""
 WRITE_BYTES: Final = 256 * 1024
-_EVENT_ID: Final = re.compile(r"(\d{1,19})\.(\d{1,9})", re.ASCII)
 
 
 class StreamFormat(NamedTuple):
@@ -67,7 +66,7 @@ NDJSON_FORMAT: Final = StreamFormat(NDJSON, b"", b"\n", _ndjson_frame)
 
 def negotiate_format(request: HttpRequest) -> StreamFormat:
     """Choose NDJSON if the `Accept` header requests it, and server-sent events otherwise."""
-    return NDJSON_FORMAT if NDJSON in request.raw.headers.get("Accept", "") else SSE_FORMAT
+    return NDJSON_FORMAT if NDJSON in request.headers.get("Accept", "") else SSE_FORMAT
 
 
 class WatchTarget(NamedTuple):
@@ -81,14 +80,10 @@ class WatchTarget(NamedTuple):
 
 
 @route(api.STREAM)
-async def get_events(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    query = request.query
-    task_filter = parse_filter(query, request.caller)
+async def get_events(service: HttpService, request: HttpRequest, query: EventQuery) -> web.StreamResponse:
+    task_filter = build_filter(query, request.caller)
     target = _parse_target(query)
-    request.authorize(task_filter.namespace)
-    after = _parse_event_id(request.raw.headers.get("Last-Event-ID"), "Last-Event-ID") or _parse_event_id(
-        query.get("after"), "after"
-    )
+    after = _parse_event_id(request.headers.get("Last-Event-ID") or query.after)
     limit = service.settings.limits.event_streams
     if service.event_streams >= limit:
         raise ProblemError(
@@ -128,8 +123,8 @@ async def _is_beyond_log(service: HttpService, request: HttpRequest, after: tupl
     return after[0] > machine.index
 
 
-def _parse_target(query: Mapping[str, str]) -> WatchTarget | None:
-    kind, name = query.get("primitive"), query.get("name")
+def _parse_target(query: EventQuery) -> WatchTarget | None:
+    kind, name = query.primitive, query.name
     if kind is None and name is None:
         return None
     if kind is None:
@@ -140,7 +135,9 @@ def _parse_target(query: Mapping[str, str]) -> WatchTarget | None:
                 "watch, for example primitive=lock"
             ),
         )
-    others = sorted(query.keys() - {"primitive", "name", "namespace", "after"})
+    others = [
+        field for field in ("handler", "label", "queue", "schedule", "state") if getattr(query, field) is not None
+    ]
     if others:
         raise invalid_field(
             others[0],
@@ -152,13 +149,11 @@ def _parse_target(query: Mapping[str, str]) -> WatchTarget | None:
     return WatchTarget(kind, name)
 
 
-def _parse_event_id(text: str | None, field: str) -> tuple[int, int] | None:
+def _parse_event_id(text: str | None) -> tuple[int, int] | None:
     if not text:
         return None
-    found = _EVENT_ID.fullmatch(text)
-    if found is None:
-        raise invalid_field(field, f"got {text[:40]!r}, expected an event ID such as 1042.3")
-    return int(found[1]), int(found[2])
+    index, _, position = parse_parameter("Last-Event-ID", text, EventId).partition(".")
+    return int(index), int(position)
 
 
 class _EventStream:

@@ -13,15 +13,15 @@ from collections.abc import Iterable, Mapping, Sequence
 from aiohttp import web
 
 from quorate.api import cluster as api
-from quorate.api.cluster import ClusterInfo, MemberInfo, RegionInfo
+from quorate.api.cluster import ClusterInfo, ClusterQuery, HealthCheckQuery, MemberInfo, RegionInfo
 from quorate.api.shards import GROUP_HEADER
 from quorate.consensus.status import MemberStatus, ReadinessCheck
 from quorate.node.admission.errors import invalid_field
 from quorate.node.http.fanout.status import fetch_statuses, select_shards, spans_shards
-from quorate.node.http.request import HttpRequest, parse_flag
-from quorate.node.http.response import TEXT
+from quorate.node.http.request import HttpRequest
+from quorate.node.http.response import STALE_HEADER, TEXT
 from quorate.node.http.route import route
-from quorate.node.http.serialization import OMITTED, encode
+from quorate.node.http.serialization import OMITTED
 from quorate.node.http.service import HttpService
 from quorate.node.http.shards.credentials import KEY_HEADER
 from quorate.node.security.tokens import hash_token
@@ -52,18 +52,18 @@ def check_regions(members: Iterable[MemberStatus]) -> ReadinessCheck:
 
 
 @route(api.LIVEZ)
-async def get_livez(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+async def get_livez(service: HttpService, request: HttpRequest, query: HealthCheckQuery) -> web.StreamResponse:
     """Report liveness. Any response shows that the event loop is running."""
-    response = _health_response(service, {"loop": ReadinessCheck(True, "running")}, request.query)
+    response = _health_response(service, {"loop": ReadinessCheck(True, "running")}, query)
     if service.shards.enabled and request.raw.scheme == "http":
         response.headers[KEY_HEADER] = hash_token(service.shards.client.keys.key)
-    if (shard := request.raw.headers.get(GROUP_HEADER)) is not None:
+    if (shard := request.headers.get(GROUP_HEADER)) is not None:
         response.headers[GROUP_HEADER] = service.shards.ownership.describe_group(shard)
     return response
 
 
 @route(api.READYZ)
-async def get_readyz(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+async def get_readyz(service: HttpService, request: HttpRequest, query: HealthCheckQuery) -> web.StreamResponse:
     status = service.peer.status()
     checks = {**status.checks, **service.extra_checks(), "regions": check_regions(status.members)}
     if service.shards.enabled:
@@ -72,13 +72,13 @@ async def get_readyz(service: HttpService, request: HttpRequest) -> web.StreamRe
         if request.caller.is_namespace_scoped and not is_open and service.shards.problems():  # They name namespaces.
             check = ReadinessCheck(check.ok, "namespace ownership is pending or in conflict; see `quorate status`")
         checks["shard"] = check
-    return _health_response(service, checks, request.query)
+    return _health_response(service, checks, query)
 
 
 def _health_response(
-    service: HttpService, checks: Mapping[str, ReadinessCheck], query: Mapping[str, str]
+    service: HttpService, checks: Mapping[str, ReadinessCheck], query: HealthCheckQuery
 ) -> web.StreamResponse:
-    excluded = query.get("exclude")
+    excluded = query.exclude
     if excluded is not None and excluded not in checks:
         raise invalid_field(
             "exclude", f"unknown readiness check: got {excluded[:40]!r}, expected one of {', '.join(checks)}"
@@ -90,15 +90,15 @@ def _health_response(
         for name, check in included.items()
     ]
     verdict = "ok" if healthy else "not ready"
-    output = [*lines, verdict] if parse_flag(query, "verbose") or not healthy else [verdict]
+    output = [*lines, verdict] if query.verbose or not healthy else [verdict]
     return service.responses.build(
         ("\n".join(output) + "\n").encode(), TEXT, status=200 if healthy else 503, headers={"Cache-Control": "no-store"}
     )
 
 
 @route(api.STATUS)
-async def get_cluster(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    is_local = parse_flag(request.query, "local") or not spans_shards(service, request)
+async def get_cluster(service: HttpService, request: HttpRequest, query: ClusterQuery) -> ClusterInfo:
+    is_local = query.local or not spans_shards(service, request)
     shards = OMITTED
     if service.shards.enabled:
         names = [service.shards.local] if is_local else select_shards(service, request.caller)
@@ -133,7 +133,8 @@ async def get_cluster(service: HttpService, request: HttpRequest) -> web.StreamR
         )
         for member in status.members
     ]
-    info = ClusterInfo(
+    request.response_headers[STALE_HEADER] = f"{status.stale_s:.3f}"
+    return ClusterInfo(
         cluster=status.cluster,
         peer=status.peer,
         role=status.role,
@@ -162,5 +163,3 @@ async def get_cluster(service: HttpService, request: HttpRequest) -> web.StreamR
         shard=service.shards.local or OMITTED,
         shards=shards,
     )
-    headers = {"Quorate-Stale-Seconds": f"{status.stale_s:.3f}"}
-    return service.responses.json(encode(info), index=status.applied_index, headers=headers)

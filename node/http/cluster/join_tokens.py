@@ -28,12 +28,10 @@ from quorate.consensus.fsm.records.join_tokens import JoinTokenRecord
 from quorate.consensus.protocol.commands import CreateJoinToken, Join, RevokeJoinToken
 from quorate.consensus.protocol.members import ConfChange
 from quorate.node.admin.join_bundle import JoinBundleIssuer, JoinRejectedError
-from quorate.node.admission.decode import decode
 from quorate.node.admission.errors import ProblemError
-from quorate.node.http.consistency import prepare_read
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
-from quorate.node.http.serialization import encode, format_time
+from quorate.node.http.serialization import format_time
 from quorate.node.http.service import HttpService
 
 TOKEN: Final = re.compile(r"quorate_join_([a-z0-9]{6,31})\.([A-Za-z0-9_-]{43})(?:\.([A-Za-z0-9_-]{43}))?")
@@ -43,8 +41,7 @@ ID_ALPHABET: Final = "abcdefghjkmnpqrstuvwxyz23456789"
 
 
 @route(api.CREATE)
-async def create_join_token(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    body = decode(await request.optional_json_body(), JoinTokenRequest)
+async def create_join_token(service: HttpService, request: HttpRequest, body: JoinTokenRequest) -> NewJoinTokenInfo:
     issuer = _require_issuer(service)
     name = "".join(secrets.choice(ID_ALPHABET) for _ in range(8))
     secret = secrets.token_urlsafe(32)
@@ -62,12 +59,12 @@ async def create_join_token(service: HttpService, request: HttpRequest) -> web.S
         uses=body.uses,
         issues_certificates=issuer.issues_certificates,
     )
-    return service.responses.json(encode(info), status=201, headers={"Cache-Control": "no-store"})
+    request.response_headers["Cache-Control"] = "no-store"
+    return info
 
 
 @route(api.LIST)
-async def list_join_tokens(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    index, headers = await prepare_read(service, request, request.query.get("consistency"))
+async def list_join_tokens(service: HttpService, _request: HttpRequest) -> JoinTokenListInfo:
     machine = service.peer.machine
     origin_ms = machine.scheduling_ms - machine.age
     tokens = [
@@ -81,11 +78,11 @@ async def list_join_tokens(service: HttpService, request: HttpRequest) -> web.St
         )
         for token in sorted(machine.join_tokens.values(), key=lambda token: (token.until_age, token.name))
     ]
-    return service.responses.json(encode(JoinTokenListInfo(tokens)), index=index, headers=headers)
+    return JoinTokenListInfo(tokens)
 
 
 @route(api.REVOKE)
-async def revoke_join_token(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+async def revoke_join_token(service: HttpService, request: HttpRequest) -> None:
     if request.path_param not in service.peer.machine.join_tokens:
         await service.gateway.read_index(request.timeout_s())
     if request.path_param not in service.peer.machine.join_tokens:
@@ -95,8 +92,7 @@ async def revoke_join_token(service: HttpService, request: HttpRequest) -> web.S
             f"join token {request.path_param[:40]!r} not found; see `quorate member join-token list`",
             field="id",
         )
-    index = await service.gateway.propose(RevokeJoinToken(request.path_param), request.timeout_s())
-    return service.responses.build(b"", "text/plain", status=204, index=index)
+    await service.gateway.propose(RevokeJoinToken(request.path_param), request.timeout_s())
 
 
 @route(api.AUTHORITIES)
@@ -110,8 +106,7 @@ async def get_authorities(service: HttpService, _request: HttpRequest) -> web.St
 
 
 @route(api.JOIN)
-async def join(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    body = decode(await request.json_body(), JoinRequest)
+async def join(service: HttpService, request: HttpRequest, body: JoinRequest) -> JoinInfo:
     issuer, peer_hash = _require_issuer(service), _hash_secret(body.peer_secret)
     if not TOKEN.fullmatch(body.token):
         raise _invalid_token(service)
@@ -133,10 +128,10 @@ async def join(service: HttpService, request: HttpRequest) -> web.StreamResponse
     member = members.get(peer)  # On a retry the peer is already a member, and its role may have changed.
     role = role if member is None else member.role
     change = ConfChange(peer, "nonvoter" if role == "nonvoter" else "voter", body.raft)
-    _, index = await service.gateway.change_config(change, request.timeout_s())
+    await service.gateway.change_config(change, request.timeout_s())
     bundle = issuer.issue(peer, body.raft, body.http, body.csr, members.values())
-    headers = {"Cache-Control": "no-store"}
-    return service.responses.json(encode(JoinInfo(peer, role, bundle)), index=index, headers=headers)
+    request.response_headers["Cache-Control"] = "no-store"
+    return JoinInfo(peer, role, bundle)
 
 
 def _require_issuer(service: HttpService) -> JoinBundleIssuer:

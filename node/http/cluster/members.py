@@ -7,35 +7,37 @@ principal can list the addresses, because clients need them for failover.
 import asyncio
 import re
 
-from aiohttp import web
-
 from quorate.api import cluster as api
-from quorate.api.cluster import PEER_ID_PATTERN, MemberChangeInfo, MemberRequest, PeerAddressInfo, PeerListInfo
+from quorate.api.cluster import (
+    PEER_ID_PATTERN,
+    ClusterActivityInfo,
+    MemberChangeInfo,
+    MemberRequest,
+    PeerAddressInfo,
+    PeerListInfo,
+)
 from quorate.consensus.protocol.members import ConfChange
-from quorate.node.admission.decode import decode
 from quorate.node.admission.errors import ProblemError
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
-from quorate.node.http.serialization import OMITTED, encode, format_time
+from quorate.node.http.serialization import OMITTED, format_time
 from quorate.node.http.service import HttpService
 
 
 @route(api.PEERS)
-async def list_members(service: HttpService, _request: HttpRequest) -> web.StreamResponse:
+async def list_members(service: HttpService, _request: HttpRequest) -> PeerListInfo:
     status = service.peer.status()
     found = [PeerAddressInfo(member.id, member.http, member.incarnation) for member in status.members if member.http]
-    info = PeerListInfo(status.cluster, status.peer, status.incarnation, status.ready, found)
-    return service.responses.json(encode(info), index=status.applied_index)
+    return PeerListInfo(status.cluster, status.peer, status.incarnation, status.ready, found)
 
 
 @route(api.ADD_MEMBER)
-async def add_member(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    body = decode(await request.json_body(), MemberRequest)
+async def add_member(service: HttpService, request: HttpRequest, body: MemberRequest) -> MemberChangeInfo:
     return await _change(service, request, ConfChange(body.id, body.role, body.raft))
 
 
 @route(api.REMOVE_MEMBER)
-async def remove_member(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+async def remove_member(service: HttpService, request: HttpRequest) -> MemberChangeInfo:
     if not re.match(PEER_ID_PATTERN, request.path_param):
         raise ProblemError(404, "not_found", f"peer {request.path_param[:40]!r} not found", field="id")
     await service.gateway.prevent_rejoin({request.path_param}, request.timeout_s())
@@ -48,14 +50,12 @@ async def remove_member(service: HttpService, request: HttpRequest) -> web.Strea
     return response
 
 
-async def _change(service: HttpService, request: HttpRequest, change: ConfChange) -> web.StreamResponse:
+async def _change(service: HttpService, request: HttpRequest, change: ConfChange) -> MemberChangeInfo:
     pending, index = await service.gateway.change_config(change, request.timeout_s())
-    if change.role is None:
-        members, shards = await service.shards.revocations.flush(index, request.clamp_wait_s(request.timeout_s()))
-        info = MemberChangeInfo(change.peer, None, [*pending, *members], shards if service.shards.enabled else OMITTED)
-    else:
-        info = MemberChangeInfo(change.peer, _role(service, change), pending, OMITTED)
-    return service.responses.json(encode(info), index=index)
+    if change.role is not None:
+        return MemberChangeInfo(change.peer, _role(service, change), pending, OMITTED)
+    members, shards = await service.shards.revocations.flush(index, request.clamp_wait_s(request.timeout_s()))
+    return MemberChangeInfo(change.peer, None, [*pending, *members], shards if service.shards.enabled else OMITTED)
 
 
 def _role(service: HttpService, change: ConfChange) -> str:
@@ -65,13 +65,12 @@ def _role(service: HttpService, change: ConfChange) -> str:
 
 
 @route(api.ACTIVITY)
-async def get_activity(service: HttpService, _request: HttpRequest) -> web.StreamResponse:
+async def get_activity(service: HttpService, _request: HttpRequest) -> ClusterActivityInfo:
     members = service.peer.status().members
-    info = api.ClusterActivityInfo(
+    return api.ClusterActivityInfo(
         {member.id: member.unreachable for member in members if member.unreachable is not None},
         [
             api.ClusterEventInfo(format_time(event.at_ms), event.kind, event.peer, event.term)
             for event in service.timeline.newest_first()
         ],
     )
-    return service.responses.json(encode(info))

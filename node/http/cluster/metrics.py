@@ -322,5 +322,5 @@ class PeerCollector(Collector):
 @route(api.METRICS)
 async def get_metrics(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     """Respond in the exposition format that the `Accept` header requests."""
-    encoder, kind = choose_encoder(request.raw.headers.get("Accept", ""))
+    encoder, kind = choose_encoder(request.headers.get("Accept", ""))
     return service.responses.build(encoder(service.registry), kind)

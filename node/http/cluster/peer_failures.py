@@ -2,8 +2,6 @@
 
 from collections.abc import Mapping
 
-from aiohttp import web
-
 from quorate.api import peer_failures as api
 from quorate.api.peer_failures import (
     FailureAssessmentInfo,
@@ -13,19 +11,17 @@ from quorate.api.peer_failures import (
     PeerRecoveryPlanInfo,
 )
 from quorate.consensus.fsm.records.peer_failures import PeerFailure
-from quorate.node.http.consistency import prepare_read
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
-from quorate.node.http.serialization import encode, format_hlc
+from quorate.node.http.serialization import format_hlc
 from quorate.node.http.service import HttpService
 
 
 @route(api.LIST)
-async def list_failures(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    index, headers = await prepare_read(service, request, request.query.get("consistency"))
+async def list_failures(service: HttpService, _request: HttpRequest) -> PeerFailureListInfo:
     records: Mapping[int, PeerFailure] = service.peer.machine.failures
     info = [render_failure(records[number]) for number in sorted(records, reverse=True)]
-    return service.responses.json(encode(PeerFailureListInfo(info)), index=index, headers=headers)
+    return PeerFailureListInfo(info)
 
 
 def render_failure(failure: PeerFailure) -> PeerFailureInfo:

@@ -6,18 +6,23 @@ Invariant: a token is revoked by its hash, so a new token with the same name is 
 import re
 from typing import Final
 
-from aiohttp import web
 from msgspec.structs import replace
 
 from quorate.api import revocations as api
-from quorate.api.revocations import RevocationInfo, RevocationListInfo, RevocationRequest, RevocationResultInfo
+from quorate.api.parameters import ReadQuery
+from quorate.api.revocations import (
+    RevocationExchangeInfo,
+    RevocationInfo,
+    RevocationListInfo,
+    RevocationRequest,
+    RevocationResultInfo,
+)
 from quorate.consensus.protocol.revocations import Revocation, RevocationChange, supersede
 from quorate.node.admission.decode import decode
 from quorate.node.admission.errors import ProblemError, invalid_field
-from quorate.node.http.consistency import STALE, prepare_read
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
-from quorate.node.http.serialization import OMITTED, encode, format_time
+from quorate.node.http.serialization import OMITTED, format_time
 from quorate.node.http.service import HttpService
 from quorate.node.security.authorization import AccessDeniedError
 
@@ -26,8 +31,7 @@ _SERIAL: Final = re.compile(r"[0-9a-fA-F]{1,64}")
 
 
 @route(api.REVOKE)
-async def revoke(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    body = decode(await request.json_body(), RevocationRequest)
+async def revoke(service: HttpService, request: HttpRequest, body: RevocationRequest) -> RevocationResultInfo:
     if not body.tokens and not body.certificates:
         raise invalid_field("tokens", "nothing to revoke; set `tokens` or `certificates`")
     entries = [
@@ -44,23 +48,19 @@ async def revoke(service: HttpService, request: HttpRequest) -> web.StreamRespon
     pending, index = await service.gateway.revoke(entries, request.timeout_s())
     members, shards = await service.shards.revocations.flush(index, request.clamp_wait_s(request.timeout_s()))
     shards = shards if service.shards.enabled else OMITTED
-    info = RevocationResultInfo([_render(service, entry) for entry in entries], [*pending, *members], shards)
-    return service.responses.json(encode(info), index=index)
+    return RevocationResultInfo([_render(service, entry) for entry in entries], [*pending, *members], shards)
 
 
 @route(api.LIST)
-async def list_revocations(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    consistency = request.query.get("consistency")
-    index, headers = await prepare_read(service, request, consistency)
-    if consistency != STALE:
+async def list_revocations(service: HttpService, request: HttpRequest, query: ReadQuery) -> RevocationListInfo:
+    if query.consistency != "stale":
         await service.shards.revocations.flush(0, request.clamp_wait_s(request.timeout_s()))
     entries = sorted(service.peer.raft.config.revocations.values(), key=lambda entry: entry.at_ms)
-    info = RevocationListInfo([_render(service, entry) for entry in entries if not entry.deleted_ms])
-    return service.responses.json(encode(info), index=index, headers=headers)
+    return RevocationListInfo([_render(service, entry) for entry in entries if not entry.deleted_ms])
 
 
 @route(api.DELETE)
-async def delete_revocation(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+async def delete_revocation(service: HttpService, request: HttpRequest) -> None:
     await service.gateway.read_index(request.timeout_s())
     entry = service.peer.raft.config.revocations.get(request.path_param)
     if entry is None or entry.deleted_ms:
@@ -70,16 +70,15 @@ async def delete_revocation(service: HttpService, request: HttpRequest) -> web.S
     change = RevocationChange((tombstone,)) if service.shards.enabled else RevocationChange(delete=(entry.id,))
     _, index = await service.gateway.change_config(change, request.timeout_s())
     await service.shards.revocations.flush(index, request.clamp_wait_s(request.timeout_s()))
-    return service.responses.build(b"", "text/plain", status=204, index=index)
 
 
 @route(api.EXCHANGE)
-async def exchange_revocations(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+async def exchange_revocations(service: HttpService, request: HttpRequest) -> RevocationExchangeInfo:
     if not request.is_from_peer:  # An administrator could otherwise forge entries with any time.
         raise AccessDeniedError("principal", "only the peers of a sharded cluster may exchange revocations")
     body = decode(await request.json_body(), api.RevocationExchangeRequest)
     request.outlive_credential()  # A peer may report its own removal.
-    return service.responses.json(encode(await service.shards.revocations.merge(body.entries, request.timeout_s())))
+    return await service.shards.revocations.merge(body.entries, request.timeout_s())
 
 
 def _token_revocation(service: HttpService, token: str) -> Revocation:

@@ -9,8 +9,6 @@ Invariants:
 import asyncio
 from typing import Final
 
-from aiohttp import web
-
 from quorate.api import locks as api
 from quorate.api.locks import AcquireRequest, GrantInfo
 from quorate.api.types import MAX_WAIT_S
@@ -23,7 +21,6 @@ from quorate.node.http.coordination.owners import NO_KEY, ResolvedOwner, no_sess
 from quorate.node.http.coordination.sessions import expires_in
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route_kinds
-from quorate.node.http.serialization import encode
 from quorate.node.http.service import HttpService
 from quorate.scheduling.model.limits import PrimitiveKind
 
@@ -32,7 +29,7 @@ RENEWAL_FRACTION: Final = 1 / 3
 
 
 @route_kinds(api.ACQUIRE)
-async def acquire(kind: PrimitiveKind, service: HttpService, request: HttpRequest) -> web.StreamResponse:
+async def acquire(kind: PrimitiveKind, service: HttpService, request: HttpRequest) -> GrantInfo:
     address = parse_address(request, kind)
     body, options = parse_acquire(kind, await request.json_body())
     if body.session is not None and body.ttl is not None:
@@ -52,7 +49,7 @@ async def acquire(kind: PrimitiveKind, service: HttpService, request: HttpReques
     request_id, *fences = map(int, outcome.value)
     if fences:
         held = service.peer.machine.coordination.tickets_of(request_id)
-        return _grant_response(service, owner, dict(zip(command.names, fences, strict=True)), held)
+        return _render_grant(service, owner, dict(zip(command.names, fences, strict=True)), held)
     wait_s = request.preferred_wait_s()
     if not request.applied_preference:
         wait_s = body.wait + request.timeout_s()  # Allow extra time for the timeout to be committed.
@@ -89,16 +86,15 @@ async def _propose_acquire(
     return outcome
 
 
-def _grant_response(
+def _render_grant(
     service: HttpService, owner: ResolvedOwner, fences: dict[str, int], held: list[LockTicket]
-) -> web.Response:
+) -> GrantInfo:
     session = service.peer.machine.coordination.sessions.get(owner.session)
     if session is None:
         raise no_session(owner.session)
     name, fence = next(iter(fences.items()))
     expires_s = expires_in(service, session, held) if held else 0.0  # If nothing is held, the lock has expired.
-    info = GrantInfo(name, fence, fences, owner.session, owner.name, expires_s)
-    return service.responses.json(encode(info), index=service.peer.machine.index)
+    return GrantInfo(name, fence, fences, owner.session, owner.name, expires_s)
 
 
 def require_fences(
@@ -129,7 +125,7 @@ class _PendingAcquisition:
         self._address = address
         self._request_id = request_id
 
-    async def run(self, wait_s: float) -> web.Response:
+    async def run(self, wait_s: float) -> GrantInfo:
         """Respond when the lock is acquired, or with 202 if the request is still queued after `wait_s` seconds.
 
         Raise `ProblemError` if the lock cannot be acquired.
@@ -147,7 +143,7 @@ class _PendingAcquisition:
                 await self._renew()
         fences = require_fences(self._service, self._request_id, result, self._address, self._owner.session)
         held = self._service.peer.machine.coordination.tickets_of(self._request_id)
-        return _grant_response(self._service, self._owner, fences, held)
+        return _render_grant(self._service, self._owner, fences, held)
 
     def _renewal_interval_s(self) -> float:
         session = self._service.peer.machine.coordination.sessions.get(self._owner.session)
@@ -166,7 +162,7 @@ class _PendingAcquisition:
             if problem.status == 404:
                 raise
 
-    def _waiting_response(self) -> web.Response:
+    def _waiting_response(self) -> GrantInfo:
         """Respond with 202 and the client's position in the lock's wait queue."""
         coordination = self._service.peer.machine.coordination
         tickets = coordination.tickets_of(self._request_id)
@@ -174,7 +170,8 @@ class _PendingAcquisition:
         if not tickets or session is None:
             raise no_session(self._owner.session)
         ticket = tickets[-1]
-        info = GrantInfo(
+        self._request.status = 202
+        return GrantInfo(
             self._address[2],
             None,
             {},
@@ -182,10 +179,6 @@ class _PendingAcquisition:
             self._owner.name,
             expires_in(self._service, session),
             coordination.ahead_of(ticket),
-        )
-        headers = {"Preference-Applied": self._request.applied_preference} if self._request.applied_preference else None
-        return self._service.responses.json(
-            encode(info), status=202, index=self._service.peer.machine.index, headers=headers
         )
 
 

@@ -6,8 +6,6 @@ the outcome of its original arrival, even if the barrier has been reused since.
 
 from typing import Final
 
-from aiohttp import web
-
 from quorate.api import barriers as api
 from quorate.api.barriers import (
     ArrivalInfo,
@@ -19,40 +17,34 @@ from quorate.api.barriers import (
     BarrierReleaseRequest,
     GenerationInfo,
 )
+from quorate.api.parameters import ListingQuery
 from quorate.api.types import MAX_WAIT_S
 from quorate.consensus.fsm.records.barriers import BarrierArrival, BarrierGeneration
 from quorate.consensus.fsm.records.locks import Address
 from quorate.consensus.protocol.commands import Arrive, Depart, ResolveBarrier
-from quorate.node.admission.decode import decode
 from quorate.node.admission.errors import ProblemError
-from quorate.node.http.consistency import prepare_read
-from quorate.node.http.coordination.listing import parse_listing
+from quorate.node.http.coordination.listing import select_page
 from quorate.node.http.coordination.owners import authorize_session, parse_address
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
-from quorate.node.http.serialization import encode, format_hlc
+from quorate.node.http.serialization import format_hlc
 from quorate.node.http.service import HttpService
 
 MAX_LISTED_ARRIVALS: Final = 100
 
 
 @route(api.GET)
-async def get_barrier(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+async def get_barrier(service: HttpService, request: HttpRequest) -> BarrierInfo:
     """Respond with the state of a barrier. An unused name is reported as idle."""
     address = parse_address(request, "barrier")
-    index, headers = await prepare_read(service, request, request.query.get("consistency"))
-    return service.responses.json(
-        encode(_render_barrier(service, address, MAX_LISTED_ARRIVALS)), index=index, headers=headers
-    )
+    return _render_barrier(service, address, MAX_LISTED_ARRIVALS)
 
 
 @route(api.LIST)
-async def list_barriers(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    listing = parse_listing(request)
-    index, headers = await prepare_read(service, request, request.query.get("consistency"))
-    addresses, cursor = listing.select(service.peer.machine.coordination.barrier_addresses, "barrier")
+async def list_barriers(service: HttpService, _request: HttpRequest, query: ListingQuery) -> BarrierListInfo:
+    addresses, cursor = select_page(query, service.peer.machine.coordination.barrier_addresses, "barrier")
     page = [_render_barrier(service, address, 0) for address in addresses]
-    return service.responses.json(encode(BarrierListInfo(page, cursor)), index=index, headers=headers)
+    return BarrierListInfo(page, cursor)
 
 
 def _render_barrier(service: HttpService, address: Address, max_arrivals: int) -> BarrierInfo:
@@ -85,9 +77,8 @@ def _render_arrival(arrival: BarrierArrival) -> ArrivalInfo:
 
 
 @route(api.ARRIVE)
-async def arrive(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+async def arrive(service: HttpService, request: HttpRequest, body: BarrierArriveRequest) -> GenerationInfo:
     _, namespace, name = parse_address(request, "barrier")
-    body = decode(await request.json_body(), BarrierArriveRequest)
     if body.session is not None:
         await authorize_session(service, request, body.session)
     command = Arrive(
@@ -107,21 +98,18 @@ async def arrive(service: HttpService, request: HttpRequest) -> web.StreamRespon
 
 
 @route(api.LEAVE)
-async def leave(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+async def leave(service: HttpService, request: HttpRequest, body: BarrierLeaveRequest) -> GenerationInfo:
     _, namespace, name = parse_address(request, "barrier")
-    body = decode(await request.json_body(), BarrierLeaveRequest)
     command = Depart(namespace, name, body.party, _arrival_key(service, request), _to_ms(body.timeout))
     return await _propose_and_wait(service, request, command, body.timeout)
 
 
 @route(api.RELEASE)
-async def release(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+async def release(service: HttpService, request: HttpRequest, body: BarrierReleaseRequest) -> BarrierReleaseInfo:
     _, namespace, name = parse_address(request, "barrier")
-    body = decode(await request.optional_json_body(), BarrierReleaseRequest)
     command = ResolveBarrier(namespace, name, body.outcome, body.reason, request.principal)
     outcome = await service.gateway.commit(command, request.timeout_s())
-    info = BarrierReleaseInfo(int(outcome.value[0]))
-    return service.responses.json(encode(info), index=service.peer.machine.index)
+    return BarrierReleaseInfo(int(outcome.value[0]))
 
 
 def _arrival_key(service: HttpService, request: HttpRequest) -> str:
@@ -135,7 +123,7 @@ def _to_ms(seconds: float) -> int:
 
 async def _propose_and_wait(
     service: HttpService, request: HttpRequest, command: Arrive | Depart, timeout_s: float
-) -> web.StreamResponse:
+) -> GenerationInfo:
     """Commit an operation on a barrier, such as an arrival, and wait for the other parties.
 
     The wait ends when the barrier releases its waiters or fails, or after the time given in `Prefer: wait`.
@@ -154,7 +142,5 @@ async def _propose_and_wait(
     record = service.peer.machine.coordination.generation(number)
     parties = 0 if isinstance(command, Depart) else command.parties
     present, parties = (parties, parties) if record is None else (record.present, record.parties)
-    info = GenerationInfo(command.name, number, state, present, parties, detail)
-    headers = {"Preference-Applied": request.applied_preference} if request.applied_preference else None
-    status = 202 if state == "open" else 200
-    return service.responses.json(encode(info), status=status, index=service.peer.machine.index, headers=headers)
+    request.status = 202 if state == "open" else 200
+    return GenerationInfo(command.name, number, state, present, parties, detail)

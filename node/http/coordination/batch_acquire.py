@@ -19,11 +19,10 @@ from quorate.api.endpoint import NDJSON
 from quorate.api.sessions import BatchAcquireRequest, BatchItemInfo, BatchItemRequest
 from quorate.consensus.protocol.commands import Acquire, Done, Outcome
 from quorate.consensus.replica.waiters import GONE, WaitResult
-from quorate.node.admission.decode import decode
 from quorate.node.admission.errors import ProblemError, forbidden, invalid_field, problem_from_outcome
 from quorate.node.admission.locks import build_acquire, parse_acquire
 from quorate.node.http.coordination.acquire import require_fences
-from quorate.node.http.coordination.owners import resolve_session
+from quorate.node.http.coordination.owners import authorize_session
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
 from quorate.node.http.serialization import encode
@@ -47,15 +46,14 @@ class _BatchItem(NamedTuple):
 
 
 @route(api.ACQUIRE)
-async def acquire_many(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    body = decode(await request.json_body(), BatchAcquireRequest)
+async def acquire_many(service: HttpService, request: HttpRequest, body: BatchAcquireRequest) -> web.StreamResponse:
     if len({item.key for item in body.requests}) < len(body.requests):
         raise invalid_field(
             "requests", "the batch contains a duplicate idempotency key; give each request a unique `key`"
         )
     batch = _BatchAcquisition(service, request, request.path_param)
     try:
-        await resolve_session(service, request, request.path_param)
+        await authorize_session(service, request, request.path_param)
     except ProblemError as problem:
         if problem.kind != "no_session":
             raise

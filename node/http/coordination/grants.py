@@ -4,8 +4,6 @@ Invariant: only the holder can release a lock or update the value that it publis
 fencing token is rejected. When an operator forces a release, the operator's principal is recorded.
 """
 
-from aiohttp import web
-
 from quorate.api import locks as api
 from quorate.api.locks import (
     ForceReleaseRequest,
@@ -23,25 +21,22 @@ from quorate.consensus.protocol.commands import (
     Release,
     Withdraw,
 )
-from quorate.node.admission.decode import decode
 from quorate.node.admission.errors import ProblemError, invalid_field
 from quorate.node.admission.locks import encode_value
-from quorate.node.http.coordination.owners import ResolvedOwner, no_session, parse_address, resolve_owner
+from quorate.node.http.coordination.owners import no_session, parse_address, resolve_owner
 from quorate.node.http.coordination.sessions import expires_in
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route_kinds
-from quorate.node.http.serialization import encode
 from quorate.node.http.service import HttpService
 from quorate.scheduling.model.limits import PrimitiveKind
 
 
 @route_kinds(api.RENEW)
-async def renew(kind: PrimitiveKind, service: HttpService, request: HttpRequest) -> web.StreamResponse:
+async def renew(kind: PrimitiveKind, service: HttpService, request: HttpRequest, body: RenewRequest) -> GrantInfo:
     """Renew the session of a lock's holder. Fail with 409 if the session no longer holds the lock."""
     address = parse_address(request, kind)
-    body = decode(await request.json_body(), RenewRequest)
     owner = await resolve_owner(service, request, body)
-    index = await service.gateway.renew_session(owner.session, request.timeout_s())
+    await service.gateway.renew_session(owner.session, request.timeout_s())
     coordination = service.peer.machine.coordination
     session = coordination.sessions.get(owner.session)
     if session is None:
@@ -58,18 +53,16 @@ async def renew(kind: PrimitiveKind, service: HttpService, request: HttpRequest)
         )
     ticket = held[0]
     expires_in_s = expires_in(service, session, held)
-    info = GrantInfo(address[2], ticket.fence, {address[2]: ticket.fence}, owner.session, owner.name, expires_in_s)
-    return service.responses.json(encode(info), index=index)
+    return GrantInfo(address[2], ticket.fence, {address[2]: ticket.fence}, owner.session, owner.name, expires_in_s)
 
 
 @route_kinds(api.RELEASE)
-async def release(kind: PrimitiveKind, service: HttpService, request: HttpRequest) -> web.StreamResponse:
+async def release(kind: PrimitiveKind, service: HttpService, request: HttpRequest, body: ReleaseRequest) -> None:
     """Release the lock that is held with the given fencing token.
 
     Without a token, release the lock if the caller holds it, or remove the caller from its wait queue.
     """
     _, namespace, name = parse_address(request, kind)
-    body = decode(await request.json_body(), ReleaseRequest)
     owner = await resolve_owner(service, request, body)
     command: Command
     if body.fence is None:
@@ -85,41 +78,31 @@ async def release(kind: PrimitiveKind, service: HttpService, request: HttpReques
         )
     else:
         command = Release(kind, namespace, name, owner.session, owner.name, body.fence, body.key or "")
-    return await _propose_release(service, request, owner, command)
-
-
-async def _propose_release(
-    service: HttpService, request: HttpRequest, owner: ResolvedOwner, command: Command
-) -> web.StreamResponse:
     outcome = await service.gateway.commit(command, request.timeout_s())
     if isinstance(command, Withdraw) and not command.key and not outcome.value:
         detail = (
             f"there is nothing to release: this owner neither holds nor waits for {command.kind} {command.names[0]!r}"
         )
         raise ProblemError(409, "not_held", detail, field="owner")
-    index = service.peer.machine.index
     if owner.has_implicit_session and not service.peer.machine.coordination.ticket_count_of(owner.session):
         # Best effort: if this fails, the idle session expires.
         service.gateway.propose_nowait(CloseClientSession(owner.session, only_idle=True), request.timeout_s())
-    return service.responses.json(b"", status=204, index=index)
 
 
 @route_kinds(api.PROCLAIM)
-async def proclaim(kind: PrimitiveKind, service: HttpService, request: HttpRequest) -> web.StreamResponse:
+async def proclaim(kind: PrimitiveKind, service: HttpService, request: HttpRequest, body: ProclaimRequest) -> None:
     _, namespace, name = parse_address(request, kind)
-    body = decode(await request.json_body(), ProclaimRequest)
     owner = await resolve_owner(service, request, body)
     value = encode_value(body.value)
     command = Proclaim(kind, namespace, name, owner.session, owner.name, body.fence, value)
-    index = await service.gateway.propose(command, request.timeout_s())
-    return service.responses.json(b"", status=204, index=index)
+    await service.gateway.propose(command, request.timeout_s())
 
 
 @route_kinds(api.FORCE_RELEASE)
-async def force_release(kind: PrimitiveKind, service: HttpService, request: HttpRequest) -> web.StreamResponse:
+async def force_release(
+    kind: PrimitiveKind, service: HttpService, request: HttpRequest, body: ForceReleaseRequest
+) -> RevokedFencesInfo:
     _, namespace, name = parse_address(request, kind)
-    body = decode(await request.optional_json_body(), ForceReleaseRequest)
     command = ForceRelease(kind, namespace, name, body.fence or 0, body.reason, request.principal, body.immediate)
     outcome = await service.gateway.commit(command, request.timeout_s())
-    info = RevokedFencesInfo([int(fence) for fence in outcome.value])
-    return service.responses.json(encode(info), index=service.peer.machine.index)
+    return RevokedFencesInfo([int(fence) for fence in outcome.value])

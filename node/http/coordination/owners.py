@@ -14,10 +14,11 @@ from urllib.parse import unquote_to_bytes
 import msgspec
 
 from quorate.api.locks import OwnerRequest
-from quorate.api.types import PrimitiveName, SessionId
+from quorate.api.parameters import DEFAULT_NAMESPACE
+from quorate.api.types import PrimitiveName
 from quorate.consensus.fsm.records.locks import Address
 from quorate.node.admission.errors import ProblemError, invalid_field, no_quorum
-from quorate.node.http.request import HttpRequest, parse_namespace
+from quorate.node.http.request import HttpRequest
 from quorate.node.http.service import HttpService
 
 ID_KEY_POLL_S: Final = 0.02
@@ -35,8 +36,8 @@ class ResolvedOwner(NamedTuple):
 
 
 def parse_address(request: HttpRequest, kind: str) -> Address:
-    """Return the kind, namespace and name of the lock or other primitive in the URL, if the caller may access it."""
-    return kind, parse_namespace(request), parse_name(request)
+    """Return the kind, namespace and name of the lock or other primitive in the URL."""
+    return kind, request.query.get("namespace", DEFAULT_NAMESPACE), parse_name(request)
 
 
 def parse_name(request: HttpRequest) -> str:
@@ -64,17 +65,6 @@ async def resolve_owner(service: HttpService, request: HttpRequest, body: OwnerR
             ("the request does not identify the holder of the lock or other primitive; set `session` or `owner`"),
         )
     return ResolvedOwner(await derive_session_id(service, request, "owner", body.owner), body.owner, True)
-
-
-async def resolve_session(service: HttpService, request: HttpRequest, text: str) -> str:
-    """Validate a session ID from the path or query, and check that it belongs to the caller."""
-    try:
-        session = msgspec.convert(text, SessionId)
-    except msgspec.ValidationError:
-        detail = f"got {text[:100]!r}, expected a session ID returned by POST /v1/sessions"
-        raise invalid_field("session", detail) from None
-    await authorize_session(service, request, session)
-    return session
 
 
 async def authorize_session(service: HttpService, request: HttpRequest, session: str) -> None:

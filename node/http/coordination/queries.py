@@ -3,19 +3,18 @@
 from typing import Final
 
 import msgspec
-from aiohttp import web
 
 from quorate.api import locks as api
 from quorate.api.locks import BreakInfo, HolderInfo, PrimitiveInfo, PrimitiveListInfo
+from quorate.api.parameters import ListingQuery
 from quorate.consensus.fsm.queries.coordination import CoordinationQueries
 from quorate.consensus.fsm.records.locks import Address, LockTicket
 from quorate.consensus.protocol.commands.coordination import MEMBERS_MAX, UNLIMITED
-from quorate.node.http.consistency import prepare_read
-from quorate.node.http.coordination.listing import parse_listing
+from quorate.node.http.coordination.listing import select_page
 from quorate.node.http.coordination.owners import parse_address
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route_kinds
-from quorate.node.http.serialization import encode, format_hlc
+from quorate.node.http.serialization import format_hlc
 from quorate.node.http.service import HttpService
 from quorate.scheduling.model.limits import PrimitiveKind
 
@@ -25,26 +24,19 @@ MAX_HOLDERS_IN_LIST: Final = 10
 
 
 @route_kinds(api.GET)
-async def get_primitive(kind: PrimitiveKind, service: HttpService, request: HttpRequest) -> web.StreamResponse:
+async def get_primitive(kind: PrimitiveKind, service: HttpService, request: HttpRequest) -> PrimitiveInfo:
     """Respond with the holders and waiters of a lock or similar primitive. One that was never used appears free."""
     address = parse_address(request, kind)
-    _, headers = await prepare_read(service, request, request.query.get("consistency"))
-    # Return the exact index of this state, so that a watcher can continue with the events after it.
-    index = service.peer.machine.index
-    return service.responses.json(
-        encode(_render_primitive(service, address, MAX_LISTED_HOLDERS, MAX_LISTED_WAITERS)),
-        index=index,
-        headers=headers,
-    )
+    return _render_primitive(service, address, MAX_LISTED_HOLDERS, MAX_LISTED_WAITERS)
 
 
 @route_kinds(api.LIST)
-async def list_primitives(kind: PrimitiveKind, service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    listing = parse_listing(request)
-    index, headers = await prepare_read(service, request, request.query.get("consistency"))
-    addresses, cursor = listing.select(service.peer.machine.coordination.addresses, kind)
+async def list_primitives(
+    kind: PrimitiveKind, service: HttpService, _request: HttpRequest, query: ListingQuery
+) -> PrimitiveListInfo:
+    addresses, cursor = select_page(query, service.peer.machine.coordination.addresses, kind)
     page = [_render_primitive(service, address, MAX_HOLDERS_IN_LIST, 0) for address in addresses]
-    return service.responses.json(encode(PrimitiveListInfo(page, cursor)), index=index, headers=headers)
+    return PrimitiveListInfo(page, cursor)
 
 
 def _render_primitive(service: HttpService, address: Address, max_holders: int, max_waiters: int) -> PrimitiveInfo:

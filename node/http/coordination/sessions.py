@@ -8,55 +8,46 @@ from collections.abc import Sequence
 from http import HTTPStatus
 from typing import Final
 
-from aiohttp import web
-
 from quorate.api import sessions as api
 from quorate.api.sessions import AcquisitionInfo, SessionDetailInfo, SessionInfo, SessionRequest
-from quorate.api.types import EmptyRequest
 from quorate.consensus.fsm.records.locks import ClientSession, LockTicket
 from quorate.consensus.protocol.commands import CloseClientSession, OpenClientSession, Unknown
-from quorate.node.admission.decode import decode
 from quorate.node.admission.errors import ProblemError, problem_from_outcome
-from quorate.node.http.consistency import prepare_read
-from quorate.node.http.coordination.owners import derive_session_id, no_session, resolve_session
-from quorate.node.http.request import HttpRequest, make_idempotent, parse_namespace
+from quorate.node.http.coordination.owners import authorize_session, derive_session_id, no_session
+from quorate.node.http.request import HttpRequest, make_idempotent
 from quorate.node.http.route import route
-from quorate.node.http.serialization import encode
 from quorate.node.http.service import HttpService
 
 MAX_LISTED_ACQUISITIONS: Final = 1_000
 
 
 @route(api.OPEN)
-async def open_session(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+async def open_session(service: HttpService, request: HttpRequest, body: SessionRequest) -> SessionInfo:
     """Open a session. Repeating an idempotency key renews the same session, or fails with 404 if it has ended.
 
     A delayed duplicate request must not reopen an expired session. If it did, the client's next renewal would succeed,
     and the client would never learn that it had lost its locks.
     """
-    body = decode(await request.json_body(), SessionRequest)
-    if "namespace" in request.query:  # It only selects the shard.
-        parse_namespace(request)
     key = request.idempotency_key()
     session = await derive_session_id(service, request, "key", key) if key else str(service.peer.new_id())
     renew_ms = round((body.renew_interval or 0) * 1000)
     command = OpenClientSession(session, round(body.ttl * 1000), body.label, request.principal, renew_ms)
     deadline = service.peer.now() + request.timeout_s()
-    index = await service.gateway.propose(make_idempotent(request, command), request.timeout_s())
+    await service.gateway.propose(make_idempotent(request, command), request.timeout_s())
     if key:
-        index = await _renew_after_open(service, session, deadline)
-    headers = {"Location": f"/v1/sessions/{session}"}
-    return service.responses.json(encode(_render_session(service, session)), status=201, index=index, headers=headers)
+        await _renew_after_open(service, session, deadline)
+    request.response_headers["Location"] = f"/v1/sessions/{session}"
+    return _render_session(service, session)
 
 
-async def _renew_after_open(service: HttpService, session: str, deadline: float) -> int:
+async def _renew_after_open(service: HttpService, session: str, deadline: float) -> None:
     """Renew a session after opening it with an idempotency key, to confirm that it has not expired.
 
     If the cluster does not confirm the renewal, the client gets "outcome unknown". A rejection would wrongly imply that
     no session was created.
     """
     try:
-        return await service.gateway.renew_session(session, max(0.0, deadline - service.peer.now()))
+        await service.gateway.renew_session(session, max(0.0, deadline - service.peer.now()))
     except ProblemError as problem:
         if problem.status == HTTPStatus.NOT_FOUND:
             raise
@@ -66,43 +57,40 @@ async def _renew_after_open(service: HttpService, session: str, deadline: float)
 
 
 @route(api.GET)
-async def get_session(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+async def get_session(service: HttpService, request: HttpRequest) -> SessionDetailInfo:
     session = await _session_from_path(service, request)
-    index, headers = await prepare_read(service, request, request.query.get("consistency"))
     info = _render_session(service, session)
     acquisitions = [
         AcquisitionInfo(ticket.kind, ticket.namespace, ticket.name, ticket.owner, ticket.fence or None, ticket.keys)
         for ticket in service.peer.machine.coordination.held_by(session, MAX_LISTED_ACQUISITIONS)
     ]
-    details = SessionDetailInfo(
+    return SessionDetailInfo(
         info.id, info.ttl, info.label, info.expires_in, info.acquisition_count, info.revoked, acquisitions
     )
-    return service.responses.json(encode(details), index=index, headers=headers)
 
 
 @route(api.RENEW)
-async def renew_session(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    decode(await request.optional_json_body(), EmptyRequest)
+async def renew_session(service: HttpService, request: HttpRequest) -> SessionInfo:
     session = await _session_from_path(service, request)
-    index = await service.gateway.renew_session(session, request.timeout_s())
-    return service.responses.json(encode(_render_session(service, session)), index=index)
+    await service.gateway.renew_session(session, request.timeout_s())
+    return _render_session(service, session)
 
 
 @route(api.CLOSE)
-async def close_session(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+async def close_session(service: HttpService, request: HttpRequest) -> None:
     """Close a session and release everything that it holds. Closing an unknown session succeeds."""
     try:
         session = await _session_from_path(service, request)
     except ProblemError as problem:
         if problem.status != HTTPStatus.NOT_FOUND:
             raise
-        return service.responses.json(b"", status=204, index=service.peer.machine.index)
-    index = await service.gateway.propose(CloseClientSession(session), request.timeout_s())
-    return service.responses.json(b"", status=204, index=index)
+        return
+    await service.gateway.propose(CloseClientSession(session), request.timeout_s())
 
 
 async def _session_from_path(service: HttpService, request: HttpRequest) -> str:
-    return await resolve_session(service, request, request.path_param)
+    await authorize_session(service, request, request.path_param)
+    return request.path_param
 
 
 def _render_session(service: HttpService, session: str) -> SessionInfo:

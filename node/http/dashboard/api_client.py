@@ -1,24 +1,22 @@
 """Calls this peer's HTTP API on behalf of a dashboard visitor, without a network round trip."""
 
-import asyncio
 import copy
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, TypeVar
 from urllib.parse import urlencode
 
 import msgspec
-from aiohttp import HttpVersion11, StreamReader, web
-from aiohttp.abc import AbstractStreamWriter
-from aiohttp.http import RawRequestMessage
+from aiohttp import web
 from aiohttp.web_request import BaseRequest
 from multidict import CIMultiDict, CIMultiDictProxy
-from yarl import URL
 
 from quorate.api.endpoint import JSON, Endpoint, PathParameter
 from quorate.api.shards import SHARD_HEADER
+from quorate.node.http.request import BodyWriter, HttpRequest
+from quorate.node.http.settings import HttpSettings
 
 T = TypeVar("T")
-Dispatch = Callable[[BaseRequest], Awaitable[web.StreamResponse]]
+Dispatch = Callable[[Endpoint[Any], HttpRequest], Awaitable[web.StreamResponse]]
 """Authenticates, authorizes and handles an API request."""
 QueryValue = str | int | None
 
@@ -31,7 +29,8 @@ class ApiClient:
     empty are omitted.
     """
 
-    def __init__(self, dispatch: Dispatch, raw: BaseRequest, authorization: str | None) -> None:
+    def __init__(self, dispatch: Dispatch, raw: BaseRequest, settings: HttpSettings, authorization: str | None) -> None:
+        self._settings = settings
         self._dispatch = dispatch
         self._raw = raw
         self._headers = {"Host": raw.headers.get("Host", "")}
@@ -50,7 +49,7 @@ class ApiClient:
 
     async def get(self, endpoint: Endpoint[T], parameter: str | int = "", /, **query: QueryValue) -> T:
         """Read from this peer's replica, which also works without a quorum."""
-        if "consistency" in endpoint.query:
+        if endpoint.has_parameter("consistency"):
             query.setdefault("consistency", "stale")
         return endpoint.decode(await self.call(endpoint, parameter, query=query))
 
@@ -69,59 +68,32 @@ class ApiClient:
         query: Mapping[str, QueryValue] = {},
     ) -> bytes:
         """Return the undecoded response body. Of a streamed response, return only the last line."""
-        target = endpoint.format_path(parameter)
-        if parameters := urlencode({name: value for name, value in query.items() if value not in (None, "")}):
-            target += "?" + parameters
-        writer = _LastLineWriter()
-        data = b"" if body is None else msgspec.json.encode(body)
-        response = await self._dispatch(self._build_request(endpoint.method, target, data, writer))
+        parameters = urlencode({name: value for name, value in query.items() if value not in (None, "")})
+        request = _PageApiRequest(self._raw, endpoint, endpoint.format_path(parameter), parameters, self._settings)
+        request.set_content(self._headers, b"" if body is None else msgspec.json.encode(body))
+        response = await self._dispatch(endpoint, request)
         if isinstance(response, web.Response) and isinstance(response.body, bytes):
             return response.body
-        return writer.last_line
-
-    def _build_request(self, method: str, target: str, body: bytes, writer: AbstractStreamWriter) -> BaseRequest:
-        raw, loop = self._raw, asyncio.get_running_loop()
-        headers = CIMultiDict({**self._headers, "Content-Length": str(len(body))})
-        content = StreamReader(raw.protocol, len(body) + 1, loop=loop)
-        if body:
-            headers["Content-Type"] = JSON
-            content.feed_data(body)
-        content.feed_eof()
-        message = RawRequestMessage(
-            method=method,
-            path=target,
-            version=HttpVersion11,
-            headers=CIMultiDictProxy(headers),
-            raw_headers=(),
-            should_close=False,
-            compression=None,
-            upgrade=False,
-            chunked=False,
-            url=URL(target, encoded=True),
-        )
-        return BaseRequest(message, content, raw.protocol, writer, raw.task, loop)
+        return request.last_line
 
 
-class _LastLineWriter(AbstractStreamWriter):
-    """Receives a streamed response. Keeping only the last line, its summary, bounds the memory."""
+class _PageApiRequest(HttpRequest):
+    """An API request on the visitor's connection. It keeps only the last line of a streamed response, its summary."""
 
     last_line = b""
 
-    async def write(self, chunk: bytes | bytearray | memoryview) -> None:
-        data = self.last_line + chunk  # The chunks of a forwarded response need not end with a line.
+    def set_content(self, headers: Mapping[str, str], body: bytes) -> None:
+        self.headers = CIMultiDictProxy(
+            CIMultiDict({**headers, "Content-Type": JSON, "Content-Length": str(len(body))})
+        )
+        self._body = body
+
+    async def start_response(self, _response: web.StreamResponse) -> BodyWriter:
+        return self
+
+    async def write(self, data: bytes, /) -> None:
+        data = self.last_line + data  # The chunks of a forwarded response need not end with a line.
         self.last_line = data[data.rfind(b"\n", 0, -1) + 1 :]
 
-    async def write_eof(self, chunk: bytes = b"") -> None:
-        await self.write(chunk)
-
-    async def write_headers(self, status_line: str, headers: "CIMultiDict[str]") -> None:
-        """Discard the headers. An error is raised as an exception instead."""
-
-    async def drain(self) -> None:
-        """Do nothing, because there is no socket."""
-
-    def enable_compression(self, encoding: str = "deflate", strategy: int | None = None) -> None:
-        """Do nothing, because there is no socket."""
-
-    def enable_chunking(self) -> None:
-        """Do nothing, because there is no socket."""
+    async def write_eof(self) -> None:
+        """Do nothing, because the visitor's response has not started."""

@@ -119,7 +119,7 @@ class Dashboard:
         if (method, name) == ("POST", "logout"):
             self._sessions.close(session_id)
             return Redirect("login")
-        api = ApiClient(self._dispatch, raw, authorization)
+        api = ApiClient(self._dispatch, raw, self._service.settings, authorization)
         caller = identify(self._service.settings.principals, principal)
         shards = self._service.shards
         local_api, shard_map = api.for_shard(shards.local), shards.map if shards.enabled else None

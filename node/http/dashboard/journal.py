@@ -15,12 +15,13 @@ from typing import Final
 import msgspec
 
 from quorate.api import workflows
+from quorate.api.parameters import RecordNumber
 from quorate.api.tasks import ErrorInfo, TaskInfo
 from quorate.api.types import MAX_PAGE_SIZE
 from quorate.api.workflows import JournalEntryInfo
 from quorate.node.http.dashboard.api_client import ApiClient, QueryValue
 from quorate.node.http.dashboard.page import PageRequest
-from quorate.node.http.pagination import parse_integer
+from quorate.node.http.parameters import parse_parameter
 
 ROWS: Final = 50
 _ROW_EVENTS: Final = frozenset(
@@ -72,7 +73,8 @@ class Journal:
 
 async def fetch_journal(request: PageRequest, task: TaskInfo, length: int) -> Journal:
     """Fetch the latest rows, or those before the entry that the query parameter `before` names."""
-    before, end = parse_integer(request.query.get("before", str(length)), "before"), task.ended_at or request.now
+    before = parse_parameter("before", request.query.get("before", str(length)), RecordNumber)
+    end = task.ended_at or request.now
     entries = await _read_entries(request.api, task.id, length, before)
     found = [row for row in _list_rows(entries, end) if row.entry.number < before]
     rows, obstacle = found[-ROWS:], next((entry.obstacle for entry in reversed(entries) if entry.event == "raised"), "")

@@ -26,14 +26,15 @@ import msgspec
 from aiohttp import web
 
 from quorate.api.endpoint import Endpoint
+from quorate.api.parameters import PageQuery
 from quorate.api.shards import ShardState
 from quorate.api.tasks import TaskCountsInfo
 from quorate.node.admission.errors import ProblemError
-from quorate.node.http.consistency import STALE, check_consistency
 from quorate.node.http.fanout.status import fetch_status, select_shards, spans_shards
-from quorate.node.http.pagination import encode_address_cursor, invalid_cursor, parse_limit
+from quorate.node.http.parameters import encode_address_cursor, invalid_cursor
 from quorate.node.http.request import HttpRequest
-from quorate.node.http.route import RouteHandler
+from quorate.node.http.response import STALE_HEADER
+from quorate.node.http.route import Middleware, RouteHandler, authorize_query
 from quorate.node.http.serialization import OMITTED, encode
 from quorate.node.http.service import HttpService
 from quorate.scheduling.model.shards import derive_tag
@@ -42,7 +43,6 @@ from quorate.scheduling.model.task import Task
 MAX_CONCURRENT_PAGES: Final = 16
 TIMEOUT_SHARE: Final = 0.8
 """The part of the request's timeout that the shards get, so that the caller is still waiting for the merged page."""
-_AGE_HEADER: Final = "Quorate-Stale-Seconds"
 
 
 class _Cursor(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
@@ -79,13 +79,10 @@ class _Listing:
     handler: RouteHandler
 
 
-def merge_shards(
-    endpoint: Endpoint[Any], field: str, position_cursor: Callable[[int], str] | None = None
-) -> Callable[[RouteHandler], RouteHandler]:
+def merge_shards(field: str, position_cursor: Callable[[int], str] | None = None) -> Middleware:
     """Make a handler that lists this shard's items list those of all shards, unless the request is for one shard.
 
     Args:
-        endpoint: The handler's endpoint.
         field: The field of the response that holds the items.
         position_cursor: Converts a sequence number to the handler's cursor. None for a listing by name.
     """
@@ -93,11 +90,9 @@ def merge_shards(
     async def handle(listing: _Listing, service: HttpService, request: HttpRequest) -> web.StreamResponse:
         if not spans_shards(service, request):
             return await listing.handler(service, request)
-        if "namespace" in endpoint.query:
-            request.authorize(None)
         return await _PageMerger(listing, service, request).respond()
 
-    return lambda handler: partial(handle, _Listing(endpoint, field, position_cursor, handler))
+    return lambda endpoint, handler: partial(handle, _Listing(endpoint, field, position_cursor, handler))
 
 
 def list_positions(service: HttpService, request: HttpRequest, page: Sequence[Task]) -> list[int]:
@@ -110,12 +105,10 @@ class _PageMerger:
 
     def __init__(self, listing: _Listing, service: HttpService, request: HttpRequest) -> None:
         self._listing, self._service, self._request = listing, service, request
-        query = request.query
-        check_consistency(query.get("consistency"))
-        # Schedules are the only listing without a default page size.
-        self._limit = None if listing.field == "schedules" and "limit" not in query else parse_limit(query.get("limit"))
+        query = cast(PageQuery, authorize_query(listing.endpoint, request))
+        self._limit, self._is_stale = query.limit, query.consistency == "stale"
         self._names = {derive_tag(name): name for name in select_shards(service, request.caller)}
-        self._cursor = self._decode_cursor(query.get("cursor"))
+        self._cursor = self._decode_cursor(query.cursor)
         self._deadline = asyncio.get_running_loop().time() + request.timeout_s() * TIMEOUT_SHARE
         self._slots = asyncio.Semaphore(MAX_CONCURRENT_PAGES)
         self._rows: list[_Row] = []
@@ -154,8 +147,7 @@ class _PageMerger:
             page["counts"] = TaskCountsInfo(
                 totals, sorted({name for counts in self._counts for name in counts.truncated})
             )
-        is_stale = self._request.query.get("consistency") == STALE
-        headers = {_AGE_HEADER: f"{max(self._ages_s, default=0):.3f}"} if is_stale else None
+        headers = {STALE_HEADER: f"{max(self._ages_s, default=0):.3f}"} if self._is_stale else None
         return service.responses.json(encode(page), index=service.peer.raft.applied_index, headers=headers)
 
     def _decode_cursor(self, text: str | None) -> _Cursor:
@@ -172,7 +164,7 @@ class _PageMerger:
     async def _add_shard(self, tag: str) -> None:
         # The status distinguishes an unavailable shard from a slow search. Waiting for it does not occupy a slot.
         state = (await fetch_status(self._service, self._names[tag])).state
-        if state == "ok" or (state == "no_quorum" and self._request.query.get("consistency") == STALE):
+        if state == "ok" or (state == "no_quorum" and self._is_stale):
             try:
                 async with asyncio.timeout_at(self._deadline), self._slots:
                     self._merge(tag, await self._fetch_page(tag))
@@ -202,7 +194,7 @@ class _PageMerger:
             request = copy.copy(self._request)
             request.query = query
             local = cast(web.Response, await listing.handler(service, request))
-            self._ages_s.append(float(local.headers.get(_AGE_HEADER, 0)))
+            self._ages_s.append(float(local.headers.get(STALE_HEADER, 0)))
             return cast(bytes, local.body)
         target = f"{listing.endpoint.path}?{urlencode(query)}"
         response = await service.shards.client.call(
@@ -210,7 +202,7 @@ class _PageMerger:
         )
         if response.status != 200:
             raise response.to_problem()
-        self._ages_s.append(float(response.headers.get(_AGE_HEADER, 0)))
+        self._ages_s.append(float(response.headers.get(STALE_HEADER, 0)))
         return response.body
 
     def _merge(self, tag: str, body: bytes) -> None:

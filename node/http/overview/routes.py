@@ -1,20 +1,23 @@
 """`/v1/statistics` and `/v1/health`. They report this peer's own view, and work without a quorum."""
 
-from typing import Final, cast
-
-from aiohttp import web
+from typing import Final
 
 from quorate.api import overview as api
-from quorate.api.overview import FailureGroupInfo, FailureSummaryInfo, HealthInfo, Window
+from quorate.api.overview import (
+    FailureGroupInfo,
+    FailureSummaryInfo,
+    HealthInfo,
+    StatisticsInfo,
+    StatisticsQuery,
+)
+from quorate.api.parameters import NamespaceFilterQuery
 from quorate.consensus.fsm import SeqRange, TaskFilter
-from quorate.node.admission.errors import invalid_field
 from quorate.node.history.failures import FailureGroup, FailureQuery, FailureSummary, group_failures
-from quorate.node.http.monitoring.statistics import STEPS_MS
 from quorate.node.http.overview.problems import find_problems
 from quorate.node.http.ports import HistoryList
-from quorate.node.http.request import HttpRequest, parse_namespace_filter
+from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
-from quorate.node.http.serialization import encode, format_hlc
+from quorate.node.http.serialization import format_hlc
 from quorate.node.http.service import HttpService
 from quorate.scheduling.model.lifecycle import is_skipped
 from quorate.scheduling.model.task import State
@@ -26,33 +29,30 @@ MAX_MESSAGE_CHARS: Final = 200
 
 
 @route(api.STATISTICS)
-async def get_statistics(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    namespace, window = parse_namespace_filter(request), request.query.get("window", "5m")
-    if window not in STEPS_MS:
-        raise invalid_field("window", f"got {window[:20]!r}, expected one of {', '.join(STEPS_MS)}")
+async def get_statistics(service: HttpService, request: HttpRequest, query: StatisticsQuery) -> StatisticsInfo:
     await request.permit.wait_for_read()
     status = service.peer.status()
     stale_s = 0 if status.checks["quorum"].ok else status.stale_s
-    info = service.monitor.statistics.report(namespace, cast(Window, window), stale_s)
-    return service.responses.json(encode(info))
+    return service.monitor.statistics.report(query.namespace, query.window, stale_s)
 
 
 @route(api.FAILURES)
-async def summarize_failures(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    namespace = parse_namespace_filter(request)
+async def summarize_failures(
+    service: HttpService, request: HttpRequest, query: NamespaceFilterQuery
+) -> FailureSummaryInfo:
     await request.permit.wait_for_read()
     floor, after_ms = service.peer.replica.history_floor(), service.peer.wall_ms() - FAILURE_WINDOW_MS
-    summary = await service.failures(FailureQuery(namespace, floor, MAX_COUNTED_FAILURES, MAX_FAILURE_GROUPS, after_ms))
+    summary = await service.failures(
+        FailureQuery(query.namespace, floor, MAX_COUNTED_FAILURES, MAX_FAILURE_GROUPS, after_ms)
+    )
     groups = [_render_group(group) for group in summary.groups]
-    info = FailureSummaryInfo(summary.total, summary.total >= MAX_COUNTED_FAILURES, groups)
-    return service.responses.json(encode(info))
+    return FailureSummaryInfo(summary.total, summary.total >= MAX_COUNTED_FAILURES, groups)
 
 
 @route(api.HEALTH)
-async def get_health(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    namespace = parse_namespace_filter(request)
+async def get_health(service: HttpService, request: HttpRequest, query: NamespaceFilterQuery) -> HealthInfo:
     await request.permit.wait_for_read()
-    return service.responses.json(encode(HealthInfo(find_problems(service, request.caller, namespace))))
+    return HealthInfo(find_problems(service, request.caller, query.namespace))
 
 
 async def list_and_group_failures(history: HistoryList, query: FailureQuery) -> FailureSummary:

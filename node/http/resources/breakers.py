@@ -1,16 +1,12 @@
 """`/v1/breakers`: lists and resets circuit breakers."""
 
-from aiohttp import web
-
 from quorate.api import breakers as api
 from quorate.api.breakers import BreakerInfo, BreakerListInfo, BreakerResetInfo, BreakerResetRequest, BreakerRuleInfo
 from quorate.consensus.fsm import Breaker
 from quorate.consensus.protocol.commands import ResetBreaker
-from quorate.node.admission.decode import decode
-from quorate.node.http.consistency import prepare_read
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
-from quorate.node.http.serialization import encode, format_hlc
+from quorate.node.http.serialization import format_hlc
 from quorate.node.http.service import HttpService
 from quorate.scheduling.model.breaker import window_totals
 
@@ -18,19 +14,16 @@ CLOSED = "closed"
 
 
 @route(api.LIST)
-async def list_breakers(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    index, headers = await prepare_read(service, request, request.query.get("consistency"))
+async def list_breakers(service: HttpService, _request: HttpRequest) -> BreakerListInfo:
     machine, elapsed = service.peer.machine, service.peer.replica.cluster_time.elapsed()
     breakers = [breaker for _, breaker in sorted(machine.breakers.items()) if breaker.kind != "peers"]
-    info = BreakerListInfo([render_breaker(breaker, elapsed) for breaker in breakers])
-    return service.responses.json(encode(info), index=index, headers=headers)
+    return BreakerListInfo([render_breaker(breaker, elapsed) for breaker in breakers])
 
 
 @route(api.RESET)
-async def reset_breaker(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    body = decode(await request.json_body(), BreakerResetRequest)
-    index = await service.gateway.propose(ResetBreaker(body.kind, body.name), request.timeout_s())
-    return service.responses.json(encode(BreakerResetInfo(body.kind, body.name, CLOSED)), index=index)
+async def reset_breaker(service: HttpService, request: HttpRequest, body: BreakerResetRequest) -> BreakerResetInfo:
+    await service.gateway.propose(ResetBreaker(body.kind, body.name), request.timeout_s())
+    return BreakerResetInfo(body.kind, body.name, CLOSED)
 
 
 def render_breaker(breaker: Breaker, elapsed: int) -> BreakerInfo:

@@ -4,45 +4,33 @@ The ETag of a config is its version. `If-Match` and `If-None-Match` work as in t
 are rejected before anything is proposed.
 """
 
-import msgspec
-from aiohttp import web
-
 from quorate.api import configs as api
 from quorate.api.configs import ConfigInfo, ConfigListInfo, ConfigRequest
-from quorate.api.types import Identifier
 from quorate.consensus.protocol.commands import DeleteConfig, Done, PutConfig
-from quorate.node.admission.decode import decode
-from quorate.node.admission.errors import ProblemError, invalid_field, problem_from_outcome
-from quorate.node.http.consistency import prepare_read
+from quorate.node.admission.errors import ProblemError, problem_from_outcome
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.resources.kv import expected_version
 from quorate.node.http.route import route
-from quorate.node.http.serialization import encode, format_hlc
+from quorate.node.http.serialization import format_hlc
 from quorate.node.http.service import HttpService
 from quorate.node.http.tasks.validation import check_strategy
 from quorate.scheduling.model.configs import TaskConfig, TaskConfigRecord
 
 
 @route(api.LIST)
-async def list_configs(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    index, headers = await prepare_read(service, request, request.query.get("consistency"))
+async def list_configs(service: HttpService, _request: HttpRequest) -> ConfigListInfo:
     records = service.peer.machine.configs
-    info = ConfigListInfo([render_config(records[name]) for name in sorted(records)])
-    return service.responses.json(encode(info), index=index, headers=headers)
+    return ConfigListInfo([render_config(records[name]) for name in sorted(records)])
 
 
 @route(api.GET)
-async def get_config(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    _check_name(request)
-    index, headers = await prepare_read(service, request, request.query.get("consistency"))
-    return _respond(service, _find(service, request), index, headers)
+async def get_config(service: HttpService, request: HttpRequest) -> ConfigInfo:
+    return _render_current(service, request)
 
 
 @route(api.PUT)
-async def put_config(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    _check_name(request)
+async def put_config(service: HttpService, request: HttpRequest, body: ConfigRequest) -> ConfigInfo:
     expect = expected_version(request)
-    body = decode(await request.json_body(), ConfigRequest)
     if body.strategy is not None:
         check_strategy(service, body.strategy)
     command = PutConfig(request.path_param, build_config(body), request.principal, expect)
@@ -52,14 +40,12 @@ async def put_config(service: HttpService, request: HttpRequest) -> web.StreamRe
         if problem.status == 412:
             problem.field = "If-None-Match" if expect == 0 else "If-Match"
         raise problem
-    return _respond(service, _find(service, request), service.peer.machine.index, {})
+    return _render_current(service, request)
 
 
 @route(api.DELETE)
-async def delete_config(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    _check_name(request)
-    index = await service.gateway.propose(DeleteConfig(request.path_param), request.timeout_s())
-    return service.responses.json(b"", status=204, index=index)
+async def delete_config(service: HttpService, request: HttpRequest) -> None:
+    await service.gateway.propose(DeleteConfig(request.path_param), request.timeout_s())
 
 
 def render_config(record: TaskConfigRecord) -> ConfigInfo:
@@ -80,23 +66,12 @@ def render_config(record: TaskConfigRecord) -> ConfigInfo:
     )
 
 
-def _respond(service: HttpService, record: TaskConfigRecord, index: int, headers: dict[str, str]) -> web.Response:
-    headers["ETag"] = f'"{record.version}"'
-    return service.responses.json(encode(render_config(record)), index=index, headers=headers)
-
-
-def _find(service: HttpService, request: HttpRequest) -> TaskConfigRecord:
+def _render_current(service: HttpService, request: HttpRequest) -> ConfigInfo:
     found = service.peer.machine.configs.get(request.path_param)
     if found is None:
         raise ProblemError(404, "not_found", f"task config {request.path_param!r} not found", field="name")
-    return found
-
-
-def _check_name(request: HttpRequest) -> None:
-    try:
-        msgspec.convert(request.path_param, Identifier)
-    except msgspec.ValidationError:
-        raise invalid_field("name", f"{request.path_param[:100]!r} is not a valid task config name") from None
+    request.response_headers["ETag"] = f'"{found.version}"'
+    return render_config(found)
 
 
 def build_config(body: ConfigRequest) -> TaskConfig:

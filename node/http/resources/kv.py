@@ -8,7 +8,6 @@ import re
 from typing import Any, Final
 
 import msgspec
-from aiohttp import web
 
 from quorate.api import kv as api
 from quorate.api.kv import (
@@ -17,87 +16,77 @@ from quorate.api.kv import (
     KeyValueInfo,
     KeyValueListInfo,
     KeyVersionInfo,
+    PutValueQuery,
 )
+from quorate.api.parameters import NamespaceQuery, NamespaceReadQuery, PrefixQuery
 from quorate.consensus.fsm.records.kv import KvRecord
 from quorate.consensus.protocol.commands import ChangeValue, Done
-from quorate.node.admission.decode import MAX_DEPTH, check_depth, decode
+from quorate.node.admission.decode import MAX_DEPTH, check_depth
 from quorate.node.admission.errors import ProblemError, invalid_field, problem_from_outcome, too_large
-from quorate.node.handlers.effects import KEY_DESCRIPTION, KEY_PATTERN
-from quorate.node.http.consistency import prepare_read
-from quorate.node.http.coordination.owners import resolve_session
-from quorate.node.http.pagination import (
-    decode_name_cursor,
-    encode_name_cursor,
-    invalid_cursor,
-    parse_limit,
-)
-from quorate.node.http.request import HttpRequest, make_idempotent, parse_namespace, parse_seconds
+from quorate.node.http.coordination.owners import authorize_session
+from quorate.node.http.parameters import decode_name_cursor, encode_name_cursor, fit_page, invalid_cursor
+from quorate.node.http.request import HttpRequest, make_idempotent
 from quorate.node.http.route import route
 from quorate.node.http.serialization import encode, format_hlc
 from quorate.node.http.service import HttpService
-from quorate.scheduling.model.effects import DeleteValue, IncrementValue, PutValue
+from quorate.scheduling.model.effects import KEY_DESCRIPTION, KEY_PATTERN, DeleteValue, IncrementValue, PutValue
 from quorate.scheduling.model.types import MAX_TOKEN
 
-MAX_TTL_S: Final = 10 * 365 * 24 * 3600
 _ETAG: Final = re.compile(r'"?([1-9]\d{0,15})"?', re.ASCII)
 _PREFIX: Final = re.compile(r"[A-Za-z0-9_.:-]{0,200}", re.ASCII)
 
 
 @route(api.GET)
-async def get_value(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    query = request.query
-    namespace, key = parse_namespace(request), _parse_key(request)
-    index, headers = await prepare_read(service, request, query.get("consistency"))
+async def get_value(service: HttpService, request: HttpRequest, query: NamespaceReadQuery) -> KeyValueInfo:
+    namespace, key = query.namespace, request.path_param
     found = service.peer.machine.kv.value(namespace, key)
     if found is None:
         raise ProblemError(404, "not_found", f"key {key!r} not found in namespace {namespace!r}", field="key")
-    headers["ETag"] = f'"{found.version}"'
-    return service.responses.json(encode(_render_entry(found)), index=index, headers=headers)
+    request.response_headers["ETag"] = f'"{found.version}"'
+    return _render_entry(found)
 
 
 @route(api.LIST)
-async def list_values(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    query = request.query
-    namespace, prefix = parse_namespace(request), query.get("prefix", "")
+async def list_values(service: HttpService, _request: HttpRequest, query: PrefixQuery) -> KeyValueListInfo:
+    namespace, prefix = query.namespace, query.prefix
     if not _PREFIX.fullmatch(prefix):
         raise invalid_field("prefix", f"invalid prefix {prefix[:100]!r}; a key consists of {KEY_DESCRIPTION}")
-    limit, after = parse_limit(query.get("limit")), _decode_cursor(query.get("cursor"))
-    index, headers = await prepare_read(service, request, query.get("consistency"))
+    limit, after = query.limit, _decode_cursor(query.cursor)
     found = service.peer.machine.kv.values(namespace, prefix, after, limit + 1)
-    page = _render_page(service, found[:limit])
-    cursor = encode_name_cursor(found[len(page) - 1].key) if len(found) > len(page) else None
-    return service.responses.json(encode(KeyValueListInfo(page, cursor)), index=index, headers=headers)
+    page = fit_page(found[:limit], lambda entry: entry.size, service.settings.limits.page_bytes)
+    cursor = encode_name_cursor(page[-1].key) if len(found) > len(page) else None
+    return KeyValueListInfo([_render_entry(entry) for entry in page], cursor)
 
 
 @route(api.PUT)
-async def put_value(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    query = request.query
-    namespace, key, expect = parse_namespace(request), _parse_key(request), expected_version(request)
-    ttl_ms = round(parse_seconds(query.get("ttl", "0"), "ttl", 0, MAX_TTL_S) * 1_000)
+async def put_value(service: HttpService, request: HttpRequest, query: PutValueQuery) -> KeyVersionInfo:
+    namespace, key, expect = query.namespace, request.path_param, expected_version(request)
+    ttl_ms = round(query.ttl * 1_000)
     value = _normalize_value(await request.json_body(), service.peer.machine.limits.kv_value_bytes)
-    session = await resolve_session(service, request, query["session"]) if "session" in query else ""
+    session = query.session or ""
+    if session:
+        await authorize_session(service, request, session)
     change = PutValue(namespace, key, value, expect, ttl_ms, session)
     version = int((await _propose_change(service, request, change))[0])
-    info = encode(KeyVersionInfo(namespace, key, version))
-    return service.responses.json(info, index=service.peer.machine.index, headers={"ETag": f'"{version}"'})
+    request.response_headers["ETag"] = f'"{version}"'
+    return KeyVersionInfo(namespace, key, version)
 
 
 @route(api.DELETE)
-async def delete_value(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+async def delete_value(service: HttpService, request: HttpRequest, query: NamespaceQuery) -> None:
     """Delete a key. This also succeeds if the key does not exist."""
-    namespace, key = parse_namespace(request), _parse_key(request)
+    namespace, key = query.namespace, request.path_param
     await _propose_change(service, request, DeleteValue(namespace, key, expected_version(request)))
-    return service.responses.json(b"", status=204, index=service.peer.machine.index)
 
 
 @route(api.INCREMENT)
-async def increment(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+async def increment(
+    service: HttpService, request: HttpRequest, query: NamespaceQuery, body: IncrementRequest
+) -> CounterInfo:
     """Increment a counter, at most once per idempotency key."""
-    namespace, key = parse_namespace(request), _parse_key(request)
-    body = decode(await request.json_body(), IncrementRequest)
+    namespace, key = query.namespace, request.path_param
     version, number = await _propose_change(service, request, IncrementValue(namespace, key, body.delta))
-    info = encode(CounterInfo(namespace, key, int(number), int(version)))
-    return service.responses.json(info, index=service.peer.machine.index)
+    return CounterInfo(namespace, key, int(number), int(version))
 
 
 async def _propose_change(
@@ -114,15 +103,9 @@ async def _propose_change(
     return outcome.value
 
 
-def _parse_key(request: HttpRequest) -> str:
-    if not KEY_PATTERN.fullmatch(request.path_param):
-        raise invalid_field("key", f"invalid key: got {request.path_param[:100]!r}, expected {KEY_DESCRIPTION}")
-    return request.path_param
-
-
 def expected_version(request: HttpRequest) -> int | None:
     """Parse `If-Match` and `If-None-Match`. Return the version, 0 for "must not exist", or None for no condition."""
-    headers = request.raw.headers
+    headers = request.headers
     match, none_match = headers.get("If-Match"), headers.get("If-None-Match")
     if none_match is not None:
         if none_match.strip() != "*" or match is not None:
@@ -153,18 +136,6 @@ def _normalize_value(body: bytes, limit: int) -> bytes:
         )
         raise too_large("value", detail)
     return encoded
-
-
-def _render_page(service: HttpService, found: list[KvRecord]) -> list[KeyValueInfo]:
-    """Render as many key-value entries as fit in the page's byte limit, but at least one."""
-    page: list[KeyValueInfo] = []
-    size = 0
-    for value in found:
-        size += value.size
-        if page and size > service.settings.limits.page_bytes:
-            break
-        page.append(_render_entry(value))
-    return page
 
 
 def _render_entry(value: KvRecord) -> KeyValueInfo:

@@ -4,52 +4,43 @@
 """
 
 import msgspec
-from aiohttp import web
 
 from quorate.api import namespaces as api
 from quorate.api.namespaces import NamespaceInfo, NamespaceListInfo, NamespaceRequest
+from quorate.api.parameters import PageQuery
 from quorate.api.tasks import RetryInfo
 from quorate.consensus.fsm import StateMachine
 from quorate.consensus.fsm.records.namespaces import NamespaceRecord
 from quorate.consensus.protocol.commands import SetNamespace
-from quorate.node.admission.decode import decode
 from quorate.node.admission.defaults import build_retry
 from quorate.node.admission.errors import invalid_field
-from quorate.node.http.consistency import prepare_read
 from quorate.node.http.fanout.listing import merge_shards
-from quorate.node.http.pagination import parse_limit
-from quorate.node.http.request import HttpRequest, check_namespace_name
+from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
-from quorate.node.http.serialization import encode
 from quorate.node.http.service import HttpService
 from quorate.scheduling.model.task import Retry
 
 
-@route(api.LIST)
-@merge_shards(api.LIST, "namespaces")
-async def list_namespaces(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    query = request.query
-    limit = parse_limit(query.get("limit"))
-    index, headers = await prepare_read(service, request, query.get("consistency"))
+@route(api.LIST, merge_shards("namespaces"))
+async def list_namespaces(service: HttpService, request: HttpRequest, query: PageQuery) -> NamespaceListInfo:
+    limit = query.limit
     machine = service.peer.machine
     names = sorted({*machine.namespaces, *machine.live_namespaces})
-    names = [n for n in names if n > query.get("cursor", "") and request.caller.allows("read", n)]
+    names = [n for n in names if n > (query.cursor or "") and request.caller.allows("read", n)]
     info = [render_namespace(name, machine) for name in names[:limit]]
     cursor = names[limit - 1] if len(names) > limit else None
-    return service.responses.json(encode(NamespaceListInfo(info, cursor)), index=index, headers=headers)
+    return NamespaceListInfo(info, cursor)
 
 
 @route(api.GET)
-async def get_namespace(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    name = _parse_name(request)
-    index, headers = await prepare_read(service, request, request.query.get("consistency"))
-    return service.responses.json(encode(render_namespace(name, service.peer.machine)), index=index, headers=headers)
+async def get_namespace(service: HttpService, request: HttpRequest) -> NamespaceInfo:
+    name = _authorize_name(request)
+    return render_namespace(name, service.peer.machine)
 
 
 @route(api.PUT)
-async def put_namespace(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    name = _parse_name(request)
-    body = decode(await request.json_body(), NamespaceRequest)
+async def put_namespace(service: HttpService, request: HttpRequest, body: NamespaceRequest) -> NamespaceInfo:
+    name = _authorize_name(request)
     if body.burst is not None and body.rate is None:
         raise invalid_field(
             "burst", f"the rate limit has `burst` {body.burst} without a rate; set `rate` or remove `burst`"
@@ -66,20 +57,18 @@ async def put_namespace(service: HttpService, request: HttpRequest) -> web.Strea
         body.queues,
         b"" if retry is None else msgspec.msgpack.encode(retry),
     )
-    index = await service.gateway.propose(command, request.timeout_s())
-    return service.responses.json(encode(render_namespace(name, service.peer.machine)), index=index)
+    await service.gateway.propose(command, request.timeout_s())
+    return render_namespace(name, service.peer.machine)
 
 
 @route(api.RESET)
-async def delete_namespace(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+async def delete_namespace(service: HttpService, request: HttpRequest) -> None:
     """Reset the namespace's settings. This also succeeds if it has none."""
-    index = await service.gateway.propose(SetNamespace(_parse_name(request)), request.timeout_s())
-    return service.responses.json(b"", status=204, index=index)
+    await service.gateway.propose(SetNamespace(_authorize_name(request)), request.timeout_s())
 
 
-def _parse_name(request: HttpRequest) -> str:
+def _authorize_name(request: HttpRequest) -> str:
     name = request.path_param
-    check_namespace_name(name, "name")
     request.authorize(name, "name")
     return name
 

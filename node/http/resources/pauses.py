@@ -4,94 +4,71 @@ A pause prevents new attempts and lets running ones continue. Ending a pause tha
 request can be retried.
 """
 
-from typing import Final, get_args
+from typing import Final
 
 import msgspec
-from aiohttp import web
 
 from quorate.api import pauses as api
-from quorate.api.pauses import PauseInfo, PauseListInfo, PauseRequest, PauseScope, PeerPauseRequest
+from quorate.api.pauses import PauseInfo, PauseListInfo, PauseRequest, PauseScope, PeerPauseRequest, ResumeQuery
 from quorate.api.types import HandlerName, Identifier
 from quorate.consensus.fsm.records.namespaces import PauseRecord
 from quorate.consensus.protocol.commands import Done, Pause, Resume
-from quorate.node.admission.decode import decode
 from quorate.node.admission.errors import invalid_field, problem_from_outcome
-from quorate.node.http.consistency import prepare_read
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
-from quorate.node.http.serialization import encode, format_hlc
+from quorate.node.http.serialization import format_hlc
 from quorate.node.http.service import HttpService
 
-KINDS: Final = get_args(PauseScope)
 _NAME_TYPES: Final = {"namespace": Identifier, "queue": Identifier, "handler": HandlerName}
 
 
 @route(api.LIST)
-async def list_pauses(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    index, headers = await prepare_read(service, request, request.query.get("consistency"))
+async def list_pauses(service: HttpService, _request: HttpRequest) -> PauseListInfo:
     info = [render_pause(pause) for _, pause in sorted(service.peer.machine.pauses.items())]
-    return service.responses.json(encode(PauseListInfo(info)), index=index, headers=headers)
+    return PauseListInfo(info)
 
 
 @route(api.PAUSE)
-async def post_pause(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    body = decode(await request.json_body(), PauseRequest)
+async def post_pause(service: HttpService, request: HttpRequest, body: PauseRequest) -> PauseInfo:
     return await _pause(
         service, request, body.kind, _validate_target(service, request, body.kind, body.name), body.reason
     )
 
 
 @route(api.RESUME)
-async def delete_pause(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    query = request.query
-    try:
-        kind = msgspec.convert(query.get("kind"), PauseScope)
-    except msgspec.ValidationError:
-        raise invalid_field(
-            "kind",
-            (
-                f"unknown kind of object to pause or resume: got {query.get('kind', '')[:40]!r}, expected one of "
-                f"{', '.join(KINDS)}"
-            ),
-        ) from None
-    return await _resume(service, request, kind, _validate_target(service, request, kind, query.get("name", "")))
+async def delete_pause(service: HttpService, request: HttpRequest, query: ResumeQuery) -> None:
+    await _resume(service, request, query.kind, _validate_target(service, request, query.kind, query.name))
 
 
 @route(api.PAUSE_PEER)
-async def pause_peer(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    body = decode(await request.optional_json_body(), PeerPauseRequest)
+async def pause_peer(service: HttpService, request: HttpRequest, body: PeerPauseRequest) -> PauseInfo:
     return await _pause(
         service, request, "peer", _validate_target(service, request, "peer", request.path_param, "id"), body.reason
     )
 
 
 @route(api.RESUME_PEER)
-async def resume_peer(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    return await _resume(service, request, "peer", _validate_target(service, request, "peer", request.path_param, "id"))
+async def resume_peer(service: HttpService, request: HttpRequest) -> None:
+    await _resume(service, request, "peer", _validate_target(service, request, "peer", request.path_param, "id"))
 
 
 def render_pause(pause: PauseRecord) -> PauseInfo:
     return PauseInfo(pause.kind, pause.name, pause.reason, pause.principal, format_hlc(pause.since_stamp))
 
 
-async def _pause(
-    service: HttpService, request: HttpRequest, kind: PauseScope, name: str, reason: str
-) -> web.StreamResponse:
-    index = await service.gateway.propose(Pause(kind, name, reason, request.principal), request.timeout_s())
+async def _pause(service: HttpService, request: HttpRequest, kind: PauseScope, name: str, reason: str) -> PauseInfo:
+    await service.gateway.propose(Pause(kind, name, reason, request.principal), request.timeout_s())
     pause = service.peer.machine.pauses.get((kind, name))
     since = service.peer.machine.stamp if pause is None else pause.since_stamp
-    return service.responses.json(
-        encode(PauseInfo(kind, name, reason, request.principal, format_hlc(since))), index=index
-    )
+    return PauseInfo(kind, name, reason, request.principal, format_hlc(since))
 
 
-async def _resume(service: HttpService, request: HttpRequest, kind: PauseScope, name: str) -> web.StreamResponse:
+async def _resume(service: HttpService, request: HttpRequest, kind: PauseScope, name: str) -> None:
     outcome = await service.gateway.try_propose(Resume(kind, name), request.timeout_s())
     if not isinstance(outcome, Done):
         problem = problem_from_outcome(outcome)
         if problem.kind != "not_paused":
             raise problem
-    return service.responses.json(b"", status=204, index=service.peer.machine.index)
 
 
 def _validate_target(

@@ -6,33 +6,32 @@ cluster's state. A conflict is visible to every principal that can read the task
 
 import asyncio
 from collections.abc import Callable
-from typing import Final, TypeVar, get_args
+from typing import Final, TypeVar
 
 import msgspec
-from aiohttp import web
 
 from quorate.api import reconciliation as api
 from quorate.api.reconciliation import (
     ConflictInfo,
     ConflictListInfo,
+    ConflictQuery,
     ConflictSideInfo,
     ReconciliationDurationsInfo,
     ReconciliationInfo,
     ReconciliationListInfo,
     ReconciliationPhase,
+    ReconciliationQuery,
     ResolveRequest,
 )
 from quorate.consensus.fsm.queries.reconciliation import ReconciliationQueries
-from quorate.consensus.fsm.records.conflicts import ConflictRecord, ConflictSide, Phase, ReconciliationRecord
+from quorate.consensus.fsm.records.conflicts import ConflictRecord, ConflictSide, ReconciliationRecord
 from quorate.consensus.protocol.commands import ResolveConflict
 from quorate.consensus.protocol.rejections import expand_message
-from quorate.node.admission.decode import decode
-from quorate.node.admission.errors import ProblemError, invalid_field
-from quorate.node.http.consistency import prepare_read
-from quorate.node.http.pagination import parse_integer, parse_limit
+from quorate.node.admission.errors import ProblemError
+from quorate.node.http.parameters import decode_number_cursor
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
-from quorate.node.http.serialization import encode, format_hlc, format_optional_hlc, format_time
+from quorate.node.http.serialization import format_hlc, format_optional_hlc, format_time
 from quorate.node.http.service import HttpService
 from quorate.node.http.task_info import render_error
 from quorate.scheduling.model.hlc import wall_ms_of
@@ -122,45 +121,37 @@ def _render_side(side: ConflictSide) -> ConflictSideInfo:
 
 
 @route(api.LIST)
-async def list_reconciliations(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    query = request.query
-    peer, phase = query.get("peer"), _parse_choice("phase", query.get("phase"), get_args(ReconciliationPhase))
-    limit, below = parse_limit(query.get("limit")), _parse_cursor(query.get("cursor"))
-    index, headers = await prepare_read(service, request, query.get("consistency"))
+async def list_reconciliations(
+    service: HttpService, _request: HttpRequest, query: ReconciliationQuery
+) -> ReconciliationListInfo:
+    peer, phase = query.peer, query.phase
 
     def matches(record: ReconciliationRecord) -> bool:
         return peer in (None, record.episode.peer) and phase in (None, _current_phase(record))
 
     records = service.peer.machine.reconciliation
-    page, cursor = await _paginate(records.episodes(below), matches, limit)
+    page, cursor = await _paginate(records.episodes(decode_number_cursor(query.cursor)), matches, query.limit)
     pending_uploads, upload_error = (
         service.peer.islands.island.offline_log.pending_upload,
         service.peer.islands.uploader.last_rejection or None,
     )
-    info = ReconciliationListInfo(
+    return ReconciliationListInfo(
         [render_reconciliation(record) for record in page], cursor, pending_uploads, upload_error
     )
-    return service.responses.json(encode(info), index=index, headers=headers)
 
 
 @route(api.GET)
-async def get_reconciliation(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    number = _number_from_path(request)
-    index, headers = await prepare_read(service, request, request.query.get("consistency"))
+async def get_reconciliation(service: HttpService, request: HttpRequest) -> ReconciliationInfo:
+    number = int(request.path_param)
     record = service.peer.machine.reconciliation.episode_by_number(number)
     if record is None:
         raise _not_found("reconciliation", number)
-    return service.responses.json(encode(render_reconciliation(record)), index=index, headers=headers)
+    return render_reconciliation(record)
 
 
 @route(api.LIST_CONFLICTS)
-async def list_conflicts(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    query = request.query
-    phase, namespace = _parse_choice("phase", query.get("phase"), ("open", *get_args(Phase))), query.get("namespace")
-    request.authorize(namespace)
-    number = None if "reconciliation" not in query else parse_integer(query["reconciliation"], "reconciliation")
-    limit, below = parse_limit(query.get("limit")), _parse_cursor(query.get("cursor"))
-    index, headers = await prepare_read(service, request, query.get("consistency"))
+async def list_conflicts(service: HttpService, _request: HttpRequest, query: ConflictQuery) -> ConflictListInfo:
+    phase, namespace, number = query.phase, query.namespace, query.reconciliation
     records = service.peer.machine.reconciliation
     episode = None if number is None else records.episode_by_number(number)
     if number is not None and episode is None:
@@ -171,35 +162,38 @@ async def list_conflicts(service: HttpService, request: HttpRequest) -> web.Stre
             episode in (None, records.episode(conflict.episode))
             and (phase in (None, conflict.phase) or (phase == "open" and conflict.phase != "settled"))
             and namespace in (None, conflict.namespace)
-            and query.get("handler") in (None, conflict.handler)
-            and query.get("task") in (None, conflict.task)
+            and query.handler in (None, conflict.handler)
+            and query.task in (None, conflict.task)
         )
 
     max_bytes = service.settings.limits.page_bytes
-    page, cursor = await _paginate(records.conflicts(below), matches, limit, lambda conflict: conflict.size, max_bytes)
-    info = ConflictListInfo([render_conflict(conflict, records) for conflict in page], cursor)
-    return service.responses.json(encode(info), index=index, headers=headers)
+    page, cursor = await _paginate(
+        records.conflicts(decode_number_cursor(query.cursor)),
+        matches,
+        query.limit,
+        lambda conflict: conflict.size,
+        max_bytes,
+    )
+    return ConflictListInfo([render_conflict(conflict, records) for conflict in page], cursor)
 
 
 @route(api.GET_CONFLICT)
-async def get_conflict(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    number = _number_from_path(request)
-    index, headers = await prepare_read(service, request, request.query.get("consistency"))
-    return service.responses.json(_encode_conflict(service, request, number), index=index, headers=headers)
+async def get_conflict(service: HttpService, request: HttpRequest) -> ConflictInfo:
+    number = int(request.path_param)
+    return _find_conflict(service, request, number)
 
 
 @route(api.RESOLVE_CONFLICT)
-async def resolve_conflict(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    timeout_s, number = request.timeout_s(), _number_from_path(request)
-    body = decode(await request.json_body(), ResolveRequest)
+async def resolve_conflict(service: HttpService, request: HttpRequest, body: ResolveRequest) -> ConflictInfo:
+    timeout_s, number = request.timeout_s(), int(request.path_param)
     await service.gateway.read_index(timeout_s)
-    _encode_conflict(service, request, number)
-    index = await service.gateway.propose(ResolveConflict(number, body.keep, request.principal), timeout_s)
-    return service.responses.json(_encode_conflict(service, request, number), index=index)
+    _find_conflict(service, request, number)
+    await service.gateway.propose(ResolveConflict(number, body.keep, request.principal), timeout_s)
+    return _find_conflict(service, request, number)
 
 
-def _encode_conflict(service: HttpService, request: HttpRequest, number: int) -> bytes:
-    """Look up a reconciliation conflict and return it as JSON.
+def _find_conflict(service: HttpService, request: HttpRequest, number: int) -> ConflictInfo:
+    """Return a reconciliation conflict, without what the caller may not read.
 
     Raises:
         ProblemError: The conflict does not exist.
@@ -215,7 +209,7 @@ def _encode_conflict(service: HttpService, request: HttpRequest, number: int) ->
         info.detail = ""
         for side in filter(None, (info.island, info.cluster)):
             side.result = side.error = None
-    return encode(info)
+    return info
 
 
 async def _paginate(
@@ -237,20 +231,6 @@ async def _paginate(
                 return page, str(page[-1].number)
             page.append(record)
     return page, None
-
-
-def _parse_choice(field: str, text: str | None, choices: tuple[str, ...]) -> str | None:
-    if text is not None and text not in choices:
-        raise invalid_field(field, f"got {text[:40]!r}, expected one of {', '.join(choices)}")
-    return text
-
-
-def _parse_cursor(text: str | None) -> int | None:
-    return None if text is None else parse_integer(text, "cursor")
-
-
-def _number_from_path(request: HttpRequest) -> int:
-    return parse_integer(request.path_param, "number")
 
 
 def _not_found(resource: str, number: int) -> ProblemError:

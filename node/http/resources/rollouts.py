@@ -6,9 +6,6 @@ name it.
 
 from typing import Literal
 
-import msgspec
-from aiohttp import web
-
 from quorate.api import rollouts as api
 from quorate.api.rollouts import (
     RollbackRuleInfo,
@@ -20,44 +17,32 @@ from quorate.api.rollouts import (
     RolloutRequest,
     VariantInfo,
 )
-from quorate.api.types import HandlerName
 from quorate.consensus.fsm.records.rollouts import RolloutRecord, VariantStats
 from quorate.consensus.fsm.store.versions import missing_versions
 from quorate.consensus.protocol.commands import DeleteRollout, FinishRollout, SetRollout
-from quorate.node.admission.decode import decode
 from quorate.node.admission.errors import ProblemError, invalid_field
-from quorate.node.http.consistency import prepare_read
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
-from quorate.node.http.serialization import encode, format_hlc
+from quorate.node.http.serialization import format_hlc
 from quorate.node.http.service import HttpService
 from quorate.scheduling.model.breaker import BreakerRule
 from quorate.scheduling.model.rollout import FIRST_VERSION, FULL_SHARE, OFF, ON
 
 
 @route(api.LIST)
-async def list_rollouts(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    index, headers = await prepare_read(service, request, request.query.get("consistency"))
+async def list_rollouts(service: HttpService, _request: HttpRequest) -> RolloutListInfo:
     records = service.peer.machine.rollouts
-    info = RolloutListInfo([_render_rollout(service, records[name]) for name in sorted(records)])
-    return service.responses.json(encode(info), index=index, headers=headers)
+    return RolloutListInfo([_render_rollout(service, records[name]) for name in sorted(records)])
 
 
 @route(api.GET)
-async def get_rollout(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    index, headers = await prepare_read(service, request, request.query.get("consistency"))
-    return service.responses.json(
-        encode(_render_rollout(service, _find(service, request))), index=index, headers=headers
-    )
+async def get_rollout(service: HttpService, request: HttpRequest) -> RolloutInfo:
+    return _render_rollout(service, _find(service, request))
 
 
 @route(api.PUT)
-async def put_rollout(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    try:
-        name = msgspec.convert(request.path_param, HandlerName)
-    except msgspec.ValidationError:
-        raise invalid_field("name", f"{request.path_param[:100]!r} is not a valid handler or flag name") from None
-    body = decode(await request.json_body(), RolloutRequest)
+async def put_rollout(service: HttpService, request: HttpRequest, body: RolloutRequest) -> RolloutInfo:
+    name = request.path_param
     await service.gateway.read_index(request.timeout_s())  # The default for `old` depends on the current state.
     existing = service.peer.machine.rollouts.get(name)
     command = SetRollout(
@@ -70,33 +55,31 @@ async def put_rollout(service: HttpService, request: HttpRequest) -> web.StreamR
         _build_rollback_rule(body.auto_rollback),
         request.principal,
     )
-    index = await service.gateway.propose(command, request.timeout_s())
-    return service.responses.json(encode(_render_rollout(service, _find(service, request))), index=index)
+    await service.gateway.propose(command, request.timeout_s())
+    return _render_rollout(service, _find(service, request))
 
 
 @route(api.PROMOTE)
-async def promote(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    return await _finish(service, request, "promoted")
+async def promote(service: HttpService, request: HttpRequest, body: RolloutDecisionRequest) -> RolloutInfo:
+    return await _finish(service, request, body, "promoted")
 
 
 @route(api.ROLL_BACK)
-async def roll_back(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    return await _finish(service, request, "rolled_back")
+async def roll_back(service: HttpService, request: HttpRequest, body: RolloutDecisionRequest) -> RolloutInfo:
+    return await _finish(service, request, body, "rolled_back")
 
 
 @route(api.DELETE)
-async def delete_rollout(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    index = await service.gateway.propose(DeleteRollout(request.path_param, request.principal), request.timeout_s())
-    return service.responses.json(b"", status=204, index=index)
+async def delete_rollout(service: HttpService, request: HttpRequest) -> None:
+    await service.gateway.propose(DeleteRollout(request.path_param, request.principal), request.timeout_s())
 
 
 async def _finish(
-    service: HttpService, request: HttpRequest, state: Literal["promoted", "rolled_back"]
-) -> web.StreamResponse:
-    body = decode(await request.optional_json_body(), RolloutDecisionRequest)
+    service: HttpService, request: HttpRequest, body: RolloutDecisionRequest, state: Literal["promoted", "rolled_back"]
+) -> RolloutInfo:
     command = FinishRollout(request.path_param, state, body.reason, request.principal)
-    index = await service.gateway.propose(command, request.timeout_s())
-    return service.responses.json(encode(_render_rollout(service, _find(service, request))), index=index)
+    await service.gateway.propose(command, request.timeout_s())
+    return _render_rollout(service, _find(service, request))
 
 
 def _find(service: HttpService, request: HttpRequest) -> RolloutRecord:

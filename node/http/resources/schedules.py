@@ -9,39 +9,37 @@ from operator import attrgetter
 from typing import Final, get_args
 
 import msgspec
-from aiohttp import web
 
 from quorate.api import schedules as api
+from quorate.api.parameters import NamespaceQuery, NamespaceReadQuery
 from quorate.api.schedules import (
     OccurrenceInfo,
     OccurrenceListInfo,
+    OccurrenceQuery,
     ScheduleInfo,
     ScheduleListInfo,
+    ScheduleListQuery,
     ScheduleRequest,
     TriggerInfo,
     TriggerRequest,
 )
-from quorate.api.types import EmptyRequest, Identifier
 from quorate.consensus.fsm.queries.schedules import ScheduleQueries
 from quorate.consensus.fsm.records.schedules import ScheduleRecord
 from quorate.consensus.protocol.commands import (
-    Command,
     DeleteSchedule,
     PauseSchedule,
     ResumeSchedule,
     SetSchedule,
     TriggerSchedule,
 )
-from quorate.node.admission.decode import decode
 from quorate.node.admission.defaults import apply_config, require_config
 from quorate.node.admission.errors import ProblemError, invalid_field
 from quorate.node.admission.tasks import build_task
-from quorate.node.http.consistency import prepare_read
 from quorate.node.http.fanout.listing import merge_shards
-from quorate.node.http.pagination import decode_address_cursor, encode_address_cursor, parse_limit
+from quorate.node.http.parameters import decode_address_cursor, encode_address_cursor
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
-from quorate.node.http.serialization import WireTime, encode, format_hlc, format_optional_time, format_time
+from quorate.node.http.serialization import WireTime, format_hlc, format_optional_time, format_time
 from quorate.node.http.service import HttpService
 from quorate.node.http.tasks.submit import submission_context
 from quorate.node.http.tasks.validation import check_handlers, refresh_configs
@@ -51,7 +49,6 @@ from quorate.scheduling.cron.schedule import MAX_CATCH_UP, ScheduleSpec, fits_wi
 from quorate.scheduling.model.configs import ConfigOverride
 from quorate.scheduling.model.task import NewTask, TaskId
 
-MAX_OCCURRENCES: Final = 1_000
 FORBIDDEN_TEMPLATE_FIELDS: Final = (
     "traceparent",
     "key",
@@ -121,52 +118,36 @@ def _format_local_time(at_ms: int, zone: tzinfo) -> WireTime:
     return datetime.fromtimestamp(at_ms // 1000, zone).isoformat()
 
 
-@route(api.LIST)
-@merge_shards(api.LIST, "schedules")
-async def list_schedules(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    query = request.query
-    namespace = _parse_identifier(query["namespace"], "namespace") if "namespace" in query else ""
-    request.authorize(namespace or None)
-    limit = parse_limit(query["limit"]) if "limit" in query else None
-    after = decode_address_cursor(query.get("cursor"))
-    index, headers = await prepare_read(service, request, query.get("consistency"))
+@route(api.LIST, merge_shards("schedules"))
+async def list_schedules(service: HttpService, _request: HttpRequest, query: ScheduleListQuery) -> ScheduleListInfo:
+    limit, after = query.limit, decode_address_cursor(query.cursor)
     schedules = service.peer.machine.schedules
-    found = schedules.in_namespace(namespace)
+    found = schedules.in_namespace(query.namespace or "")
     found = found[bisect_right(found, after, key=attrgetter("namespace", "name")) :]
     page = [render_schedule(schedule, schedules) for schedule in found[:limit]]
     cursor = encode_address_cursor(page[-1].namespace, page[-1].name) if len(found) > len(page) else None
-    return service.responses.json(encode(ScheduleListInfo(page, cursor)), index=index, headers=headers)
+    return ScheduleListInfo(page, cursor)
 
 
 @route(api.GET)
-async def get_schedule(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    namespace, name = _parse_address(request)
-    index, headers = await prepare_read(service, request, request.query.get("consistency"))
-    return _respond(service, request, namespace, name, index, headers)
+async def get_schedule(service: HttpService, request: HttpRequest, query: NamespaceReadQuery) -> ScheduleInfo:
+    return _render_current(service, request, query.namespace)
 
 
 @route(api.NEXT)
-async def list_occurrences(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    query = request.query
-    namespace, name = _parse_address(request)
-    text = query.get("n", "10")
-    if not (text.isascii() and text.isdigit() and 1 <= int(text[:9]) <= MAX_OCCURRENCES):
-        raise invalid_field(
-            "n",
-            (f"invalid number of run times to list: got {text[:32]!r}, expected a number from 1 to {MAX_OCCURRENCES}"),
-        )
-    index, headers = await prepare_read(service, request, query.get("consistency"))
+async def list_occurrences(service: HttpService, request: HttpRequest, query: OccurrenceQuery) -> OccurrenceListInfo:
+    namespace, name = query.namespace, request.path_param
     schedule = _find(service, namespace, name)
     rule, zone = _parse_rule(schedule.spec.rule), _load_zone(service, schedule.spec.zone)
     after_ms = schedule.next_ms - 1 if schedule.next_ms and not schedule.paused else service.peer.scheduling_ms()
-    info = render_occurrences(schedule, rule, zone, after_ms, int(text))
-    return service.responses.json(encode(info), index=index, headers=headers)
+    return render_occurrences(schedule, rule, zone, after_ms, query.n)
 
 
 @route(api.PUT)
-async def put_schedule(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    namespace, name = _parse_address(request)
-    body = decode(await request.json_body(), ScheduleRequest)
+async def put_schedule(
+    service: HttpService, request: HttpRequest, query: NamespaceQuery, body: ScheduleRequest
+) -> ScheduleInfo:
+    namespace, name = query.namespace, request.path_param
     rule, zone = _parse_rule(body.rule), _load_zone(service, body.zone)
     window_ms = None if body.catch_up_window is None else round(body.catch_up_window * 1000)
     if body.catch_up == "all" and not fits_window(rule, window_ms):
@@ -199,61 +180,54 @@ async def put_schedule(service: HttpService, request: HttpRequest) -> web.Stream
         ),
     )
     is_new = service.peer.machine.schedules.get(namespace, name) is None
-    index = await service.gateway.propose(
+    await service.gateway.propose(
         SetSchedule(namespace, name, spec, first_ms, service.peer.scheduling_ms()), request.timeout_s()
     )
-    return _respond(service, request, namespace, name, index, {}, status=201 if is_new else 200)
+    request.status = 201 if is_new else 200
+    return _render_current(service, request, namespace)
 
 
 @route(api.DELETE)
-async def delete_schedule(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+async def delete_schedule(service: HttpService, request: HttpRequest, query: NamespaceQuery) -> None:
     """Delete a schedule. This also succeeds if it does not exist."""
-    namespace, name = _parse_address(request)
+    namespace, name = query.namespace, request.path_param
     try:
         await service.gateway.propose(DeleteSchedule(namespace, name), request.timeout_s())
     except ProblemError as problem:
         if problem.kind != "not_found":
             raise
-    return service.responses.json(b"", status=204, index=service.peer.machine.index)
 
 
 @route(api.PAUSE)
-async def pause_schedule(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    namespace, name = _parse_address(request)
-    decode(await request.optional_json_body(), EmptyRequest)
-    return await _apply_and_respond(service, request, PauseSchedule(namespace, name), namespace, name)
+async def pause_schedule(service: HttpService, request: HttpRequest, query: NamespaceQuery) -> ScheduleInfo:
+    namespace, name = query.namespace, request.path_param
+    await service.gateway.propose(PauseSchedule(namespace, name), request.timeout_s())
+    return _render_current(service, request, namespace)
 
 
 @route(api.RESUME)
-async def resume_schedule(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+async def resume_schedule(service: HttpService, request: HttpRequest, query: NamespaceQuery) -> ScheduleInfo:
     """Resume a paused schedule. The runs that it missed while paused are skipped."""
-    namespace, name = _parse_address(request)
-    decode(await request.optional_json_body(), EmptyRequest)
+    namespace, name = query.namespace, request.path_param
     await service.gateway.read_index(request.timeout_s())
     schedule = _find(service, namespace, name)
     rule, zone = _parse_rule(schedule.spec.rule), _load_zone(service, schedule.spec.zone)
     first_ms = next_ms(rule, zone, service.peer.scheduling_ms()) or 0
     command = ResumeSchedule(namespace, name, schedule.generation, first_ms, service.peer.scheduling_ms())
-    return await _apply_and_respond(service, request, command, namespace, name)
+    await service.gateway.propose(command, request.timeout_s())
+    return _render_current(service, request, namespace)
 
 
 @route(api.TRIGGER)
-async def trigger_schedule(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+async def trigger_schedule(
+    service: HttpService, request: HttpRequest, query: NamespaceQuery, body: TriggerRequest
+) -> TriggerInfo:
     """Run a schedule now. Repeating an idempotency key returns the same task."""
-    namespace, name = _parse_address(request)
+    namespace, name = query.namespace, request.path_param
     key = request.idempotency_key()
-    body = decode(await request.optional_json_body(), TriggerRequest)
     command = TriggerSchedule(namespace, name, service.peer.new_id(), body.force, key)
     outcome = await service.gateway.commit(command, request.timeout_s())
-    info = TriggerInfo(outcome.value[0] or None)
-    return service.responses.json(encode(info), status=201, index=service.peer.machine.index)
-
-
-async def _apply_and_respond(
-    service: HttpService, request: HttpRequest, command: Command, namespace: str, name: str
-) -> web.StreamResponse:
-    index = await service.gateway.propose(command, request.timeout_s())
-    return _respond(service, request, namespace, name, index, {})
+    return TriggerInfo(outcome.value[0] or None)
 
 
 def _build_template(service: HttpService, request: HttpRequest, body: ScheduleRequest, namespace: str) -> NewTask:
@@ -286,21 +260,13 @@ def _build_template(service: HttpService, request: HttpRequest, body: ScheduleRe
         raise problem.with_field_prefix("task") from None
 
 
-def _respond(
-    service: HttpService,
-    request: HttpRequest,
-    namespace: str,
-    name: str,
-    index: int,
-    headers: dict[str, str],
-    *,
-    status: int = 200,
-) -> web.Response:
+def _render_current(service: HttpService, request: HttpRequest, namespace: str) -> ScheduleInfo:
+    name = request.path_param
     schedule = _find(service, namespace, name)
     info = render_schedule(schedule, service.peer.machine.schedules)
     if not request.caller.allows("read", namespace) and schedule.spec.task.principal != request.principal:
         info.args = None
-    return service.responses.json(encode(info), status=status, index=index, headers=headers)
+    return info
 
 
 def _find(service: HttpService, namespace: str, name: str) -> ScheduleRecord:
@@ -308,23 +274,6 @@ def _find(service: HttpService, namespace: str, name: str) -> ScheduleRecord:
     if found is None:
         raise ProblemError(404, "not_found", f"schedule {name!r} not found in namespace {namespace!r}", field="name")
     return found
-
-
-def _parse_address(request: HttpRequest) -> tuple[str, str]:
-    namespace, name = (
-        _parse_identifier(request.query.get("namespace", "default"), "namespace"),
-        _parse_identifier(request.path_param, "name"),
-    )
-    request.authorize(namespace)
-    return namespace, name
-
-
-def _parse_identifier(text: str, field: str) -> str:
-    try:
-        return msgspec.convert(text, Identifier)
-    except msgspec.ValidationError:
-        expected = "1 to 63 letters, digits, `.`, `_` and `-`, beginning with a letter or digit"
-        raise invalid_field(field, f"invalid name: got {text[:100]!r}, expected {expected}") from None
 
 
 def _parse_rule(text: str) -> ScheduleRule:

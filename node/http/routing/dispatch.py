@@ -19,7 +19,6 @@ from quorate.node.http.routing.forwarding import forward
 from quorate.node.http.routing.subjects import Subjects, find_subjects
 from quorate.node.http.routing.submission import forward_or_store
 from quorate.node.http.service import HttpService
-from quorate.node.http.tasks.outbox import accepts_locally
 
 PEER_OPERATIONS: Final = frozenset(
     {"metrics", "openapi", "outbox", "outbox_delete", "outbox_entry", "peers"}
@@ -51,7 +50,7 @@ async def route_to_shard(service: HttpService, route: Route, request: HttpReques
         return await _serve(service, route, request, subjects)
     if request.is_forwarded:
         raise _already_forwarded(shards.local, shard)
-    if endpoint.name == "submit" and accepts_locally(request.query):
+    if endpoint.name == "submit" and request.query.get("accept") == "local":
         return await forward_or_store(service, endpoint, request, shard)
     return await forward(service, endpoint, request, shard)
 

@@ -37,7 +37,7 @@ async def forward(
 
 async def build_request(service: HttpService, endpoint: Endpoint[Any], request: HttpRequest) -> ShardRequest:
     """Return a copy of the request with the caller's credentials and the remaining time."""
-    received = request.raw.headers
+    received = request.headers
     headers = service.shards.client.credentials(request)
     headers |= {name: received[name] for name in REQUEST_HEADERS if name in received}
     headers |= {name: ",".join(received.getall(name)) for name in LIST_HEADERS if name in received}
@@ -49,10 +49,7 @@ async def build_request(service: HttpService, endpoint: Endpoint[Any], request: 
     body = b"" if is_streamed else await request.body()
     if is_streamed:
         headers["Content-Length"] = str(request.raw.content_length)
-    prefix, _, rest = endpoint.path.partition("{")
-    target = prefix + request.raw_path_param + rest.partition("}")[2].replace("{name}", request.raw_last_param)
-    if request.query_string:
-        target += "?" + request.query_string
+    target = f"{request.path}?{request.query_string}" if request.query_string else request.path
     has_deadline = "Quorate-Timeout" in received
     wait_s = 0.0 if has_deadline else find_wait_s(endpoint, request, body)
     return ShardRequest(
@@ -81,10 +78,10 @@ async def relay(service: HttpService, request: HttpRequest, shard: str, stream: 
         return web.Response(body=(await stream.read()).body, status=stream.status, headers=headers)
     response = web.StreamResponse(status=stream.status, headers=headers)
     response.content_length = stream.content_length
-    await response.prepare(request.raw)
+    writer = await request.start_response(response)
     while chunk := await stream.next_chunk():
-        await response.write(chunk)
-    await response.write_eof()
+        await writer.write(chunk)
+    await writer.write_eof()
     return response
 
 

@@ -10,10 +10,10 @@ import msgspec
 
 from quorate.api.endpoint import Endpoint
 from quorate.api.locks import MAX_QUEUE_WAIT_S
+from quorate.api.parameters import DEFAULT_NAMESPACE
 from quorate.node.http.request import HttpRequest
 from quorate.scheduling.model.ulid import is_task_id
 
-DEFAULT_NAMESPACE: Final = "default"
 ID_PATHS: Final = ("/v1/tasks/{id}", "/v1/sessions/{id}")
 PEER_PATHS: Final = ("/v1/peers/{id}", "/v1/cluster/peers/{id}")
 UNFILTERED_OPERATIONS: Final = frozenset(
@@ -86,7 +86,7 @@ async def _find_in_body(endpoint: Endpoint[Any], request: HttpRequest) -> Subjec
     if endpoint.name == "submit":
         submission = _decode_submission(await request.body())
         return Subjects(tuple(dict.fromkeys([task.namespace for task in submission.tasks or [submission]])))
-    if "namespace" in endpoint.query:
+    if endpoint.has_parameter("namespace"):
         has_session = any("session" in kind.__struct_fields__ for kind in endpoint.requests)
         session = _decode_body(await request.body()).session if has_session else request.query.get("session")
         return Subjects((request.query.get("namespace", DEFAULT_NAMESPACE),), (session,) if session else ())

@@ -177,7 +177,7 @@ class ShardClient:
         """Return the headers with which to act as the caller of a request or, given None, as this peer."""
         if request is None:
             return self.assert_principal(None)
-        if (authorization := request.raw.headers.get("Authorization")) is not None:
+        if (authorization := request.headers.get("Authorization")) is not None:
             return {"Authorization": f"Bearer {authorization.partition(' ')[2].strip()}"}
         if self._settings.tls is None:
             return {}  # Without a token, the caller can only be anonymous.

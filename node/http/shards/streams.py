@@ -51,7 +51,7 @@ async def forward_lines(
     part = StreamPart(list(texts), {name: refs[name] for name in names if name in refs})
     headers = {**client.credentials(request), "Content-Type": NDJSON}
     headers |= client.assert_principal(request.principal, request.connection.client_certificate)
-    headers |= {name: request.raw.headers[name] for name in ["Idempotency-Key"] if name in request.raw.headers}
+    headers |= {name: request.headers[name] for name in ["Idempotency-Key"] if name in request.headers}
     if trace := request.trace():
         headers["traceparent"] = trace
     outgoing = ShardRequest(
@@ -72,7 +72,7 @@ async def forward_wait(
     client: ShardClient, request: HttpRequest, shard: str, ids: Sequence[TaskId], wait_s: float
 ) -> AsyncGenerator[list[bytes], None]:
     """Wait for tasks of another shard, and yield one response line for each, also if that shard is unreachable."""
-    remaining, has_deadline = dict.fromkeys(ids), "Quorate-Timeout" in request.raw.headers
+    remaining, has_deadline = dict.fromkeys(ids), "Quorate-Timeout" in request.headers
     outgoing = ShardRequest(
         method=api.WAIT.method,
         target=api.WAIT.path,

@@ -37,11 +37,9 @@ from quorate.consensus.protocol.commands import (
     SetPriority,
     Unknown,
 )
-from quorate.node.admission.decode import decode
 from quorate.node.admission.errors import ProblemError, invalid_field, problem_from_outcome
-from quorate.node.http.consistency import prepare_read
 from quorate.node.http.request import HttpRequest
-from quorate.node.http.route import route
+from quorate.node.http.route import prepare_read, route
 from quorate.node.http.serialization import encode
 from quorate.node.http.service import HttpService
 from quorate.node.http.tasks.filters import build_filter
@@ -204,8 +202,7 @@ def parse_cursor(body: BulkRequest, last_seq: int) -> BulkCursor:
 
 
 @route(api.APPLY)
-async def post_bulk(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    body = decode(await request.json_body(), BulkRequest)
+async def post_bulk(service: HttpService, request: HttpRequest, body: BulkRequest) -> web.StreamResponse:
     action = ACTIONS[body.action]
     _validate_request(body, action)
     task_filter = build_filter(body.filter, request.caller)
@@ -213,7 +210,7 @@ async def post_bulk(service: HttpService, request: HttpRequest) -> web.StreamRes
     if body.dry_run:
         request.caller.check_permission("read", "dry_run")
     with service.reserve_task_stream():
-        index, _ = await prepare_read(service, request, None)
+        index = await prepare_read(service, request)
         position = parse_cursor(body, service.peer.machine.last_seq)
         if body.dry_run:
             return service.responses.json(encode(await _preview(service, body, task_filter, position)), index=index)
@@ -295,7 +292,7 @@ class _BulkStream:
     async def run(self, index: int) -> web.StreamResponse:
         headers = {**self._service.responses.stream_headers, "Content-Type": NDJSON, "Quorate-Index": str(index)}
         response = web.StreamResponse(headers=headers)
-        await response.prepare(self._request.raw)
+        stream = await self._request.start_response(response)
         stopped = ""
         while self._has_more and not stopped:
             try:
@@ -304,12 +301,12 @@ class _BulkStream:
                 stopped = problem.kind
                 break
             if lines:
-                await response.write(b"".join(encode(line) + b"\n" for line in lines))
+                await stream.write(b"".join(encode(line) + b"\n" for line in lines))
             stopped = self._stop_reason(lines)
         cursor = self._position.encode(self._body.action) if self._has_more else None
         info = BulkSummaryInfo(sum(self._counts.values()), **self._counts, cursor=cursor, stopped=stopped)
-        await response.write(encode(BulkTrailerInfo(info)) + b"\n")
-        await response.write_eof()
+        await stream.write(encode(BulkTrailerInfo(info)) + b"\n")
+        await stream.write_eof()
         return response
 
     async def _run_batch(self) -> Sequence[BulkResultInfo]:

@@ -1,37 +1,29 @@
 """Handlers that list the checkpoints of a task and select the one from which it resumes."""
 
 import msgspec
-from aiohttp import web
 
 from quorate.api import tasks as api
 from quorate.api.tasks import CheckpointInfo, CheckpointListInfo, CheckpointRestoreRequest
 from quorate.consensus.protocol.commands import RestoreCheckpoint
-from quorate.node.admission.decode import decode
-from quorate.node.http.consistency import prepare_read
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
-from quorate.node.http.serialization import encode, format_hlc
+from quorate.node.http.serialization import format_hlc
 from quorate.node.http.service import HttpService
 from quorate.node.http.tasks.actions import authorize_task
-from quorate.node.http.tasks.get import check_task_id
 from quorate.scheduling.model.effects import checksum_of
 
 
 @route(api.CHECKPOINTS)
-async def list_checkpoints(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    check_task_id(request)
-    index, headers = await prepare_read(service, request, request.query.get("consistency"))
+async def list_checkpoints(service: HttpService, request: HttpRequest) -> CheckpointListInfo:
     service.require_task(request)
-    return service.responses.json(encode(_render_checkpoints(service, request)), index=index, headers=headers)
+    return _render_checkpoints(service, request)
 
 
 @route(api.RESTORE)
-async def restore(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    check_task_id(request)
-    body = decode(await request.json_body(), CheckpointRestoreRequest)
+async def restore(service: HttpService, request: HttpRequest, body: CheckpointRestoreRequest) -> CheckpointListInfo:
     await authorize_task(service, request)
-    index = await service.gateway.propose(RestoreCheckpoint(request.task_id, body.checkpoint), request.timeout_s())
-    return service.responses.json(encode(_render_checkpoints(service, request)), index=index)
+    await service.gateway.propose(RestoreCheckpoint(request.task_id, body.checkpoint), request.timeout_s())
+    return _render_checkpoints(service, request)
 
 
 def _render_checkpoints(service: HttpService, request: HttpRequest) -> CheckpointListInfo:

@@ -7,51 +7,38 @@ from aiohttp import web
 from quorate.api import explain as explain_api
 from quorate.api import tasks as api
 from quorate.api.endpoint import NDJSON
-from quorate.api.types import MAX_WAIT_S
-from quorate.node.admission.errors import no_such_task
-from quorate.node.http.consistency import CONSISTENCIES, check_consistency, prepare_read
-from quorate.node.http.request import HttpRequest, parse_seconds
-from quorate.node.http.route import route
+from quorate.api.explain import ExplanationInfo
+from quorate.api.tasks import TaskInfo, TaskQuery, TimelineInfo
+from quorate.node.http.request import HttpRequest
+from quorate.node.http.route import prepare_read, route
 from quorate.node.http.serialization import encode
 from quorate.node.http.service import HttpService
-from quorate.node.http.task_info import has_ended, render_timeline
+from quorate.node.http.task_info import has_ended, render_task, render_timeline
 from quorate.node.http.tasks.explain import explain_task
 from quorate.scheduling.model.task import State, Task
-from quorate.scheduling.model.ulid import is_task_id
 
-FINAL: Final = "final"
 LOCAL_WAIT_S: Final = 1.0
 """How long a read with `consistency=final` waits for the task before it checks that this peer still has a quorum."""
 
 
-def check_task_id(request: HttpRequest) -> None:
-    if not is_task_id(request.path_param):
-        raise no_such_task(request.path_param)
-
-
 @route(api.GET)
-async def get_task(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    query = request.query
-    wait_s = parse_seconds(query["wait"], "wait", 0.0, MAX_WAIT_S) if "wait" in query else request.preferred_wait_s()
-    check_task_id(request)
-    consistency = query.get("consistency")
-    check_consistency(consistency, (*CONSISTENCIES, FINAL))
-    if consistency == FINAL:
+async def get_task(service: HttpService, request: HttpRequest, query: TaskQuery) -> TaskInfo:
+    wait_s = request.preferred_wait_s() if query.wait is None else query.wait
+    if query.consistency == "final":
         started = service.peer.now()
         if task := await _find_succeeded(service, request, min(wait_s, LOCAL_WAIT_S)):
-            return service.task_response(task, request, service.peer.machine.index)
-        consistency, wait_s = None, max(0.0, wait_s - (service.peer.now() - started))
-    index, headers = await prepare_read(service, request, consistency)
+            return render_task(task, service.peer.machine, request.caller)
+        wait_s = max(0.0, wait_s - (service.peer.now() - started))
+    await prepare_read(service, request, query.consistency)
     task = service.require_task(request)
-    if wait_s and not has_ended(task):
+    if not wait_s:
+        return render_task(task, service.peer.machine, request.caller)
+    if not has_ended(task):
         service.waiters.require_capacity(1)
         await service.waiters.wait_for_tasks([task.id], request.clamp_wait_s(wait_s))
-        task = service.require_task(request)
-        index = service.peer.machine.index
-    if wait_s and task.id in service.peer.machine.stopping:
-        await service.wait_for_stacks([task.id])
-        task, index = service.require_task(request), service.peer.machine.index
-    return service.task_response(task, request, index, headers=headers)
+    await service.wait_for_stacks([task.id])
+    request.index = service.peer.machine.index
+    return service.render_task(request)
 
 
 async def _find_succeeded(service: HttpService, request: HttpRequest, wait_s: float) -> Task | None:
@@ -75,28 +62,20 @@ async def _find_succeeded(service: HttpService, request: HttpRequest, wait_s: fl
 
 
 @route(api.EXISTS)
-async def head_task(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    check_task_id(request)
-    index, headers = await prepare_read(service, request, request.query.get("consistency"))
+async def head_task(service: HttpService, request: HttpRequest) -> None:
     service.require_task(request)
-    return service.responses.json(b"", index=index, headers=headers)
 
 
 @route(api.TIMELINE)
-async def get_timeline(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    check_task_id(request)
-    index, headers = await prepare_read(service, request, request.query.get("consistency"))
+async def get_timeline(service: HttpService, request: HttpRequest) -> TimelineInfo | web.StreamResponse:
     info = render_timeline(service.require_task(request))
-    if NDJSON in request.raw.headers.get("Accept", ""):
+    if NDJSON in request.headers.get("Accept", ""):
         lines = b"".join([encode(event) + b"\n" for event in info.events])
-        return service.responses.build(lines, NDJSON, index=index, headers=headers)
-    return service.responses.json(encode(info), index=index, headers=headers)
+        return service.responses.build(lines, NDJSON, index=request.index, headers=request.response_headers)
+    return info
 
 
 @route(explain_api.WHY)
-async def get_why(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    check_task_id(request)
-    index, headers = await prepare_read(service, request, request.query.get("consistency"))
+async def get_why(service: HttpService, request: HttpRequest) -> ExplanationInfo:
     now = service.peer.replica.cluster_time.now()
-    info = explain_task(service.require_task(request), service.peer.machine, now, request.caller)
-    return service.responses.json(encode(info), index=index, headers=headers)
+    return explain_task(service.require_task(request), service.peer.machine, now, request.caller)

@@ -3,21 +3,24 @@
 import asyncio
 from typing import Final, NamedTuple
 
-from aiohttp import web
-
 from quorate.api import logs as api
-from quorate.api.logs import AttemptLogInfo, LogLineInfo, LogStatus, ProgressInfo, TaskLogsInfo
+from quorate.api.logs import (
+    AttemptLogInfo,
+    LogLineInfo,
+    LogsQuery,
+    LogStatus,
+    ProgressInfo,
+    ProgressQuery,
+    TaskLogsInfo,
+)
 from quorate.consensus.protocol.messages import ProgressReply, ProgressRequest, TaskLogReply, TaskLogRequest
 from quorate.consensus.protocol.telemetry import MAX_PAGE_BYTES, MAX_PAGE_LINES, LogPage
 from quorate.node.admission.errors import ProblemError, invalid_field
-from quorate.node.http.consistency import prepare_read
-from quorate.node.http.pagination import parse_integer
-from quorate.node.http.request import HttpRequest, parse_seconds
+from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
-from quorate.node.http.serialization import encode, format_time
+from quorate.node.http.serialization import format_time
 from quorate.node.http.service import HttpService
 from quorate.node.http.task_info import has_ended, read_timeline
-from quorate.node.http.tasks.get import check_task_id
 from quorate.node.task_logs.files import OFFLINE, end_offset
 from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.task import State, Task
@@ -36,15 +39,10 @@ class AttemptRecord(NamedTuple):
 
 
 @route(api.LOGS)
-async def get_logs(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    number = _parse_number(request, "attempt", 1, api.MAX_NUMBER)
-    after = _parse_number(request, "after_line", 0, api.MAX_NUMBER)
-    tail = _parse_number(request, "tail", 0, api.MAX_TAIL)
-    timeout_s = _parse_peer_timeout(request)
+async def get_logs(service: HttpService, request: HttpRequest, query: LogsQuery) -> TaskLogsInfo:
+    number, after, tail = query.attempt, query.after_line, query.tail
     if after is not None and number is None:
         raise invalid_field("after_line", "`after_line` requires `attempt`, because each attempt numbers its own lines")
-    check_task_id(request)
-    index, headers = await prepare_read(service, request, request.query.get("consistency"))
     task = service.require_task(request)
     records = find_attempts(task)
     is_workflow = service.peer.machine.workflows.is_workflow(task)
@@ -63,25 +61,19 @@ async def get_logs(service: HttpService, request: HttpRequest) -> web.StreamResp
         message = TaskLogRequest(
             0, task.id, seq, log, after or 0, max_lines, int(share * MAX_PAGE_BYTES), from_end=tail is not None
         )
-        status, detail, page = await _fetch_page(service, record, message, timeout_s)
+        status, detail, page = await _fetch_page(service, record, message, query.peer_timeout)
         if status == "empty" and attempt == running:
             detail = "The attempt has not logged anything yet."
         lines = _render_lines(page)
         return AttemptLogInfo(attempt, record.peer or None, attempt == running, status, detail, lines, page.last_number)
 
     attempts = await asyncio.gather(*[fetch(attempt, record) for attempt, record in sorted(records.items())])
-    return service.responses.json(
-        encode(TaskLogsInfo(task.id, ended, attempts, is_workflow)), index=index, headers=headers
-    )
+    return TaskLogsInfo(task.id, ended, attempts, is_workflow)
 
 
 @route(api.PROGRESS)
-async def get_progress(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    timeout_s = _parse_peer_timeout(request)
-    check_task_id(request)
-    index, headers = await prepare_read(service, request, request.query.get("consistency"))
-    info = await _fetch_progress(service, service.require_task(request), timeout_s)
-    return service.responses.json(encode(info), index=index, headers=headers)
+async def get_progress(service: HttpService, request: HttpRequest, query: ProgressQuery) -> ProgressInfo:
+    return await _fetch_progress(service, service.require_task(request), query.peer_timeout)
 
 
 def find_attempts(task: Task) -> dict[int, AttemptRecord]:
@@ -155,15 +147,3 @@ async def _fetch_progress(service: HttpService, task: Task, timeout_s: float) ->
         return stored or ProgressInfo(task.id, "unreachable" if reply is None else "not_reported", attempt, peer)
     message, at = strip_control_characters(progress.message), format_time(progress.at_ms)
     return ProgressInfo(task.id, "reported", attempt, peer, progress.done, progress.total, message, at)
-
-
-def _parse_number(request: HttpRequest, name: str, minimum: int, maximum: int) -> int | None:
-    text = request.query.get(name)
-    return None if text is None else parse_integer(text, name, minimum, maximum)
-
-
-def _parse_peer_timeout(request: HttpRequest) -> float:
-    text = request.query.get("peer_timeout")
-    return (
-        api.DEFAULT_PEER_TIMEOUT_S if text is None else parse_seconds(text, "peer_timeout", *api.PEER_TIMEOUT_RANGE_S)
-    )

@@ -6,17 +6,16 @@ only if the caller opted in.
 
 from collections.abc import Sequence
 from itertools import islice
-from typing import Final
 
 import msgspec
 from aiohttp import web
 
 from quorate.api import outbox as api
-from quorate.api.outbox import OfflineResultInfo, OutboxEntryInfo, OutboxInfo
+from quorate.api.outbox import OfflineResultInfo, OutboxEntryInfo, OutboxInfo, OutboxQuery
 from quorate.consensus.islands.outbox import OutboxEntry, RemoteSubmission
 from quorate.consensus.protocol.commands import Done, OfflineResult, SetError, SetResult
-from quorate.node.admission.errors import ProblemError, invalid_field, problem_from_outcome
-from quorate.node.http.pagination import parse_integer, parse_limit
+from quorate.node.admission.errors import ProblemError, problem_from_outcome
+from quorate.node.http.parameters import decode_number_cursor
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
 from quorate.node.http.serialization import OMITTED, encode, format_time
@@ -24,16 +23,6 @@ from quorate.node.http.service import HttpService
 from quorate.node.http.task_info import render_error
 from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.task import NewTask
-
-ACCEPT: Final = "accept"
-
-
-def accepts_locally(query: dict[str, str]) -> bool:
-    """Return whether the request has `accept=local`."""
-    mode = query.get(ACCEPT)
-    if mode not in (None, "local", "cluster"):
-        raise invalid_field(ACCEPT, f"invalid `accept` parameter: got {mode[:40]!r}, expected `cluster` or `local`")
-    return mode == "local"
 
 
 async def submit_to_outbox(
@@ -54,28 +43,26 @@ async def submit_to_outbox(
 
 
 @route(api.LIST)
-async def list_entries(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    query = request.query
-    limit = parse_limit(query.get("limit"))
-    after = parse_integer(query["cursor"], "cursor") if "cursor" in query else 0
+async def list_entries(service: HttpService, request: HttpRequest, query: OutboxQuery) -> OutboxInfo:
+    limit, after = query.limit, decode_number_cursor(query.cursor) or 0
     readable = [entry for entry in service.peer.islands.outbox.entries.values() if _may_read(request, entry)]
     waiting = sum(entry.state == "waiting" for entry in readable)
     found = list(islice((entry for entry in readable if entry.number > after), limit + 1))
     cursor = str(found[limit - 1].number) if len(found) > limit else None
     entries = [_render_entry(service, request, entry) for entry in found[:limit]]
-    return service.responses.json(encode(OutboxInfo(waiting, entries, cursor)))
+    return OutboxInfo(waiting, entries, cursor)
 
 
 @route(api.GET)
-async def get_entry(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+async def get_entry(service: HttpService, request: HttpRequest) -> OutboxEntryInfo:
     entry = _require_entry(service, request)
     for namespace in _namespaces_of(entry):
         request.authorize_object(namespace, "number")
-    return service.responses.json(encode(_render_entry(service, request, entry)))
+    return _render_entry(service, request, entry)
 
 
 @route(api.DELETE)
-async def delete_entry(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+async def delete_entry(service: HttpService, request: HttpRequest) -> None:
     """Delete a submission from this peer's outbox. If it cannot have reached the cluster, this withdraws it."""
     entry = _require_entry(service, request)
     request.caller.check_withdrawal(entry.principal, _namespaces_of(entry), "number")
@@ -91,7 +78,6 @@ async def delete_entry(service: HttpService, request: HttpRequest) -> web.Stream
             field="number",
         )
     await service.gateway.flush(timeout_s)  # Otherwise a crash could bring the entry back.
-    return service.responses.json(b"", status=204)
 
 
 def _namespaces_of(entry: OutboxEntry) -> tuple[str, ...]:
@@ -104,7 +90,7 @@ def _may_read(request: HttpRequest, entry: OutboxEntry) -> bool:
 
 
 def _require_entry(service: HttpService, request: HttpRequest) -> OutboxEntry:
-    entry = service.peer.islands.outbox.entries.get(parse_integer(request.path_param, "number"))
+    entry = service.peer.islands.outbox.entries.get(int(request.path_param))
     if entry is not None:
         return entry
     detail = (

@@ -1,17 +1,13 @@
 """`GET /v1/tasks/{id}/placement`: ranks the suitable peers for a task and lists what the others lack."""
 
-from aiohttp import web
-
 from quorate.api import explain as api
 from quorate.api.explain import PlacementInfo, RecommendedPeerInfo, UnsuitablePeerInfo
 from quorate.consensus.execution.placement import RecommendedPeer, explain_placement
-from quorate.node.http.consistency import prepare_read
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
-from quorate.node.http.serialization import encode, format_time
+from quorate.node.http.serialization import format_time
 from quorate.node.http.service import HttpService
 from quorate.node.http.task_info import current_reason
-from quorate.node.http.tasks.get import check_task_id
 from quorate.scheduling.model.options import TaskOptions
 from quorate.scheduling.model.task import Task
 from quorate.scheduling.placement.constraints import dump_constraints
@@ -22,12 +18,9 @@ SCORE_DIGITS = 4
 
 
 @route(api.PLACEMENT)
-async def get_placement(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    check_task_id(request)
-    index, headers = await prepare_read(service, request, request.query.get("consistency"))
+async def get_placement(service: HttpService, request: HttpRequest) -> PlacementInfo:
     task = service.require_task(request)
-    info = render_placement(service, task)
-    return service.responses.json(encode(info), index=index, headers=headers)
+    return render_placement(service, task)
 
 
 def render_placement(service: HttpService, task: Task) -> PlacementInfo:

@@ -14,23 +14,22 @@ from collections.abc import Iterator, Sequence, Set
 from contextlib import contextmanager
 from typing import Final
 
-from aiohttp import web
 from msgspec.structs import replace
 
 from quorate.api import tasks as api
+from quorate.api.tasks import TaskListInfo, TaskListQuery
 from quorate.consensus.fsm import LAST_SEQ, SeqRange, TaskFilter, payload_bytes
 from quorate.consensus.protocol.events import TaskEvent
 from quorate.consensus.replica.reactor import IndexedEvent
 from quorate.node.history.reader import LIST_BYTES
-from quorate.node.http.consistency import prepare_read
 from quorate.node.http.fanout.listing import list_positions, merge_shards
-from quorate.node.http.pagination import invalid_cursor, parse_limit
-from quorate.node.http.request import HttpRequest, parse_flag
+from quorate.node.http.parameters import fit_page, invalid_cursor
+from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
-from quorate.node.http.serialization import encode
+from quorate.node.http.serialization import OMITTED
 from quorate.node.http.service import HttpService
 from quorate.node.http.task_info import current_reason, render_task
-from quorate.node.http.tasks.filters import parse_filter
+from quorate.node.http.tasks.filters import build_filter
 from quorate.scheduling.model.lifecycle import RETRYING, is_skipped
 from quorate.scheduling.model.task import TERMINAL_STATES, State, Task, TaskId
 
@@ -55,41 +54,18 @@ def decode_cursor(cursor: str | None) -> int:
     return int.from_bytes(data)
 
 
-@route(api.LIST)
-@merge_shards(api.LIST, "tasks", position_cursor=encode_cursor)
-async def list_tasks(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    query = request.query
-    task_filter = parse_filter(query, request.caller)
-    request.authorize(task_filter.namespace)
-    limit = parse_limit(query.get("limit"))
-    before_seq = decode_cursor(query.get("cursor"))
-    with_counts = parse_flag(query, "counts")
-    index, headers = await prepare_read(service, request, query.get("consistency"))
-    counts = await count_tasks(service, task_filter) if with_counts else None
+@route(api.LIST, merge_shards("tasks", position_cursor=encode_cursor))
+async def list_tasks(service: HttpService, request: HttpRequest, query: TaskListQuery) -> TaskListInfo:
+    task_filter = build_filter(query, request.caller)
+    limit, before_seq = query.limit, decode_cursor(query.cursor)
+    counts = await count_tasks(service, task_filter) if query.counts else OMITTED
     found = await find_tasks(service, task_filter, before_seq, limit + 1)
     if task_filter.state is None or task_filter.state in TERMINAL_STATES:
         service.require_history()
-    page = _encode_page(service, request, found[:limit])
-    cursor = encode(encode_cursor(found[len(page) - 1].seq)) if len(found) > len(page) else b"null"
-    positions = list_positions(service, request, found[: len(page)])
-    extra = b',"positions":' + encode(positions) if positions else b""
-    if counts is not None:
-        extra += b',"counts":' + encode(counts)
-    body = b'{"tasks":[' + b",".join(page) + b'],"cursor":' + cursor + extra + b"}"
-    return service.responses.json(body, index=index, headers=headers)
-
-
-def _encode_page(service: HttpService, request: HttpRequest, found: Sequence[Task]) -> list[bytes]:
-    """Encode as many tasks as fit in the page's byte limit, but at least one."""
-    machine = service.peer.machine
-    page: list[bytes] = []
-    size = 0
-    for task in found:
-        size += payload_bytes(task)
-        if page and size > service.settings.limits.page_bytes:
-            break
-        page.append(encode(render_task(task, machine, request.caller)))
-    return page
+    page = fit_page(found[:limit], payload_bytes, service.settings.limits.page_bytes)
+    tasks = [render_task(task, service.peer.machine, request.caller) for task in page]
+    cursor = encode_cursor(page[-1].seq) if len(found) > len(page) else None
+    return TaskListInfo(tasks, cursor, counts, positions=list_positions(service, request, page) or OMITTED)
 
 
 async def find_tasks(service: HttpService, task_filter: TaskFilter, before_seq: int, limit: int) -> list[Task]:

@@ -7,7 +7,7 @@ from aiohttp import web
 
 from quorate.api import tasks as api
 from quorate.api.endpoint import JSON, NDJSON
-from quorate.api.tasks import TaskBatchRequest, TaskRequest
+from quorate.api.tasks import SubmitQuery, TaskBatchRequest, TaskRequest
 from quorate.consensus.islands.outbox import with_delivery_key
 from quorate.node.admission.decode import count_tasks, decode, is_batch
 from quorate.node.admission.errors import ProblemError, invalid_field, too_large
@@ -43,13 +43,13 @@ def submission_context(service: HttpService, request: HttpRequest) -> Submission
 
 
 @route(api.SUBMIT)
-async def post_tasks(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    is_local = outbox.accepts_locally(request.query)
+async def post_tasks(service: HttpService, request: HttpRequest, query: SubmitQuery) -> web.StreamResponse:
+    is_local = query.accept == "local"
     context = submission_context(service, request)
     if request.content_type() == NDJSON:
         if is_local:
             raise invalid_field(
-                outbox.ACCEPT, "a streaming submission does not support accept=local; send a single task or a batch"
+                "accept", "a streaming submission does not support accept=local; send a single task or a batch"
             )
         return await post_stream(service, request, context)
     timeout_s = request.timeout_s()
@@ -70,7 +70,7 @@ async def post_tasks(service: HttpService, request: HttpRequest) -> web.StreamRe
 
 def _id_source(service: HttpService, request: HttpRequest) -> Callable[[], TaskId]:
     """Return the generator of task IDs. A submission from an outbox gets the IDs that its peer has reported."""
-    seed = request.raw.headers.get(SEED_HEADER)
+    seed = request.headers.get(SEED_HEADER)
     if seed is None:
         return service.peer.new_id
     if not request.is_from_peer or not is_task_id(seed):
@@ -91,7 +91,7 @@ async def _post_single(
         task_request = decode(body, TaskRequest)
         await refresh_configs(service, (task_request.config,), timeout_s)
         task = admit_task(task_request, key, context, {}, _id_source(service, request))
-        if SEED_HEADER in request.raw.headers:
+        if SEED_HEADER in request.headers:
             task = with_delivery_key(task)
         await check_handlers(service, (task_request,), ("",), timeout_s)
         if wait_s:
@@ -148,7 +148,7 @@ async def _post_batch(
         task_requests = decode_batch(service, body)
         await refresh_configs(service, [task.config for task in task_requests], timeout_s)
         tasks = await admit_batch(task_requests, key, context, _id_source(service, request))
-        if SEED_HEADER in request.raw.headers:
+        if SEED_HEADER in request.headers:
             tasks = list(map(with_delivery_key, tasks))
         await check_handlers(service, task_requests, [f"tasks[{n}]." for n in range(len(tasks))], timeout_s)
         if wait_s:

@@ -17,9 +17,8 @@ from quorate.api.endpoint import NDJSON
 from quorate.api.tasks import MissingTaskInfo, WaitRequest
 from quorate.node.admission.decode import decode
 from quorate.node.admission.errors import invalid_field, no_such_task, too_large
-from quorate.node.http.consistency import prepare_read
 from quorate.node.http.request import HttpRequest
-from quorate.node.http.route import route
+from quorate.node.http.route import prepare_read, route
 from quorate.node.http.serialization import encode
 from quorate.node.http.service import HttpService
 from quorate.node.http.shards.streams import forward_wait
@@ -52,7 +51,7 @@ async def post_wait(service: HttpService, request: HttpRequest) -> web.StreamRes
         for task in ids:
             by_shard.setdefault(service.shards.shard_of_id(task), []).append(task)
         ids = by_shard.pop(service.shards.local, [])
-    index, _ = await prepare_read(service, request, None)
+    index = await prepare_read(service, request)
     if request.caller.is_namespace_scoped:
         for task in ids:
             found = service.peer.find(task)

@@ -15,9 +15,9 @@ import pytest
 from quorate.api.types import ProblemInfo
 from quorate.consensus.protocol.commands import Done, Outcome, Refused, Unknown
 from quorate.node.admission import decode, errors, tasks
-from quorate.node.http.consistency import STALE, prepare_read
 from quorate.node.http.gateway import PeerGateway
 from quorate.node.http.request import HttpRequest
+from quorate.node.http.route import prepare_read
 from quorate.node.http.tasks import get
 from tests.node.http import test_bad_requests
 from tests.node.http.conftest import Site
@@ -101,16 +101,16 @@ def report_rejected_as_success(patch: Patch) -> None:
 
 
 def read_stale_by_default(patch: Patch) -> None:
-    async def stale(service: Any, call: HttpRequest, consistency: str | None) -> Any:
-        return await prepare_read(service, call, consistency or STALE)
+    async def stale(service: Any, call: HttpRequest, consistency: str) -> Any:
+        return await prepare_read(service, call, "stale")
 
     patch.setattr(get, "prepare_read", stale)
 
 
 def omit_staleness(patch: Patch) -> None:
-    async def without_age(service: Any, call: HttpRequest, consistency: str | None) -> Any:
-        index, _ = await prepare_read(service, call, consistency)
-        return index, {}
+    async def without_age(service: Any, call: HttpRequest, consistency: str) -> Any:
+        await prepare_read(service, call, consistency)
+        call.response_headers.clear()
 
     patch.setattr(get, "prepare_read", without_age)
 

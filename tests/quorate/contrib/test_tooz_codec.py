@@ -19,7 +19,7 @@ from quorate.contrib.tooz.codec import (
     encode_name,
     group_to_key,
 )
-from quorate.node.handlers.effects import KEY_PATTERN
+from quorate.scheduling.model.effects import KEY_PATTERN
 
 JSON = st.recursive(
     st.none() | st.booleans() | st.integers(-(2**53), 2**53) | st.text(),

@@ -9,19 +9,26 @@ import msgspec
 
 from quorate.api import bulk, cluster, tasks
 from quorate.api.bulk import BulkPreviewInfo, BulkSummaryInfo, BulkTrailerInfo
+from quorate.api.parameters import FilteredPageQuery
 from quorate.api.shards import MergedListInfo
 from quorate.api.tasks import ErrorInfo, TaskCountsInfo, WorkflowInfo
+from quorate.api.types import Timestamp
 from quorate.node.admission.errors import ProblemError, invalid_field
 from quorate.node.http.dashboard.api_client import QueryValue
 from quorate.node.http.dashboard.page import PageRequest, Redirect, View, action, page
 from quorate.node.http.dashboard.rendering import format_count
-from quorate.node.http.tasks.filters import parse_labels, parse_time
+from quorate.node.http.parameters import parse_parameter
+from quorate.node.http.tasks.filters import parse_labels
 from quorate.scheduling.model.task import State
 
 PAGE_SIZE: Final = 25
 MAX_BULK_TASKS: Final = 10_000
 """The most tasks that one confirmation covers, so that the browser does not wait for long."""
-FILTERS: Final = tuple(name for name in tasks.TASK_FILTERS if name != "namespace")
+FILTERS: Final = tuple(
+    name
+    for name in tasks.TaskListQuery.__struct_fields__
+    if name not in (*FilteredPageQuery.__struct_fields__, "counts")
+)
 _TASK_ID: Final = re.compile(r"[0-7][0-9A-HJKMNP-TV-Z]{25}")
 
 
@@ -206,6 +213,6 @@ def _bulk_body(request: PageRequest, name: str, ids: list[str], as_of: str) -> d
         labels = dict(parse_labels(filters.pop("label", None)))
         bound = "ended_before" if name == "retry" else "submitted_before"
         times = {bound: filters.get(bound, as_of), "as_of": as_of}
-        earliest = min(times, key=lambda field: parse_time(field, times) or 0)
+        earliest = min(times, key=lambda field: parse_parameter(field, times[field], Timestamp) or 0)
         selection = {**filters, "labels": labels, bound: times[earliest]}
     return {"action": name, "filter": {**selection, "namespace": request.namespace}}

@@ -265,7 +265,7 @@ ACQUIRE = "locks/a/acquire"
         ("elections/a/campaign", {"owner": "me", "ttl": 10, "value": "x" * 5000}, "value"),
         ("sessions", {"ttl": 0.5}, "ttl"),
         ("sessions", {}, "ttl"),
-        ("sessions/a.b/renew", {}, "session"),
+        ("sessions/a.b/renew", {}, "id"),
     ],
 )
 async def test_invalid_field_is_rejected_without_writing_to_raft_log(

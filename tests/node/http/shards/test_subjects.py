@@ -31,11 +31,11 @@ async def subjects_of(name: str, body: object = None, /, **query: str) -> Subjec
 async def test_namespaced_operation_is_routed_or_known_to_be_per_shard(name: str) -> None:
     endpoint: Endpoint[Any] = ENDPOINTS[name]
     body = {"namespace": "n", "filter": {"namespace": "n"}, "kind": "namespace", "name": "n", "ids": ["p"]}
-    query = {key: value for key, value in body.items() if key in endpoint.query and isinstance(value, str)}
+    query = {key: value for key, value in body.items() if endpoint.has_parameter(key) and isinstance(value, str)}
     subjects = await subjects_of(name, body, **query)
     assert (subjects == Subjects()) == (name in PER_SHARD)
     assert subjects is not None
-    if "namespace" in endpoint.query:
+    if endpoint.has_parameter("namespace"):
         assert subjects.namespaces == ("n",)
 
 
