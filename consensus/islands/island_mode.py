@@ -21,10 +21,9 @@ from quorate.consensus.execution.proctor import Proctor
 from quorate.consensus.fsm import StateMachine
 from quorate.consensus.fsm.codec import read_command, read_entry
 from quorate.consensus.fsm.resources.pauses import pause_scopes
-from quorate.consensus.islands.continued_attempts import ContinuedAttempts
 from quorate.consensus.islands.offline_log import OfflineLog
 from quorate.consensus.islands.outbox import Outbox
-from quorate.consensus.islands.runner import NO_FENCE, OfflineJob, OfflineRunner, job_for
+from quorate.consensus.islands.runner import NO_FENCE, ContinuedAttempts, OfflineJob, OfflineRunner, job_for
 from quorate.consensus.protocol.commands import Pause, PeerDescriptor
 from quorate.consensus.protocol.commands.reconciliation import OfflineResult
 from quorate.consensus.protocol.members import majority_of
@@ -260,7 +259,7 @@ class Island:
         return self._replica.now()
 
     def stamp(self) -> HlcTimestamp:
-        wall_ms = self._wall_ms()
+        wall_ms = self._replica.cluster_time.check_wall_ms(self._replica.ports.clock.wall_ms())
         if hlc.wall_ms_of(self._stamp) - wall_ms > self._replica.cluster_time.tolerance_ms:
             self._stamp = 0  # It was taken from a clock that has been corrected since.
         self._stamp = hlc.next_stamp(max(self._stamp, self._replica.machine.stamp), wall_ms)
@@ -268,9 +267,6 @@ class Island:
 
     def scheduling_ms(self) -> int:
         return self._replica.scheduling_ms()
-
-    def _wall_ms(self) -> int:
-        return self._replica.cluster_time.check_wall_ms(self._replica.ports.clock.wall_ms())
 
     def free_slots(self) -> int:
         """Return the number of worker slots that are available for running tasks without a quorum."""
@@ -281,9 +277,6 @@ class Island:
     def is_paused(self, attempt: Attempt) -> bool:
         scopes = pause_scopes(attempt.namespace, attempt.queue, attempt.handler)
         return not self._pauses.isdisjoint((*scopes, ("peer", self._me)))
-
-    def enqueue(self, job: OfflineJob) -> None:
-        self.runner.enqueue(job)
 
     def record_result(self, result: OfflineResult) -> None:
         hit = self._replica.ports.failpoints.hit

@@ -5,18 +5,28 @@ Invariants:
 - These attempts have no fencing token, so fenced resources reject their writes.
 - Each job is reported exactly once, with a result or as unfinished.
 - No attempt starts after the quorum returns, but running attempts may finish.
+
+Track attempts that keep running after their peer loses the quorum (`on_partition: finish` or `continue`).
+
+Invariants:
+
+- Their handlers are notified of the lost lease at the same time as all other handlers.
+- A successful result is stored locally and uploaded after the network partition heals. An attempt without a result is
+  requeued or failed under its fencing token as usual.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Protocol
 
 import msgspec
 
+from quorate.consensus.execution.attempts import on_partition
 from quorate.consensus.fsm import StateMachine
 from quorate.consensus.protocol.commands import FinishOp, SetError, SetResult, StageTasks
 from quorate.consensus.protocol.commands.reconciliation import ATTEMPTS_MAX, OfflineResult
 from quorate.consensus.protocol.ports import PeerId, Ports
 from quorate.scheduling.model.hlc import clock_offset_ms
+from quorate.scheduling.model.options import OnPartition
 from quorate.scheduling.model.task import (
     Attempt,
     AttemptOutcome,
@@ -26,6 +36,7 @@ from quorate.scheduling.model.task import (
     Retry,
     Snoozed,
     Succeeded,
+    Task,
     TaskId,
 )
 from quorate.scheduling.policy.retry import next_retry_ms
@@ -61,6 +72,9 @@ class OfflineJob(msgspec.Struct):
 class RunnerHost(Protocol):
     """The interface through which the task runner uses the peer's minority partition mode (`Island`)."""
 
+    active: bool
+    runner: "OfflineRunner"
+
     @property
     def ports(self) -> Ports: ...
 
@@ -78,6 +92,8 @@ class RunnerHost(Protocol):
     def stamp(self) -> HlcTimestamp: ...
 
     def scheduling_ms(self) -> int: ...
+
+    def record_result(self, result: OfflineResult) -> None: ...
 
 
 JobCallback = Callable[[OfflineJob, OfflineResult | None], None]
@@ -193,3 +209,72 @@ class OfflineRunner:
 
     def wake_at(self) -> float:
         return self._wake_at
+
+
+AttemptKey = tuple[TaskId, int]
+"""A task ID and the fencing token of its attempt."""
+
+
+class ContinuedAttempts:
+    def __init__(self, me: PeerId, island: RunnerHost) -> None:
+        self._me = me
+        self._island = island
+        self.running: dict[AttemptKey, OnPartition] = {}
+        """The `on_partition` mode of each attempt that outlived its lease."""
+
+    def on_lease_lost(self, held: Mapping[TaskId, int]) -> None:
+        """Start tracking this peer's attempts whose `on_partition` option lets them run on without a lease."""
+        tasks = self._island.machine.tasks
+        for task, fence in held.items():
+            record = tasks.get(task)
+            if record is not None and record.fence == fence and on_partition(record) != "stop":
+                self.running[task, fence] = on_partition(record)
+
+    def on_work_done(self, task: TaskId, fence: int, outcome: AttemptOutcome) -> bool:
+        """Handle the end of an attempt that outlived its lease: store its result, or retry the task locally.
+
+        Return False if neither applies, in which case the caller reports the outcome as usual.
+        """
+        mode = self.running.pop((task, fence), None)
+        if mode is None:
+            return False
+        record = self._island.machine.tasks.get(task)
+        if isinstance(outcome, Succeeded):
+            now = self._island.stamp()
+            started = now if record is None else record.started_stamp
+            staged = (StageTasks(outcome.staged),) if outcome.staged else ()
+            ops = (*staged, *outcome.effects, SetResult(outcome.result))
+            self._island.record_result(OfflineResult(task, None, fence, self._me, 1, started, now, ops))
+            return True
+        if isinstance(outcome, Failed) and mode == "continue" and record is not None and self._island.active:
+            return self._retry_offline(record, fence, outcome)
+        return False
+
+    def _retry_offline(self, record: Task, fence: int, failed: Failed) -> bool:
+        """Schedule a local retry, which has no fencing token, if the task's retry policy allows one."""
+        failures = record.failures + 1
+        delay_ms = next_retry_ms(record.retry, record.id, failures, failed.error)
+        if delay_ms is None or failed.retry_override == "fail" or record.current_handler != record.handler:
+            return False
+        attempt = Attempt(
+            task=record.id,
+            handler=record.handler,
+            args=record.args,
+            attempt=record.attempt,
+            fence=NO_FENCE,
+            timeout_ms=record.timeout_ms,
+            deadline_ms=record.deadline_ms,
+            results=self._island.machine.results_for(record),
+            namespace=record.namespace,
+            queue=record.queue,
+            principal=record.principal,
+            labels=record.labels or {},
+            trace=record.trace,
+            checkpoints=self._island.machine.kv.resume_candidates(record.id),
+            on_partition="continue",
+            lineage=record.lineage,
+        )
+        not_before = self._island.now() + delay_ms / 1000
+        job = OfflineJob(attempt, record.retry, None, fence, 1, failures, record.started_stamp, not_before)
+        self._island.runner.enqueue(job)
+        return True

@@ -27,7 +27,13 @@ SECTIONS = {
     ),
     "Coordination": ("resources.supervision:lock", "resources.supervision:standby", "resources.kv", "resources.coord"),
     "Cluster": ("cluster.status", "cluster.top", "tasks.events", "cluster.member", "cluster.cluster", "cluster.island"),
-    "Administration": ("admin.doctor", "admin.certs", "admin.tokens", "admin.snapshot", "admin.recover"),
+    "Administration": (
+        "admin.doctor",
+        "admin.credentials:certs",
+        "admin.credentials:tokens",
+        "admin.snapshot",
+        "admin.recover",
+    ),
     "Tools": ("netsim.netsim",),
 }
 """The modules that define the top-level commands, by help section."""
