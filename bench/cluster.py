@@ -15,9 +15,9 @@ from typing import Any
 import msgspec
 
 from quorate.api.join_tokens import NewJoinTokenInfo
-from quorate.launcher import QUORATE_COMMAND, ProcessLauncher
 from quorate.netsim.live.network.loopback import LoopbackNetwork
 from quorate.netsim.live.network.ports import free_ports
+from quorate.platforms.launcher import QUORATE_COMMAND, ProcessLauncher
 
 IDS = ("a", "b", "c")
 READY_TIMEOUT_S = 60.0

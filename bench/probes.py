@@ -14,8 +14,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from bench.measurement import HostCapacity
-from quorate.launcher import list_descendants
 from quorate.node.disk.probe import measure_flush_latency
+from quorate.platforms.launcher import list_descendants
 
 ROUND_TRIPS = 2_000
 CALLS = 500_000

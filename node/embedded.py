@@ -14,7 +14,7 @@ from types import TracebackType
 
 import structlog
 
-from quorate.callers import EMBEDDED_PEERS, EmbeddedPeer
+from quorate.connections.callers import EMBEDDED_PEERS, EmbeddedPeer
 from quorate.node.config import ClusterConfig, load, validate
 from quorate.node.disk.lock import DirectoryInUseError, DirectoryLock
 from quorate.node.handlers.registry import Definition
@@ -23,7 +23,7 @@ from quorate.node.settings import local_endpoints
 from quorate.node.system.logs import configure_embedded_logging, embedded_log_queue
 from quorate.node.system.private_files import create_private_directory
 from quorate.platforms import require_posix
-from quorate.streams import open_closed_streams
+from quorate.platforms.streams import open_closed_streams
 
 HOST_LOCK_DIRECTORY = "host"
 """Subdirectory of the data directory whose lock selects the process that hosts a shared peer."""

@@ -14,6 +14,7 @@ from pathlib import Path
 
 import structlog
 
+from quorate.connections.tls_errors import UntrustedCertificateError
 from quorate.consensus.fsm.snapshot import CorruptStateError
 from quorate.consensus.raft.core.identity import ForeignDataDirError
 from quorate.consensus.raft.core.pysyncobj_adapter import UnauditedEngineError
@@ -30,7 +31,6 @@ from quorate.node.system.gc import collect_replaced_state, tune_gc
 from quorate.node.system.heap import start_heap_trimmer
 from quorate.node.system.logs import DEFAULT_LOGGING, LogSettings
 from quorate.node.system.plugins import PluginError
-from quorate.tls_errors import UntrustedCertificateError
 
 EXIT_FATAL = 70
 """Exit code (EX_SOFTWARE) after a fatal error. The first error in the log is the cause."""

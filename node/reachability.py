@@ -14,13 +14,13 @@ from typing import TypeVar
 import msgspec
 
 from quorate.api.endpoint import Endpoint
+from quorate.connections.tls_errors import REMOTE_CLOCK_HINT, UntrustedCertificateError, explain_validity_error
 from quorate.errors import QuorateError
 from quorate.node.admin.http_client import HttpReply, send_request
 from quorate.node.config import Address, ClusterConfig, PeerConfig
 from quorate.node.config.certificate import CLOCK_OR_RENEW_HINT, CertificateIdentity
 from quorate.node.security import certs
 from quorate.node.security.tls import ReloadableTls, verify_peer
-from quorate.tls_errors import REMOTE_CLOCK_HINT, UntrustedCertificateError, explain_validity_error
 
 T = TypeVar("T")
 

@@ -12,7 +12,7 @@ from quorate.node.history import SqliteHistory
 from quorate.node.system.host import process_memory_bytes
 from quorate.node.system.logs import embedded_log_queue
 from quorate.node.workers.supervisor import WorkerSupervisor
-from quorate.streams import count_dropped_lines
+from quorate.platforms.streams import count_dropped_lines
 
 if TYPE_CHECKING:
     from quorate.node.security.tls import ReloadableTls

@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from quorate.launcher import ProcessLauncher
 from quorate.netsim.live.network.ports import free_ports
+from quorate.platforms.launcher import ProcessLauncher
 from tests.polling import eventually
 
 pytestmark = pytest.mark.xdist_group("the wheel")  # built once

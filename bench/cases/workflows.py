@@ -14,8 +14,8 @@ from bench.cluster import IDS, BenchCluster
 from bench.measurement import Measurement
 from bench.paced_load import UsageMeter, measure_idle
 from bench.probes import monitor_host, read_counters, resident_mb
-from quorate.launcher import ProcessLauncher
 from quorate.node.system.host import default_max_threads, detect_resources
+from quorate.platforms.launcher import ProcessLauncher
 
 RIVALS_PYTHON = Path(__file__).parents[2] / "build/rivals/bin/python"
 STEPS = 10

@@ -15,8 +15,8 @@ from typing import Any
 import quorate
 from bench.cluster import LOG_TAIL_CHARS, READY_TIMEOUT_S, BenchCluster, wait_until
 from bench.rivals.apps.work import REDIS_URL_VARIABLE
-from quorate.launcher import ProcessLauncher
 from quorate.netsim.live.network.ports import free_ports
+from quorate.platforms.launcher import ProcessLauncher
 
 WORKER_PROCESSES = os.cpu_count() or 1
 """One per core, which is the default of both rivals. Quorate also adds workers up to the number of cores."""

@@ -15,7 +15,7 @@ import msgspec
 
 from bench.rivals.systems import SYSTEMS
 from bench.rivals.workloads import Workloads
-from quorate.launcher import ProcessLauncher
+from quorate.platforms.launcher import ProcessLauncher
 
 TIMEOUT_S = 600.0
 STOP_TIMEOUT_S = 10.0

@@ -17,8 +17,8 @@ from examples.orders import shop
 from examples.orders.partners import SIGNATURE, Partners
 from examples.orders.services import PEER_VARIABLE, URL_VARIABLE
 from quorate.api.tasks import TaskListInfo
-from quorate.launcher import ProcessLauncher, peer_command, python_path
 from quorate.netsim.live.network.ports import free_ports
+from quorate.platforms.launcher import ProcessLauncher, peer_command, python_path
 
 ROOT = Path(__file__).resolve().parents[2]
 PEERS = ("a", "b", "c")

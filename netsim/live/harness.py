@@ -13,7 +13,6 @@ from pathlib import Path
 
 import msgspec
 
-from quorate.launcher import ProcessLauncher, remove_attempt_failures
 from quorate.netsim.live.checks.evidence import Evidence, Incident, ObservedTask, RecordedRequest, read_effects
 from quorate.netsim.live.cluster import convergence
 from quorate.netsim.live.cluster.http_client import PeerCredentials, PeerHttpClient
@@ -25,6 +24,7 @@ from quorate.netsim.live.network.loopback import LoopbackNetwork
 from quorate.netsim.live.run_log import RunLog
 from quorate.netsim.live.workload import DEADLINE_S
 from quorate.netsim.scenario.scenario import Fault, peer_names
+from quorate.platforms.launcher import ProcessLauncher, remove_attempt_failures
 
 STARTUP_TIMEOUT_S = 90.0
 """Seconds to wait for the peers to become ready. It allows for several processes starting at once on a busy host."""

@@ -11,6 +11,7 @@ from typing import Any
 
 import msgspec
 
+from quorate.conversion.strict_yaml import StrictYamlError, dump_inline, find_line, parse, read_text
 from quorate.netsim.runner.validation import PARAMS_TYPES, ScenarioProblem, find_problems, join_names
 from quorate.netsim.scenario.operations import HandlerScript, TaskOptionsSpec
 from quorate.netsim.scenario.scenario import (
@@ -24,7 +25,6 @@ from quorate.netsim.scenario.scenario import (
     TaskFlow,
 )
 from quorate.scheduling.model.breaker import BreakerRule
-from quorate.strict_yaml import StrictYamlError, dump_inline, find_line, parse, read_text
 
 MAX_FILE_BYTES = 16 * 1024 * 1024
 """Large enough for a scenario with 200,000 operations."""

@@ -10,9 +10,9 @@ from typing import NamedTuple
 
 from quorate.connections import UnreachableError
 from quorate.connections.blocking import Exchange, create_pool
+from quorate.connections.tls_errors import UntrustedCertificateError
 from quorate.node.config import Address
 from quorate.node.security.tls import is_peer_certificate
-from quorate.tls_errors import UntrustedCertificateError
 
 MAX_RESPONSE_BYTES = 4 * 1024 * 1024
 

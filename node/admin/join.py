@@ -18,12 +18,12 @@ from urllib.parse import urlsplit
 import msgspec
 
 from quorate.api.join_tokens import JoinInfo
+from quorate.connections.tls_errors import UntrustedCertificateError, explain_validity_error
 from quorate.node.admin.http_client import send_request
 from quorate.node.admin.join_bundle import CERTIFICATES, TOKENS
 from quorate.node.config import Address
 from quorate.node.security import certs
 from quorate.node.system.private_files import PUBLIC_MODE, write_file
-from quorate.tls_errors import UntrustedCertificateError, explain_validity_error
 
 CLUSTER_FILE: Final = "cluster.yaml"
 JOIN_STATE_FILE: Final = "join.json"

@@ -19,7 +19,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from quorate.tls_errors import UntrustedCertificateError, format_time
+from quorate.connections.tls_errors import UntrustedCertificateError, format_time
 
 MAX_PEM_BYTES = 256 * 1024
 

@@ -14,11 +14,11 @@ from types import NoneType
 import msgspec
 from msgspec import structs
 
+from quorate.conversion.strict_yaml import YamlValue
 from quorate.node.config import files, validation
 from quorate.node.config.errors import ConfigError, ConfigProblem
 from quorate.node.config.model import Address, ClusterConfig
 from quorate.node.config.source import ConfigSource, read
-from quorate.strict_yaml import YamlValue
 
 INTERNAL_FIELDS = frozenset({"source", "warnings"})
 """Fields of `ClusterConfig` that the loader sets. They are not keys of the file."""

@@ -4,8 +4,8 @@ from pathlib import Path
 
 import msgspec
 
+from quorate.conversion.strict_yaml import StrictYamlError, YamlValue, find_line, parse, read_text
 from quorate.node.config.errors import ConfigError, ConfigProblem
-from quorate.strict_yaml import StrictYamlError, YamlValue, find_line, parse, read_text
 
 MAX_FILE_BYTES = 1024 * 1024
 

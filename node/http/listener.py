@@ -11,11 +11,11 @@ from typing import Final
 
 import structlog
 
+from quorate.connections.tls_errors import explain_validity_error
 from quorate.node.admission.errors import ProblemError
 from quorate.node.http.connection_limits import TOO_MANY_FILES, ConnectionLimiter, ConnectionSlot
 from quorate.node.http.response import serialize_problem
 from quorate.node.system.accepted_socket import AcceptedSocket
-from quorate.tls_errors import explain_validity_error
 
 TLS_SHUTDOWN_TIMEOUT_S: Final = 1.0
 TLS_WARNING_INTERVAL_S: Final = 60.0

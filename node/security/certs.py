@@ -23,6 +23,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from quorate.connections.tls_errors import UntrustedCertificateError, format_time
 from quorate.node.config import ClusterConfig, ConfigError, TlsConfig
 from quorate.node.config.certificate import (
     CertificateIdentity,
@@ -34,7 +35,6 @@ from quorate.node.config.certificate import (
 )
 from quorate.node.config.model import Address
 from quorate.node.system.private_files import PRIVATE_MODE, PUBLIC_MODE, write_file
-from quorate.tls_errors import UntrustedCertificateError, format_time
 
 CA_DAYS = 7_300
 LEAF_DAYS = 3_650

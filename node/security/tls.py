@@ -15,11 +15,11 @@ from typing import Any, NamedTuple
 
 import structlog
 
+from quorate.connections.tls_errors import UntrustedCertificateError
 from quorate.consensus.protocol.revocations import Certificate
 from quorate.node.config import ClusterConfig, TlsConfig, certificate
 from quorate.node.config.certificate import CertificateIdentity, parse_identity, parse_role
 from quorate.node.security.certs import BACKDATED, ca_common_name
-from quorate.tls_errors import UntrustedCertificateError
 
 RELOAD_INTERVAL_S = 1.0
 """Minimum interval between checks for changed files. Only new connections and `expiry_times` cause a check."""

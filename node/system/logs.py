@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, Literal, TextIO, cast
 import msgspec
 
 from quorate.platforms import register_at_fork
-from quorate.streams import BUFFER_BYTES, EXIT_STALL_S, relay_standard_streams
+from quorate.platforms.streams import BUFFER_BYTES, EXIT_STALL_S, relay_standard_streams
 
 if TYPE_CHECKING:
     from structlog.stdlib import BoundLogger

@@ -22,9 +22,9 @@ from typing import Final, NamedTuple
 import msgspec
 
 from quorate.consensus.protocol.telemetry import MAX_SOURCE_CHARS, LineLevel, LogLine, LogPage
+from quorate.conversion.text import strip_control_characters
 from quorate.node.system.private_files import open_private
 from quorate.scheduling.model.task import TaskId
-from quorate.text import strip_control_characters
 
 DIRECTORY_NAME: Final = "task-logs"
 SEGMENTS: Final = (0, 1, 2)

@@ -11,6 +11,7 @@ import socket
 from collections.abc import Callable
 from contextlib import suppress
 
+from quorate.connections.tls_errors import REMOTE_CLOCK_HINT, explain_validity_error
 from quorate.consensus.protocol.messages import Hello
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.protocol.revocations import Certificate
@@ -22,7 +23,6 @@ from quorate.node.transport.inbound import InboundConnection
 from quorate.node.transport.rejections import RejectionLog
 from quorate.node.transport.settings import PeerTls, TransportCallbacks, TransportSettings
 from quorate.node.transport.sockets import configure_keepalive
-from quorate.tls_errors import REMOTE_CLOCK_HINT, explain_validity_error
 
 ACCEPTS_PER_ITERATION = 8
 """Maximum connections to accept per event-loop iteration, so that a connection flood cannot starve other work."""

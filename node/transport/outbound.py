@@ -12,6 +12,7 @@ from typing import cast
 
 import structlog
 
+from quorate.connections.tls_errors import explain_validity_error_async
 from quorate.consensus.protocol.messages import Hello
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.protocol.revocations import Certificate
@@ -20,7 +21,6 @@ from quorate.node.transport.frames import WireError, append_frame
 from quorate.node.transport.handshake import HandshakeReader
 from quorate.node.transport.settings import Address, PeerTls, TransportCallbacks, TransportSettings
 from quorate.node.transport.sockets import configure_keepalive
-from quorate.tls_errors import explain_validity_error_async
 
 MIN_BACKOFF_S = 0.05
 MAX_BACKOFF_S = 1.0

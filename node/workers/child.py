@@ -21,7 +21,7 @@ from types import FrameType
 
 import msgspec
 
-from quorate.callers import EMBEDDED_PEERS, EmbeddedPeer
+from quorate.connections.callers import EMBEDDED_PEERS, EmbeddedPeer
 from quorate.node.handlers.registry import HandlerModuleError, HandlerRegistry
 from quorate.node.system.heap import start_heap_trimmer
 from quorate.node.system.logs import configure_worker_logging
@@ -40,7 +40,7 @@ from quorate.node.workers.output import capture_log_records, capture_printed_lin
 from quorate.node.workers.reaper import PR_SET_PDEATHSIG, STOP_SIGNALS, prctl
 from quorate.node.workers.runner import AttemptRunner
 from quorate.node.workers.shared_state import DUMP_OFFSET, SharedState
-from quorate.streams import open_closed_streams
+from quorate.platforms.streams import open_closed_streams
 
 READ_BYTES = 64 * 1024
 OOM_SCORE_ADJUSTMENT = 1_000

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable, Mapping
 from contextvars import ContextVar
 from typing import Any, TextIO
 
-from quorate.callers import RETURN_HOOKS
+from quorate.connections.callers import RETURN_HOOKS
 from quorate.consensus.protocol.telemetry import LineLevel
 from quorate.node.handlers.context import Context, current_or_none
 from quorate.node.system.logs import structlog_listeners

@@ -31,7 +31,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from quorate.callers import RETURN_HOOKS, TASK_FINDERS
+from quorate.connections.callers import RETURN_HOOKS, TASK_FINDERS
 from quorate.consensus.protocol.commands import Refused, Unknown
 from quorate.consensus.protocol.handler_rpc import RPC_TIMEOUT_S, RpcRequest, RpcResponse
 from quorate.consensus.protocol.telemetry import LineLevel, Progress

@@ -47,8 +47,8 @@ from quorate.node.workers.ipc import (
 from quorate.node.workers.output import capture_log_records, copy_printed_lines, install_record_factory
 from quorate.node.workers.runner import AttemptRunner
 from quorate.node.workers.shared_state import SLOTS, SharedState, create_memory_file
+from quorate.platforms.streams import child_output
 from quorate.scheduling.model.task import Attempt, Failed, TaskId
-from quorate.streams import child_output
 
 STALL_S = 1.0
 """A worker without a heartbeat for this long receives no attempts until it responds again."""

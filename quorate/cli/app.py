@@ -11,7 +11,7 @@ import click
 from quorate.cli.common.connection import common_options
 from quorate.cli.common.errors import ExitCode, describe_error
 from quorate.cli.common.help import LazyGroup
-from quorate.streams import open_closed_streams
+from quorate.platforms.streams import open_closed_streams
 
 SECTIONS = {
     "Run peers": ("cluster.init", "cluster.dev", "cluster.up", "cluster.peer"),

@@ -21,13 +21,13 @@ from typing import Any, TypedDict, TypeVar, Unpack, cast
 
 from quorate.api.explain import PlacementInfo
 from quorate.api.tasks import TaskInfo
-from quorate.callers import EMBEDDED_PEERS
 from quorate.client.aio_handle import AsyncHandle
 from quorate.client.handle import Handle
 from quorate.client.protocol.filters import Consistency
 from quorate.client.protocol.tasks import TypedSignal, V_contra
 from quorate.client.runner import BlockingRunner
 from quorate.client.sync import Client
+from quorate.connections.callers import EMBEDDED_PEERS
 from quorate.conversion.converter import Converter
 from quorate.conversion.durations import Duration
 from quorate.errors import NotFoundError

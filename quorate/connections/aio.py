@@ -16,7 +16,7 @@ import aiohttp
 from yarl import URL
 
 from quorate.connections import CONNECT_S, IDLE_CONNECTION_S, UnreachableError
-from quorate.tls_errors import explain_validity_error_async
+from quorate.connections.tls_errors import explain_validity_error_async
 
 MAX_SINGLE_WRITE_BYTES = 1024 * 1024
 """A larger request body is sent in chunks. aiohttp would otherwise warn that it may block the event loop."""

@@ -27,7 +27,7 @@ from urllib3.connection import HTTPConnection, HTTPSConnection
 from urllib3.exceptions import HTTPError
 
 from quorate.connections import CONNECT_S, UnreachableError
-from quorate.tls_errors import explain_validity_error
+from quorate.connections.tls_errors import explain_validity_error
 
 READ_BYTES = 64 * 1024
 MAX_SOCKET_TIMEOUT_S = 1_000_000.0

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from datetime import datetime
 from typing import Any, Protocol
 
-from quorate.callers import TASK_FINDERS
+from quorate.connections.callers import TASK_FINDERS
 from quorate.consensus.protocol.handler_rpc import GetDefaults, RpcRequest, RpcResponse
 from quorate.consensus.protocol.ports import Clock
 from quorate.conversion.durations import Duration, to_seconds

@@ -12,8 +12,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Self
 
-from quorate.launcher import ProcessLauncher, peer_command
 from quorate.netsim.live.network.ports import free_ports
+from quorate.platforms.launcher import ProcessLauncher, peer_command
 from tests.live.forkserver import ForkedPeer
 from tests.polling import eventually
 

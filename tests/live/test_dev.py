@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 import quorate
-from quorate.launcher import QUORATE_COMMAND, ProcessLauncher
 from quorate.netsim.live.network.ports import free_ports
+from quorate.platforms.launcher import QUORATE_COMMAND, ProcessLauncher
 from tests.live.processes import ROOT, START_TIMEOUT_S
 from tests.polling import eventually
 

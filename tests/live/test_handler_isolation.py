@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 import quorate
-from quorate.launcher import list_descendants, remove_attempt_failures
+from quorate.platforms.launcher import list_descendants, remove_attempt_failures
 from tests.live import ordinary_handlers as handlers
 from tests.live.processes import LiveCluster
 from tests.node.workers.harness import is_alive

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from quorate.launcher import list_descendants
+from quorate.platforms.launcher import list_descendants
 from tests.live.processes import LiveCluster
 from tests.node.workers.harness import is_alive
 from tests.polling import eventually

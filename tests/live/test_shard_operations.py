@@ -15,10 +15,10 @@ import httpx
 import pytest
 
 from quorate.cli.app import main
-from quorate.launcher import QUORATE_COMMAND, peer_command
 from quorate.netsim.live.network.ports import free_ports
 from quorate.node import doctor
 from quorate.node.config import load
+from quorate.platforms.launcher import QUORATE_COMMAND, peer_command
 from tests.live.shards import ShardedCluster
 from tests.polling import eventually
 

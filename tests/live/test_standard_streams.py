@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from quorate.launcher import QUORATE_COMMAND
+from quorate.platforms.launcher import QUORATE_COMMAND
 from tests.live.processes import START_TIMEOUT_S, LiveCluster
 from tests.polling import eventually
 

@@ -15,8 +15,8 @@ import pytest
 from packaging.requirements import Requirement
 
 import quorate
-from quorate.launcher import QUORATE_COMMAND, ProcessLauncher, list_descendants
 from quorate.netsim.live.network.ports import free_ports
+from quorate.platforms.launcher import QUORATE_COMMAND, ProcessLauncher, list_descendants
 from tests.live.processes import ROOT, START_TIMEOUT_S, LiveCluster
 from tests.platforms.missing_names import missing_names
 from tests.polling import eventually

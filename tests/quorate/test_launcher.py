@@ -6,12 +6,12 @@ import subprocess
 import sys
 from pathlib import Path
 
-from quorate.launcher import ProcessLauncher
+from quorate.platforms.launcher import ProcessLauncher
 from tests.polling import eventually
 
 PROGRAM = """
 import sys
-from quorate.launcher import ProcessLauncher
+from quorate.platforms.launcher import ProcessLauncher
 with ProcessLauncher() as processes:
     children = [processes.start(name, ["sleep", "600"]) for name in "abc"]
     processes.kill("a")

@@ -22,10 +22,10 @@ import pydantic
 import pytest
 
 import quorate
-from quorate import task_errors
+from quorate.conversion import task_errors
+from quorate.conversion.task_errors import make_task_error
 from quorate.node.http.task_info import render_error
 from quorate.node.workers.errors import to_task_error
-from quorate.task_errors import make_task_error
 
 CALLS: list[str] = []
 

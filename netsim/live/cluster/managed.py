@@ -11,9 +11,9 @@ from pathlib import Path
 
 import yaml
 
-from quorate.launcher import ProcessLauncher, peer_command, python_path
 from quorate.netsim.live.cluster.http_client import PeerHttpClient
 from quorate.netsim.live.network.loopback import LoopbackNetwork
+from quorate.platforms.launcher import ProcessLauncher, peer_command, python_path
 
 CLUSTER = "live-chaos"
 EFFECTS_VARIABLE = "QUORATE_LIVE_EFFECTS"

@@ -23,6 +23,7 @@ from quorate.api.shards import FORWARDED_HEADER, LEADER_HEADER, PRINCIPAL_HEADER
 from quorate.api.types import ProblemInfo
 from quorate.connections import UnreachableError
 from quorate.connections.aio import AsyncExchange, AsyncPool
+from quorate.connections.tls_errors import REMOTE_CLOCK_HINT
 from quorate.consensus.protocol.revocations import Certificate
 from quorate.node.admission.errors import ProblemError
 from quorate.node.http.overload import SMALL_BODY_BYTES
@@ -30,7 +31,6 @@ from quorate.node.http.request import MAX_TIMEOUT_S, MIN_TIMEOUT_S, HttpRequest
 from quorate.node.http.settings import ShardSettings
 from quorate.node.http.shards.credentials import KEY_HEADER, Assertion, PeerKeys
 from quorate.node.system.open_files import open_file_limit
-from quorate.tls_errors import REMOTE_CLOCK_HINT
 
 CONNECT_TIMEOUT_S: Final = 1.0
 GRACE_S: Final = 1.0

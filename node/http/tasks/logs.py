@@ -15,6 +15,7 @@ from quorate.api.logs import (
 )
 from quorate.consensus.protocol.messages import ProgressReply, ProgressRequest, TaskLogReply, TaskLogRequest
 from quorate.consensus.protocol.telemetry import MAX_PAGE_BYTES, MAX_PAGE_LINES, LogPage
+from quorate.conversion.text import strip_control_characters
 from quorate.node.admission.errors import ProblemError, invalid_field
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
@@ -24,7 +25,6 @@ from quorate.node.http.task_info import has_ended, read_timeline
 from quorate.node.task_logs.files import OFFLINE, end_offset
 from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.task import State, Task
-from quorate.text import strip_control_characters
 
 FULL_PAGES: Final = 2
 """The attempts in a response share the size of this many full pages."""

@@ -26,6 +26,7 @@ from quorate.conversion.durations import Duration, to_seconds
 from quorate.conversion.plain import ConversionError, encode_json
 from quorate.conversion.references import HasOutput
 from quorate.conversion.requests import find_converter, normalize_request
+from quorate.conversion.task_errors import make_task_error
 from quorate.conversion.untyped import decode_untyped
 from quorate.errors import TaskCancelledError, TaskFailedError
 from quorate.node.handlers.effects import StagedHandle
@@ -38,7 +39,6 @@ from quorate.scheduling.model.outcomes import Cancelled, RestartRequested
 from quorate.scheduling.model.task import Failed
 from quorate.scheduling.model.types import TaskError, TaskId
 from quorate.scheduling.workflows.replay import Call, DivergenceError, Replay, Trigger, describe_call
-from quorate.task_errors import make_task_error
 
 log = logging.getLogger("quorate.workflow")  # A replay drops its records, unlike those of "quorate.worker".
 

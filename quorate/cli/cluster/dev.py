@@ -25,10 +25,10 @@ import click
 from quorate.cli.common.errors import CommandError, ExitCode
 from quorate.cli.common.help import examples
 from quorate.client.protocol.settings import DEFAULT_ENDPOINTS
-from quorate.launcher import ProcessLauncher
 from quorate.node.workers.import_log import IMPORT_LOG_VARIABLE, ImportLog
 from quorate.platforms import require_posix
-from quorate.streams import relay_standard_streams
+from quorate.platforms.launcher import ProcessLauncher
+from quorate.platforms.streams import relay_standard_streams
 
 HOST = "127.0.0.1"
 DEFAULT_PORT = urlsplit(DEFAULT_ENDPOINTS[0]).port

@@ -21,12 +21,12 @@ from quorate.cli.common.help import examples
 from quorate.cli.common.options import EXISTING_FILE
 from quorate.client.sync import Client
 from quorate.errors import QuorateError, RequestRejectedError
-from quorate.launcher import ProcessLauncher, peer_command
 from quorate.node import reachability
 from quorate.node.config import ClusterConfig, PeerConfig, load
 from quorate.node.security import certs
 from quorate.platforms import require_posix
-from quorate.streams import EXIT_STALL_S, relay_standard_streams
+from quorate.platforms.launcher import ProcessLauncher, peer_command
+from quorate.platforms.streams import EXIT_STALL_S, relay_standard_streams
 
 COLOURS = ("cyan", "magenta", "yellow", "green", "blue", "red")
 KILL_AFTER_S = 8.0

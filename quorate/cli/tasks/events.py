@@ -11,8 +11,8 @@ from quorate.cli.common.help import examples
 from quorate.cli.common.options import CONSISTENCY, STREAM_FILTERS, with_options
 from quorate.cli.common.output import format_value, to_dict
 from quorate.client.protocol.sse import LAST_EVENT_OF_ENTRY
+from quorate.conversion.text import strip_control_characters
 from quorate.scheduling.model.task import TERMINAL_STATES
-from quorate.text import strip_control_characters
 
 if TYPE_CHECKING:
     from quorate.api.logs import AttemptLogInfo, LogLineInfo

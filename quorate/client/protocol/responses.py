@@ -9,6 +9,7 @@ from quorate.api import tasks as tasks_api
 from quorate.api.endpoint import Endpoint
 from quorate.api.tasks import AcceptedLineInfo, MissingTaskInfo, RejectedLineInfo, TaskInfo
 from quorate.conversion.converter import Converter
+from quorate.conversion.task_errors import make_task_error
 from quorate.conversion.untyped import decode_untyped
 from quorate.errors import (
     NotFoundError,
@@ -19,7 +20,6 @@ from quorate.errors import (
     make_rejection_error,
 )
 from quorate.scheduling.model.task import State
-from quorate.task_errors import make_task_error
 
 T = TypeVar("T")
 U = TypeVar("U")

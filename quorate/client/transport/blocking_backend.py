@@ -23,12 +23,12 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 from urllib.parse import urlsplit
 
-from quorate.callers import RETURN_HOOKS
 from quorate.client.protocol.messages import ClientRequest
 from quorate.client.protocol.settings import ConnectionSettings
 from quorate.client.transport.backend import MAX_CONNECTIONS, Backend, BackgroundTask, ResponseStream, Signal
 from quorate.client.transport.threads import create_lock, start_thread
 from quorate.connections import IDLE_CONNECTION_S
+from quorate.connections.callers import RETURN_HOOKS
 from quorate.platforms import LAZY_IMPORT_LOCK
 
 if TYPE_CHECKING:

@@ -4,8 +4,8 @@ from collections.abc import Callable
 from http import HTTPStatus
 
 from quorate.api import tasks as tasks_api
-from quorate.callers import find_calling_task
 from quorate.client.transport.http import HttpTransport
+from quorate.connections.callers import find_calling_task
 from quorate.errors import NotFoundError, QuorateError, RequestRejectedError
 from quorate.scheduling.model.outcomes import Fail
 from quorate.scheduling.model.task import State

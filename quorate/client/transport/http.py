@@ -26,8 +26,8 @@ from quorate.client.transport.backend import Backend, ResponseStream
 from quorate.client.transport.routing import ShardRouter
 from quorate.client.transport.streams import AsyncStream
 from quorate.connections import UnreachableError
+from quorate.connections.tls_errors import explain_rejected_client
 from quorate.errors import ConnectError, IncompleteListWarning
-from quorate.tls_errors import explain_rejected_client
 
 
 class HasCursor(Protocol):

@@ -6,10 +6,10 @@ import pytest
 from cryptography import x509
 from msgspec import structs
 
+from quorate.connections.tls_errors import UntrustedCertificateError
 from quorate.node.config import Address, ConfigError, certificate
 from quorate.node.config.certificate import CertificateIdentity, identity_uri, parse_identity
 from quorate.node.security import certs
-from quorate.tls_errors import UntrustedCertificateError
 from tests.node.security.certificates import cluster, files_of, with_certificates
 
 

@@ -12,11 +12,11 @@ from pathlib import Path
 import pytest
 from msgspec import structs
 
+from quorate.connections.tls_errors import UntrustedCertificateError
 from quorate.node.config import ClusterConfig, TlsConfig, TokensConfig
 from quorate.node.config.certificate import CertificateIdentity
 from quorate.node.security import certs
 from quorate.node.security.tls import ReloadableTls, identify_certificate, verify_peer
-from quorate.tls_errors import UntrustedCertificateError
 from tests.node.security.certificates import ManualClock, files_of, rotate_at, with_certificates
 
 LONG_AGO = datetime(2020, 1, 1, tzinfo=UTC)
