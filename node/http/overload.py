@@ -45,9 +45,9 @@ CRITICAL_OPERATIONS: Final = frozenset(
         # Monitoring
         *("livez", "readyz", "metrics", "cluster", "peers"),
         # Keepalives
-        *("session_renew", "lock_renew", "semaphore_renew", "election_renew", "membership_renew", "ring_renew"),
+        *("session_renew", "lock_renew", "election_renew"),
         # Operations that free resources
-        *("session_close", "lock_release", "semaphore_release", "election_resign", "membership_leave", "ring_pass"),
+        *("session_close", "lock_release", "election_resign"),
         "cancel",
         # Administration
         *("pause", "resume", "peer_pause", "peer_resume", "peer_drain", "schedule_pause"),

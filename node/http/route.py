@@ -10,8 +10,7 @@ Invariants, which hold when a handler starts:
 """
 
 import inspect
-from collections.abc import Awaitable, Callable, Mapping
-from functools import partial
+from collections.abc import Awaitable, Callable
 from typing import Any, Final, NamedTuple, TypeVar
 
 from aiohttp import web
@@ -28,7 +27,6 @@ from quorate.node.http.serialization import encode
 from quorate.node.http.service import HttpService
 from quorate.scheduling.model.ulid import is_task_id
 
-KindT = TypeVar("KindT", bound=str)
 ResponseT = TypeVar("ResponseT")
 Handler = Callable[..., Awaitable[ResponseT | web.StreamResponse | None]]
 RouteHandler = Callable[[HttpService, HttpRequest], Awaitable[web.StreamResponse]]
@@ -54,20 +52,6 @@ def route(
     def register(handler: Handler[ResponseT]) -> Handler[ResponseT]:
         bound = _bind(endpoint, handler)
         ROUTES.append(Route(endpoint, bound if middleware is None else middleware(endpoint, bound)))
-        return handler
-
-    return register
-
-
-def route_kinds(endpoints: Mapping[KindT, Endpoint[ResponseT]]) -> Callable[[Handler[ResponseT]], Handler[ResponseT]]:
-    """Register one handler for the same endpoint of several primitives, such as locks and semaphores.
-
-    The handler receives the kind of primitive as its first argument.
-    """
-
-    def register(handler: Handler[ResponseT]) -> Handler[ResponseT]:
-        for kind, endpoint in endpoints.items():
-            route(endpoint)(partial(handler, kind))
         return handler
 
     return register

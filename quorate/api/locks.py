@@ -1,14 +1,14 @@
 """Schemas and endpoints for locks, semaphores, elections, memberships and token rings.
 
-These five primitives share one model of holders and waiters, so each operation is a mapping from the primitive's kind
-to its endpoint, for example `ACQUIRE["semaphore"]`.
+These five primitives share one model of holders and waiters, so `/v1/locks` serves all of them and selects one with
+the `kind` parameter. `/v1/elections` offers the same operations with `kind=election`.
 
 Invariant: the request types enforce every limit of the log commands, so an invalid request never reaches the log.
 """
 
-from collections.abc import Mapping
+from dataclasses import replace
 from datetime import datetime
-from typing import Annotated, Any, Final, NamedTuple
+from typing import Annotated, Any, Final, Literal
 
 import msgspec
 from msgspec import Meta
@@ -286,121 +286,150 @@ class RevokedFencesInfo(msgspec.Struct):
     fences: list[int]
 
 
-class _KindSpec(NamedTuple):
-    acquire: str
-    release: str
-    request: type[AcquireRequest]
-    acquire_summary: str
-    release_summary: str
+class LockQuery(NamespaceQuery, kw_only=True):
+    """Selects the lock of an operation.
+
+    Attributes:
+        kind: Kind of lock. Each kind has its own set of names.
+    """
+
+    kind: PrimitiveKind = "lock"
 
 
-_KINDS: Final[Mapping[PrimitiveKind, _KindSpec]] = {
-    "lock": _KindSpec("acquire", "release", LockRequest, "Acquire a lock", "Release a lock"),
-    "semaphore": _KindSpec(
-        "acquire", "release", SemaphoreRequest, "Acquire permits from a semaphore", "Release the permits of a semaphore"
-    ),
-    "election": _KindSpec("campaign", "resign", CampaignRequest, "Campaign in an election", "Resign as leader"),
-    "membership": _KindSpec("join", "leave", CampaignRequest, "Join a membership group", "Leave a membership group"),
-    "ring": _KindSpec(
-        "take", "pass", RingRequest, "Wait for a turn in a token ring", "Pass a ring's token to the next waiter"
-    ),
-}
-LIST: Final[Mapping[PrimitiveKind, Endpoint[PrimitiveListInfo]]] = {
-    kind: Endpoint(
-        "GET",
-        f"/v1/{kind}s",
-        f"{kind}s",
-        f"List the {kind}s in use",
-        PrimitiveListInfo,
-        permission="read",
-        query=ListingQuery,
-    )
-    for kind in _KINDS
-}
-GET: Final[Mapping[PrimitiveKind, Endpoint[PrimitiveInfo]]] = {
-    kind: Endpoint(
-        "GET",
-        f"/v1/{kind}s/{{name}}",
-        kind,
-        f"Get the {kind}'s holders and waiters",
-        PrimitiveInfo,
-        permission="read",
-        query=NamespaceReadQuery,
-    )
-    for kind in _KINDS
-}
-ACQUIRE: Final[Mapping[PrimitiveKind, Endpoint[GrantInfo]]] = {
-    kind: Endpoint(
-        "POST",
-        f"/v1/{kind}s/{{name}}/{spec.acquire}",
-        f"{kind}_{spec.acquire}",
-        f"{spec.acquire_summary}; 202 means that the request is still queued",
-        GrantInfo,
-        permission="submit",
-        requests=(spec.request,),
-        body_required=True,
-        may_be_pending=True,
-        query=NamespaceQuery,
-        headers=("Idempotency-Key", *WAIT_HEADERS),
-    )
-    for kind, spec in _KINDS.items()
-}
-RENEW: Final[Mapping[PrimitiveKind, Endpoint[GrantInfo]]] = {
-    kind: Endpoint(
-        "POST",
-        f"/v1/{kind}s/{{name}}/renew",
-        f"{kind}_renew",
-        "Renew the holder's session and confirm that it is still the holder",
-        GrantInfo,
-        permission="submit",
-        retry=RetrySafety.IDEMPOTENT,
-        requests=(RenewRequest,),
-        body_required=True,
-        query=NamespaceQuery,
-    )
-    for kind in _KINDS
-}
-RELEASE: Final[Mapping[PrimitiveKind, Endpoint[bytes]]] = {
-    kind: Endpoint(
-        "POST",
-        f"/v1/{kind}s/{{name}}/{spec.release}",
-        f"{kind}_{spec.release}",
-        f"{spec.release_summary}, or leave the wait queue",
-        bytes,
-        permission="submit",
-        retry=RetrySafety.IDEMPOTENT,
-        requests=(ReleaseRequest,),
-        body_required=True,
-        query=NamespaceQuery,
-    )
-    for kind, spec in _KINDS.items()
-}
-FORCE_RELEASE: Final[Mapping[PrimitiveKind, Endpoint[RevokedFencesInfo]]] = {
-    kind: Endpoint(
-        "POST",
-        f"/v1/{kind}s/{{name}}/force-release",
-        f"{kind}_force_release",
-        "Revoke the grant of one or all of the current holders",
-        RevokedFencesInfo,
-        permission="operate",
-        retry=RetrySafety.NOT_IDEMPOTENT,
-        requests=(ForceReleaseRequest,),
-        query=NamespaceQuery,
-    )
-    for kind in _KINDS
-}
-PROCLAIM: Final[Mapping[PrimitiveKind, Endpoint[bytes]]] = {
-    kind: Endpoint(
-        "POST",
-        f"/v1/{kind}s/{{name}}/proclaim",
-        f"{kind}_proclaim",
-        "Update the value that the holder publishes",
-        bytes,
-        permission="submit",
-        retry=RetrySafety.IDEMPOTENT,
-        requests=(ProclaimRequest,),
-        query=NamespaceQuery,
-    )
-    for kind, spec in _KINDS.items()
-    if spec.request is CampaignRequest
-}
+class LockReadQuery(NamespaceReadQuery, kw_only=True):
+    """Reads one lock.
+
+    Attributes:
+        kind: Kind of lock. Each kind has its own set of names.
+    """
+
+    kind: PrimitiveKind = "lock"
+
+
+class LockListQuery(ListingQuery, kw_only=True):
+    """Reads one page of locks.
+
+    Attributes:
+        kind: Kind of lock. Each kind has its own set of names.
+    """
+
+    kind: PrimitiveKind = "lock"
+
+
+class ProclaimQuery(NamespaceQuery, kw_only=True):
+    """Selects a lock whose holders publish a value.
+
+    Attributes:
+        kind: Kind of lock.
+    """
+
+    kind: Literal["election", "membership"] = "election"
+
+
+class ElectionQuery(LockQuery, kw_only=True):
+    """Selects the election of an operation."""
+
+    kind: Literal["election"] = "election"
+
+
+class ElectionReadQuery(LockReadQuery, kw_only=True):
+    """Reads one election."""
+
+    kind: Literal["election"] = "election"
+
+
+class ElectionListQuery(LockListQuery, kw_only=True):
+    """Reads one page of elections."""
+
+    kind: Literal["election"] = "election"
+
+
+LIST: Final = Endpoint(
+    "GET", "/v1/locks", "locks", "List the locks in use", PrimitiveListInfo, permission="read", query=LockListQuery
+)
+GET: Final = Endpoint(
+    "GET",
+    "/v1/locks/{name}",
+    "lock",
+    "Get the holders and waiters",
+    PrimitiveInfo,
+    permission="read",
+    query=LockReadQuery,
+)
+ACQUIRE: Final = Endpoint(
+    "POST",
+    "/v1/locks/{name}/acquire",
+    "lock_acquire",
+    "Acquire a lock, with the request type of its `kind`; 202 means that the request is still queued",
+    GrantInfo,
+    permission="submit",
+    requests=(LockRequest, SemaphoreRequest, CampaignRequest, RingRequest),
+    body_required=True,
+    may_be_pending=True,
+    query=LockQuery,
+    headers=("Idempotency-Key", *WAIT_HEADERS),
+)
+RENEW: Final = Endpoint(
+    "POST",
+    "/v1/locks/{name}/renew",
+    "lock_renew",
+    "Renew the holder's session and confirm that it is still the holder",
+    GrantInfo,
+    permission="submit",
+    retry=RetrySafety.IDEMPOTENT,
+    requests=(RenewRequest,),
+    body_required=True,
+    query=LockQuery,
+)
+RELEASE: Final = Endpoint(
+    "POST",
+    "/v1/locks/{name}/release",
+    "lock_release",
+    "Release the grant, or leave the wait queue",
+    bytes,
+    permission="submit",
+    retry=RetrySafety.IDEMPOTENT,
+    requests=(ReleaseRequest,),
+    body_required=True,
+    query=LockQuery,
+)
+FORCE_RELEASE: Final = Endpoint(
+    "POST",
+    "/v1/locks/{name}/force-release",
+    "lock_force_release",
+    "Revoke the grant of one or all of the current holders",
+    RevokedFencesInfo,
+    permission="operate",
+    retry=RetrySafety.NOT_IDEMPOTENT,
+    requests=(ForceReleaseRequest,),
+    query=LockQuery,
+)
+PROCLAIM: Final = Endpoint(
+    "POST",
+    "/v1/locks/{name}/proclaim",
+    "lock_proclaim",
+    "Update the value that a leader or a member publishes",
+    bytes,
+    permission="submit",
+    retry=RetrySafety.IDEMPOTENT,
+    requests=(ProclaimRequest,),
+    query=ProclaimQuery,
+)
+LIST_ELECTIONS: Final = replace(
+    LIST, path="/v1/elections", name="elections", summary="List the elections in use", query=ElectionListQuery
+)
+GET_ELECTION: Final = replace(GET, path="/v1/elections/{name}", name="election", query=ElectionReadQuery)
+CAMPAIGN: Final = replace(
+    ACQUIRE,
+    path="/v1/elections/{name}/campaign",
+    name="election_campaign",
+    summary="Campaign in an election; 202 means that the request is still queued",
+    requests=(CampaignRequest,),
+    query=ElectionQuery,
+)
+RENEW_ELECTION: Final = replace(RENEW, path="/v1/elections/{name}/renew", name="election_renew", query=ElectionQuery)
+RESIGN: Final = replace(RELEASE, path="/v1/elections/{name}/resign", name="election_resign", query=ElectionQuery)
+FORCE_RELEASE_ELECTION: Final = replace(
+    FORCE_RELEASE, path="/v1/elections/{name}/force-release", name="election_force_release", query=ElectionQuery
+)
+PROCLAIM_ELECTION: Final = replace(PROCLAIM, path="/v1/elections/{name}/proclaim", name="election_proclaim")

@@ -59,6 +59,20 @@ class TriggerRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     force: bool = False
 
 
+class OccurrenceInfo(msgspec.Struct):
+    """An upcoming occurrence of a schedule.
+
+    Attributes:
+        at: Scheduled time in UTC.
+        local: Scheduled time in the schedule's time zone.
+        note: How a daylight-saving change affects the occurrence, if it does.
+    """
+
+    at: datetime
+    local: datetime
+    note: str | None
+
+
 class ScheduleInfo(msgspec.Struct):
     """A schedule, with counts of the runs that it has started, skipped and missed since it was created.
 
@@ -88,6 +102,7 @@ class ScheduleInfo(msgspec.Struct):
         problem: Why the schedule cannot fire, if it cannot.
         changed_at: Time of the last change.
         declared_by: IDs of the peers whose code declares the schedule. Empty if a client created it.
+        occurrences: The upcoming occurrences that the `n` parameter asks for, earliest first.
     """
 
     namespace: str
@@ -115,6 +130,7 @@ class ScheduleInfo(msgspec.Struct):
     problem: str | None
     changed_at: datetime
     declared_by: list[str] = []
+    occurrences: list[OccurrenceInfo] = []
 
 
 class ScheduleListInfo(MergedListInfo):
@@ -127,36 +143,6 @@ class ScheduleListInfo(MergedListInfo):
 
     schedules: list[ScheduleInfo]
     cursor: str | None = None
-
-
-class OccurrenceInfo(msgspec.Struct):
-    """An upcoming occurrence of a schedule.
-
-    Attributes:
-        at: Scheduled time in UTC.
-        local: Scheduled time in the schedule's time zone.
-        note: How a daylight-saving change affects the occurrence, if it does.
-    """
-
-    at: datetime
-    local: datetime
-    note: str | None
-
-
-class OccurrenceListInfo(msgspec.Struct):
-    """The upcoming occurrences of a schedule.
-
-    Attributes:
-        namespace: Namespace name.
-        name: Schedule name.
-        zone: IANA time zone name.
-        occurrences: The occurrences, earliest first.
-    """
-
-    namespace: str
-    name: str
-    zone: str
-    occurrences: list[OccurrenceInfo]
 
 
 class TriggerInfo(msgspec.Struct):
@@ -184,13 +170,13 @@ class ScheduleListQuery(ReadQuery, kw_only=True):
 
 
 class OccurrenceQuery(NamespaceReadQuery, kw_only=True):
-    """Selects the upcoming runs of a schedule.
+    """Reads a schedule and its upcoming runs.
 
     Attributes:
         n: Number of upcoming run times of the schedule to return.
     """
 
-    n: Annotated[int, Meta(ge=1, le=1_000)] = 10
+    n: Annotated[int, Meta(ge=0, le=1_000)] = 0
 
 
 LIST: Final = Endpoint(
@@ -203,7 +189,7 @@ GET: Final = Endpoint(
     "Get a schedule",
     ScheduleInfo,
     permission="read",
-    query=NamespaceReadQuery,
+    query=OccurrenceQuery,
 )
 PUT: Final = Endpoint(
     "PUT",
@@ -225,15 +211,6 @@ DELETE: Final = Endpoint(
     permission="submit",
     retry=RetrySafety.IDEMPOTENT,
     query=NamespaceQuery,
-)
-NEXT: Final = Endpoint(
-    "GET",
-    "/v1/schedules/{name}/next",
-    "schedule_next",
-    "List the upcoming occurrences of a schedule",
-    OccurrenceListInfo,
-    permission="read",
-    query=OccurrenceQuery,
 )
 PAUSE: Final = Endpoint(
     "POST",

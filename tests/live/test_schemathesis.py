@@ -58,10 +58,7 @@ CREATED_BY = {
     "/v1/rollouts/": "rollout_set",
     "/v1/schedules/": "schedule_set",
     "/v1/locks/": "lock_acquire",
-    "/v1/semaphores/": "semaphore_acquire",
     "/v1/elections/": "election_campaign",
-    "/v1/memberships/": "membership_join",
-    "/v1/rings/": "ring_take",
     "/v1/votes/": "vote_propose",
     "/v1/barriers/": "barrier_arrive",
     "/v1/namespaces/": "namespace_set",
@@ -131,7 +128,7 @@ class Fuzzer:
         prefix, body = self.operations[name].path.partition("{")[0], BODIES.get(name)
         parameter = f"x{next(self._numbers)}"
         if prefix in CREATED_BY and CREATED_BY[prefix] != name:
-            created = self._create(CREATED_BY[prefix], parameter)
+            created = self._create("election_campaign" if name == "lock_proclaim" else CREATED_BY[prefix], parameter)
             parameter = "d" if name == "peer_remove" else created.get("id", parameter)
             if name.endswith("_proclaim"):
                 body = {**BODIES[name], "fence": created.get("fence", 1)}

@@ -20,18 +20,18 @@ from quorate.node.admission.locks import build_acquire, parse_acquire
 from quorate.node.http.coordination.owners import NO_KEY, ResolvedOwner, no_session, parse_address, resolve_owner
 from quorate.node.http.coordination.sessions import expires_in
 from quorate.node.http.request import HttpRequest
-from quorate.node.http.route import route_kinds
+from quorate.node.http.route import route
 from quorate.node.http.service import HttpService
-from quorate.scheduling.model.limits import PrimitiveKind
 
 RENEWAL_FRACTION: Final = 1 / 3
 """How often the server renews a session that it opened for a waiting client, as a fraction of the session's TTL."""
 
 
-@route_kinds(api.ACQUIRE)
-async def acquire(kind: PrimitiveKind, service: HttpService, request: HttpRequest) -> GrantInfo:
-    address = parse_address(request, kind)
-    body, options = parse_acquire(kind, await request.json_body())
+@route(api.ACQUIRE)
+@route(api.CAMPAIGN)
+async def acquire(service: HttpService, request: HttpRequest, query: api.LockQuery) -> GrantInfo:
+    address = parse_address(request, query.kind)
+    body, options = parse_acquire(query.kind, await request.json_body())
     if body.session is not None and body.ttl is not None:
         raise invalid_field(
             "ttl",
@@ -40,7 +40,7 @@ async def acquire(kind: PrimitiveKind, service: HttpService, request: HttpReques
         )
     owner = await resolve_owner(service, request, body)
     key = request.idempotency_key() or NO_KEY
-    command = build_acquire(kind, address, body, options, (owner.session, owner.name), key, request.principal)
+    command = build_acquire(query.kind, address, body, options, (owner.session, owner.name), key, request.principal)
     if body.wait:
         service.waiters.require_capacity(1)
     outcome = await _propose_acquire(service, request, owner, body, command)

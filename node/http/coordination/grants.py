@@ -26,15 +26,15 @@ from quorate.node.admission.locks import encode_value
 from quorate.node.http.coordination.owners import no_session, parse_address, resolve_owner
 from quorate.node.http.coordination.sessions import expires_in
 from quorate.node.http.request import HttpRequest
-from quorate.node.http.route import route_kinds
+from quorate.node.http.route import route
 from quorate.node.http.service import HttpService
-from quorate.scheduling.model.limits import PrimitiveKind
 
 
-@route_kinds(api.RENEW)
-async def renew(kind: PrimitiveKind, service: HttpService, request: HttpRequest, body: RenewRequest) -> GrantInfo:
+@route(api.RENEW)
+@route(api.RENEW_ELECTION)
+async def renew(service: HttpService, request: HttpRequest, query: api.LockQuery, body: RenewRequest) -> GrantInfo:
     """Renew the session of a lock's holder. Fail with 409 if the session no longer holds the lock."""
-    address = parse_address(request, kind)
+    address = parse_address(request, query.kind)
     owner = await resolve_owner(service, request, body)
     await service.gateway.renew_session(owner.session, request.timeout_s())
     coordination = service.peer.machine.coordination
@@ -49,25 +49,26 @@ async def renew(kind: PrimitiveKind, service: HttpService, request: HttpRequest,
     if not held:
         fence_text = "" if body.fence is None else f" with fence {body.fence}"
         raise ProblemError(
-            409, "not_held", f"{kind} {address[2]!r} is not held by this owner{fence_text}", field="fence"
+            409, "not_held", f"{query.kind} {address[2]!r} is not held by this owner{fence_text}", field="fence"
         )
     ticket = held[0]
     expires_in_s = expires_in(service, session, held)
     return GrantInfo(address[2], ticket.fence, {address[2]: ticket.fence}, owner.session, owner.name, expires_in_s)
 
 
-@route_kinds(api.RELEASE)
-async def release(kind: PrimitiveKind, service: HttpService, request: HttpRequest, body: ReleaseRequest) -> None:
+@route(api.RELEASE)
+@route(api.RESIGN)
+async def release(service: HttpService, request: HttpRequest, query: api.LockQuery, body: ReleaseRequest) -> None:
     """Release the lock that is held with the given fencing token.
 
     Without a token, release the lock if the caller holds it, or remove the caller from its wait queue.
     """
-    _, namespace, name = parse_address(request, kind)
+    _, namespace, name = parse_address(request, query.kind)
     owner = await resolve_owner(service, request, body)
     command: Command
     if body.fence is None:
         names = (name, *body.also)
-        command = Withdraw(kind, namespace, names, owner.session, owner.name, body.key or "")
+        command = Withdraw(query.kind, namespace, names, owner.session, owner.name, body.key or "")
     elif body.also:
         raise invalid_field(
             "also",
@@ -77,7 +78,7 @@ async def release(kind: PrimitiveKind, service: HttpService, request: HttpReques
             ),
         )
     else:
-        command = Release(kind, namespace, name, owner.session, owner.name, body.fence, body.key or "")
+        command = Release(query.kind, namespace, name, owner.session, owner.name, body.fence, body.key or "")
     outcome = await service.gateway.commit(command, request.timeout_s())
     if isinstance(command, Withdraw) and not command.key and not outcome.value:
         detail = (
@@ -89,20 +90,22 @@ async def release(kind: PrimitiveKind, service: HttpService, request: HttpReques
         service.gateway.propose_nowait(CloseClientSession(owner.session, only_idle=True), request.timeout_s())
 
 
-@route_kinds(api.PROCLAIM)
-async def proclaim(kind: PrimitiveKind, service: HttpService, request: HttpRequest, body: ProclaimRequest) -> None:
-    _, namespace, name = parse_address(request, kind)
+@route(api.PROCLAIM)
+@route(api.PROCLAIM_ELECTION)
+async def proclaim(service: HttpService, request: HttpRequest, query: api.ProclaimQuery, body: ProclaimRequest) -> None:
+    _, namespace, name = parse_address(request, query.kind)
     owner = await resolve_owner(service, request, body)
     value = encode_value(body.value)
-    command = Proclaim(kind, namespace, name, owner.session, owner.name, body.fence, value)
+    command = Proclaim(query.kind, namespace, name, owner.session, owner.name, body.fence, value)
     await service.gateway.propose(command, request.timeout_s())
 
 
-@route_kinds(api.FORCE_RELEASE)
+@route(api.FORCE_RELEASE)
+@route(api.FORCE_RELEASE_ELECTION)
 async def force_release(
-    kind: PrimitiveKind, service: HttpService, request: HttpRequest, body: ForceReleaseRequest
+    service: HttpService, request: HttpRequest, query: api.LockQuery, body: ForceReleaseRequest
 ) -> RevokedFencesInfo:
-    _, namespace, name = parse_address(request, kind)
-    command = ForceRelease(kind, namespace, name, body.fence or 0, body.reason, request.principal, body.immediate)
+    _, namespace, name = parse_address(request, query.kind)
+    command = ForceRelease(query.kind, namespace, name, body.fence or 0, body.reason, request.principal, body.immediate)
     outcome = await service.gateway.commit(command, request.timeout_s())
     return RevokedFencesInfo([int(fence) for fence in outcome.value])

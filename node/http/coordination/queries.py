@@ -6,35 +6,33 @@ import msgspec
 
 from quorate.api import locks as api
 from quorate.api.locks import BreakInfo, HolderInfo, PrimitiveInfo, PrimitiveListInfo
-from quorate.api.parameters import ListingQuery
 from quorate.consensus.fsm.queries.coordination import CoordinationQueries
 from quorate.consensus.fsm.records.locks import Address, LockTicket
 from quorate.consensus.protocol.commands.coordination import MEMBERS_MAX, UNLIMITED
 from quorate.node.http.coordination.listing import select_page
 from quorate.node.http.coordination.owners import parse_address
 from quorate.node.http.request import HttpRequest
-from quorate.node.http.route import route_kinds
+from quorate.node.http.route import route
 from quorate.node.http.serialization import format_hlc
 from quorate.node.http.service import HttpService
-from quorate.scheduling.model.limits import PrimitiveKind
 
 MAX_LISTED_WAITERS: Final = 100
 MAX_LISTED_HOLDERS: Final = MEMBERS_MAX
 MAX_HOLDERS_IN_LIST: Final = 10
 
 
-@route_kinds(api.GET)
-async def get_primitive(kind: PrimitiveKind, service: HttpService, request: HttpRequest) -> PrimitiveInfo:
+@route(api.GET)
+@route(api.GET_ELECTION)
+async def get_primitive(service: HttpService, request: HttpRequest, query: api.LockReadQuery) -> PrimitiveInfo:
     """Respond with the holders and waiters of a lock or similar primitive. One that was never used appears free."""
-    address = parse_address(request, kind)
+    address = parse_address(request, query.kind)
     return _render_primitive(service, address, MAX_LISTED_HOLDERS, MAX_LISTED_WAITERS)
 
 
-@route_kinds(api.LIST)
-async def list_primitives(
-    kind: PrimitiveKind, service: HttpService, _request: HttpRequest, query: ListingQuery
-) -> PrimitiveListInfo:
-    addresses, cursor = select_page(query, service.peer.machine.coordination.addresses, kind)
+@route(api.LIST)
+@route(api.LIST_ELECTIONS)
+async def list_primitives(service: HttpService, _request: HttpRequest, query: api.LockListQuery) -> PrimitiveListInfo:
+    addresses, cursor = select_page(query, service.peer.machine.coordination.addresses, query.kind)
     page = [_render_primitive(service, address, MAX_HOLDERS_IN_LIST, 0) for address in addresses]
     return PrimitiveListInfo(page, cursor)
 

@@ -23,7 +23,7 @@ MENU: Final = {
         MenuEntry("schedules", "Schedules", schedules.LIST, "M14 8A6 6 0 1 1 2 8a6 6 0 0 1 12 0zM8 4.5V8l2.5 1.5"),
     ],
     "Coordination": [
-        MenuEntry("locks", "Locks and barriers", locks.LIST["lock"], "M3 7h10v7H3zM5 7V5a3 3 0 0 1 6 0v2M8 10v1"),
+        MenuEntry("locks", "Locks and barriers", locks.LIST, "M3 7h10v7H3zM5 7V5a3 3 0 0 1 6 0v2M8 10v1"),
         MenuEntry("breakers", "Breakers", breakers.LIST, "M9 1.5 3 9h4.5L7 14.5 13 7H8.5z"),
     ],
     "Operations": [

@@ -11,10 +11,9 @@ from typing import Final, get_args
 import msgspec
 
 from quorate.api import schedules as api
-from quorate.api.parameters import NamespaceQuery, NamespaceReadQuery
+from quorate.api.parameters import NamespaceQuery
 from quorate.api.schedules import (
     OccurrenceInfo,
-    OccurrenceListInfo,
     OccurrenceQuery,
     ScheduleInfo,
     ScheduleListInfo,
@@ -98,20 +97,10 @@ def render_schedule(schedule: ScheduleRecord, schedules: ScheduleQueries) -> Sch
     )
 
 
-def render_occurrences(
-    schedule: ScheduleRecord, rule: ScheduleRule, zone: tzinfo, after_ms: int, count: int
-) -> OccurrenceListInfo:
-    occurrences = []
-    for at_ms in calendar.first_occurrences(rule, zone, after_ms, count):
-        note = calendar.dst_anomaly(rule, zone, at_ms)
-        occurrences.append(
-            OccurrenceInfo(
-                format_time(at_ms),
-                _format_local_time(at_ms, zone),
-                note.value if note is not DstAnomaly.NONE else None,
-            )
-        )
-    return OccurrenceListInfo(schedule.namespace, schedule.name, schedule.spec.zone, occurrences)
+def _render_occurrence(rule: ScheduleRule, zone: tzinfo, at_ms: int) -> OccurrenceInfo:
+    anomaly = calendar.dst_anomaly(rule, zone, at_ms)
+    note = None if anomaly is DstAnomaly.NONE else anomaly.value
+    return OccurrenceInfo(format_time(at_ms), _format_local_time(at_ms, zone), note)
 
 
 def _format_local_time(at_ms: int, zone: tzinfo) -> WireTime:
@@ -130,17 +119,15 @@ async def list_schedules(service: HttpService, _request: HttpRequest, query: Sch
 
 
 @route(api.GET)
-async def get_schedule(service: HttpService, request: HttpRequest, query: NamespaceReadQuery) -> ScheduleInfo:
-    return _render_current(service, request, query.namespace)
-
-
-@route(api.NEXT)
-async def list_occurrences(service: HttpService, request: HttpRequest, query: OccurrenceQuery) -> OccurrenceListInfo:
-    namespace, name = query.namespace, request.path_param
-    schedule = _find(service, namespace, name)
-    rule, zone = _parse_rule(schedule.spec.rule), _load_zone(service, schedule.spec.zone)
-    after_ms = schedule.next_ms - 1 if schedule.next_ms and not schedule.paused else service.peer.scheduling_ms()
-    return render_occurrences(schedule, rule, zone, after_ms, query.n)
+async def get_schedule(service: HttpService, request: HttpRequest, query: OccurrenceQuery) -> ScheduleInfo:
+    info = _render_current(service, request, query.namespace)
+    if query.n:
+        schedule = _find(service, query.namespace, request.path_param)
+        rule, zone = _parse_rule(schedule.spec.rule), _load_zone(service, schedule.spec.zone)
+        after_ms = schedule.next_ms - 1 if schedule.next_ms and not schedule.paused else service.peer.scheduling_ms()
+        upcoming = calendar.first_occurrences(rule, zone, after_ms, query.n)
+        info.occurrences = [_render_occurrence(rule, zone, at_ms) for at_ms in upcoming]
+    return info
 
 
 @route(api.PUT)

@@ -65,7 +65,7 @@ class AsyncLock(AsyncResource, Generic[G]):
         If this object covers several lock names, the result describes the name that sorts first.
         """
         spec = self._spec
-        return await self._transport.call(locks_api.GET[spec.kind], spec.names[0], query={"namespace": spec.namespace})
+        return await self._transport.call(locks_api.GET, spec.names[0], query=spec.query)
 
     async def force_release(self, reason: str = "", *, fence: int | None = None, immediate: bool = False) -> list[int]:
         """Take the lock away from its current holders. This requires the `operate` permission.
@@ -84,9 +84,7 @@ class AsyncLock(AsyncResource, Generic[G]):
             ConflictError: There is no matching holder.
         """
         spec, body = self._spec, ForceReleaseRequest(fence=fence, reason=reason, immediate=immediate)
-        revoked = await self._transport.call(
-            locks_api.FORCE_RELEASE[spec.kind], spec.names[0], body=body, query={"namespace": spec.namespace}
-        )
+        revoked = await self._transport.call(locks_api.FORCE_RELEASE, spec.names[0], body=body, query=spec.query)
         return revoked.fences
 
     async def __aenter__(self) -> G:

@@ -97,9 +97,7 @@ class AsyncLeadership(AsyncGrant):
             fence=self.fence,
             value=msgspec.Raw(msgspec.json.encode(value)),
         )
-        await session.transport.call(
-            locks_api.PROCLAIM[spec.kind], spec.names[0], body=body, query={"namespace": spec.namespace}
-        )
+        await session.transport.call(locks_api.PROCLAIM, spec.names[0], body=body, query=spec.query)
 
 
 class Grant(GrantBase):

@@ -45,10 +45,10 @@ async def watch_holders(
     Apply `select` to the list of current leaders or members, and yield its result at the start and after every change.
     Each result is wrapped in a one-item batch, because `AsyncStream` consumes batches.
     """
-    endpoint, name = locks_api.GET[spec.kind], spec.names[0]
+    endpoint, name = locks_api.GET, spec.names[0]
     filters = {"primitive": spec.kind, "name": name, "namespace": spec.namespace}
     while True:
-        response = await transport.send(build_request(endpoint, name, query={"namespace": spec.namespace}))
+        response = await transport.send(build_request(endpoint, name, query=spec.query))
         holders = tuple(endpoint.decode(response.body).holders)
         yield [select(holders)]
         after = f"{response.headers['Quorate-Index']}.{LAST_EVENT_OF_ENTRY}"

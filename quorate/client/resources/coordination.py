@@ -28,8 +28,8 @@ class AsyncCoordinationLists(AsyncResource):
         Returns:
             An iterator over the primitives, sorted by name.
         """
-        query = {"namespace": namespace, "prefix": prefix}
-        return self._transport.paginate(locks_api.LIST[kind], lambda page: page.items, query)
+        query = {"namespace": namespace, "prefix": prefix, "kind": kind}
+        return self._transport.paginate(locks_api.LIST, lambda page: page.items, query)
 
     def barriers(self, prefix: str = "", *, namespace: str = DEFAULT_NAMESPACE) -> AsyncStream[BarrierInfo]:
         """List the barriers that are in use.

@@ -108,7 +108,7 @@ class AsyncSchedules(AsyncResource):
         Raises:
             NotFoundError: The schedule does not exist.
         """
-        upcoming = await self._transport.call(schedules_api.NEXT, name, query={"namespace": namespace, "n": n})
+        upcoming = await self._transport.call(schedules_api.GET, name, query={"namespace": namespace, "n": n})
         return upcoming.occurrences
 
     async def pause(self, name: str, *, namespace: str = DEFAULT_NAMESPACE) -> ScheduleInfo:

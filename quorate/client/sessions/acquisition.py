@@ -177,9 +177,7 @@ class Acquisition(SessionResource):
         # lock.
         retry = RetrySafety.NOT_IDEMPOTENT
         try:
-            await self.session.transport.call(
-                locks_api.RELEASE[spec.kind], name, body=body, query={"namespace": spec.namespace}, retry=retry
-            )
+            await self.session.transport.call(locks_api.RELEASE, name, body=body, query=spec.query, retry=retry)
         except (ConflictError, NotFoundError):
             return False
         except QuorateError:

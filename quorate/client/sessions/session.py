@@ -298,7 +298,7 @@ async def withdraw(session: KeepaliveSession, spec: LockSpec, owner: str, key: s
     """Undo the lock request with this idempotency key: release the lock if it is held, or else stop waiting for it."""
     name, *also = spec.names
     body = ReleaseRequest(session=session.id, owner=owner, key=key, also=also)
-    await session.transport.call(locks_api.RELEASE[spec.kind], name, body=body, query={"namespace": spec.namespace})
+    await session.transport.call(locks_api.RELEASE, name, body=body, query=spec.query)
 
 
 class SessionPool:

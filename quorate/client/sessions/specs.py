@@ -39,6 +39,11 @@ class LockSpec(NamedTuple):
     def __str__(self) -> str:
         return f"{self.kind} {', '.join(map(repr, self.names))}"
 
+    @property
+    def query(self) -> dict[str, str]:
+        """The query parameters that select this kind of lock and its namespace."""
+        return {"namespace": self.namespace, "kind": self.kind}
+
     def slots(self, owner: str, key: str) -> list[Slot]:
         """Return the keys under which the cluster records this request as a holder or waiter, one for each lock name.
 

@@ -7,7 +7,6 @@ from quorate.api import locks
 from quorate.api.endpoint import Endpoint, PathParameter
 from quorate.consensus.protocol.commands import SaveCheckpoint, SendSignal, SetResult
 from quorate.scheduling.model.effects import Checkpoint, checksum_of
-from quorate.scheduling.model.limits import PrimitiveKind
 from quorate.scheduling.model.task import TaskId
 from tests.consensus.fsm.reconciliation.builders import episode, offline_result, outbox_task, with_rule
 from tests.node.http.conftest import Site
@@ -183,28 +182,31 @@ async def batch_acquire(scene: Scene) -> Call:
     return Call(await scene.session(), body={"requests": [item], "wait": 0})
 
 
-def primitive_cases(kind: PrimitiveKind) -> dict[Endpoint[Any], Case]:
+def primitive_cases() -> dict[Endpoint[Any], Case]:
     holder = {"owner": "ann"}
-    request = {**holder, "ttl": 60, **({"limit": 2} if kind == "semaphore" else {})}
-    acquire = send("POST", locks.ACQUIRE[kind].format_path("it"), request)
+    request = {**holder, "ttl": 60}
+    acquire, campaign = (
+        send("POST", endpoint.format_path("it"), request) for endpoint in (locks.ACQUIRE, locks.CAMPAIGN)
+    )
 
     async def proclaim(scene: Scene) -> Call:
-        grant: Any = await acquire(scene)
+        grant: Any = await campaign(scene)
         return Call("it", scene.query, {**holder, "fence": grant["fence"], "value": 1})
 
     return {
-        locks.ACQUIRE[kind]: named(request),
-        locks.RENEW[kind]: named(holder, acquire),
-        locks.RELEASE[kind]: named(holder, acquire),
-        locks.FORCE_RELEASE[kind]: named({}, acquire),
-        locks.GET[kind]: named(None, acquire),
-        locks.LIST[kind]: listing(acquire),
-        **({locks.PROCLAIM[kind]: proclaim} if kind in locks.PROCLAIM else {}),
+        **dict.fromkeys([locks.ACQUIRE, locks.CAMPAIGN], named(request)),
+        **dict.fromkeys([locks.RENEW, locks.RELEASE], named(holder, acquire)),
+        **dict.fromkeys([locks.RENEW_ELECTION, locks.RESIGN], named(holder, campaign)),
+        **dict.fromkeys([locks.FORCE_RELEASE, locks.GET, locks.LIST], named(None, acquire)),
+        **dict.fromkeys(
+            [locks.FORCE_RELEASE_ELECTION, locks.GET_ELECTION, locks.LIST_ELECTIONS], named(None, campaign)
+        ),
+        **dict.fromkeys([locks.PROCLAIM, locks.PROCLAIM_ELECTION], proclaim),
     }
 
 
 CASES: dict[str, Case] = {
-    **{endpoint.name: case for kind in locks.ACQUIRE for endpoint, case in primitive_cases(kind).items()},
+    **{endpoint.name: case for endpoint, case in primitive_cases().items()},
     **dict.fromkeys(["get", "exists", "timeline", "logs", "progress", "why", "placement"], by_id(ended_task)),
     **dict.fromkeys(["list", "events"], listing(ended_task)),
     **dict.fromkeys(["ready", "cancel"], by_id(held_task)),
@@ -237,7 +239,7 @@ CASES: dict[str, Case] = {
     "kv_put": named(2, PUT_VALUE),
     "kv_increment": named({"delta": 1}, PUT_VALUE),
     **dict.fromkeys(
-        ["schedule", "schedules", "schedule_next", "schedule_delete", "schedule_pause", "schedule_resume"],
+        ["schedule", "schedules", "schedule_delete", "schedule_pause", "schedule_resume"],
         named(None, PUT_SCHEDULE),
     ),
     "schedule_trigger": named({}, PUT_SCHEDULE),

@@ -66,12 +66,11 @@ def coordination_bodies() -> dict[str, Any]:
         "session_open": {"ttl": 10},
         "lock_acquire": owner_body,
         "election_campaign": owner_body,
-        "ring_take": owner_body,
     }
     batch = {"requests": [{"kind": "lock", "name": "x", "key": "k", "body": {}}], "wait": 0}
-    bodies |= {"semaphore_acquire": {**owner_body, "limit": 2}, "membership_join": owner_body, "session_acquire": batch}
-    for kind in ("lock", "semaphore", "election", "membership", "ring"):
-        bodies |= {f"{kind}_{verb}": {"owner": "me"} for verb in ("renew", "release", "resign", "leave", "pass")}
+    bodies |= {"session_acquire": batch}
+    for kind in ("lock", "election"):
+        bodies |= {f"{kind}_{verb}": {"owner": "me"} for verb in ("renew", "release", "resign")}
         bodies[f"{kind}_proclaim"] = {"owner": "me", "fence": 1, "value": 1}
     party = {"party": "me", "parties": 1}
     bodies |= {"barrier_arrive": {**party, "style": "double"}, "barrier_leave": {"party": "me"}}

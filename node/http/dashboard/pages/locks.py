@@ -1,6 +1,6 @@
 """The pages for locks, barriers and the other coordination primitives, and the actions that release them."""
 
-from typing import Final
+from typing import Final, get_args
 
 from quorate.api import barriers, locks
 from quorate.api.barriers import BarrierListInfo
@@ -8,6 +8,7 @@ from quorate.api.locks import PrimitiveListInfo
 from quorate.node.admission.errors import invalid_field
 from quorate.node.http.dashboard.api_client import QueryValue
 from quorate.node.http.dashboard.page import PageRequest, Redirect, View, action, page
+from quorate.scheduling.model.limits import PrimitiveKind
 
 PAGE_SIZE: Final = 25
 SUMMARY_SIZE: Final = 5
@@ -21,6 +22,7 @@ TITLES: Final = {
     "ring": "Token rings",
     "barrier": "Barriers",
 }
+KINDS: Final = get_args(PrimitiveKind)
 REASON: Final = "requested in the dashboard"
 
 
@@ -35,21 +37,19 @@ async def list_primitives(request: PageRequest) -> View:
         "cursor": request.query.get("cursor") if selected else None,
     }
     lock_lists: dict[str, PrimitiveListInfo] = {
-        kind: await request.api.get(endpoint, **query)
-        for kind, endpoint in locks.LIST.items()
-        if selected in (None, kind)
+        kind: await request.api.get(locks.LIST, kind=kind, **query) for kind in KINDS if selected in (None, kind)
     }
     waits = await request.api.get(barriers.LIST, **query) if selected in (None, "barrier") else BarrierListInfo([])
     context = {"titles": TITLES, "selected": selected, "lock_lists": lock_lists, "barriers": waits}
-    return View("locks.html", {**context, "may_act": request.may(locks.FORCE_RELEASE["lock"])})
+    return View("locks.html", {**context, "may_act": request.may(locks.FORCE_RELEASE)})
 
 
 @page("lock")
 async def show_lock(request: PageRequest) -> View:
-    kind = request.choose("kind", locks.GET)
-    lock = await request.api.get(locks.GET[kind], request.require("name"), namespace=request.namespace)
+    kind = request.choose("kind", KINDS)
+    lock = await request.api.get(locks.GET, request.require("name"), kind=kind, namespace=request.namespace)
     lock.holders = lock.holders[:MAX_SHOWN_HOLDERS]
-    may_act = request.may(locks.FORCE_RELEASE[kind])
+    may_act = request.may(locks.FORCE_RELEASE)
     return View("lock.html", {"page": "locks", "kind": kind, "lock": lock, "may_act": may_act})
 
 
@@ -63,11 +63,11 @@ async def show_barrier(request: PageRequest) -> View:
 @action("release-lock")
 async def release_lock(request: PageRequest) -> Redirect:
     """Evict the holder that the page showed. Its fencing token protects a later holder."""
-    kind, name, fence = request.choose("kind", locks.FORCE_RELEASE), request.require("name"), request.require("fence")
+    kind, name, fence = request.choose("kind", KINDS), request.require("name"), request.require("fence")
     if not (fence.isascii() and fence.isdigit() and len(fence) <= 16):
         raise invalid_field("fence", f"got {fence[:20]!r}, expected a fencing token")
     body = {"fence": int(fence), "reason": REASON}
-    revoked = await request.api.send(locks.FORCE_RELEASE[kind], name, body, namespace=request.require("namespace"))
+    revoked = await request.api.send(locks.FORCE_RELEASE, name, body, kind=kind, namespace=request.require("namespace"))
     if not revoked.fences:
         return Redirect(request.back, f"Fencing token {fence} no longer holds this {kind}.", failed=True)
     return Redirect(request.back, f"The holder with fencing token {fence} was asked to release {kind} {name}.")

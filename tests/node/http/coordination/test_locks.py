@@ -196,10 +196,10 @@ async def test_renew_fails_after_lock_expires(site: Site) -> None:
 
 async def test_semaphore_grants_permits_up_to_limit(site: Site) -> None:
     pool = {"limit": 3, "ttl": 10}
-    assert (await post(site, "semaphores/pool/acquire", owner="x", permits=2, **pool))[0] == 200
-    assert (await post(site, "semaphores/pool/acquire", owner="y", permits=2, **pool))[0] == 409
-    assert (await post(site, "semaphores/pool/acquire", owner="y", **pool))[0] == 200
-    _, response = await site.get("/v1/semaphores/pool")
+    assert (await post(site, "locks/pool/acquire?kind=semaphore", owner="x", permits=2, **pool))[0] == 200
+    assert (await post(site, "locks/pool/acquire?kind=semaphore", owner="y", permits=2, **pool))[0] == 409
+    assert (await post(site, "locks/pool/acquire?kind=semaphore", owner="y", **pool))[0] == 200
+    _, response = await site.get("/v1/locks/pool?kind=semaphore")
     assert (response["limit"], [item["permits"] for item in response["holders"]]) == (3, [2, 1])
 
 
@@ -260,8 +260,8 @@ ACQUIRE = "locks/a/acquire"
         ("locks/%ff/acquire", {"owner": "me", "ttl": 10}, "name"),
         (ACQUIRE + "?namespace=a%20b", {"owner": "me", "ttl": 10}, "namespace"),
         ("locks/a/release", {"owner": "me", "fence": 0}, "fence"),
-        ("semaphores/a/acquire", {"owner": "me", "ttl": 10}, "limit"),
-        ("semaphores/a/acquire", {"owner": "me", "ttl": 10, "limit": 2, "permits": 3}, "permits"),
+        ("locks/a/acquire?kind=semaphore", {"owner": "me", "ttl": 10}, "limit"),
+        ("locks/a/acquire?kind=semaphore", {"owner": "me", "ttl": 10, "limit": 2, "permits": 3}, "permits"),
         ("elections/a/campaign", {"owner": "me", "ttl": 10, "value": "x" * 5000}, "value"),
         ("sessions", {"ttl": 0.5}, "ttl"),
         ("sessions", {}, "ttl"),

@@ -43,19 +43,19 @@ async def test_holder_considers_ring_token_expired_before_cluster_gives_it_to_ne
 
 
 async def test_reported_ring_token_expiry_never_exceeds_maximum_hold_time(site: Site) -> None:
-    _, response = await post(site, "rings/round/take", owner="a", ttl=60, hold=2)
+    _, response = await post(site, "locks/round/acquire?kind=ring", owner="a", ttl=60, hold=2)
     assert 1 < response["expires_in"] <= 2
     site.peer.advance_time(1)
-    assert (await post(site, "rings/round/renew", owner="a"))[1]["expires_in"] <= 1
+    assert (await post(site, "locks/round/renew?kind=ring", owner="a"))[1]["expires_in"] <= 1
 
 
 async def test_immediate_forced_release_passes_token_to_next_waiter(site: Site) -> None:
-    _, first = await post(site, "rings/round/take", owner="a", ttl=60)
-    waiter = asyncio.create_task(post(site, "rings/round/take", owner="b", ttl=60, wait=60))
+    _, first = await post(site, "locks/round/acquire?kind=ring", owner="a", ttl=60)
+    waiter = asyncio.create_task(post(site, "locks/round/acquire?kind=ring", owner="b", ttl=60, wait=60))
     await wait_until(lambda: site.peer.machine.coordination.waiting_count(("ring", "default", "round")) == 1)
-    assert (await post(site, "rings/round/force-release", immediate=True))[1] == {"fences": [first["fence"]]}
+    assert (await post(site, "locks/round/force-release?kind=ring", immediate=True))[1] == {"fences": [first["fence"]]}
     assert (await waiter)[1]["fence"] > first["fence"]
-    assert (await post(site, "rings/round/pass", owner="a", fence=first["fence"]))[0] == 409
+    assert (await post(site, "locks/round/release?kind=ring", owner="a", fence=first["fence"]))[0] == 409
 
 
 async def test_holder_of_ring_token_cannot_acquire_it_again(site: Site) -> None:

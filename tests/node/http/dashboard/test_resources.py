@@ -145,8 +145,8 @@ async def test_lock_held_by_an_attempt_links_to_its_task(site: Site) -> None:
 
 async def test_list_shows_the_number_of_holders_but_not_all_of_them(site: Site) -> None:
     for n in range(12):
-        await send(site, "POST", "/v1/semaphores/pool/acquire", {"owner": f"w{n}", "ttl": 60, "limit": 20})
-    (semaphore,) = (await send(site, "GET", "/v1/semaphores"))["items"]
+        await send(site, "POST", "/v1/locks/pool/acquire?kind=semaphore", {"owner": f"w{n}", "ttl": 60, "limit": 20})
+    (semaphore,) = (await send(site, "GET", "/v1/locks?kind=semaphore"))["items"]
     assert (len(semaphore["holders"]), semaphore["holding"]) == (10, 12)
     assert "w11" in (await Visitor(site).get("lock?kind=semaphore&name=pool")).text
 

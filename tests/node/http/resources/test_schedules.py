@@ -42,7 +42,7 @@ async def test_schedule_can_be_created_read_and_updated(site: Site) -> None:
 async def test_upcoming_runs_are_marked_when_affected_by_a_daylight_saving_change(site: Site) -> None:
     """In Berlin, any period of 366 days includes a change to daylight-saving time and a change back."""
     await put(site, "/v1/schedules/nightly", NIGHTLY)
-    _, data = await site.get("/v1/schedules/nightly/next?n=366")
+    _, data = await site.get("/v1/schedules/nightly?n=366")
     assert len({item["at"] for item in data["occurrences"]}) == 366
     moved = [item for item in data["occurrences"] if item["note"] and "skips" in item["note"]]
     twice = [item for item in data["occurrences"] if item["note"] and "twice" in item["note"]]
@@ -104,7 +104,7 @@ async def test_invalid_schedule_is_rejected_without_writing_to_raft_log(
     assert not site.peer.called
 
 
-@pytest.mark.parametrize("path", ["/v1/schedules/a%20b", "/v1/schedules/x?namespace=-", "/v1/schedules/x/next?n=0"])
+@pytest.mark.parametrize("path", ["/v1/schedules/a%20b", "/v1/schedules/x?namespace=-", "/v1/schedules/x?n=1001"])
 async def test_invalid_schedule_name_or_query_is_rejected(site: Site, path: str) -> None:
     assert (await site.get(path))[0] == 400
 
