@@ -62,6 +62,7 @@ class HandlerTraits(msgspec.Struct, frozen=True):
 
     is_async: bool = False
     isolated: bool = False
+    is_workflow: bool = False
 
 
 class HandlerManifest(msgspec.Struct, frozen=True):
@@ -201,7 +202,7 @@ class HandlerRegistry:
     def manifest(self) -> HandlerManifest:
         traits = {
             name: {
-                version: HandlerTraits(handler.is_async, handler.isolation == "process")
+                version: HandlerTraits(handler.is_async, handler.isolation == "process", handler.is_workflow)
                 for version, handler in versions.items()
             }
             for name, versions in self._handlers.items()

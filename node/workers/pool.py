@@ -231,7 +231,10 @@ class WorkerPool:
         oldest = next(iter(self._jobs.values()), None)
         if oldest is not None and (time.monotonic() - oldest.queued_at) * 1000 > SHORT_WORK_MS:
             return 0
-        return min(self._estimates.get(handler, NO_ESTIMATE).short_count, self.slots_for(handler))
+        estimate, traits = self._estimates.get(handler, NO_ESTIMATE), self.manifest.find(handler)
+        # A workflow mostly waits for commits, which are fastest on the leader, where clients submit.
+        is_waiting = traits is not None and traits.is_workflow and not estimate.may_need_core
+        return min(max(estimate.short_count, is_waiting), self.slots_for(handler))
 
     @property
     def _thread_jobs(self) -> int:

@@ -23,6 +23,7 @@ from typing import Any
 from quorate.context import StaleFenceError, current
 from quorate.scheduling.model.effects import PutValue
 from quorate.tasks import task
+from quorate.workflows import workflow
 from tests.polling import eventually, eventually_async
 
 LEAKED: list[bytes] = []
@@ -36,6 +37,11 @@ class GatewayDown(Exception):
 @task("t.add")
 def add(a: int, b: int = 1) -> int:
     return a + b
+
+
+@workflow("t.flow")
+def flow() -> None:
+    return None
 
 
 @task("t.show")

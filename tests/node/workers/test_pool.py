@@ -9,7 +9,9 @@ from functools import partial
 
 import pytest
 
+from quorate.consensus.protocol.commands import Refused
 from quorate.node.system.clock import BOOT_CLOCK
+from quorate.node.workers.estimates import SHORT_WORK_MS
 from quorate.node.workers.ipc import FromWorker
 from quorate.scheduling.model.task import Returned
 from tests.node.workers.harness import PoolHarness, error_type, pool_harness, value_of
@@ -268,6 +270,20 @@ async def test_pool_prefetches_only_short_tasks() -> None:
         assert harness.pool.slots_for("t.gate") == 1, "no prefetch for a handler of unknown duration"
         harness.start_gated()
         await harness.wait_until(lambda: harness.pool.slots_for("t.add") == 1, "the stall is detected")
+
+
+async def test_workflow_that_waits_for_its_journal_counts_as_short_and_a_slow_task_does_not() -> None:
+    slow_s = 4 * SHORT_WORK_MS / 1000
+
+    def reject_slowly(_request: object, reply: Callable[[Refused], None]) -> None:
+        asyncio.get_running_loop().call_later(slow_s, reply, Refused("stale_fence", ""))
+
+    async with pool_harness() as harness:
+        harness.pool.request_listener = reject_slowly
+        assert harness.pool.short_slots_for("t.flow") == 0
+        await harness.run("t.flow")
+        await harness.run("t.nap", {"seconds": slow_s})
+        assert (harness.pool.short_slots_for("t.flow"), harness.pool.short_slots_for("t.nap")) == (1, 0)
 
 
 async def test_pool_does_not_prefetch_again_after_it_has_returned_attempts(monkeypatch: pytest.MonkeyPatch) -> None:
