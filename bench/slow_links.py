@@ -5,8 +5,7 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from quorate.netsim.live.network.links import both_directions
-from quorate.netsim.live.network.loopback import LoopbackNetwork
+from quorate.netsim.live.network.links import LoopbackNetwork, both_directions
 from quorate.netsim.live.network.proxy import AddLatency
 
 

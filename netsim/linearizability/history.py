@@ -114,10 +114,8 @@ class OperationHistory:
             raise MalformedHistoryError(
                 event.position,
                 "type",
-                (
-                    f"the history has more than {MAX_OPERATIONS:,} operations; split it into smaller "
-                    "histories and check each one"
-                ),
+                f"the history has more than {MAX_OPERATIONS:,} operations; split it into smaller "
+                "histories and check each one",
             )
         self._calls += 1
         self._in_flight[process] = event
@@ -137,10 +135,8 @@ class OperationHistory:
             raise MalformedHistoryError(
                 event.position,
                 "key",
-                (
-                    "the key of this response differs from the key of its invocation at event "
-                    f"{invocation.position}; use the same key or null"
-                ),
+                "the key of this response differs from the key of its invocation at event "
+                f"{invocation.position}; use the same key or null",
             )
         if type == "ok":
             self._completed.append(self._build_ok_operation(process, invocation, event))
@@ -204,10 +200,7 @@ def _parse_event(number: int, line: bytes) -> dict[str, Any]:
         raise MalformedHistoryError(
             number,
             "line",
-            (
-                "the JSON value is not an object; expected an object with the fields process, type, f, value, "
-                "key and time"
-            ),
+            "the JSON value is not an object; expected an object with the fields process, type, f, value, key and time",
         )
     for name in event:
         if name not in FIELDS:
@@ -243,6 +236,6 @@ def _check_time(number: int, time: object, before: float | None) -> float | None
         raise MalformedHistoryError(
             number,
             "time",
-            (f"the event's time {time} is earlier than the preceding event's time {before}; sort the lines by time"),
+            f"the event's time {time} is earlier than the preceding event's time {before}; sort the lines by time",
         )
     return time

@@ -7,10 +7,16 @@ Invariants:
 - It targets one peer at a time, and only while all peers are ready. If a peer does not recover, no more faults are
   injected.
 - It signals only local processes. It kills a peer only if the cluster file declares that a supervisor restarts it.
+- A peer's process is the one that holds the lock on its data directory. It is looked up again for every fault.
+- A watchdog process resumes a frozen peer even if this program is killed.
 """
 
 import asyncio
+import os
 import random
+import signal
+import subprocess
+import sys
 import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -18,21 +24,93 @@ from typing import Any
 
 import msgspec
 
-from quorate.netsim.live.checks.evidence import Evidence, Incident
-from quorate.netsim.live.cluster import convergence, external
-from quorate.netsim.live.cluster.http_client import PeerCredentials, PeerHttpClient
-from quorate.netsim.live.cluster.monitor import ClusterMonitor
-from quorate.netsim.live.lifecycle import (
-    LiveRunResult,
-    Reporter,
-    build_result,
-    run_common_checks,
-    run_interruptibly,
-    run_with_faults,
-)
+from quorate.netsim.live.checks import run_common_checks
+from quorate.netsim.live.evidence import Evidence, Incident
+from quorate.netsim.live.http_client import PeerCredentials, PeerHttpClient
+from quorate.netsim.live.lifecycle import LiveRunResult, Reporter, build_result, run_interruptibly, run_with_faults
+from quorate.netsim.live.monitor import ClusterMonitor, fetch_tasks, wait_until_idle
 from quorate.netsim.live.run_log import RunLog
 from quorate.netsim.live.workload import DEADLINE_S, TaskWorkload
 from quorate.netsim.scenario.scenario import Fault
+
+LOCK_NAME = "lock"
+"""Name of the lock file in a peer's data directory."""
+LOCKS = Path("/proc/locks")
+THAW_GRACE_S = 2.0
+"""Seconds after the planned end of a freeze at which the watchdog process resumes the peer, if this program died."""
+_THAW = "import os, signal, sys, time; time.sleep(float(sys.argv[2])); os.kill(int(sys.argv[1]), signal.SIGCONT)"
+
+
+class PeerNotLocalError(Exception):
+    """The peer's process is not on this host, or this user may not signal it."""
+
+
+def find_peer_pid(data: Path, locks: Path = LOCKS) -> int:
+    """Return the PID of the process that has locked the data directory.
+
+    Raises `PeerNotLocalError` if there is none.
+    """
+    try:
+        stat = (data / LOCK_NAME).stat()
+        lines = locks.read_text("ascii").splitlines()
+    except OSError as error:
+        raise PeerNotLocalError(f"{error.filename}: {error.strerror}") from error
+    file_id = f"{os.major(stat.st_dev):02x}:{os.minor(stat.st_dev):02x}:{stat.st_ino}"
+    holders = [fields[4] for line in lines if (fields := line.split())[1:2] == ["FLOCK"] and fields[5] == file_id]
+    if len(holders) != 1 or int(holders[0]) <= 1:
+        raise PeerNotLocalError(
+            f"cannot find the peer's process: no process on this host has locked the data directory {data}"
+        )
+    pid = int(holders[0])
+    try:
+        os.kill(pid, 0)
+    except PermissionError as error:
+        raise PeerNotLocalError(
+            f"cannot signal the peer that uses the data directory {data}: its process {pid} belongs to another user"
+        ) from error
+    except ProcessLookupError as error:
+        raise PeerNotLocalError(
+            f"cannot signal the peer that used the data directory {data}: its process {pid} has exited"
+        ) from error
+    return pid
+
+
+class FrozenPeer:
+    """A context manager that keeps a peer stopped with SIGSTOP."""
+
+    def __init__(self, data: Path, for_s: float) -> None:
+        """Find the peer's process, and start a watchdog process that resumes the peer if this program dies.
+
+        Raises `PeerNotLocalError` if the peer is not a local process that this user may signal.
+        """
+        self.pid = find_peer_pid(data)
+        self._watchdog = subprocess.Popen(
+            [sys.executable, "-c", _THAW, str(self.pid), str(for_s + THAW_GRACE_S)],
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.DEVNULL,
+            start_new_session=True,  # The watchdog must survive signals to this process group.
+        )
+
+    def __enter__(self) -> None:
+        os.kill(self.pid, signal.SIGSTOP)
+
+    def __exit__(self, *_: object) -> None:
+        try:
+            os.kill(self.pid, signal.SIGCONT)
+        except ProcessLookupError:
+            pass  # The peer was killed in the meantime.
+        finally:
+            self._watchdog.kill()
+            self._watchdog.wait()
+
+
+def kill_peer(data: Path) -> int:
+    """Send SIGKILL to the peer and return its PID. May raise `PeerNotLocalError`."""
+    pid = find_peer_pid(data)
+    os.kill(pid, signal.SIGKILL)
+    return pid
+
 
 FAMILIES = ("freeze", "kill")
 NAMESPACE = "drill"
@@ -145,8 +223,8 @@ def _find_local_peers(peers: Sequence[DrillPeer], run_log: RunLog) -> dict[str, 
     local_peers: dict[str, Path] = {}
     for peer in peers:
         try:
-            external.find_peer_pid(peer.data)
-        except external.PeerNotLocalError as reason:
+            find_peer_pid(peer.data)
+        except PeerNotLocalError as reason:
             run_log.report(f"no faults will be injected into {peer.id}: {reason}")
         else:
             local_peers[peer.id] = peer.data
@@ -209,7 +287,7 @@ class _DrillInjector:
                 continue
             try:
                 await (self._freeze if fault.do == "freeze" else self._kill)(fault, str(peer))
-            except external.PeerNotLocalError as reason:
+            except PeerNotLocalError as reason:
                 self._run_log.record_skip(fault.do, str(reason))
                 continue
             if not await self._wait_until_ready():
@@ -217,7 +295,7 @@ class _DrillInjector:
 
     async def _freeze(self, fault: Fault, peer: str) -> None:
         for_s = fault.for_s or 0.0
-        frozen = external.FrozenPeer(self._local_peers[peer], for_s)
+        frozen = FrozenPeer(self._local_peers[peer], for_s)
         with frozen:
             fault_fields = self._run_log.record_fault(fault, f"{peer} frozen for {for_s:.1f} s", [peer])
             self._run_log.record_event("freeze", peer)
@@ -226,7 +304,7 @@ class _DrillInjector:
         self._run_log.record_fault_end(fault_fields)
 
     async def _kill(self, fault: Fault, peer: str) -> None:
-        pid = external.kill(self._local_peers[peer])
+        pid = kill_peer(self._local_peers[peer])
         self._run_log.record_event("kill", peer)
         fault_fields = self._run_log.record_fault(fault, f"kill -9 of {peer} (process {pid})", [peer])
         await asyncio.sleep(1.0)
@@ -260,9 +338,9 @@ async def _collect_evidence(
 ) -> Evidence:
     task_filter = {"namespace": NAMESPACE}
     await asyncio.sleep(DEADLINE_S)  # The last request can still take effect until its deadline.
-    await convergence.wait_until_idle(http, prefix, task_filter)
+    await wait_until_idle(http, prefix, task_filter)
     await monitor.poll_all()
-    tasks = {peer: await convergence.fetch_tasks(http, peer, prefix, task_filter) for peer in http.peers}
+    tasks = {peer: await fetch_tasks(http, peer, prefix, task_filter) for peer in http.peers}
     run_log.record_event("settled", "")
     return Evidence(
         requests=requests,

@@ -14,11 +14,11 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 
 from quorate.consensus.storage.wal_format import SECTOR
-from quorate.netsim.live.checks.evidence import Incident
-from quorate.netsim.live.cluster import wal_files
-from quorate.netsim.live.cluster.http_client import PeerHttpClient
-from quorate.netsim.live.cluster.managed import ManagedCluster, PeerExitedError
-from quorate.netsim.live.cluster.monitor import ClusterMonitor
+from quorate.netsim.live import wal_files
+from quorate.netsim.live.evidence import Incident
+from quorate.netsim.live.http_client import PeerHttpClient
+from quorate.netsim.live.managed import ManagedCluster, PeerExitedError
+from quorate.netsim.live.monitor import ClusterMonitor
 from quorate.netsim.live.network.links import AppliedRule, Pair, both_directions
 from quorate.netsim.live.network.proxy import AddLatency, HoldTraffic, LimitBandwidth, ResetConnections
 from quorate.netsim.live.plan import FAMILIES, NETWORK_FAMILIES, FaultSkipped
@@ -65,8 +65,8 @@ class LiveFaultInjector:
             "partition": self._partition,
             "one_way": self._one_way,
             "partial": self._partition,
-            "slow_link": self._slow_link,
-            "bandwidth_limit": self._limit_bandwidth,
+            "slow_link": self._degrade_links,
+            "bandwidth_limit": self._degrade_links,
             "drop": self._drop,
             "disk_full": self._disk_full,
             "wipe": self._wipe,
@@ -189,24 +189,15 @@ class LiveFaultInjector:
         fault_fields = self._run_log.record_fault(fault, message, sources, targets)
         await self._hold_rules(fault, fault_fields, await self._cluster.network.links.hold_one_way(pairs))
 
-    async def _slow_link(self, fault: Fault) -> None:
-        side, other_side = self._sides(fault)
-        delay_s = float(fault.amount or 0.0)
-        message = (
-            f"{self._format_peers(side)} <-> {self._format_peers(other_side)} delayed by {delay_s * 1000:.0f} "
-            f"ms for {fault.for_s:.1f} s"
+    async def _degrade_links(self, fault: Fault) -> None:
+        (side, other_side), amount = self._sides(fault), float(fault.amount or 0.0)
+        rule, effect = (
+            (AddLatency(amount), f"delayed by {amount * 1000:.0f} ms")
+            if fault.do == "slow_link"
+            else (LimitBandwidth(amount), f"limited to {amount / 1000:.0f} kB/s")
         )
-        applied = await self._cluster.network.links.add_rule(both_directions(side, other_side), AddLatency(delay_s))
-        await self._hold_rules(fault, self._run_log.record_fault(fault, message, side, other_side), applied)
-
-    async def _limit_bandwidth(self, fault: Fault) -> None:
-        side, other_side = self._sides(fault)
-        rate = float(fault.amount or 0.0)
-        message = (
-            f"{self._format_peers(side)} <-> {self._format_peers(other_side)} limited to {rate / 1000:.0f} "
-            f"kB/s for {fault.for_s:.1f} s"
-        )
-        applied = await self._cluster.network.links.add_rule(both_directions(side, other_side), LimitBandwidth(rate))
+        message = f"{self._format_peers(side)} <-> {self._format_peers(other_side)} {effect} for {fault.for_s:.1f} s"
+        applied = await self._cluster.network.links.add_rule(both_directions(side, other_side), rule)
         await self._hold_rules(fault, self._run_log.record_fault(fault, message, side, other_side), applied)
 
     async def _drop(self, fault: Fault) -> None:

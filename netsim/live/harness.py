@@ -13,14 +13,19 @@ from pathlib import Path
 
 import msgspec
 
-from quorate.netsim.live.checks.evidence import Evidence, Incident, ObservedTask, RecordedRequest, read_effects
-from quorate.netsim.live.cluster import convergence
-from quorate.netsim.live.cluster.http_client import PeerCredentials, PeerHttpClient
-from quorate.netsim.live.cluster.managed import ManagedCluster, PeerExitedError
-from quorate.netsim.live.cluster.monitor import ClusterMonitor
+from quorate.netsim.live.evidence import Evidence, Incident, ObservedTask, RecordedRequest, read_effects
 from quorate.netsim.live.faults import LiveFaultInjector
+from quorate.netsim.live.http_client import PeerCredentials, PeerHttpClient
 from quorate.netsim.live.lifecycle import LiveWorkload, run_with_faults
-from quorate.netsim.live.network.loopback import LoopbackNetwork
+from quorate.netsim.live.managed import ManagedCluster, PeerExitedError
+from quorate.netsim.live.monitor import (
+    ClusterMonitor,
+    EvidenceUnavailableError,
+    fetch_tasks,
+    wait_for_same_index,
+    wait_until_idle,
+)
+from quorate.netsim.live.network.links import LoopbackNetwork
 from quorate.netsim.live.run_log import RunLog
 from quorate.netsim.live.workload import DEADLINE_S
 from quorate.netsim.scenario.scenario import Fault, peer_names
@@ -106,8 +111,8 @@ class LiveHarness:
 
     async def collect_evidence(self, requests: list[RecordedRequest], key_prefix: str) -> Evidence:
         """Wait for the submitted tasks to finish, up to a timeout, and collect the data that the checks examine."""
-        await convergence.wait_until_idle(self.http, key_prefix, {})
-        final = await convergence.wait_for_same_index(self._monitor, len(self.peers))
+        await wait_until_idle(self.http, key_prefix, {})
+        final = await wait_for_same_index(self._monitor, len(self.peers))
         for peer in self.peers:
             if "Traceback" in (log := remove_attempt_failures(self._cluster.processes.read_log(peer))):
                 self._record_incident(peer, f"the peer logged an exception: {log[log.index('Traceback') :][:1500]}")
@@ -138,8 +143,8 @@ class LiveHarness:
     async def _fetch_tasks(self, peer: str, key_prefix: str) -> dict[str, ObservedTask] | None:
         """Fetch the peer's tasks. On failure, record an incident and return None."""
         try:
-            return await convergence.fetch_tasks(self.http, peer, key_prefix, {})
-        except convergence.EvidenceUnavailableError as error:
+            return await fetch_tasks(self.http, peer, key_prefix, {})
+        except EvidenceUnavailableError as error:
             self._record_incident(peer, str(error))
             return None
 

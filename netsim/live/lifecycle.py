@@ -11,11 +11,9 @@ from typing import Any, Protocol
 
 import msgspec
 
-from quorate.netsim.live.checks import guarantees
-from quorate.netsim.live.checks.evidence import Evidence, RecordedRequest, history_lines
-from quorate.netsim.live.checks.linearizability import check_history
-from quorate.netsim.live.events import build_events
-from quorate.netsim.live.run_log import RunLog
+from quorate.netsim.live.checks import LiveCheckResult
+from quorate.netsim.live.evidence import Evidence, RecordedRequest
+from quorate.netsim.live.run_log import RunLog, build_events
 from quorate.netsim.scenario.trace import TraceEvent
 
 
@@ -53,7 +51,7 @@ class LiveRunResult(msgspec.Struct, frozen=True, kw_only=True):
     """Request counts by operation and outcome."""
     tasks: int
     attempts: int | None
-    verdicts: list[guarantees.LiveCheckResult]
+    verdicts: list[LiveCheckResult]
     events: list[TraceEvent]
     lines: list[str]
 
@@ -100,18 +98,13 @@ async def run_with_faults(seconds: float, clients: LiveWorkload, faults: Corouti
         await asyncio.gather(fault_task, load_task, return_exceptions=True)
 
 
-def run_common_checks(evidence: Evidence) -> list[guarantees.LiveCheckResult]:
-    """Run the guarantee checks and the linearizability check."""
-    return [*guarantees.run_checks(evidence), check_history(history_lines(evidence))]
-
-
 def build_result(
     seed: int,
     peers: tuple[str, ...],
     mechanisms: str,
     kinds: Sequence[str],
     evidence: Evidence,
-    verdicts: list[guarantees.LiveCheckResult],
+    verdicts: list[LiveCheckResult],
     run_log: RunLog,
 ) -> LiveRunResult:
     requests = Counter(f"{request.action} {request.outcome}" for request in evidence.requests)

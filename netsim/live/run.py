@@ -1,20 +1,33 @@
 """Run a live chaos test: start a cluster, apply load and faults, heal it and check the guarantees.
 
-Invariant: a run has a time limit, and all its processes are gone however it ends.
+With several shards, the run first takes down each shard in turn. It then injects independent random faults into all
+shards at once.
+
+Invariants:
+- A run has a time limit, and all its processes are gone however it ends.
+- While a shard is down, no fault is active in any other shard.
+- Each shard's clients send requests to the peers of all shards, and its evidence is checked separately.
 """
 
+import asyncio
+import itertools
 import random
-from collections.abc import Sequence
+import time
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
 import msgspec
+from msgspec.structs import replace
 
-from quorate.netsim.live.checks.evidence import ORDER, Evidence, history_lines
-from quorate.netsim.live.cluster.managed import ManagedCluster
-from quorate.netsim.live.harness import LiveRunSettings, prepare_cluster, start_cluster
-from quorate.netsim.live.lifecycle import LiveRunResult, Reporter, build_result, run_common_checks, run_interruptibly
-from quorate.netsim.live.plan import FAMILIES, plan
+from quorate.netsim.live.checks import ShardedEvidence, ShardOutage, merge_results, run_common_checks, run_shard_checks
+from quorate.netsim.live.evidence import ORDER, Evidence, history_lines
+from quorate.netsim.live.harness import LiveHarness, LiveRunSettings, prepare_cluster, start_cluster
+from quorate.netsim.live.http_client import PeerCredentials, PeerHttpClient
+from quorate.netsim.live.lifecycle import LiveRunResult, Reporter, build_result, run_interruptibly
+from quorate.netsim.live.managed import ManagedCluster
+from quorate.netsim.live.monitor import wait_until_idle
+from quorate.netsim.live.plan import FAMILIES, SHARD_OUTAGES, plan
 from quorate.netsim.live.run_log import RunLog
 from quorate.netsim.live.workload import TaskWorkload
 from quorate.netsim.scenario.scenario import Fault
@@ -24,6 +37,10 @@ KEY_PREFIX = "live-"
 RUN_S = (0.0, 0.6)
 FAILURE_PROBABILITY = 0.15
 WORKFLOW_PROBABILITY = 0.2
+OUTAGE_S = 7.0
+"""Duration of a shard outage. It exceeds both the request deadline and the session TTL."""
+WARM_UP_S = 1.5
+"""Seconds of load before an outage, so that the outage interrupts running tasks and forwarded requests."""
 
 
 def run(settings: LiveRunSettings, application: str, families: Sequence[str], report: Reporter) -> LiveRunResult:
@@ -41,18 +58,40 @@ def run(settings: LiveRunSettings, application: str, families: Sequence[str], re
 async def _run(
     settings: LiveRunSettings, families: Sequence[str], cluster: ManagedCluster, run_log: RunLog
 ) -> LiveRunResult:
-    async with start_cluster(cluster, run_log) as shards:
-        (harness,) = shards.values()
+    outage_kinds = [kind for family, kind in SHARD_OUTAGES.items() if family in families and settings.shards > 1]
+    seeds = {shard: settings.seed * settings.shards + n for n, shard in enumerate(cluster.shards)}
+    async with start_cluster(cluster, run_log) as shards, PeerHttpClient(cluster.urls, PeerCredentials()) as http:
+        clients = {shard: _create_clients(http, shard, seeds[shard], settings.rate / len(shards)) for shard in shards}
+        outages = [await _take_down(*outage, shards, clients) for outage in itertools.product(outage_kinds, shards)]
         run_log.report(f"{len(cluster.peers)} peers are up; faults for {settings.seconds:g} s, seed {settings.seed}")
-        clients = TaskWorkload(harness.http, settings.seed, CLIENTS, settings.rate, KEY_PREFIX, generate_task)
-        schedule = plan(settings.seed, cluster.peers, settings.seconds, families)
-        await harness.run_and_heal(settings.seconds, clients, schedule)
-        evidence = await harness.collect_evidence(clients.requests, KEY_PREFIX)
-    save_evidence(cluster.directory, evidence, settings, schedule)
-    kinds = [kind for family in FAMILIES if family in families for kind in FAMILIES[family]]
-    return build_result(
-        settings.seed, cluster.peers, cluster.network.mechanisms, kinds, evidence, run_common_checks(evidence), run_log
+        schedules, now = {}, run_log.now()
+        async with asyncio.TaskGroup() as group:
+            for shard, harness in shards.items():
+                schedules[shard] = plan(seeds[shard], harness.peers, settings.seconds, families)
+                delayed = [replace(fault, at=now + fault.at) for fault in schedules[shard]]
+                group.create_task(harness.run_and_heal(settings.seconds, clients[shard], delayed))
+        evidence = {name: await shards[name].collect_evidence(clients[name].requests, KEY_PREFIX) for name in shards}
+    for shard in shards:
+        _save_evidence(cluster.directory / shard, evidence[shard], settings, schedules[shard])
+    verdicts = merge_results({shard: run_common_checks(evidence[shard]) for shard in shards})
+    if settings.shards > 1:
+        verdicts += run_shard_checks(ShardedEvidence(cluster.shards, evidence, outages))
+    tasks = {key: task for part in evidence.values() for held in part.tasks.values() for key, task in held.items()}
+    combined = Evidence(
+        requests=[request for part in evidence.values() for request in part.requests],
+        tasks={"": tasks},
+        effects=[run for part in evidence.values() for run in part.effects or ()],
+        incidents=run_log.incidents,
     )
+    kinds = [*outage_kinds, *(kind for family in FAMILIES if family in families for kind in FAMILIES[family])]
+    return build_result(settings.seed, cluster.peers, cluster.network.mechanisms, kinds, combined, verdicts, run_log)
+
+
+def _create_clients(http: PeerHttpClient, shard: str, seed: int, rate: float) -> TaskWorkload:
+    def make_task(rng: random.Random, key: str) -> dict[str, Any]:
+        return generate_task(rng, key) | {"namespace": shard or "default"}
+
+    return TaskWorkload(http, seed, CLIENTS, rate, f"{KEY_PREFIX}{shard}-", make_task)
 
 
 def generate_task(rng: random.Random, key: str) -> dict[str, Any]:
@@ -69,10 +108,34 @@ def generate_task(rng: random.Random, key: str) -> dict[str, Any]:
     }
 
 
-def save_evidence(directory: Path, evidence: Evidence, settings: LiveRunSettings, schedule: Sequence[Fault]) -> None:
-    """Save the history, requests, evidence and fault schedule show to the peers' logs."""
+def _save_evidence(directory: Path, evidence: Evidence, settings: LiveRunSettings, schedule: Sequence[Fault]) -> None:
+    """Save the history, requests, evidence and fault schedule next to the peers' logs."""
+    directory.mkdir(exist_ok=True)
     lines = msgspec.json.Encoder().encode_lines
     (directory / "history.jsonl").write_bytes(lines(history_lines(evidence)))
     (directory / "requests.jsonl").write_bytes(lines(evidence.requests))
     (directory / "evidence.json").write_bytes(msgspec.json.encode(evidence))
     (directory / "schedule.json").write_bytes(msgspec.json.encode({"seed": settings.seed, "faults": schedule}))
+
+
+async def _take_down(
+    kind: str, lost: str, shards: Mapping[str, LiveHarness], clients: Mapping[str, TaskWorkload]
+) -> ShardOutage:
+    """Kill or freeze one whole shard under load, and wait until it has recovered."""
+    everyone = clients[lost].entry_peers
+    async with asyncio.TaskGroup() as group:
+        for workload in clients.values():
+            group.create_task(workload.run())
+        await asyncio.sleep(WARM_UP_S)
+        # All clients fail over to the remaining peers, which therefore also forward requests to the lost shard.
+        for workload in clients.values():
+            workload.entry_peers = tuple(peer for peer in everyone if peer not in shards[lost].peers)
+        started_ns = time.monotonic_ns()
+        await shards[lost].inject_and_recover(Fault(at=0.0, do=kind, on=("all",), for_s=OUTAGE_S))
+        outage = ShardOutage(lost, started_ns, started_ns + int(OUTAGE_S * 1e9), time.monotonic_ns())
+        for workload in clients.values():
+            workload.stop()
+            workload.entry_peers = everyone
+    # The next outage must not be blamed for the attempts that this one interrupted.
+    await wait_until_idle(shards[lost].http, KEY_PREFIX, {})
+    return outage

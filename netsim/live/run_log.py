@@ -1,12 +1,12 @@
-"""The clock, progress output, fault counters and event trace of a live run."""
+"""The clock, progress output, fault counters and events of a live run, in the format of the simulator's trace."""
 
 import time
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 
-from quorate.netsim.live.checks.evidence import Incident
+from quorate.netsim.live.evidence import Evidence, Incident
 from quorate.netsim.scenario.scenario import Fault
-from quorate.netsim.scenario.trace import Trace
+from quorate.netsim.scenario.trace import Trace, TraceEvent
 
 MAX_INCIDENT_CHARS = 300
 """Maximum length of a peer's failure message in the progress output. The check's result has the full text."""
@@ -72,3 +72,34 @@ class RunLog:
         self.incidents.append(incident)
         self.record_event("violation", incident.peer, check=incident.check, text=incident.message)
         self.report(f"{incident.peer}: {incident.message[:MAX_INCIDENT_CHARS]}")
+
+
+def build_events(evidence: Evidence, run_log: RunLog) -> list[TraceEvent]:
+    """Merge fault, client and handler events in time order."""
+    events = [*run_log.trace.events, *_client_events(evidence, run_log), *_handler_events(evidence, run_log)]
+    return sorted(events, key=lambda event: event.at)
+
+
+def _client_events(evidence: Evidence, run_log: RunLog) -> Iterator[TraceEvent]:
+    for number, request in enumerate(evidence.requests):
+        client_fields: dict[str, str | int | float] = {"n": number, "client": request.process}
+        invoked, ended = run_log.to_run_time(request.invoked_ns), run_log.to_run_time(request.ended_ns)
+        yield TraceEvent(
+            invoked,
+            "invoke",
+            request.via,
+            {**client_fields, "via": request.via, "do": request.action, "key": request.key},
+        )
+        yield TraceEvent(
+            ended, "response", request.via, {**client_fields, "outcome": request.outcome, "detail": request.error}
+        )
+
+
+def _handler_events(evidence: Evidence, run_log: RunLog) -> Iterator[TraceEvent]:
+    for effect in evidence.effects or ():
+        fields: dict[str, str | int | float] = {"task": effect.task, "fence": effect.fence, "run": effect.run}
+        yield TraceEvent(run_log.to_run_time(effect.at_ns), "attempt", effect.peer, fields)
+        if effect.ended_ns:
+            yield TraceEvent(
+                run_log.to_run_time(effect.ended_ns), "attempt_over", effect.peer, {**fields, "how": effect.outcome}
+            )

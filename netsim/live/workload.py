@@ -15,7 +15,7 @@ import time
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from quorate.netsim.live.checks.evidence import (
+from quorate.netsim.live.evidence import (
     CANCEL,
     DONE,
     GET,
@@ -29,7 +29,7 @@ from quorate.netsim.live.checks.evidence import (
     UNKNOWN,
     RecordedRequest,
 )
-from quorate.netsim.live.cluster.http_client import PeerHttpClient, PeerResponse
+from quorate.netsim.live.http_client import PeerHttpClient, PeerResponse
 
 DEADLINE_S = 3.0
 MAX_TRIES = 8

@@ -10,8 +10,7 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
-from quorate.netsim.report.formatter import OUTCOME_TEXT, EventFormatter
-from quorate.netsim.report.roles import INSTANT_FAULTS
+from quorate.netsim.report.formatter import INSTANT_FAULTS, OUTCOME_TEXT, EventFormatter
 from quorate.netsim.scenario.trace import TraceEvent
 
 MAX_LISTED_REQUESTS = 25
@@ -66,19 +65,15 @@ def _lines(events: Sequence[TraceEvent]) -> Iterator[_TranscriptLine]:
         yield from _list_requests(events, formatter)
     else:
         yield from _summarize_requests(events, requests)
-    attempts = _attempts(events)
-    if len(attempts) <= 2 * MAX_LISTED_ATTEMPTS:
-        yield from (_TranscriptLine(event.at, formatter.describe(event)) for event in attempts)
-    for kind in ("control", "client"):
-        selected = [event for event in events if event.kind == kind]
-        if len(selected) <= MAX_LISTED_REQUESTS:
+    for selected, limit in (
+        (_attempts(events), 2 * MAX_LISTED_ATTEMPTS),
+        ([event for event in events if event.kind == "control"], MAX_LISTED_REQUESTS),
+        ([event for event in events if event.kind == "client"], MAX_LISTED_REQUESTS),
+        ([event for event in events if event.kind == "installed"], len(events)),
+        ([event for event in events if event.kind == "snapshot"], MAX_LISTED_ATTEMPTS),
+    ):
+        if len(selected) <= limit:
             yield from (_TranscriptLine(event.at, formatter.describe(event)) for event in selected)
-    yield from (_TranscriptLine(event.at, formatter.describe(event)) for event in events if event.kind == "installed")
-    snapshots = Counter(event.peer for event in events if event.kind == "snapshot")
-    if snapshots.total() <= MAX_LISTED_ATTEMPTS:
-        yield from (
-            _TranscriptLine(event.at, formatter.describe(event)) for event in events if event.kind == "snapshot"
-        )
 
 
 def _is_major(event: TraceEvent) -> bool:

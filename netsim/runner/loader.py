@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 
 from quorate.conversion.strict_yaml import StrictYamlError, dump_inline, find_line, parse, read_text
-from quorate.netsim.runner.validation import PARAMS_TYPES, ScenarioProblem, find_problems, join_names
+from quorate.netsim.runner.validation import PARAMS_TYPES, ScenarioProblem, find_problems
 from quorate.netsim.scenario.operations import HandlerScript, TaskOptionsSpec
 from quorate.netsim.scenario.scenario import (
     Conditions,
@@ -104,12 +104,12 @@ def _to_problem(error: str, document: Any) -> ScenarioProblem:
     message, path = matched[1], matched[2] or ""
     if unknown := _UNKNOWN.match(message):
         key = f"{path}.{unknown[1]}" if path else unknown[1]
-        return ScenarioProblem(key, "unknown field", f"valid fields: {join_names(_fields(document, path))}")
+        return ScenarioProblem(key, "unknown field", f"valid fields: {', '.join(_fields(document, path))}")
     expected = _EXPECTED.search(message)
     hint = TYPE_HINTS.get(expected[1], "correct the value") if expected is not None else "correct the value"
     if path.endswith(".type"):
         tags = tuple(tag for tag in _TAGGED if tag not in FLOWS) if path.endswith(".params.type") else FLOWS
-        hint = f"use one of {join_names(tags)}"
+        hint = f"use one of {', '.join(tags)}"
     return ScenarioProblem(path, message[:1].lower() + message[1:], hint)
 
 

@@ -129,7 +129,7 @@ def _play(world: World, scenario: Scenario, clients: SimClients, monitor: Invari
             monitor.end()  # Let the responsible checker raise a specific violation first.
             raise Violation(
                 "progress",
-                (f"the cluster has still not recovered {SETTLE_WITHIN_S:g} s after all faults ended: {outstanding}"),
+                f"the cluster has still not recovered {SETTLE_WITHIN_S:g} s after all faults ended: {outstanding}",
             )
         world.run(POLL_S)
     world.trace.record(world.now, "settled")

@@ -13,8 +13,7 @@ from msgspec.structs import replace
 
 from quorate.consensus.protocol.levels import NEWEST
 from quorate.netsim.runner.aimed import generate_aimed_scenario
-from quorate.netsim.runner.crossover import combine_profiles, pick_parents
-from quorate.netsim.runner.profiles import Profile
+from quorate.netsim.runner.profiles import Profile, combine_profiles, pick_parents
 from quorate.netsim.scenario.scenario import Fault, Load, Operation, Scenario, peer_names
 from quorate.netsim.scenario.streams import FAILPOINT_ORDER, PROFILE_STREAMS
 from quorate.netsim.workload.dags import random_flow

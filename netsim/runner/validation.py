@@ -5,7 +5,7 @@ mistaken for a bug in the cluster.
 """
 
 import math
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import combinations_with_replacement
 from typing import NamedTuple
 
@@ -102,18 +102,11 @@ def find_problems(scenario: Scenario) -> Iterator[ScenarioProblem]:
     yield from _check_range("seconds", scenario.seconds, 0.001, MAX_SECONDS)
     yield from _check_range("conditions.peers", scenario.conditions.peers, 1, MAX_PEERS)
     yield from _check_range("conditions.spares", scenario.conditions.spares, 0, scenario.conditions.peers - 1)
-    if len(scenario.faults) > MAX_FAULTS:
-        yield ScenarioProblem(
-            "faults", f"got {len(scenario.faults)}, expected at most {MAX_FAULTS}", "remove some faults"
-        )
-    if len(scenario.operations) > MAX_OPERATIONS:
-        yield ScenarioProblem(
-            "operations", f"got {len(scenario.operations)}, expected at most {MAX_OPERATIONS}", "remove some operations"
-        )
+    for name, limit in (("faults", MAX_FAULTS), ("operations", MAX_OPERATIONS)):
+        if (count := len(getattr(scenario, name))) > limit:
+            yield ScenarioProblem(name, f"got {count}, expected at most {limit}", f"remove some {name}")
     yield from _check_conditions(scenario.conditions)
-    yield from _check_versions(scenario)
-    yield from _check_sharding(scenario)
-    yield from _check_workflows(scenario)
+    yield from _check_prerequisites(scenario)
     yield from _check_raft_only(scenario)
     if scenario.load is not None:
         yield from _check_load(scenario.load, scenario.seconds)
@@ -151,36 +144,24 @@ def _check_conditions(conditions: Conditions) -> Iterator[ScenarioProblem]:
         yield from _check_range(f"conditions.{name}", getattr(conditions, name), 1, 1 << 40)
 
 
-def _check_versions(scenario: Scenario) -> Iterator[ScenarioProblem]:
-    requested = {operation.do for operation in scenario.operations}
-    requested |= {"roll_out"} if scenario.load is not None and "rollouts" in scenario.load.controls else set()
-    if "roll_out" in requested and not any("2" in versions for versions in scenario.conditions.versions.values()):
-        hint = "install it on a peer, as in versions: {b: ['1', '2']}"
-        yield ScenarioProblem(
-            "conditions.versions", "the scenario rolls out handler version 2, but no peer has it", hint
-        )
-
-
-def _check_sharding(scenario: Scenario) -> Iterator[ScenarioProblem]:
-    is_generated = scenario.load is not None and "namespace_moves" in scenario.load.controls
-    is_listed = any(operation.do in SHARD_OPERATIONS for operation in scenario.operations)
-    if (is_generated or is_listed) and not scenario.conditions.sharded:
-        yield ScenarioProblem(
-            "conditions.sharded", "the scenario moves namespaces, but has no shards", "set it to true"
-        )
-
-
-def _check_workflows(scenario: Scenario) -> Iterator[ScenarioProblem]:
-    is_generated = scenario.load is not None and "workflows" in scenario.load.controls
-    is_listed = any(operation.do == "run_workflow" for operation in scenario.operations)
-    if (is_generated or is_listed) and not scenario.conditions.workflows:
+def _check_prerequisites(scenario: Scenario) -> Iterator[ScenarioProblem]:
+    """Check that the conditions allow the operations that the scenario lists or generates."""
+    conditions, used = scenario.conditions, {operation.do for operation in scenario.operations}
+    used.update(scenario.load.controls if scenario.load else ())
+    if used & {"roll_out", "rollouts"} and not any("2" in versions for versions in conditions.versions.values()):
+        message = "the scenario rolls out handler version 2, but no peer has it"
+        yield ScenarioProblem("conditions.versions", message, "install it on a peer, as in versions: {b: ['1', '2']}")
+    if used & {*SHARD_OPERATIONS, "namespace_moves"} and not conditions.sharded:
+        message = "the scenario moves namespaces, but has no shards"
+        yield ScenarioProblem("conditions.sharded", message, "set it to true")
+    if used & {"run_workflow", "workflows"} and not conditions.workflows:
         yield ScenarioProblem("conditions.workflows", "no peer can run the scenario's workflows", "set it to true")
 
 
 def _check_raft_only(scenario: Scenario) -> Iterator[ScenarioProblem]:
     unchecked = {operation.do for operation in scenario.operations} - {"read", *SESSION_OPERATIONS}
     if scenario.conditions.raft_only and (unchecked or scenario.load is not None):
-        hint = f"remove `load`, and use only the operations read, {join_names(SESSION_OPERATIONS)}"
+        hint = f"remove `load`, and use only the operations read, {', '.join(SESSION_OPERATIONS)}"
         yield ScenarioProblem("conditions.raft_only", "the scenario has requests that would not be checked", hint)
 
 
@@ -192,7 +173,7 @@ def _check_topology(conditions: Conditions) -> Iterator[ScenarioProblem]:
         for peer in peers:
             field = f"conditions.regions.{region}"
             if peer not in names:
-                yield ScenarioProblem(field, f"got {peer!r}", f"use one of {join_names(names)}")
+                yield ScenarioProblem(field, f"got {peer!r}", _choose_from(names))
             if peer in region_of:
                 yield ScenarioProblem(
                     field, f"peer {peer} is already in region {region_of[peer]}", "list each peer in only one region"
@@ -201,7 +182,7 @@ def _check_topology(conditions: Conditions) -> Iterator[ScenarioProblem]:
     for name in ("resources", "versions", "outdated"):
         for peer in getattr(conditions, name):
             if peer not in names:
-                yield ScenarioProblem(f"conditions.{name}.{peer}", "unknown peer", f"use one of {join_names(names)}")
+                yield ScenarioProblem(f"conditions.{name}.{peer}", "unknown peer", _choose_from(names))
     regions = sorted(conditions.regions)
     for region in conditions.leader_regions:
         if region not in regions:
@@ -210,13 +191,13 @@ def _check_topology(conditions: Conditions) -> Iterator[ScenarioProblem]:
     for pair, added in conditions.region_delay_s.items():
         field = f"conditions.region_delay_s.{pair}"
         if pair not in between:
-            hint = f"use one of {join_names(between)}" if between else _region_hint(regions)
+            hint = _choose_from(between) if between else _region_hint(regions)
             yield ScenarioProblem(field, "unknown pair of regions", hint)
         yield from _check_range(field, added, 0.0, MAX_DELAY_S)
 
 
 def _region_hint(regions: list[str]) -> str:
-    return f"use one of {join_names(tuple(regions))}" if regions else "define the regions in `conditions.regions`"
+    return _choose_from(regions) if regions else "define the regions in `conditions.regions`"
 
 
 def _check_load(load: Load, seconds: float) -> Iterator[ScenarioProblem]:
@@ -229,9 +210,7 @@ def _check_load(load: Load, seconds: float) -> Iterator[ScenarioProblem]:
     yield from _check_range("load.option_share", load.option_share, 0.0, 1.0)
     for name, rate in load.controls.items():
         if name not in GENERATORS:
-            yield ScenarioProblem(
-                f"load.controls.{name}", "unknown generator", f"use one of {join_names(tuple(GENERATORS))}"
-            )
+            yield ScenarioProblem(f"load.controls.{name}", "unknown generator", _choose_from(GENERATORS))
         yield from _check_range(f"load.controls.{name}", rate, 0.001, MAX_RATE)
     if load.rate * seconds > MAX_OPERATIONS:
         requested = f"got {load.rate:g} per second for {seconds:g} s"
@@ -244,7 +223,7 @@ def _check_load(load: Load, seconds: float) -> Iterator[ScenarioProblem]:
 
 def _check_fault(path: str, fault: Fault, peers: tuple[str, ...]) -> Iterator[ScenarioProblem]:
     if fault.do not in FAULT_KINDS:
-        yield ScenarioProblem(f"{path}.do", f"got {fault.do!r}", f"use one of {join_names(tuple(FAULT_KINDS))}")
+        yield ScenarioProblem(f"{path}.do", f"got {fault.do!r}", _choose_from(FAULT_KINDS))
     elif expected := FAULT_KINDS[fault.do].check_amount(fault.amount):
         got = "none" if fault.amount is None else repr(fault.amount)
         yield ScenarioProblem(f"{path}.amount", f"got {got}, expected {expected}", "correct the value")
@@ -261,7 +240,7 @@ def _check_fault(path: str, fault: Fault, peers: tuple[str, ...]) -> Iterator[Sc
                 yield ScenarioProblem(
                     f"{path}.{field}",
                     f"got {name!r}",
-                    f"use a peer ({join_names(peers)}) or a role ({join_names(roles)})",
+                    f"use a peer ({', '.join(peers)}) or a role ({', '.join(roles)})",
                 )
 
 
@@ -278,10 +257,10 @@ def _check_unused_fields(path: str, fault: Fault) -> Iterator[ScenarioProblem]:
 def _check_operation(path: str, operation: Operation, conditions: Conditions) -> Iterator[ScenarioProblem]:
     peers = peer_names(conditions.peers)
     if operation.do not in OPERATIONS:
-        yield ScenarioProblem(f"{path}.do", f"got {operation.do!r}", f"use one of {join_names(OPERATIONS)}")
+        yield ScenarioProblem(f"{path}.do", f"got {operation.do!r}", _choose_from(OPERATIONS))
     if operation.via not in peers and operation.via not in (ANY_PEER, *ROLES[:2]):
         yield ScenarioProblem(
-            f"{path}.via", f"got {operation.via!r}", f"use one of {join_names(peers)}, any, leader or follower"
+            f"{path}.via", f"got {operation.via!r}", f"use one of {', '.join(peers)}, any, leader or follower"
         )
     if len(operation.key) > MAX_KEY_LENGTH:
         yield ScenarioProblem(f"{path}.key", f"got {len(operation.key)} characters", f"use at most {MAX_KEY_LENGTH}")
@@ -327,10 +306,10 @@ def _check_parts(path: str, flow: Flow) -> Iterator[ScenarioProblem]:
         yield from _check_parts(f"{path}.parts[{n}]", part)
 
 
+def _choose_from(names: Iterable[str]) -> str:
+    return f"use one of {', '.join(names)}"
+
+
 def _check_range(field: str, value: float, minimum: float, maximum: float) -> Iterator[ScenarioProblem]:
     if not math.isfinite(value) or not minimum <= value <= maximum:
         yield ScenarioProblem(field, f"got {value}", f"use a number from {minimum:g} to {maximum:g}")
-
-
-def join_names(names: tuple[str, ...]) -> str:
-    return ", ".join(names)

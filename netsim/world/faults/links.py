@@ -14,9 +14,16 @@ Pairs = list[tuple[PeerId, PeerId]]
 MAX_LINK_DELAY_S = 600.0
 
 
-class _BlockedLinks(FaultKind):
+class LinkFault(FaultKind):
+    """A fault on the links between two sets of peers."""
+
     has_other_side = True
 
+    def links(self, world: SimCluster) -> list[SimLink]:
+        return [world.network.links[a, b] for a in self.targets(world) for b in self.other_side(world)]
+
+
+class _BlockedLinks(LinkFault):
     @abstractmethod
     def pairs(self, world: SimCluster) -> Pairs:
         """Return the (source, target) links to block."""
@@ -55,14 +62,7 @@ class OneWayPartition(_BlockedLinks):
         return [(a, b) for a in self.targets(world) for b in self.other_side(world)]
 
 
-class _LinkFault(FaultKind):
-    has_other_side = True
-
-    def links(self, world: SimCluster) -> list[SimLink]:
-        return [world.network.links[a, b] for a in self.targets(world) for b in self.other_side(world)]
-
-
-class ConnectionReset(_LinkFault):
+class ConnectionReset(LinkFault):
     """Resets the connections from the peers in `Fault.on` to those in `Fault.to`, losing the frames in flight."""
 
     has_duration = False
@@ -74,7 +74,7 @@ class ConnectionReset(_LinkFault):
         return nothing_to_undo if up else None
 
 
-class HalfOpen(_LinkFault):
+class HalfOpen(LinkFault):
     """Silently discards the frames that the peers in `Fault.on` send to those in `Fault.to`.
 
     The connections are reset when the fault ends.
@@ -95,7 +95,7 @@ class HalfOpen(_LinkFault):
         return reset if affected else None
 
 
-class Stall(_LinkFault):
+class Stall(LinkFault):
     """Buffers frames until the fault ends, without dropping the connection."""
 
     def inject(self, world: SimCluster) -> EndFault | None:
@@ -110,7 +110,7 @@ class Stall(_LinkFault):
         return resume if links else None
 
 
-class SlowLink(_LinkFault):
+class SlowLink(LinkFault):
     """Adds `amount` seconds (default 0.1) of latency each way between the peers in `Fault.on` and in `Fault.to`."""
 
     bounds = (0.0, MAX_LINK_DELAY_S)
@@ -129,7 +129,7 @@ class SlowLink(_LinkFault):
         return restore if links else None
 
 
-class StaleFrames(_LinkFault):
+class StaleFrames(LinkFault):
     """Stalls and resets a connection, then delivers its buffered frames `amount` seconds later (default 0.3).
 
     The stale frames interleave with the frames of the new connection.

@@ -17,8 +17,8 @@ from quorate.cli.netsim.options import OUT
 from quorate.platforms import require_linux
 
 if TYPE_CHECKING:
-    from quorate.netsim.live.cluster.http_client import PeerCredentials
     from quorate.netsim.live.harness import LiveRunSettings
+    from quorate.netsim.live.http_client import PeerCredentials
     from quorate.netsim.live.lifecycle import LiveRunResult
     from quorate.node.config import ClusterConfig
 
@@ -132,11 +132,10 @@ def _parse_faults(requested: str | None, possible: tuple[str, ...], problem: str
 
 
 def _run_chaos(settings: LiveRunSettings, faults: str | None) -> LiveRunResult:
-    from quorate.netsim.live.cluster.convergence import EvidenceUnavailableError
-    from quorate.netsim.live.cluster.managed import PeerExitedError
+    from quorate.netsim.live.managed import PeerExitedError
+    from quorate.netsim.live.monitor import EvidenceUnavailableError
     from quorate.netsim.live.plan import FAMILIES
     from quorate.netsim.live.run import run
-    from quorate.netsim.live.shards import run_sharded
 
     if settings.peers * settings.shards > MAX_TOTAL_PEERS:
         raise click.UsageError(
@@ -145,7 +144,7 @@ def _run_chaos(settings: LiveRunSettings, faults: str | None) -> LiveRunResult:
         )
     families = _parse_faults(faults, tuple(FAMILIES), "there is no such fault")
     try:
-        return (run_sharded if settings.shards > 1 else run)(settings, APPLICATION, families, _log)
+        return run(settings, APPLICATION, families, _log)
     except PeerExitedError as error:
         hint = "All peers were stopped. Fix the problem and try again."
         raise CommandError(str(error), hint, ExitCode.REJECTED) from error
@@ -155,7 +154,7 @@ def _run_chaos(settings: LiveRunSettings, faults: str | None) -> LiveRunResult:
 
 def _run_drill(file: Path, seconds: float, faults: str | None, seed: int, rate: float) -> LiveRunResult:
     from quorate.netsim.live import drill
-    from quorate.netsim.live.cluster.convergence import EvidenceUnavailableError
+    from quorate.netsim.live.monitor import EvidenceUnavailableError
     from quorate.node.config import load
 
     config = load(file)
@@ -200,7 +199,7 @@ def _credentials(config: ClusterConfig) -> PeerCredentials:
     """Return the credentials for testing an existing cluster: its admin certificate and the bearer token, if any."""
     import ssl
 
-    from quorate.netsim.live.cluster.http_client import PeerCredentials
+    from quorate.netsim.live.http_client import PeerCredentials
     from quorate.node.security import certs
 
     token = click.get_current_context().find_root().params.get("token") or os.environ.get("QUORATE_TOKEN")

@@ -17,7 +17,7 @@ from pathlib import Path
 import msgspec
 
 import quorate
-from quorate.netsim.live.checks.evidence import ORDER, SIGNAL, SIGNAL_NAME, SIGNALS, HandlerExit, HandlerRun
+from quorate.netsim.live.evidence import ORDER, SIGNAL, SIGNAL_NAME, SIGNALS, HandlerExit, HandlerRun
 
 _calls = itertools.count(1)
 _append_lock = threading.Lock()

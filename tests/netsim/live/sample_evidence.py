@@ -2,7 +2,7 @@
 
 from msgspec import structs
 
-from quorate.netsim.live.checks.evidence import (
+from quorate.netsim.live.evidence import (
     ORDER,
     Evidence,
     HandlerRun,

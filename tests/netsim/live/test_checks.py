@@ -6,8 +6,10 @@ import msgspec
 import pytest
 from msgspec import structs
 
-from quorate.netsim.live.checks import guarantees
-from quorate.netsim.live.checks.evidence import (
+from quorate.netsim.live import checks as guarantees
+from quorate.netsim.live.checks import HISTORY_CHECK as LINEARIZABLE
+from quorate.netsim.live.checks import check_history
+from quorate.netsim.live.evidence import (
     Evidence,
     HandlerRun,
     Incident,
@@ -15,8 +17,6 @@ from quorate.netsim.live.checks.evidence import (
     RecordedRequest,
     history_lines,
 )
-from quorate.netsim.live.checks.linearizability import NAME as LINEARIZABLE
-from quorate.netsim.live.checks.linearizability import check_history
 from tests.netsim.live.sample_evidence import (
     PEERS,
     call_run,

@@ -7,8 +7,8 @@ import msgspec
 import pytest
 
 from quorate.consensus.storage.wal_format import SECTOR
-from quorate.netsim.live.checks.evidence import HandlerExit, MalformedEffectsError, read_effects
-from quorate.netsim.live.cluster import external, wal_files
+from quorate.netsim.live import drill, wal_files
+from quorate.netsim.live.evidence import HandlerExit, MalformedEffectsError, read_effects
 from quorate.node.disk.lock import DirectoryLock
 from tests.netsim.live.sample_evidence import effect
 
@@ -63,10 +63,10 @@ def test_corrupting_directory_without_wal_raises(tmp_path: Path) -> None:
 
 def test_peer_pid_is_found_from_the_process_that_locks_its_data_directory(tmp_path: Path) -> None:
     """The PID written in the lock file can be stale, so it must not be used."""
-    with pytest.raises(external.PeerNotLocalError):
-        external.find_peer_pid(tmp_path)
+    with pytest.raises(drill.PeerNotLocalError):
+        drill.find_peer_pid(tmp_path)
     lock = DirectoryLock(tmp_path)
-    assert external.find_peer_pid(tmp_path) == os.getpid()
+    assert drill.find_peer_pid(tmp_path) == os.getpid()
     lock.release()
-    with pytest.raises(external.PeerNotLocalError, match="no process on this host"):
-        external.find_peer_pid(tmp_path)
+    with pytest.raises(drill.PeerNotLocalError, match="no process on this host"):
+        drill.find_peer_pid(tmp_path)

@@ -6,8 +6,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from quorate.netsim.live.network.links import ProxyMesh, both_directions
-from quorate.netsim.live.network.loopback import LoopbackNetwork
+from quorate.netsim.live.network.links import LoopbackNetwork, ProxyMesh, both_directions
 from quorate.netsim.live.network.proxy import (
     AddLatency,
     HoldTraffic,

@@ -3,9 +3,8 @@
 import pytest
 from msgspec.structs import replace
 
-from quorate.netsim.live.checks.evidence import Evidence, HandlerRun, RecordedRequest
-from quorate.netsim.live.checks.guarantees import LiveCheckResult
-from quorate.netsim.live.checks.shards import ShardedEvidence, ShardOutage, merge_results, run_shard_checks
+from quorate.netsim.live.checks import LiveCheckResult, ShardedEvidence, ShardOutage, merge_results, run_shard_checks
+from quorate.netsim.live.evidence import Evidence, HandlerRun, RecordedRequest
 from tests.netsim.live.sample_evidence import effect, recorded_request, task
 
 OUTAGE = ShardOutage("lost", started_ns=100, restarted_ns=800, ended_ns=1_000)

@@ -6,8 +6,8 @@ yields one finding per item it examines.
 
 from collections.abc import Callable, Sequence
 
-from quorate.netsim.live.checks import guarantees
-from quorate.netsim.live.checks.guarantees import Findings, LiveCheckResult, run_check
+from quorate.netsim.live import checks as guarantees
+from quorate.netsim.live.checks import Findings, LiveCheckResult, run_check
 from tests.netsim.orders.index import OrderIndex, line_of, run_of
 from tests.netsim.orders.workload import ACCEPTED, ACCEPTED_LOCALLY, KEY_REUSED
 

@@ -11,13 +11,13 @@ from typing import Any
 
 import msgspec
 
-from quorate.netsim.live.checks.evidence import Evidence
-from quorate.netsim.live.cluster.convergence import (
+from quorate.netsim.live.evidence import Evidence
+from quorate.netsim.live.http_client import PeerHttpClient
+from quorate.netsim.live.monitor import (
     PAGE_SIZE,
     REQUEST_TIMEOUT_S,
     EvidenceUnavailableError,
 )
-from quorate.netsim.live.cluster.http_client import PeerHttpClient
 from tests.netsim.orders.ledger import OrderLedger
 from tests.netsim.orders.order import ShopOrder
 from tests.netsim.orders.workload import OrderReceipt

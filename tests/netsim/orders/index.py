@@ -3,7 +3,7 @@
 from collections import defaultdict
 from functools import cached_property
 
-from quorate.netsim.live.checks.evidence import ObservedTask
+from quorate.netsim.live.evidence import ObservedTask
 from tests.netsim.orders.evidence import ObservedOutboxEntry, OrderEvidence
 from tests.netsim.orders.ledger import LedgerLine
 from tests.netsim.orders.order import ShopOrder

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import msgspec
 
-from quorate.netsim.live.cluster.managed import ManagedCluster
 from quorate.netsim.live.harness import LiveRunSettings, prepare_cluster, start_cluster
 from quorate.netsim.live.lifecycle import LiveRunResult, Reporter, build_result, run_interruptibly
+from quorate.netsim.live.managed import ManagedCluster
 from quorate.netsim.live.plan import END_MARGIN_S, FIRST_AT_S
 from quorate.netsim.live.run_log import RunLog
 from quorate.netsim.scenario.scenario import Fault

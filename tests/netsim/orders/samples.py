@@ -2,7 +2,7 @@
 
 from msgspec import structs
 
-from quorate.netsim.live.checks.evidence import Evidence, ObservedTask
+from quorate.netsim.live.evidence import Evidence, ObservedTask
 from tests.netsim.live.sample_evidence import PEERS, recorded_request, status_sample
 from tests.netsim.orders.evidence import (
     ObservedConflict,

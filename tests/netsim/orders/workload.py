@@ -14,8 +14,8 @@ from collections import deque
 
 import msgspec
 
-from quorate.netsim.live.checks.evidence import DONE, REFUSED, SUBMIT, UNKNOWN, RecordedRequest
-from quorate.netsim.live.cluster.http_client import PeerHttpClient, PeerResponse
+from quorate.netsim.live.evidence import DONE, REFUSED, SUBMIT, UNKNOWN, RecordedRequest
+from quorate.netsim.live.http_client import PeerHttpClient, PeerResponse
 from quorate.netsim.live.workload import DEADLINE_S, GIVE_UP_PROBABILITY, MAX_TRIES, RETRY_DELAY_S
 from tests.netsim.orders.order import ShopOrder, conflicting_order, generate_order
 

@@ -9,8 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from quorate.netsim.report.model import build_chart
-from quorate.netsim.report.page import render_page
+from quorate.netsim.report.page import build_chart, render_page
 from quorate.netsim.runner import loader
 from quorate.netsim.runner.failures import RecordedRun, record_run
 from quorate.netsim.scenario.trace import TraceEvent

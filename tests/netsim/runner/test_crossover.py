@@ -2,10 +2,9 @@
 
 import pytest
 
-from quorate.netsim.runner import crossover
-from quorate.netsim.runner.crossover import combine_profiles
+from quorate.netsim.runner import profiles
 from quorate.netsim.runner.play import run
-from quorate.netsim.runner.profiles import PROFILES
+from quorate.netsim.runner.profiles import PROFILES, combine_profiles
 from quorate.netsim.runner.swarm import generate_scenario
 from quorate.netsim.workload.generators import GENERATORS
 from quorate.netsim.world.faults.registry import FAULT_KINDS
@@ -49,5 +48,5 @@ FALSE_ALARMS = {
 @pytest.mark.parametrize("case", FALSE_ALARMS)
 def test_checkers_report_no_false_positive(case: str, monkeypatch: pytest.MonkeyPatch) -> None:
     # A seed selects profiles by position, and these seeds were found without the `deploys` profile.
-    monkeypatch.setattr(crossover, "PROFILES", {name: PROFILES[name] for name in PROFILES if name != "deploys"})
+    monkeypatch.setattr(profiles, "PROFILES", {name: PROFILES[name] for name in PROFILES if name != "deploys"})
     run(FALSE_ALARMS[case], CROSSED)

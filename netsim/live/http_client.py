@@ -17,7 +17,7 @@ from yarl import URL
 
 from quorate.connections import UnreachableError
 from quorate.connections.aio import AsyncPool
-from quorate.netsim.live.checks.evidence import DONE, REFUSED, UNKNOWN
+from quorate.netsim.live.evidence import DONE, REFUSED, UNKNOWN
 
 MAX_CONNECTIONS = 256
 GRACE_S = 2.0

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import yaml
 
-from quorate.netsim.live.cluster.http_client import PeerHttpClient
-from quorate.netsim.live.network.loopback import LoopbackNetwork
+from quorate.netsim.live.http_client import PeerHttpClient
+from quorate.netsim.live.network.links import LoopbackNetwork
 from quorate.platforms.launcher import ProcessLauncher, peer_command, python_path
 
 CLUSTER = "live-chaos"

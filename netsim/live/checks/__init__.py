@@ -1,1 +1,0 @@
-"""The data that a chaos test on real processes collects, and the checks that examine it."""

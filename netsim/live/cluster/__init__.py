@@ -1,1 +1,0 @@
-"""Start, find, query and monitor the real peer processes of a live run."""
