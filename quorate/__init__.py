@@ -18,6 +18,7 @@ from quorate.errors import (
     NoQuorumError,
     NotFoundError,
     OutcomeUnknownError,
+    PipelineError,
     QuorateError,
     RequestRejectedError,
     TaskCancelledError,
@@ -58,6 +59,7 @@ if TYPE_CHECKING:
     from quorate.client.default import configure
     from quorate.client.executor import Executor
     from quorate.client.handle import Handle, as_completed, gather
+    from quorate.client.pipelining import pipeline
     from quorate.client.protocol.sse import Event
     from quorate.client.standby import standby
     from quorate.client.sync import Client
@@ -105,6 +107,7 @@ __all__ = [
     "Partition",
     "PauseInfo",
     "Peer",
+    "PipelineError",
     "PrimitiveInfo",
     "ProgressInfo",
     "QuorateError",
@@ -131,6 +134,7 @@ __all__ = [
     "on_worker_stop",
     "owner_of",
     "patched",
+    "pipeline",
     "register_type",
     "restart",
     "saga",
@@ -174,6 +178,7 @@ _LAZY_EXPORTS = {
     "TaskInfo": "quorate.api.tasks",
     "VoteInfo": "quorate.api.votes",
     "as_completed": "quorate.client.handle",
+    "pipeline": "quorate.client.pipelining",
     "configure": "quorate.client.default",
     "current": "quorate.context",
     "gather": "quorate.client.handle",

@@ -10,7 +10,7 @@ The errors of `quorate.context`, `quorate.guards` and `quorate.testing` also der
 `RetryAfter` and `Snooze` do not, because they are instructions that a handler raises and must not catch by accident.
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 
@@ -80,6 +80,23 @@ class ConnectError(QuorateError):
 
 class InvalidResponseError(ConnectError):
     """The response to a read could not be decoded. For a write, the client raises `OutcomeUnknownError` instead."""
+
+
+class PipelineError(QuorateError):
+    """Some submissions of a `quorate.pipeline` block failed. All its other submissions are durable.
+
+    Attributes:
+        failures: The request and the error of each failed submission, in order. The request includes its idempotency
+            key, so it is safe to pass it to `Client.submit` again.
+    """
+
+    def __init__(self, failures: Sequence[tuple[Mapping[str, Any], Exception]]) -> None:
+        self.failures = list(failures)
+        request, error = failures[0]
+        super().__init__(
+            f"{len(failures):,} of the pipelined submissions failed; the first was a task of "
+            f"{request.get('handler')!r}: {error}"
+        )
 
 
 class TaskFailedError(QuorateError):

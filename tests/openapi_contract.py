@@ -138,7 +138,8 @@ class Exchange:
             elif parameter["required"]:
                 yield f"the request was accepted without the required parameter {name}"
         body = vars(self._request).get("checked_body")
-        if body and len(body) <= MAX_CHECKED_BYTES:
+        # A stream is accepted even if some of its lines are invalid.
+        if body and len(body) <= MAX_CHECKED_BYTES and self._request.content_type != NDJSON:
             if "requestBody" not in self._operation:
                 yield "the request body is not documented"
             else:

@@ -40,6 +40,8 @@ from quorate.scheduling.placement.resources import AMOUNT_DESCRIPTION, MAX_RESOU
 
 PREFERRED_PEER_HEADER: Final = "Quorate-Preferred-Peer"
 """Response header in which a follower names the leader, if further submissions should go there."""
+SHORT_STREAM_BYTES: Final = 512 * 1024
+"""An NDJSON submission up to this size counts as an ordinary request, not against the limit on streams."""
 MAX_RETRY_ERRORS: Final = 50
 MAX_DELAY_S: Final = 3_650 * 24 * 3600
 MAX_THROTTLE_STARTS: Final = 1_000
@@ -836,7 +838,10 @@ SUBMIT: Final = Endpoint(
     requests=(TaskRequest, TaskBatchRequest),
     variants=(
         ResponseVariant(
-            200, NDJSON, "One result for each line of an NDJSON request", (AcceptedLineInfo, RejectedLineInfo)
+            200,
+            NDJSON,
+            "One result for each NDJSON line and, with `Prefer: wait`, each task as it finishes",
+            (AcceptedLineInfo, RejectedLineInfo, TaskInfo),
         ),
     ),
     response_headers=("Location", "Idempotent-Replayed", PREFERRED_PEER_HEADER),

@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncIterator, Coroutine, Iterable, Mapping
 from types import TracebackType
-from typing import Any, ParamSpec, Self, TypeVar, Unpack, overload
+from typing import Any, ParamSpec, Self, TypeVar, Unpack, cast, overload
 
 from quorate.client.aio_handle import AsyncHandle, as_completed, gather
 from quorate.client.base import ClientBase
@@ -12,6 +12,7 @@ from quorate.client.coordination.factories import CoordinationFactories
 from quorate.client.coordination.grants import AsyncGrant
 from quorate.client.coordination.votes import AsyncVoteHandle
 from quorate.client.core import ClientCore
+from quorate.client.pipelining import find_pipeline
 from quorate.client.protocol.responses import task_result
 from quorate.client.protocol.tasks import RequestFactory, TaskOptions, TypedHandler, build_task_request, get_converter
 from quorate.client.resources.root import AsyncResources
@@ -45,6 +46,8 @@ class AsyncSubmitter:
     async def submit(self, handler: Any, /, *args: Any, **kwargs: Any) -> AsyncHandle[Any]:
         """Submit a task, and return once a majority of the voters has stored it on disk.
 
+        Concurrent calls share requests. Inside `quorate.pipeline`, this returns at once.
+
         Args:
             handler: A function decorated with `@quorate.task`, a handler name, or a complete task request.
             *args: Positional arguments for the handler.
@@ -57,7 +60,11 @@ class AsyncSubmitter:
             TypeError: The arguments do not match the handler's signature or annotations, or would change in JSON.
             RequestRejectedError: A field is invalid, or a quota is exceeded.
         """
-        return (await self._client._submit([build_task_request(handler, args, kwargs, self._options)]))[0]
+        request, core = build_task_request(handler, args, kwargs, self._options), self._client._core
+        if (pipeline := find_pipeline(is_async=True)) is not None:
+            pending = await pipeline.submit_async(core, lambda operation: operation(core), request)
+            return cast("AsyncHandle[Any]", AsyncHandle._for_pipeline(core, pending))
+        return (await self._client._submit([request]))[0]
 
     @overload
     async def run(
@@ -91,8 +98,8 @@ class AsyncSubmitter:
         request = build_task_request(handler, args, kwargs, self._options)
         core = self._client._core
         with core.prepare([request]) as prepared:
-            info = await core.submit_and_poll(prepared)
-        return task_result(info if info.has_ended else await core.wait(info.id), find_converter(request))
+            submission = await core.submit_and_poll(prepared)
+        return task_result(submission.ended or await core.wait(submission.id), find_converter(request))
 
     @overload
     def map(self, handler: TypedHandler[[T], Coroutine[Any, Any, R]], items: Iterable[T], /) -> AsyncIterator[R]: ...

@@ -26,7 +26,6 @@ class AsyncHandle(HandleBase[R]):
     As an argument of another task, a handle stands for this task's result, and the other task waits for it.
 
     Attributes:
-        id: Task ID. Any process can pass it to `client.task()` to get a handle for the same task.
         key: Idempotency key of the submission.
     """
 
@@ -88,11 +87,11 @@ class AsyncHandle(HandleBase[R]):
         future = self._future
         if future is not None and future.done() and future.exception() is None:
             return future.result()
-        return await self._core.deadlock_guard.read(self.id, consistency)
+        return await self._core.deadlock_guard.read(await self._await_id(), consistency)
 
     async def placement(self) -> PlacementInfo:
         """Return the peers that can run the task, with their scores, and the reasons why the others cannot."""
-        return await self._core.transport.call(PLACEMENT, self.id)
+        return await self._core.transport.call(PLACEMENT, await self._await_id())
 
     async def cancel(self, reason: str = "", *, force: bool = False) -> bool:
         """Cancel the task.
@@ -105,9 +104,9 @@ class AsyncHandle(HandleBase[R]):
             True if the task is now cancelled, or is a started workflow that has been asked to cancel. Such a workflow
             runs its cleanup first, so only `result` tells how it ended. False if the task had succeeded or failed.
         """
-        body = tasks_api.TaskCancelRequest(reason, force=force)
+        task, body = await self._await_id(), tasks_api.TaskCancelRequest(reason, force=force)
         try:
-            await self._core.transport.call(tasks_api.CANCEL, self.id, body=body, key=self._core.backend.new_key())
+            await self._core.transport.call(tasks_api.CANCEL, task, body=body, key=self._core.backend.new_key())
         except ConflictError:
             return False
         return True
@@ -116,7 +115,7 @@ class AsyncHandle(HandleBase[R]):
         self, signal: TypedSignal[V_contra] | str, value: V_contra | None = None, *, key: str = ""
     ) -> None:
         """Send a signal to the workflow. See `Client.signal`."""
-        await self._core.signal(self.id, signal, value, key)
+        await self._core.signal(await self._await_id(), signal, value, key)
 
     def future(self) -> "asyncio.Future[TaskInfo]":
         """Return a future that resolves to the task's final details.
@@ -128,10 +127,16 @@ class AsyncHandle(HandleBase[R]):
         assert self._future is not None
         return self._future
 
+    async def _await_id(self) -> str:
+        if (pending := self._pending) is not None and not pending.submission.is_settled:
+            await pending.run(pending.wait)
+        return self.id
+
     async def _wait(self, timeout: float | None) -> TaskInfo:  # noqa: ASYNC109
         limit = asyncio.timeout(timeout)
         try:
             async with limit:
+                await self._await_id()
                 if self._can_wait_directly(timeout) and self._needs_watch():
                     await self._wait_directly()
                 # The future is shared, so one caller's cancellation must not affect the others.
@@ -139,10 +144,10 @@ class AsyncHandle(HandleBase[R]):
         except TimeoutError:
             if not limit.expired():
                 raise
-            raise TimeoutError(f"task {self.id} did not finish within {timeout} s") from None
+            raise TimeoutError(f"task {self._id or self.key} did not finish within {timeout} s") from None
 
     async def _wait_directly(self) -> None:
-        info = await self._core.wait_directly(self.id, self._slot, None)
+        info = await self._core.wait_directly(self.id, None, is_own=bool(self.key))
         if info is not None and self._needs_watch():
             self._future, self._pid = asyncio.get_running_loop().create_future(), self._core.pid
             self._future.set_result(info)
@@ -155,8 +160,9 @@ class AsyncHandle(HandleBase[R]):
         return future.done() and (future.cancelled() or future.exception() is not None)
 
     def _watch(self) -> None:
+        task = self.id
         self._future, self._pid = asyncio.get_running_loop().create_future(), self._core.pid
-        self._core.watch(self.id, FutureListener(self._future))
+        self._core.watch(task, FutureListener(self._future))
 
 
 def watch_all(handles: Iterable[AsyncHandle[Any]]) -> None:
@@ -184,6 +190,8 @@ async def as_completed(
     """
     timeout = to_seconds(timeout)
     pending = list(handles)
+    for handle in pending:
+        await handle._await_id()
     watch_all(pending)
     done: asyncio.Queue[AsyncHandle[R]] = asyncio.Queue(maxsize=len(pending) or 1)
     for handle in pending:
@@ -219,6 +227,8 @@ async def gather(handles: Iterable[AsyncHandle[R]], timeout: Duration | None = N
     """
     timeout = to_seconds(timeout)
     pending = list(handles)
+    for handle in pending:
+        await handle._await_id()
     watch_all(pending)
     loop = asyncio.get_running_loop()
     deadline = None if timeout is None else loop.time() + timeout

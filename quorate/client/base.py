@@ -6,8 +6,8 @@ from collections.abc import Iterable, Sequence
 from typing import Any, Self, TypeVar
 
 from quorate.client.core import ClientCore, PreparedTasks
+from quorate.client.pipelining import PendingTask
 from quorate.client.protocol.settings import resolve_settings
-from quorate.client.read_ahead import ResultSlot
 from quorate.conversion.converter import Converter
 from quorate.conversion.durations import Duration, to_seconds
 from quorate.conversion.references import HasOutput
@@ -78,16 +78,39 @@ class ClientBase(ABC):
 class HandleBase(HasOutput[R]):
     """The state of `Handle` and `AsyncHandle` that does not depend on how they wait."""
 
-    __slots__ = ("__weakref__", "_batch", "_converter", "_pid", "_slot", "key")
+    __slots__ = ("__weakref__", "_batch", "_converter", "_id", "_pending", "_pid", "key")
 
     def __init__(self, task: str, key: str, converter: Converter | None) -> None:
-        self.id = task
+        self._id = task
         self.key = key
         self._converter = converter
         self._pid = 0
         """The process that polls for the result."""
         self._batch: Sequence[weakref.ref[Any]] = ()
-        self._slot: ResultSlot | None = None
+        self._pending: PendingTask | None = None
+        """The pipelined submission, until the handle has taken the task ID from it."""
+
+    @property
+    def id(self) -> str:  # type: ignore[override]  # it is read-only
+        """Task ID. Any process can pass it to `client.task()` to get a handle for the same task."""
+        if (pending := self._pending) is not None:
+            if not pending.submission.is_settled:
+                self._wait_for_id(pending)
+            self._id, self._pending = pending.submission.require_id(), None
+        return self._id
+
+    def _wait_for_id(self, pending: PendingTask) -> None:
+        raise RuntimeError(
+            f"the pipelined task of {pending.request['handler']!r} has no ID yet; call `await handle.info()` "
+            "first, or use the handle after the block"
+        )
+
+    @classmethod
+    def _for_pipeline(cls: Any, client: object, pending: PendingTask) -> Any:
+        handle = cls(client, "", pending.request["key"], find_converter(pending.request))
+        handle._pending, handle._batch = pending, pending.siblings
+        pending.siblings.append(weakref.ref(handle))
+        return handle
 
     @classmethod
     def _for_batch(cls: Any, client: object, tasks: Iterable[str], prepared: PreparedTasks) -> list[Any]:
@@ -99,16 +122,18 @@ class HandleBase(HasOutput[R]):
         handles = [cls(client, task, request["key"], find_converter(request)) for task, request in pairs]
         batch = [weakref.ref(handle) for handle in handles] if len(handles) > 1 else ()
         for handle in handles:
-            handle._batch, handle._slot = batch, prepared.slot
+            handle._batch = batch
         return handles
 
     def _take_batch(self) -> list[Self]:
-        """Return this handle and, on the first call, the others of its batch that still exist."""
+        """Return this handle and, on the first call, the others of its batch that exist and were accepted."""
         batch, self._batch = self._batch, ()
-        return [self, *(other for reference in batch if (other := reference()) is not None)]
+        others = [other for reference in batch if type(other := reference()) is type(self)]
+        return [self, *(other for other in others if other._pending is None or other._pending.submission.id)]
 
     def _can_wait_directly(self, timeout_s: float | None) -> bool:
         return not self._batch and (timeout_s is None or timeout_s >= MIN_DIRECT_WAIT_S)
 
     def __repr__(self) -> str:
-        return f"<handle of task {self.id}>"
+        task = self._id if self._pending is None else self._pending.submission.id
+        return f"<handle of task {task}>" if task else f"<handle of the submission {self.key}>"

@@ -4,37 +4,34 @@ Every task is sent with an idempotency key, so a retried submission never create
 """
 
 import asyncio
+import itertools
 import os
-import re
 import weakref
 from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future, InvalidStateError
 from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import partial
-from http import HTTPStatus
 from typing import Any
 
 from quorate.api import tasks as tasks_api
-from quorate.api.endpoint import NDJSON
-from quorate.api.tasks import AcceptedLineInfo, RejectedLineInfo, TaskBatchInfo, TaskInfo
+from quorate.api.tasks import TaskBatchInfo, TaskInfo
 from quorate.api.workflows import SIGNAL
 from quorate.client.instrumentation import PROCESS_MIDDLEWARE
-from quorate.client.protocol.failover import MAX_BACKOFF_S, TRANSIENT_STATUSES, UNKNOWN_STATUSES
-from quorate.client.protocol.messages import build_request, format_seconds, namespace_of
-from quorate.client.protocol.responses import decode_submit_line, line_error
+from quorate.client.protocol.messages import format_seconds, namespace_of
 from quorate.client.protocol.settings import ConnectionSettings
 from quorate.client.protocol.tasks import TypedSignal, encode_tasks, ensure_key, resolve_refs
-from quorate.client.read_ahead import ReadAhead, ResultSlot
+from quorate.client.sender import Sender
 from quorate.client.sessions.session import SessionPool
 from quorate.client.sessions.specs import task_owner
+from quorate.client.submissions import Batch, Submission, build_submission, is_permanent
 from quorate.client.transport.backend import Backend
 from quorate.client.transport.deadlocks import DeadlockGuard
-from quorate.client.transport.http import LONG_POLL_S, REOPEN_PAUSE_S, HttpTransport
+from quorate.client.transport.http import LONG_POLL_S, HttpTransport
 from quorate.client.transport.waiter import MAX_STREAMS, CompletionListener, TaskWaiter, WaitOutcome
 from quorate.conversion.plain import require_plain
 from quorate.conversion.untyped import encode_untyped
-from quorate.errors import OutcomeUnknownError, QuorateError, RequestRejectedError
+from quorate.errors import OutcomeUnknownError, QuorateError
 from quorate.platforms import register_at_fork
 from quorate.scheduling.model.hooks import Hook, apply_submit_middleware
 from quorate.scheduling.model.shards import tag_of
@@ -52,13 +49,11 @@ AnyFuture = Future[TaskInfo] | asyncio.Future[TaskInfo]
 class PreparedTasks:
     """Task requests that are ready to send: each has an idempotency key and is already encoded as JSON."""
 
-    __slots__ = ("bodies", "slot", "tasks")
+    __slots__ = ("bodies", "tasks")
 
     def __init__(self, tasks: Iterable[Mapping[str, Any]], backend: Backend) -> None:
         self.tasks = [ensure_key(task, backend.new_key) for task in tasks]
         self.bodies = encode_tasks(self.tasks)
-        self.slot: ResultSlot | None = None
-        """The slot for the result, once a single task has been submitted."""
 
 
 class ClientCore:
@@ -78,7 +73,7 @@ class ClientCore:
         self._waiters: dict[tuple[str, bool], TaskWaiter] = {}
         """The waiters by the tag of their shard and by whether they serve handlers."""
         self.deadlock_guard = DeadlockGuard(self.transport, self.backend.now)
-        self._read_ahead = ReadAhead(self.transport)
+        self.sender = Sender(self.transport)
         self.sessions = SessionPool(self.transport)
         self._direct_waits = 0
 
@@ -99,6 +94,7 @@ class ClientCore:
             await self.sessions.close()
         finally:
             await self.transport.close()
+            self.sender.close()
             # This comes last, so that it also fails the waits that began while the transport was closing.
             for waiter in list(self._waiters.values()):
                 await waiter.close()
@@ -131,13 +127,13 @@ class ClientCore:
         """Submit tasks and return their IDs in order. An atomic batch that is too large is streamed instead."""
         count = len(prepared.bodies)
         if count == 1 and is_atomic:
-            prepared.slot = await self._read_ahead.submit(prepared.tasks[0], prepared.bodies[0])
-            return [prepared.slot.task]
+            submission = Submission(prepared.tasks[0], prepared.bodies[0])
+            await self.sender.submit(submission, "submit")
+            return [submission.id]
         body = b'{"tasks":[' + b",".join(prepared.bodies) + b"]}" if is_atomic and 0 < count <= MAX_BATCH_SIZE else b""
         if not 0 < len(body) <= MAX_BATCH_BYTES:
             return await self._submit_stream(prepared)
-        request = build_request(tasks_api.SUBMIT, body=body, namespace=namespace_of(prepared.tasks[0]))
-        response = await self.transport.send(request)
+        response = await self.transport.send(build_submission(body, namespace_of(prepared.tasks[0]), 0.0))
         return [task.id for task in tasks_api.SUBMIT.decode_as(response.body, TaskBatchInfo).tasks]
 
     async def _submit_stream(self, prepared: PreparedTasks) -> list[str]:
@@ -152,82 +148,46 @@ class ClientCore:
             bodies = prepared.bodies[offset : offset + STREAM_BATCH_SIZE]
             if ids_by_ref:
                 bodies = [resolve_refs(body, ids_by_ref) for body in bodies]
-            accepted = await self._submit_by_shard(tasks, bodies, offset)
+            accepted = await self._submit_by_shard(list(map(Submission, tasks, bodies, itertools.count(offset))))
             ids_by_ref |= {
                 task["ref"]: task_id for task, task_id in zip(tasks, accepted, strict=True) if task.get("ref")
             }
             ids += accepted
         return ids
 
-    async def _submit_by_shard(
-        self, tasks: Sequence[Mapping[str, Any]], bodies: Sequence[bytes], offset: int
-    ) -> list[str]:
+    async def _submit_by_shard(self, submissions: Sequence[Submission]) -> list[str]:
         """Submit one batch of a stream, with a concurrent request for each shard."""
         router = self.transport.router
-        parts = defaultdict[str, list[int]](list)
+        parts = defaultdict[str, list[Submission]](list)
         # A reference to another shard must be in the same request, so that the peer can name both shards in its error.
-        if router.is_sharded and not any(task.get("ref") for task in tasks):
-            for n, task in enumerate(tasks):
-                parts[router.shard_of(namespace_of(task))].append(n)
-        if len(parts) < 2:
-            return await self._submit_lines(bodies, range(offset, offset + len(bodies)), namespace_of(tasks[0]))
-        ids: dict[int, str] = {}
-        errors: list[QuorateError] = []
+        is_split = router.is_sharded and not any(submission.has_ref for submission in submissions)
+        for submission in submissions:
+            parts[router.shard_of(submission.namespace) if is_split else ""].append(submission)
 
-        async def submit(part: list[int]) -> None:
-            lines, positions = [bodies[n] for n in part], [offset + n for n in part]
+        async def send(part: list[Submission]) -> None:
             try:
-                ids.update(
-                    zip(part, await self._submit_lines(lines, positions, namespace_of(tasks[part[0]])), strict=True)
-                )
+                await Batch(self.transport, part).send()
             except QuorateError as error:
-                errors.append(error)
+                for submission in part:
+                    submission.settle(error)
 
-        await self.backend.gather([partial(submit, part) for part in parts.values()])
-        if errors:
-            raise min(errors, key=_rank_stream_error)
-        return [ids[n] for n in range(len(tasks))]
+        await self.backend.gather([partial(send, part) for part in parts.values()])
+        # A rejected task may be reported only if the outcome of all others is known.
+        if errors := [submission.error for submission in submissions if submission.error is not None]:
+            raise min(errors, key=lambda error: (not isinstance(error, OutcomeUnknownError), is_permanent(error)))
+        return [submission.id for submission in submissions]
 
-    async def _submit_lines(self, bodies: Sequence[bytes], positions: Sequence[int], namespace: str) -> list[str]:
-        body = b"\n".join(bodies) + b"\n"
-        request = build_request(tasks_api.SUBMIT, body=body, content_type=NDJSON, namespace=namespace)
-        deadline = self.backend.now() + self.transport.timeout_s
-        pause_s = REOPEN_PAUSE_S
-        while True:
-            response = await self.transport.send(request)
-            lines = [decode_submit_line(line) for line in response.body.splitlines() if line]
-            ids: list[str] = [line.id for line in lines if isinstance(line, AcceptedLineInfo)]
-            if len(ids) == len(bodies):
-                return ids
-            rejected = next((line for line in lines if isinstance(line, RejectedLineInfo)), None)
-            if rejected is not None and rejected.status == HTTPStatus.TOO_MANY_REQUESTS:
-                pause_s = MAX_BACKOFF_S * (1 + self.backend.jitter() / 2)  # A line has no `Retry-After` header.
-            is_last_try = self.backend.now() + pause_s > deadline
-            if rejected is None or rejected.status in UNKNOWN_STATUSES:
-                if is_last_try:
-                    raise OutcomeUnknownError(
-                        "the cluster did not confirm some of the submitted tasks; resubmit them with the "
-                        "same idempotency keys"
-                    )
-            elif is_last_try or rejected.status not in TRANSIENT_STATUSES:
-                raise line_error(rejected, positions[rejected.line - 1])
-            # Resend every line, because a line may refer to an earlier one. The keys prevent duplicates.
-            await self.backend.sleep(pause_s)
-            pause_s = min(2 * pause_s, MAX_BACKOFF_S)
-
-    async def submit_and_poll(self, prepared: PreparedTasks) -> TaskInfo:
+    async def submit_and_poll(self, prepared: PreparedTasks) -> Submission:
         """Submit one task, and wait for it for the duration of one long poll in the same HTTP request."""
         await self.deadlock_guard.check()
-        headers = {"Prefer": f"wait={format_seconds(LONG_POLL_S)}"}
-        body, namespace = prepared.bodies[0], namespace_of(prepared.tasks[0])
-        return await self.transport.call(
-            tasks_api.SUBMIT, body=body, headers=headers, wait_s=LONG_POLL_S, namespace=namespace
-        )
+        submission = Submission(prepared.tasks[0], prepared.bodies[0])
+        await self.sender.submit(submission, "run")
+        return submission
 
-    async def wait_directly(self, task: str, slot: ResultSlot | None, timeout_s: float | None) -> TaskInfo | None:
+    async def wait_directly(self, task: str, timeout_s: float | None, *, is_own: bool) -> TaskInfo | None:
         """Wait for one task with a long poll of its own, which avoids the cost of a background task.
 
-        If the task has a `slot`, its result may already have arrived, or arrive in a batch with later ones.
+        If the caller has submitted the task (`is_own`), a peer may report its success without asking the leader.
 
         Returns:
             The finished task, or None at once for a handler or if too many callers are doing this. They use `watch`.
@@ -240,9 +200,7 @@ class ClientCore:
         self._direct_waits += 1
         try:
             async with self.backend.timeout(timeout_s):
-                if slot is None:
-                    return await self.wait(task)
-                return await self._read_ahead.result(slot, partial(self.wait, consistency="final"))
+                return await self.wait(task, "final" if is_own else None)
         finally:
             self._direct_waits -= 1
 
@@ -268,12 +226,6 @@ class ClientCore:
         if key not in self._waiters:
             self._waiters[key] = TaskWaiter(self.transport, self.deadlock_guard if in_handler else None)
         self._waiters[key].watch(task, listener)
-
-
-def _rank_stream_error(error: QuorateError) -> int:
-    """Order the errors of several shards. A rejected task may be reported only if all earlier tasks were accepted."""
-    match = re.match(r"tasks\[(\d+)\]", error.field) if isinstance(error, RequestRejectedError) else None
-    return int(match[1]) if match else -2 if isinstance(error, OutcomeUnknownError) else -1
 
 
 _cores: weakref.WeakSet[ClientCore] = weakref.WeakSet()

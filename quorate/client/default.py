@@ -23,6 +23,7 @@ from quorate.api.explain import PlacementInfo
 from quorate.api.tasks import TaskInfo
 from quorate.client.aio_handle import AsyncHandle
 from quorate.client.handle import Handle
+from quorate.client.pipelining import find_pipeline
 from quorate.client.protocol.filters import Consistency
 from quorate.client.protocol.tasks import TypedSignal, V_contra
 from quorate.client.runner import BlockingRunner
@@ -130,7 +131,13 @@ def submit(request: Mapping[str, Any]) -> Handle[Any]:
 
 async def submit_async(request: Mapping[str, Any]) -> AsyncHandle[Any]:
     client, fields = find_client()
-    return ThreadedHandle(await _call_in_thread(client._runner, lambda: client.submit({**fields, **request})))
+    runner, request = client._runner, {**fields, **request}
+    if (pipeline := find_pipeline(is_async=True)) is None:
+        return ThreadedHandle(await _call_in_thread(runner, lambda: client._submit([request])[0]))
+    pending = await pipeline.submit_async(
+        runner.core, lambda operation: _call_in_thread(runner, lambda: runner.run(operation)), request
+    )
+    return ThreadedHandle(Handle._for_pipeline(runner, pending))
 
 
 async def _call_in_thread(runner: BlockingRunner, function: Callable[[], T]) -> T:
@@ -216,8 +223,8 @@ class ThreadedHandle(AsyncHandle[T]):
     __slots__ = ("_handle",)
 
     def __init__(self, handle: Handle[T]) -> None:
-        super().__init__(handle._runner.core, handle.id, handle.key, handle._converter)
-        self._handle = handle
+        super().__init__(handle._runner.core, handle._id, handle.key, handle._converter)
+        self._handle, self._pending = handle, handle._pending
 
     async def info(self, consistency: Consistency = "linearizable") -> TaskInfo:
         return await _call_in_thread(self._handle._runner, lambda: self._handle.info(consistency))

@@ -6,7 +6,7 @@ state of the task. If waiting fails, for example with a connection error, the ca
 
 import asyncio
 import os
-from collections.abc import Generator, Iterable, Iterator, Sequence
+from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator, Sequence
 from concurrent.futures import CancelledError, Future
 from concurrent.futures import as_completed as futures_as_completed
 from typing import Any, TypeVar, cast
@@ -14,7 +14,8 @@ from typing import Any, TypeVar, cast
 from quorate.api.explain import PlacementInfo
 from quorate.api.tasks import TaskInfo
 from quorate.client.base import HandleBase
-from quorate.client.core import FutureListener
+from quorate.client.core import ClientCore, FutureListener
+from quorate.client.pipelining import PendingTask
 from quorate.client.protocol.filters import Consistency
 from quorate.client.protocol.responses import task_error, task_result
 from quorate.client.protocol.tasks import TypedSignal, V_contra
@@ -28,6 +29,7 @@ from quorate.errors import ConflictError, TaskCancelledError, TaskFailedError
 from quorate.scheduling.model.task import State
 
 R = TypeVar("R")
+T = TypeVar("T")
 Awaited = TypeVar("Awaited")
 
 
@@ -37,7 +39,6 @@ class Handle(HandleBase[R]):
     As an argument of another task, a handle stands for this task's result, and the other task waits for it.
 
     Attributes:
-        id: Task ID. Any process can pass it to `client.task()` to get a handle for the same task.
         key: Idempotency key of the submission.
     """
 
@@ -101,11 +102,11 @@ class Handle(HandleBase[R]):
         future = self._future
         if future is not None and future.done() and not _needs_watch(self):
             self._info = future.result()
-        return self._info or self._runner.run(lambda core: core.deadlock_guard.read(self.id, consistency))
+        return self._info or self._call(lambda core, task: core.deadlock_guard.read(task, consistency))
 
     def placement(self) -> PlacementInfo:
         """Return the peers that can run the task, with their scores, and the reasons why the others cannot."""
-        return self._runner.run(lambda core: AsyncTaskMethods(core).placement(self.id))
+        return self._call(lambda core, task: AsyncTaskMethods(core).placement(task))
 
     def cancel(self, reason: str = "", *, force: bool = False) -> bool:
         """Cancel the task.
@@ -119,14 +120,14 @@ class Handle(HandleBase[R]):
             runs its cleanup first, so only `result` tells how it ended. False if the task had succeeded or failed.
         """
         try:
-            self._runner.run(lambda core: AsyncTaskMethods(core).cancel(self.id, reason, force=force))
+            self._call(lambda core, task: AsyncTaskMethods(core).cancel(task, reason, force=force))
         except ConflictError:
             return False
         return True
 
     def signal(self, signal: TypedSignal[V_contra] | str, value: V_contra | None = None, *, key: str = "") -> None:
         """Send a signal to the workflow. See `Client.signal`."""
-        self._runner.run(lambda core: core.signal(self.id, signal, value, key))
+        self._call(lambda core, task: core.signal(task, signal, value, key))
 
     def future(self) -> "Future[TaskInfo]":
         """Return a future that resolves to the task's final details.
@@ -143,15 +144,26 @@ class Handle(HandleBase[R]):
         yield from asyncio.shield(asyncio.wrap_future(self.future())).__await__()
         return self.result()
 
+    def _wait_for_id(self, pending: PendingTask) -> None:
+        self._runner.run(pending.wait)
+
+    def _call(self, operation: Callable[[ClientCore, str], Coroutine[Any, Any, T]]) -> T:
+        """Run an operation with the task ID. Waiting for the ID of a pipelined task must not hold the client's lock."""
+        task = self.id
+        return self._runner.run(lambda core: operation(core, task))
+
     def _wait(self, timeout: float | None) -> TaskInfo:
         try:
+            if (pending := self._pending) is not None and not pending.submission.is_settled:
+                self._runner.run(lambda core: pending.wait(core, timeout))
             if self._info is None and self._can_wait_directly(timeout) and _needs_watch(self):
-                self._info = self._runner.run(lambda core: core.wait_directly(self.id, self._slot, timeout))
+                task, is_own = self.id, bool(self.key)
+                self._info = self._runner.run(lambda core: core.wait_directly(task, timeout, is_own=is_own))
             if self._info is None:
                 self._info = self.future().result(timeout)
             return self._info
         except TimeoutError:
-            raise TimeoutError(f"task {self.id} did not finish within {timeout} s") from None
+            raise TimeoutError(f"task {self._id or self.key} did not finish within {timeout} s") from None
 
 
 def watch_all(handles: Iterable[Handle[Any]]) -> None:

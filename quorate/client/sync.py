@@ -2,7 +2,7 @@
 
 from collections.abc import Coroutine, Iterable, Iterator, Mapping
 from types import TracebackType
-from typing import Any, ParamSpec, Self, TypeVar, Unpack, overload
+from typing import Any, ParamSpec, Self, TypeVar, Unpack, cast, overload
 
 from quorate.client.base import ClientBase
 from quorate.client.blocking import Resources, VoteHandle
@@ -15,6 +15,7 @@ from quorate.client.coordination.locks import Election, Lock, Membership
 from quorate.client.coordination.votes import AsyncVoteHandle
 from quorate.client.core import ClientCore
 from quorate.client.handle import Handle, iter_results
+from quorate.client.pipelining import find_pipeline
 from quorate.client.protocol.responses import task_result
 from quorate.client.protocol.tasks import RequestFactory, TaskOptions, TypedHandler, build_task_request, get_converter
 from quorate.client.resources.root import AsyncResources
@@ -55,6 +56,8 @@ class Submitter:
     def submit(self, handler: Any, /, *args: Any, **kwargs: Any) -> Handle[Any]:
         """Submit a task, and return once a majority of the voters has stored it on disk.
 
+        Concurrent calls share requests. Inside `quorate.pipeline`, this returns at once.
+
         Args:
             handler: A function decorated with `@quorate.task`, a handler name, or a complete task request.
             *args: Positional arguments for the handler.
@@ -67,7 +70,10 @@ class Submitter:
             TypeError: The arguments do not match the handler's signature or annotations, or would change in JSON.
             RequestRejectedError: A field is invalid, or a quota is exceeded.
         """
-        return self._client._submit([build_task_request(handler, args, kwargs, self._options)])[0]
+        request, runner = build_task_request(handler, args, kwargs, self._options), self._client._runner
+        if (pipeline := find_pipeline(is_async=False)) is not None:
+            return cast("Handle[Any]", Handle._for_pipeline(runner, pipeline.submit(runner.core, runner.run, request)))
+        return self._client._submit([request])[0]
 
     @overload
     def run(self, handler: TypedHandler[P, Coroutine[Any, Any, R]], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
@@ -99,8 +105,8 @@ class Submitter:
         request = build_task_request(handler, args, kwargs, self._options)
         runner = self._client._runner
         with runner.core.prepare([request]) as prepared:
-            info = runner.run(lambda core: core.submit_and_poll(prepared))
-        ended = info if info.has_ended else runner.run(lambda core: core.wait(info.id))
+            submission = runner.run(lambda core: core.submit_and_poll(prepared))
+        ended = submission.ended or runner.run(lambda core: core.wait(submission.id))
         return task_result(ended, find_converter(request))
 
     @overload

@@ -4,17 +4,22 @@ Lines are submitted in batches as they arrive. A rejected batch is resubmitted l
 own result. A line can depend on the `ref` of an earlier line. In a sharded cluster, the lines of each batch that
 belong to other shards are forwarded to them.
 
+With `Prefer: wait`, the response continues with each task of this shard as it finishes. It ends early if a line was
+rejected, so that the client can retry that line at once, or if the peer has no capacity for more waiters.
+
 Invariant: memory use is bounded by one batch plus the response buffer.
 """
 
+import asyncio
 from collections.abc import AsyncIterator, Iterator, Sequence
+from contextlib import suppress
 from typing import Final
 
 import msgspec
 from aiohttp import web
 
 from quorate.api.endpoint import NDJSON
-from quorate.api.tasks import AcceptedLineInfo, RejectedLineInfo, TaskRequest
+from quorate.api.tasks import SHORT_STREAM_BYTES, AcceptedLineInfo, RejectedLineInfo, TaskRequest
 from quorate.consensus.protocol.commands import Done, Outcome, Refused, Unknown
 from quorate.node.admission.decode import decode
 from quorate.node.admission.errors import ProblemError, invalid_field, no_quorum, problem_from_outcome, too_large
@@ -25,6 +30,7 @@ from quorate.node.http.serialization import encode
 from quorate.node.http.service import HttpService
 from quorate.node.http.shards.streams import StreamPart, forward_lines
 from quorate.node.http.tasks.validation import find_invalid_tasks, refresh_configs, to_problem
+from quorate.node.http.tasks.wait import TaskWaitStream
 from quorate.scheduling.model.task import NewTask, TaskId
 
 BATCH_LINES: Final = 500
@@ -58,21 +64,35 @@ class _InputLine(msgspec.Struct):
 
 
 async def post_stream(service: HttpService, request: HttpRequest, context: SubmissionContext) -> web.StreamResponse:
-    if request.preferred_wait_s():
+    timeout_s, key, wait_s = request.timeout_s(), request.idempotency_key(), request.result_wait_s()
+    size_bytes = request.raw.content_length
+    is_short = size_bytes is not None and size_bytes <= min(SHORT_STREAM_BYTES, service.settings.limits.request_bytes)
+    stream = _SubmitStream(service, request, context, key, timeout_s, is_short=is_short)
+    if is_short:
+        return await stream.run(wait_s)
+    if wait_s:
         raise invalid_field(
             "Prefer",
-            "a streaming submission does not support `Prefer: wait`; pass the returned IDs to POST /v1/tasks/wait",
+            f"`Prefer: wait` needs a stream with a Content-Length of at most {SHORT_STREAM_BYTES:,} bytes; pass the "
+            "returned IDs to POST /v1/tasks/wait instead",
         )
-    timeout_s, key = request.timeout_s(), request.idempotency_key()
     with service.reserve_task_stream():
         await request.send_continue()
-        return await _SubmitStream(service, request, context, key, timeout_s).run()
+        return await stream.run(0.0)
 
 
 class _SubmitStream:
     def __init__(
-        self, service: HttpService, request: HttpRequest, context: SubmissionContext, key: str, timeout_s: float
+        self,
+        service: HttpService,
+        request: HttpRequest,
+        context: SubmissionContext,
+        key: str,
+        timeout_s: float,
+        *,
+        is_short: bool,
     ) -> None:
+        self._is_short = is_short
         self._service = service
         self._request = request
         self._context = context
@@ -85,21 +105,35 @@ class _SubmitStream:
         self._original_numbers: Iterator[int] | None = None
         """In a forwarded stream, the numbers that the remaining lines had in the original."""
 
-    async def run(self) -> web.StreamResponse:
+    async def run(self, wait_s: float) -> web.StreamResponse:
+        awaited = await self._submit_lines(should_wait=wait_s > 0)
+        if not self._response.prepared:
+            await self._start()
+        if awaited:
+            results = TaskWaitStream(self._service, self._request, self._response, has_args=False)
+            with suppress(ProblemError), self._service.waiters.reserve(len(awaited)):
+                return await results.run(awaited, {}, self._request.clamp_wait_s(wait_s))
+        await self._response.write_eof()
+        return self._response
+
+    async def _submit_lines(self, *, should_wait: bool) -> list[TaskId]:
+        """Submit all lines and write their results. Return the tasks for which the response should wait."""
+        awaited: dict[TaskId, None] = {}
         try:
             async for texts in self._read_batches():
                 if lines := await self._submit_texts(self._without_header(texts)):
                     await self._write(b"".join(map(self._encode_result, lines)))
+                should_wait = should_wait and not any(line.problem for line in lines)
+                if should_wait:
+                    awaited.update({line.task_id: None for line in lines if line.task_id})
         except ProblemError as problem:
             # Once the response has started, the problem can only be reported as its last line.
             if not self._response.prepared:
                 raise
             self._response.force_close()
             await self._write(self._encode_result(_InputLine(self._line_number + 1, problem=problem)))
-        if not self._response.prepared:
-            await self._start()
-        await self._response.write_eof()
-        return self._response
+            return []
+        return list(awaited) if should_wait else []
 
     def _without_header(self, texts: Sequence[bytes]) -> Sequence[bytes]:
         # A dependency on a `ref` needs no read permission, so only a peer may say which task a `ref` stands for.
@@ -177,13 +211,14 @@ class _SubmitStream:
             self._response.headers["Quorate-Index"] = str(self._index)
         await self._response.prepare(self._request.raw)
         transport = self._request.raw.transport
-        if transport is not None:
+        if transport is not None and not self._is_short:
             transport.set_write_buffer_limits(high=RESPONSE_BUFFER_BYTES)
 
     async def _read_batches(self) -> AsyncIterator[list[bytes]]:
         """Yield the complete lines received so far, at most `BATCH_LINES` at a time."""
         rest = b""
-        while chunk := await self._request.next_chunk():
+        chunk = await (self._request.body() if self._is_short else self._request.next_chunk())
+        while chunk:
             *lines, rest = (rest + chunk).split(b"\n")
             for start in range(0, len(lines), BATCH_LINES):
                 batch = [line for line in lines[start : start + BATCH_LINES] if line.strip()]
@@ -191,6 +226,7 @@ class _SubmitStream:
                     yield batch
             if len(rest) > MAX_LINE_BYTES:
                 raise too_large("", f"a line of the NDJSON request is longer than {MAX_LINE_BYTES:,} bytes")
+            chunk = b"" if self._is_short else await self._request.next_chunk()
         if rest.strip():
             yield [rest]
 
@@ -242,11 +278,16 @@ class _SubmitStream:
         if not valid_lines:
             return
         outcome, index = await self._try_submit(valid_lines)
-        if isinstance(outcome, Refused) and outcome.reason not in BATCH_WIDE_REJECTIONS and len(valid_lines) > 1:
-            for line in valid_lines:
-                self._record_outcome([line], *await self._try_submit([line]))
-        else:
+        if not isinstance(outcome, Refused) or outcome.reason in BATCH_WIDE_REJECTIONS or len(valid_lines) == 1:
             self._record_outcome(valid_lines, outcome, index)
+        elif self._refs:  # A line may depend on an earlier one.
+            for line in valid_lines:
+                await self._submit_alone(line)
+        else:
+            await asyncio.gather(*map(self._submit_alone, valid_lines))
+
+    async def _submit_alone(self, line: _InputLine) -> None:
+        self._record_outcome([line], *await self._try_submit([line]))
 
     async def _try_submit(self, lines: Sequence[_InputLine]) -> tuple[Outcome, int]:
         tasks = [line.task for line in lines if line.task is not None]

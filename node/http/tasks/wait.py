@@ -58,15 +58,21 @@ async def post_wait(service: HttpService, request: HttpRequest) -> web.StreamRes
             if found is not None:
                 request.authorize_object(found.namespace, "ids")
     with service.waiters.reserve(len(ids)):
-        return await _TaskWaitStream(service, request, index).run(ids, by_shard, request.clamp_wait_s(body.wait))
+        headers = {**service.responses.stream_headers, "Content-Type": NDJSON, "Quorate-Index": str(index)}
+        stream = TaskWaitStream(service, request, web.StreamResponse(headers=headers), has_args=True)
+        return await stream.run(ids, by_shard, request.clamp_wait_s(body.wait))
 
 
-class _TaskWaitStream:
-    def __init__(self, service: HttpService, request: HttpRequest, index: int) -> None:
+class TaskWaitStream:
+    """Writes each task to a response as it finishes."""
+
+    def __init__(
+        self, service: HttpService, request: HttpRequest, response: web.StreamResponse, *, has_args: bool
+    ) -> None:
         self._service = service
         self._request = request
-        headers = {**service.responses.stream_headers, "Content-Type": NDJSON, "Quorate-Index": str(index)}
-        self._response = web.StreamResponse(headers=headers)
+        self._response = response
+        self._has_args = has_args
         self._loop = asyncio.get_running_loop()
         self._unsubscribers: list[Callable[[], None]] = []
         self._ended: list[TaskId] = []
@@ -100,8 +106,9 @@ class _TaskWaitStream:
         self._has_expired = wait_s <= 0
         try:
             for start in range(0, len(ids), LINES_PER_BATCH):
+                if start:
+                    await self._service.admission.background.yield_to_others()
                 self._subscribe(ids[start : start + LINES_PER_BATCH])
-                await self._service.admission.background.yield_to_others()
             with self._service.shutdown.subscribe(self._wakeup.set):
                 while remaining and not self._has_expired and not self._service.shutdown.is_set:
                     await self._wakeup.wait()
@@ -150,14 +157,15 @@ class _TaskWaitStream:
             if len(lines) == LINES_PER_BATCH or size >= BYTES_PER_BATCH or count == len(ids):
                 await self._write(lines)
                 lines, size = [], 0
-                await self._service.admission.background.yield_to_others()
+                if count < len(ids):
+                    await self._service.admission.background.yield_to_others()
 
     def _encode_line(self, task: TaskId) -> bytes:
         found = self._service.peer.find(task)
         # A task can appear after the request was authorized, for example when an outbox delivers it.
         if found is None or not self._request.caller.allows("read", found.namespace):
             return _encode_missing_task(task)
-        return self._service.encode_task(found, self._request)
+        return self._service.encode_task(found, self._request, has_args=self._has_args)
 
     async def _write(self, lines: Sequence[bytes]) -> None:
         if lines:

@@ -82,7 +82,8 @@ class Failover:
         self._retry_at: dict[str, float] = {}
         self._failures: dict[str, int] = {}
         self._reached = False
-        self._in_doubt = ""
+        self.in_doubt = ""
+        """The reason why an attempt may have taken effect without a response, if there is one."""
         self._last_error: QuorateError | None = None
 
     def next_attempt(self, now: float) -> RequestAttempt:
@@ -132,7 +133,7 @@ class Failover:
         self._reached = True
         self._deadline += max(0.0, min(now - self._sent_at, self._request.wait_s))
         if self._request.retry is not RetrySafety.READ_ONLY:
-            self._in_doubt = f"{endpoint}: {reason}"
+            self.in_doubt = f"{endpoint}: {reason}"
         # Do not overwrite another peer's error response, which is more informative than a timeout.
         elif self._last_error is None or isinstance(self._last_error, ConnectError):
             self._last_error = ConnectError(f"no response from {endpoint}: {reason}")
@@ -162,13 +163,13 @@ class Failover:
             self.pool.mark_failed(endpoint)
             raise self._proxy_error(endpoint, response)
         self.pool.mark_healthy(endpoint)
-        if response.status in {409, 412} and self._in_doubt and self._request.retry is RetrySafety.NOT_IDEMPOTENT:
+        if response.status in {409, 412} and self.in_doubt and self._request.retry is RetrySafety.NOT_IDEMPOTENT:
             raise self._rejected_retry_error(response)
         raise response.to_error()
 
     def closed_error(self) -> QuorateError:
         """Return the error for a request that was interrupted because the client was closed."""
-        if self._in_doubt:
+        if self.in_doubt:
             return OutcomeUnknownError(
                 "the client was closed during a request, which may have been applied; retrying with the same "
                 "idempotency key is safe"
@@ -177,7 +178,7 @@ class Failover:
 
     def _rejected_retry_error(self, response: ClientResponse) -> OutcomeUnknownError:
         return OutcomeUnknownError(
-            f"an earlier attempt may have succeeded ({self._in_doubt}); the retry was rejected: {response.to_error()}"
+            f"an earlier attempt may have succeeded ({self.in_doubt}); the retry was rejected: {response.to_error()}"
         )
 
     def _proxy_error(self, endpoint: str, response: ClientResponse) -> QuorateError:
@@ -189,7 +190,7 @@ class Failover:
             )
             is_read = self._request.retry is RetrySafety.READ_ONLY
             return InvalidResponseError(message) if is_read else OutcomeUnknownError(message)
-        if self._in_doubt:  # unlike a peer, a proxy does not know whether the earlier attempt was applied
+        if self.in_doubt:  # unlike a peer, a proxy does not know whether the earlier attempt was applied
             return self._rejected_retry_error(response)
         return response.to_error()
 
@@ -203,9 +204,9 @@ class Failover:
         self._retry_at[endpoint] = now + max(retry_after_s, pause_s * (1 + jitter) / 2)
 
     def _final_error(self) -> QuorateError:
-        if self._in_doubt:
+        if self.in_doubt:
             return OutcomeUnknownError(
-                f"the request timed out and may have been applied ({self._in_doubt}); retrying with the "
+                f"the request timed out and may have been applied ({self.in_doubt}); retrying with the "
                 "same idempotency key is safe"
             )
         return self._last_error or ConnectError(f"timed out before contacting {', '.join(self.pool.endpoints)}")

@@ -31,6 +31,8 @@ class ClientRequest(NamedTuple):
     namespace: str = ""
     identifier: str = ""
     shard: str = ""
+    deadline: float = math.inf
+    """The time at which to give up, if that is earlier than the client's timeout allows."""
 
     def __repr__(self) -> str:
         """Omit the headers and the body, because error trackers record local variables."""
@@ -108,6 +110,9 @@ class ClientResponse(NamedTuple):
     status: int
     headers: Mapping[str, str]
     body: bytes
+    endpoint: str = ""
+    follows_unanswered: bool = False
+    """Whether an earlier attempt of the request may have taken effect."""
 
     @property
     def is_success(self) -> bool:

@@ -65,12 +65,11 @@ def _decode_either(endpoint: Endpoint[Any], line: bytes, usual: type[T], alterna
         raise
 
 
-def line_error(line: RejectedLineInfo, position: int) -> RequestRejectedError:
+def line_error(line: RejectedLineInfo, position: int | None) -> RequestRejectedError:
     """Return the exception for a task that was rejected in a streamed submission.
 
-    `position` is the task's index in the caller's input.
+    `position` is the task's index in the caller's input, or None if the caller submitted only this task.
     """
-    task = f"tasks[{position}]"
-    field = f"{task}.{line.field}" if line.field else task
+    field = ".".join(filter(None, ["" if position is None else f"tasks[{position}]", line.field]))
     problem = {"status": line.status, "type": line.kind, "title": line.title, "detail": line.detail, "field": field}
-    return make_rejection_error(line.status, problem)
+    return make_rejection_error(line.status, problem | {"outcome": line.outcome})

@@ -115,6 +115,10 @@ class Backend(ABC):
         """Return the description of the client's process that operators see in lists of lock holders."""
         return process_label(Path(sys.argv[0]).name)
 
+    def is_reentered(self) -> bool:
+        """Return whether the caller, such as a signal handler, has interrupted an operation of this client."""
+        return False
+
     @abstractmethod
     async def sleep(self, seconds: float) -> None:
         """Wait for a duration."""

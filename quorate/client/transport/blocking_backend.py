@@ -56,6 +56,8 @@ class _Task:
     def __init__(self) -> None:
         self.deadline = math.inf
         self.is_started = False
+        self.is_nested = False
+        """Whether the task has interrupted another one, whose thread therefore holds the backend's lock."""
         self.is_cancelled = False
         self.is_helper = False
         """Whether the operation that started the task can also finish without it."""
@@ -95,13 +97,14 @@ class BlockingBackend(Backend):
         self._settings = settings
         self._tls = settings.ssl_context()
         self._watchdog = _Task()
-        self._current = _Task()
+        self._current = self._idle = _Task()
         """The task of the thread that holds the lock."""
         self._reset()
 
     def _reset(self) -> None:
         # The lock is reentrant because a signal handler or a finalizer may use the client at any point.
         self._lock = threading.RLock()
+        self._current = self._idle
         self._request_slots = defaultdict[str, _Semaphore](lambda: _Semaphore(self, MAX_CONNECTIONS))
         self._background: dict[_Task, threading.Lock] = {}
         """The background tasks, each with a lock that is held until the task's thread ends."""
@@ -153,6 +156,7 @@ class BlockingBackend(Backend):
         """Run the coroutine up to its next wait, and return the function that performs that wait."""
         with self._lock:
             outer, self._current = self._current, task
+            task.is_nested = outer is not self._idle
             try:
                 if task.is_cancelled:
                     error = _Cancelled()
@@ -201,7 +205,7 @@ class BlockingBackend(Backend):
         async with contextlib.nullcontext() if request.wait_s else self._request_slots[request.shard]:
             self._expire_pools()
             # A pool warns about connections beyond its size, and its lock is not reentrant.
-            if len(self._exchanges) >= MAX_CONNECTIONS or self._is_reentered():
+            if len(self._exchanges) >= MAX_CONNECTIONS or self.is_reentered():
                 pool = self._create_pool(endpoint, self._tls, 1)
             else:
                 pool = self._pools.get(endpoint) or self._create_pool(endpoint, self._tls, MAX_CONNECTIONS)
@@ -227,9 +231,11 @@ class BlockingBackend(Backend):
         if self.now() >= self._pools_expire_at or self._socket_class is not socket.socket:
             self._pools, self._pools_expire_at, self._socket_class = {}, self.now() + IDLE_CONNECTION_S, socket.socket
 
-    def _is_reentered(self) -> bool:
-        """Return whether the caller, such as a signal handler, has interrupted urllib3, which may hold a lock."""
-        return threading.get_ident() in [exchange.thread for exchange in list(self._exchanges)]
+    def is_reentered(self) -> bool:
+        """Return whether the caller, such as a signal handler, has interrupted code that may hold a lock."""
+        if self._current.is_nested:
+            return True
+        return bool(self._exchanges) and threading.get_ident() in [other.thread for other in list(self._exchanges)]
 
     async def _use(self, exchange: "Exchange", operation: Callable[[], T]) -> T:
         """Run a blocking operation with the task's deadline, in a way that cancellation can interrupt."""
@@ -336,7 +342,7 @@ class BlockingBackend(Backend):
         for exchange in list(self._exchanges):
             exchange.interrupt()
         pools, self._pools = self._pools, {}
-        if not self._is_reentered():
+        if not self.is_reentered():
             for pool in pools.values():
                 pool.close()
 

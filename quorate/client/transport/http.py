@@ -111,38 +111,39 @@ class HttpTransport:
 
     async def stream_lines(self, request: ClientRequest) -> AsyncGenerator[list[bytes], None]:
         """Yield the lines of a streaming response. Raise `OSError` if the connection breaks."""
-        endpoint, response = await self._open(request)
-        reader = _LineReader(endpoint)
+        head, response = await self._open(request)
+        reader = _LineReader(head.endpoint)
         try:
             while chunk := await self._read_chunk(response):
                 if lines := reader.feed(chunk):
                     yield lines
         except OSError:
-            self.router.route(request)[1].mark_failed(endpoint)
+            self.router.route(request)[1].mark_failed(head.endpoint)
             raise
         finally:
             response.close()
 
-    async def long_poll(self, request: ClientRequest, on_lines: Callable[[list[bytes]], None]) -> None:
+    async def long_poll(self, request: ClientRequest, on_lines: Callable[[list[bytes]], None]) -> ClientResponse:
         """Pass the lines of a long-poll response to `on_lines` as they arrive.
 
-        Returns when the response ends, breaks off or times out. In the last two cases, the next request goes to another
-        peer.
+        Returns the response without its body when it ends, breaks off or times out. In the last two cases, the next
+        request goes to another peer.
 
         Raises:
             QuorateError: No peer started a response.
         """
-        endpoint, response = await self._open(request)
-        reader = _LineReader(endpoint)
+        head, response = await self._open(request)
+        reader = _LineReader(head.endpoint)
         try:
             async with self.backend.timeout(request.wait_s + (request.peer_timeout_s or PEER_TIMEOUT_S)):
                 while chunk := await response.read():
                     if lines := reader.feed(chunk):
                         on_lines(lines)
         except OSError:
-            self.router.route(request)[1].mark_failed(endpoint)
+            self.router.route(request)[1].mark_failed(head.endpoint)
         finally:
             response.close()
+        return head
 
     async def events(self, after: str, query: Mapping[str, str]) -> AsyncGenerator[list[Event], None]:
         """Yield batches of events indefinitely.
@@ -153,7 +154,7 @@ class HttpTransport:
         while True:
             headers = {"Accept": "text/event-stream"} | ({"Last-Event-ID": after} if after else {})
             request = build_request(events_api.STREAM, query=query, headers=headers, shard=shard)
-            endpoint, response = await self._open(request)
+            head, response = await self._open(request)
             previous, shard = shard, response.headers.get(SHARD_HEADER, "")
             if previous and shard and shard != previous:
                 # The namespace has moved, and the position means nothing in the log of its new shard.
@@ -167,7 +168,7 @@ class HttpTransport:
                     if events := reader.feed(chunk):
                         yield events
             except OSError:
-                self.router.route(request)[1].mark_failed(endpoint)
+                self.router.route(request)[1].mark_failed(head.endpoint)
             except (msgspec.DecodeError, ValueError) as error:
                 raise events_api.STREAM.invalid_response(error) from error
             finally:
@@ -177,12 +178,12 @@ class HttpTransport:
 
     async def download(self, request: ClientRequest) -> AsyncGenerator[bytes, None]:
         """Yield the chunks of a large response, and raise `ConnectError` if it is interrupted."""
-        endpoint, response = await self._open(request)
+        head, response = await self._open(request)
         try:
             while chunk := await self._read_chunk(response):
                 yield chunk
         except OSError as error:
-            raise ConnectError(f"the download from {endpoint} was interrupted: {error}") from error
+            raise ConnectError(f"the download from {head.endpoint} was interrupted: {error}") from error
         finally:
             response.close()
 
@@ -198,26 +199,25 @@ class HttpTransport:
         async with self.backend.timeout(attempt.timeout_s):
             return await _read_response(attempt.endpoint, await self._request(request, attempt))
 
-    async def _open(self, request: ClientRequest) -> tuple[str, ResponseStream]:
-        """Open a streaming response, which the caller must close. Also return the endpoint that sends it."""
-        opened: list[tuple[str, ResponseStream]] = []
+    async def _open(self, request: ClientRequest) -> tuple[ClientResponse, ResponseStream]:
+        """Open a streaming response, which the caller must close. Also return its status and headers."""
+        opened: list[ResponseStream] = []
 
         async def exchange(routed: ClientRequest, attempt: RequestAttempt) -> ClientResponse:
             async with self.backend.timeout(attempt.timeout_s):
                 response = await self._request(routed, attempt)
-                head = ClientResponse(response.status, response.headers, b"")
+                head = ClientResponse(response.status, response.headers, b"", attempt.endpoint)
                 if not head.is_success:
                     return await _read_response(attempt.endpoint, response)
-                opened.append((attempt.endpoint, response))
+                opened.append(response)
                 return head
 
         try:
-            await self._with_failover(request, exchange)
+            return await self._with_failover(request, exchange), opened[-1]
         except BaseException:
-            for _, response in opened:
+            for response in opened:
                 response.close()
             raise
-        return opened[-1]
 
     async def _read_chunk(self, response: ResponseStream) -> bytes:
         async with self.backend.timeout(STREAM_READ_TIMEOUT_S):
@@ -230,7 +230,7 @@ class HttpTransport:
         if selected := request.shard or self._settings.shard:
             request = request._replace(headers={**request.headers, SHARD_HEADER: selected})
         closed_by: set[str] = set()  # A peer that crashes closes one connection, and then refuses the next.
-        deadline, may_search = now() + self.timeout_s, True
+        deadline, may_search = min(now() + self.timeout_s, request.deadline), True
         failover = Failover(request, router.pool, deadline, now() + self._connect_s, self.backend.jitter)
         while not self.backend.is_closed:
             shard, failover.pool = router.route(request)
@@ -255,7 +255,7 @@ class HttpTransport:
                 router.on_response(request, shard, attempt.endpoint, result)
                 self.island = tuple(filter(None, result.headers.get("Quorate-Island", "").split(",")))
                 if failover.on_response(attempt.endpoint, result, now()):
-                    return result
+                    return result._replace(follows_unanswered=True) if failover.in_doubt else result
             router.on_failure(shard, attempt.endpoint)
         raise failover.closed_error()
 
@@ -280,7 +280,7 @@ async def _read_response(endpoint: str, response: ResponseStream) -> ClientRespo
                     f"a response from {endpoint} exceeds {MAX_RESPONSE_BYTES} bytes; check that "
                     "the endpoint is a Quorate peer"
                 )
-        return ClientResponse(response.status, response.headers, b"".join(chunks))
+        return ClientResponse(response.status, response.headers, b"".join(chunks), endpoint)
 
 
 class _LineReader:

@@ -1,11 +1,8 @@
 """Tests for how handles read results from real peers in the simulator."""
 
-import asyncio
-
 import pytest
 
 import quorate
-from quorate.client.read_ahead import CALL_STREAK, QUICK_CALL_S
 from quorate.testing import Cluster
 
 
@@ -40,34 +37,3 @@ def test_isolated_peer_reports_no_failure_and_no_success_once_it_has_lost_the_le
     cluster.run(isolated_s)
     with pytest.raises(quorate.NoQuorumError):
         handle.result()
-
-
-@quorate.task("nap")
-async def nap(seconds: float) -> float:
-    await asyncio.sleep(seconds)
-    return seconds
-
-
-def test_repeated_quick_calls_get_their_result_with_the_submission(cluster: Cluster) -> None:
-    cluster.register(nap)
-    cluster.latency = (0.0001, 0.0002)
-    cluster.run(1)
-    for _ in range(CALL_STREAK):
-        handle = cluster.submit(nap, 0.002)
-        assert not cluster.info(handle.id).has_ended
-        handle.result()
-    handle = cluster.submit(nap, 0.002)
-    assert cluster.info(handle.id).has_ended
-    assert handle.result() == 0.002
-
-
-def test_wrong_prediction_delays_only_one_submission(cluster: Cluster) -> None:
-    cluster.register(nap)
-    cluster.latency = (0.0001, 0.0002)
-    cluster.run(1)
-    for _ in range(CALL_STREAK):
-        cluster.submit(nap, 0).result()
-    started = cluster.now
-    handles = [cluster.submit(nap, 1) for _ in range(3)]
-    assert QUICK_CALL_S <= cluster.now - started < 2 * QUICK_CALL_S
-    assert [handle.result() for handle in handles] == [1] * 3

@@ -1,0 +1,218 @@
+"""`quorate.pipeline`, which lets a loop submit its next task before the cluster has acknowledged the previous one.
+
+Invariants:
+- When the block ends without an exception, every task that it submitted is durable.
+- Every failed submission is reported when the block ends, even if the block has already seen and handled its error.
+- At most `MAX_PENDING_TASKS` tasks and about `MAX_PENDING_BYTES` are unacknowledged. A further submission waits.
+- Only the thread or asyncio task that entered the block is pipelined. Others that inherit its context are not.
+"""
+
+import asyncio
+import contextvars
+import os
+import threading
+import weakref
+from collections import deque
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from contextlib import AbstractContextManager
+from dataclasses import dataclass
+from types import TracebackType
+from typing import Any
+
+from quorate.client.core import ClientCore, PreparedTasks
+from quorate.client.submissions import Submission, is_permanent
+from quorate.errors import OutcomeUnknownError, PipelineError
+
+MAX_PENDING_TASKS = 2_000
+MAX_PENDING_BYTES = 8 * 1024 * 1024
+MAX_FAILURES = 1_000
+"""The number of rejected tasks after which a block accepts no more."""
+HANDLES_PER_POLL = 1_000
+
+Operation = Callable[[ClientCore], Coroutine[Any, Any, None]]
+
+ACTIVE: contextvars.ContextVar["Pipeline | None"] = contextvars.ContextVar("quorate.pipeline", default=None)
+
+
+@dataclass(slots=True)
+class PendingTask:
+    """A pipelined task, with the middleware that stays entered until its outcome is known.
+
+    Attributes:
+        run: Runs an operation of the task's client. In an `async with` block, it returns an awaitable.
+        context: The context of the middleware, which keeps the tracing spans of consecutive tasks apart.
+        siblings: The handles whose results are fetched with one shared poll.
+    """
+
+    request: Mapping[str, Any]
+    submission: Submission
+    run: Callable[[Operation], Any]
+    middleware: AbstractContextManager[PreparedTasks]
+    context: contextvars.Context
+    siblings: list[weakref.ref[Any]]
+    pid: int
+
+    async def enqueue(self, core: ClientCore) -> None:
+        await core.sender.enqueue(self.submission)
+
+    async def wait(self, core: ClientCore, timeout_s: float | None = None) -> None:
+        if self.pid != core.pid and not self.submission.is_settled:
+            raise OutcomeUnknownError("the parent process had not finished submitting this task when it forked")
+        async with core.backend.timeout(timeout_s):
+            await core.sender.wait(self.submission)
+
+
+class Pipeline:
+    """The context manager that `quorate.pipeline` returns."""
+
+    def __init__(self) -> None:
+        self._owner: tuple[int, object] | None = None
+        self._pending: deque[PendingTask] = deque()
+        self._pending_bytes = 0
+        self._failures: list[tuple[Mapping[str, Any], Exception]] = []
+        self._is_stopped = False
+        self._siblings: list[weakref.ref[Any]] = []
+
+    def __enter__(self) -> None:
+        self._open(threading.get_ident())
+
+    async def __aenter__(self) -> None:
+        self._open(asyncio.current_task())
+
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, _: TracebackType | None) -> None:
+        try:
+            while self._must_drain(error):
+                self._pending[0].run(self._pending[0].wait)
+        except BaseException as interruption:
+            self._close(interruption)
+            raise
+        self._close(error)
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, _: TracebackType | None
+    ) -> None:
+        try:
+            while self._must_drain(error):
+                await self._pending[0].run(self._pending[0].wait)
+        except BaseException as interruption:
+            self._close(interruption)
+            raise
+        self._close(error)
+
+    def submit(self, core: ClientCore, run: Callable[[Operation], None], request: Mapping[str, Any]) -> PendingTask:
+        while self._is_full():
+            self._pending[0].run(self._pending[0].wait)
+        task = self._add(core, run, request)
+        try:
+            run(task.enqueue)
+        except BaseException:
+            task.submission.settle()  # The block must not wait for a task that may never be sent.
+            raise
+        return task
+
+    async def submit_async(
+        self, core: ClientCore, run: Callable[[Operation], Awaitable[None]], request: Mapping[str, Any]
+    ) -> PendingTask:
+        while self._is_full():
+            await self._pending[0].run(self._pending[0].wait)
+        task = self._add(core, run, request)
+        try:
+            await run(task.enqueue)
+        except BaseException:
+            task.submission.settle()
+            raise
+        return task
+
+    def _open(self, owner: object) -> None:
+        if self._owner is not None:
+            raise RuntimeError("this pipeline has already been used; call quorate.pipeline() for each block")
+        self._owner = os.getpid(), owner
+        self._token = ACTIVE.set(self)
+
+    def _add(self, core: ClientCore, run: Callable[[Operation], Any], request: Mapping[str, Any]) -> PendingTask:
+        if self._is_stopped:
+            raise PipelineError(self._failures)
+        middleware, context = core.prepare([request]), contextvars.copy_context()
+        context.run(ACTIVE.set, None)
+        prepared = context.run(middleware.__enter__)
+        if len(self._siblings) >= HANDLES_PER_POLL:
+            self._siblings = []
+        submission = Submission(prepared.tasks[0], prepared.bodies[0])
+        task = PendingTask(prepared.tasks[0], submission, run, middleware, context, self._siblings, os.getpid())
+        self._pending.append(task)
+        self._pending_bytes += len(submission.body)
+        return task
+
+    def _is_full(self) -> bool:
+        self._collect()
+        return len(self._pending) >= MAX_PENDING_TASKS or self._pending_bytes >= MAX_PENDING_BYTES
+
+    def _must_drain(self, error: BaseException | None) -> bool:
+        """Return whether the end of the block has to wait for a task. Ctrl-C and cancellation do not wait."""
+        if self._owner is None or self._owner[0] != os.getpid():  # The parent of a forked process reports its tasks.
+            self._pending.clear()
+            self._failures.clear()
+        self._collect()
+        return bool(self._pending) and (error is None or isinstance(error, Exception))
+
+    def _collect(self) -> None:
+        """Finish the oldest tasks, as far as their outcomes are known."""
+        while self._pending and self._pending[0].submission.is_settled:
+            self._finish(self._pending[0].submission.error)
+
+    def _finish(self, error: Exception | None) -> None:
+        task = self._pending.popleft()
+        self._pending_bytes -= len(task.submission.body)
+        try:
+            task.context.run(task.middleware.__exit__, type(error) if error else None, error, None)
+        except Exception as raised:  # noqa: BLE001 - the end of the block reports it
+            error = raised
+        if error is not None:
+            self._failures.append((task.request, error))
+            self._is_stopped |= not is_permanent(error) or len(self._failures) >= MAX_FAILURES
+        if task.submission.id:  # The caller may keep the handle, which must not keep the arguments.
+            task.request, task.submission.body = {}, b""
+
+    def _close(self, error: BaseException | None) -> None:
+        ACTIVE.reset(self._token)
+        self._owner = 0, None
+        while self._pending:
+            submission = self._pending[0].submission
+            unknown = OutcomeUnknownError("the block was interrupted before the cluster confirmed this task")
+            self._finish(submission.error if submission.is_settled else unknown)
+        if not self._failures:
+            return
+        failure = PipelineError(self._failures)
+        if error is not None and not isinstance(error, Exception):
+            error.add_note(str(failure))
+            return
+        raise failure from (error if error and not isinstance(error, PipelineError) else self._failures[0][1])
+
+
+def find_pipeline(*, is_async: bool) -> Pipeline | None:
+    """Return the pipeline that the calling thread has entered, or with `is_async` the calling asyncio task."""
+    active = ACTIVE.get()
+    if active is None:
+        return None
+    caller = asyncio.current_task() if is_async else threading.get_ident()
+    return active if active._owner == (os.getpid(), caller) else None
+
+
+def pipeline() -> Pipeline:
+    """Submit the tasks of a block in batches, without waiting for each one to be stored.
+
+    Inside `with quorate.pipeline():`, `f.submit` and `Client.submit` return at once. `async with` does the same for
+    `f.asubmit` and `AsyncClient.submit`. The end of the block waits until every task is durable, also if the block
+    raises an exception. The block is not atomic: each task is accepted or rejected by itself.
+
+    A handle waits for its own submission when it first needs the task's ID. In async code, `handle.id` cannot wait, so
+    call `await handle.info()` before you read it or pass the handle to another task inside the block.
+
+    Returns:
+        A context manager for one block. It affects only the thread or asyncio task that enters it.
+
+    Raises:
+        PipelineError: At the end of the block, some tasks were rejected or not confirmed. If the cluster is
+            unavailable, the next submission also raises this error, so that the loop stops.
+    """
+    return Pipeline()

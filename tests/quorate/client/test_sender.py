@@ -1,0 +1,87 @@
+"""Tests for shared requests and pipelines with real threads, event loops and network failures."""
+
+import asyncio
+import contextvars
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+import quorate
+from quorate import AsyncClient, Client
+from tests.polling import eventually_async
+from tests.quorate.fake_cluster import FakeCluster, fake_cluster
+
+NO_QUORUM_LINE = {"status": 503, "type": "urn:quorate:problem:no_quorum", "detail": "no majority"}
+
+
+def test_lone_calls_are_plain_requests(cluster: FakeCluster, client: Client) -> None:
+    assert [client.run("builtin.echo", n) for n in range(5)] == [[n] for n in range(5)]
+    assert [headers["Content-Type"] for *_, headers in cluster.peers[0].requests] == ["application/json"] * 5
+
+
+def test_threads_get_their_own_results_although_responses_are_lost(cluster: FakeCluster, client: Client) -> None:
+    for peer in cluster.peers:
+        peer.script.extend(["drop-after", "", "", "drop"])
+    with ThreadPoolExecutor(16) as threads:
+        assert list(threads.map(lambda n: client.run("builtin.echo", n), range(100))) == [[n] for n in range(100)]
+    assert len(cluster.tasks) == 100
+
+
+async def test_frozen_requests_do_not_block_later_calls_and_close_ends_them(cluster: FakeCluster) -> None:
+    cluster.peers[0].script.extend(["freeze"] * 3)
+
+    async def are_frozen() -> bool:
+        return len(cluster.peers[0].requests) == 3
+
+    async with AsyncClient(cluster.endpoints[:1]) as client:
+        frozen = [asyncio.create_task(client.submit("builtin.noop")) for _ in range(5)]
+        await eventually_async(are_frozen, 10.0, "three frozen requests")
+        await client.submit("builtin.noop")
+    errors = await asyncio.gather(*frozen, return_exceptions=True)
+    assert {type(error) for error in errors} == {quorate.OutcomeUnknownError}
+
+
+async def test_cancelled_call_is_withdrawn_without_affecting_its_neighbours(cluster: FakeCluster) -> None:
+    async with AsyncClient(cluster.endpoints) as client:
+        calls = [asyncio.create_task(client.submit("builtin.echo", n)) for n in range(6)]
+        await asyncio.sleep(0)
+        calls.pop(3).cancel()
+        await asyncio.gather(*calls)
+    assert sorted(task["args"] for task in cluster.tasks.values()) == [[0], [1], [2], [4], [5]]
+
+
+async def test_tasks_are_sent_separately_if_a_proxy_rejects_their_batch(cluster: FakeCluster) -> None:
+    cluster.peers[0].script.append((413, {}, {}))
+    async with AsyncClient(cluster.endpoints[:1]) as client:
+        async with quorate.pipeline():
+            handles = [await client.submit("builtin.echo", n) for n in range(3)]
+        assert [await handle.result() for handle in handles] == [[0], [1], [2]]
+
+
+@pytest.mark.usefixtures("skipped_pauses")
+def test_rejected_line_after_a_lost_response_is_an_unknown_outcome() -> None:
+    with fake_cluster(1) as cluster, Client(cluster.endpoints) as client:
+        cluster.peers[0].script.append("drop")
+        cluster.line_script.extend([NO_QUORUM_LINE] * 1_000)
+        with pytest.raises(quorate.OutcomeUnknownError):
+            client.map("builtin.echo", [1])
+
+
+def test_thread_that_inherits_a_pipeline_submits_durably(cluster: FakeCluster, client: Client) -> None:
+    with quorate.pipeline(), ThreadPoolExecutor(1) as threads:
+        threads.submit(contextvars.copy_context().run, lambda: client.submit("builtin.noop")).result()
+        assert len(cluster.tasks) == 1
+
+
+def test_interrupted_pipeline_does_not_wait_and_reports_unconfirmed_tasks(cluster: FakeCluster, client: Client) -> None:
+    cluster.peers[0].script.append("freeze")
+
+    def submit() -> None:
+        with quorate.pipeline():
+            with pytest.raises(TimeoutError):
+                client.submit("builtin.noop").result(0.01)
+            raise KeyboardInterrupt
+
+    with pytest.raises(KeyboardInterrupt) as caught:
+        submit()
+    assert "1 of the pipelined submissions failed" in caught.value.__notes__[0]
