@@ -1,7 +1,7 @@
 # Every target runs from .venv, and first installs the packages that it needs there.
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
-.PHONY: help venv upgrade check test test-slow docs docs-serve bench bench-rivals bench-workflows demo explore shops up soak fuzz mutants mutate-raft stock formats clean
+.PHONY: help venv upgrade check test test-slow docs docs-serve bench bench-rivals demo explore shops up soak fuzz mutants mutate-raft stock formats clean
 
 BIN := .venv/bin
 RIVALS := build/rivals
@@ -52,11 +52,9 @@ docs-serve: venv ## serve the documentation site locally
 bench: venv ## run the benchmarks
 	@$(BIN)/python -m bench
 
-bench-rivals: $(RIVALS)/.installed ## compare Quorate with Celery and Dramatiq (ARGS=--help lists the options)
-	@redis=$$(.ci/redis) && PATH="$$PATH:$$redis" exec $(RIVALS)/bin/python -m bench.rivals $(ARGS)
-
-bench-workflows: $(RIVALS)/.installed ## compare workflows with DBOS on PostgreSQL
-	@QUORATE_TEST_POSTGRES_BIN=$$(.ci/postgres) exec $(BIN)/python -m bench workflows $(ARGS)
+bench-rivals: $(RIVALS)/.installed ## compare Quorate with Celery, Dramatiq and DBOS (ARGS=--help lists the options)
+	@redis=$$(.ci/redis) && postgres=$$(.ci/postgres) && \
+		PATH="$$PATH:$$redis" QUORATE_TEST_POSTGRES_BIN=$$postgres exec $(RIVALS)/bin/python -m bench.rivals $(ARGS)
 
 # The rivals run from this environment. It is separate because Celery's pins conflict with the development tools.
 $(RIVALS)/.installed: .venv/.installed bench/rivals/requirements.txt

@@ -13,71 +13,43 @@ import msgspec
 
 from bench import probes
 from bench.cases import BenchOptions, Case
-from bench.cases.backlog import backlog
-from bench.cases.bulk import bulk, map_reduce
 from bench.cases.contention import contention
 from bench.cases.cpu_bound import cpu_bound
 from bench.cases.dashboard import dashboard_history, dashboard_load
 from bench.cases.edge import slow_disk, slow_link
 from bench.cases.failover import failover
 from bench.cases.group_size import group_size
-from bench.cases.http64 import http64
 from bench.cases.idle_time import idle_time
-from bench.cases.islands import islands
-from bench.cases.join import join
 from bench.cases.large_tasks import large_tasks
-from bench.cases.latency import chain, latency
-from bench.cases.locks import locks
-from bench.cases.log_throughput import log_throughput
 from bench.cases.million import million
-from bench.cases.ready_queue import ready_queue
-from bench.cases.rejoin import idle_cpu, rejoin
-from bench.cases.replacement import replacement
+from bench.cases.rejoin import rejoin
 from bench.cases.rolling_restart import measure_rolling_restart
 from bench.cases.shards import forwarding, shard_cpu, shard_traffic
-from bench.cases.simulator import simulator
 from bench.cases.start_latency import start_latency
 from bench.cases.takeover import takeover
-from bench.cases.transfer import transfer
-from bench.cases.workflows import sleeping_workflows, workflow_length, workflows
+from bench.cases.workflows import sleeping_workflows, workflow_length
 from bench.measurement import HEADER, Measurement, format_row, to_json
 
 CASES: dict[str, Case] = {
-    "bulk": bulk,
-    "map-reduce": map_reduce,
-    "latency": latency,
-    "chain": chain,
-    "workflows": workflows,
     "workflow-length": workflow_length,
     "sleeping-workflows": sleeping_workflows,
     "slow-disk": slow_disk,
     "slow-link": slow_link,
-    "log-throughput": log_throughput,
-    "http64": http64,
     "failover": failover,
     "takeover": takeover,
-    "transfer": transfer,
     "rolling-restart": measure_rolling_restart,
     "rejoin": rejoin,
-    "idle-cpu": idle_cpu,
-    "replacement": replacement,
-    "join": join,
-    "backlog": backlog,
     "million": million,
     "large-tasks": large_tasks,
     "cpu-bound": cpu_bound,
-    "ready-queue": ready_queue,
     "start-latency": start_latency,
     "contention": contention,
-    "locks": locks,
-    "islands": islands,
     "group-size": group_size,
     "shard-cpu": shard_cpu,
     "shard-traffic": shard_traffic,
     "forwarding": forwarding,
     "dashboard-history": dashboard_history,
     "dashboard-load": dashboard_load,
-    "simulator": simulator,
     "idle-time": idle_time,
 }
 

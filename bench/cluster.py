@@ -14,10 +14,9 @@ from typing import Any
 
 import msgspec
 
-from quorate.api.join_tokens import NewJoinTokenInfo
-from quorate.netsim.live.network.links import LoopbackNetwork
+from quorate.netsim.live.network.loopback import LoopbackNetwork
 from quorate.netsim.live.network.ports import free_ports
-from quorate.platforms.launcher import QUORATE_COMMAND, ProcessLauncher
+from quorate.platforms.launcher import ProcessLauncher
 
 IDS = ("a", "b", "c")
 READY_TIMEOUT_S = 60.0
@@ -120,19 +119,6 @@ class BenchCluster:
         process = self.processes.start(name, command, interactive=self._module is INSTRUMENTED)
         if self._module is INSTRUMENTED:
             self._instrumented[name] = process
-
-    def join(self, name: str, join_token: NewJoinTokenInfo) -> None:
-        """Start an additional peer with `quorate peer --join`."""
-        raft, http = free_ports(2)
-        self.ports[name] = http
-        identity = ["--dir", str(self.directory / name), "--id", name]
-        addresses = ["--raft", f"127.0.0.1:{raft}", "--http", f"127.0.0.1:{http}"]
-        command = [*QUORATE_COMMAND, "peer", "--join", join_token.url, "--token", join_token.token]
-        self.processes.start(name, [*command, *identity, *addresses])
-
-    def is_voter(self, name: str) -> bool:
-        """Return whether the peer reports itself as a voter."""
-        return any(peer["id"] == name and peer["role"] == "voter" for peer in self.status(name).get("peers", ()))
 
     def kill(self, name: str) -> None:
         """Kill a peer with SIGKILL."""

@@ -11,12 +11,13 @@ from contextlib import closing, contextmanager
 import quorate
 from bench import history
 from bench.cases import BenchOptions
-from bench.cases.bulk import NOOP, WARM_UP, submit_and_await
 from bench.cluster import BenchCluster, wait_until
 from bench.measurement import Measurement
 from bench.probes import cpu_s_of_tree, monitor_host
 from quorate.node.http.tasks.search import encode_cursor
 
+NOOP = {"handler": "builtin.noop"}
+WARM_UP = 2_000
 PEER = "a"
 """The peer that serves all pages. It also receives the bulk submissions, which makes it the busiest peer."""
 SMALL_HISTORY = 1_000
@@ -181,3 +182,13 @@ def _measure_cpu_ms(cluster: BenchCluster, page: str, views: int) -> float:
         for _ in range(views):
             browser.view(page)
         return (_peer_cpu_s(cluster) - before_s) / views * 1e3
+
+
+def submit_and_await(client: quorate.Client, count: int) -> tuple[float, float]:
+    """Run `count` no-op tasks, and return the seconds until all were submitted and until all had finished."""
+    started = time.perf_counter()
+    handles = client.submit_many(NOOP for _ in range(count))
+    submit_s = time.perf_counter() - started
+    for handle in handles:
+        handle.result()
+    return submit_s, time.perf_counter() - started

@@ -9,10 +9,9 @@ import msgspec
 
 import quorate
 from bench.cases import BenchOptions
-from bench.cases.backlog import measure_lag, snapshot_everywhere
 from bench.cluster import IDS, INSTRUMENTED, BenchCluster, wait_until
 from bench.measurement import HostCapacity, Measurement
-from bench.probes import monitor_host, resident_mb
+from bench.probes import HostMonitor, monitor_host, resident_mb
 from quorate.consensus.storage.snapshot import snapshot_index
 
 CASE = "million"
@@ -178,3 +177,25 @@ def _list_tasks(cluster: BenchCluster) -> Iterator[ListedTask]:
 def _have_equal_state(cluster: BenchCluster) -> bool:
     hashes = {cluster.status(name).get("state_hash") for name in IDS}
     return len(hashes) == 1 and None not in hashes
+
+
+def measure_lag(case: str, cluster: BenchCluster, monitor: HostMonitor, name: str) -> Iterator[Measurement]:
+    lags = [cluster.control(peer, "lag") for peer in IDS]
+    monitor.close()
+    yield Measurement(case, f"{name}, max", max(lag["max"] for lag in lags), "ms", monitor.host, 100, "time")
+    yield Measurement(case, "  longest CPU burst", max(lag["busy_max"] for lag in lags), "ms", monitor.host)
+    yield Measurement(case, "  longest garbage collection", max(lag["gc_max"] for lag in lags), "ms", monitor.host)
+
+
+def snapshot_everywhere(cluster: BenchCluster, timeout_s: float) -> None:
+    for peer in IDS:
+        cluster.control(peer, "lag")
+    before = {peer: cluster.control(peer, "state")["snapshots"] for peer in IDS}
+    for peer in IDS:
+        cluster.control(peer, "snapshot")
+    for peer in IDS:
+        wait_until(
+            lambda peer=peer: cluster.control(peer, "state")["snapshots"] > before[peer],  # type: ignore[misc]
+            timeout_s,
+            "a snapshot",
+        )

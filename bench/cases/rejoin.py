@@ -1,29 +1,20 @@
-"""The time that a restarted or resumed peer needs to become ready under load, and the CPU time of an idle peer."""
+"""The time that a restarted or resumed peer needs to become ready under load."""
 
 import statistics
 import time
 from collections.abc import Iterator
 from functools import partial
 
-import psutil
-
 from bench.cases import BenchOptions
 from bench.cases.rolling_restart import OpenLoopLoad
 from bench.cluster import READY_TIMEOUT_S, BenchCluster, wait_until
 from bench.measurement import Measurement
 from bench.probes import monitor_host
-from quorate.node.system.host import process_cpu_s
 
 RATE = 100
 FROZEN_S = 6.0
 """Longer than the session TTL, so that the peer must open a new session."""
 SETTLE_S = 2.0
-
-
-def cpu_s(cluster: BenchCluster, name: str) -> float:
-    """Return the CPU time that a peer and its worker processes have used."""
-    peer = psutil.Process(cluster.processes[name].pid)
-    return sum(process_cpu_s(process.pid) for process in (peer, *peer.children(recursive=True)))
 
 
 def rejoin(options: BenchOptions) -> Iterator[Measurement]:
@@ -48,15 +39,3 @@ def rejoin(options: BenchOptions) -> Iterator[Measurement]:
     for name, samples in (("kill -9 and a restart", restarted_s), (f"{FROZEN_S:g} s of SIGSTOP", resumed_s)):
         title = f"ready after {name}, {RATE} tasks/s, p50"
         yield Measurement("rejoin", title, statistics.median(samples), "s", monitor.host, 2.0, "time")
-
-
-def idle_cpu(options: BenchOptions) -> Iterator[Measurement]:
-    idle_s = options.choose(20, 5)
-    with BenchCluster(options.directory) as cluster, monitor_host(options.directory) as monitor:
-        start_s = statistics.median(cpu_s(cluster, name) for name in cluster.peers)
-        time.sleep(SETTLE_S)
-        before_s = sum(cpu_s(cluster, name) for name in cluster.peers)
-        time.sleep(idle_s)
-        used_s = sum(cpu_s(cluster, name) for name in cluster.peers) - before_s
-    yield Measurement("idle-cpu", "three idle peers and their workers", 100 * used_s / idle_s, "% core", monitor.host)
-    yield Measurement("idle-cpu", "CPU time until a peer and its worker are ready", start_s, "s", monitor.host)

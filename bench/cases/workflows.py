@@ -1,10 +1,9 @@
-"""The speed of workflows beside DBOS, their cost as they grow longer, and the cost of sleeping ones."""
+"""The cost of workflows as they grow longer, and the cost of sleeping ones."""
 
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
-from pathlib import Path
 from statistics import median
 
 import quorate
@@ -15,38 +14,13 @@ from bench.measurement import Measurement
 from bench.paced_load import UsageMeter, measure_idle
 from bench.probes import monitor_host, read_counters, resident_mb
 from quorate.node.system.host import default_max_threads, detect_resources
-from quorate.platforms.launcher import ProcessLauncher
 
-RIVALS_PYTHON = Path(__file__).parents[2] / "build/rivals/bin/python"
 STEPS = 10
-WORKFLOWS = 100
 SLOTS = len(IDS) * default_max_threads(detect_resources())
 """The default number of slots in the cluster."""
 CROWD = SLOTS * 5 // 4
 SETTLE_S = 10.0
 TIMEOUT_S = 900.0
-
-
-def workflows(options: BenchOptions) -> Iterator[Measurement]:
-    with _start_cluster(options) as (cluster, client), _start_dbos(cluster.processes) as run_dbos:
-        systems = {"Quorate": partial(_run, client, "bench.steps", STEPS)} | ({"DBOS": run_dbos} if run_dbos else {})
-        one_ms: dict[str, list[float]] = {name: [] for name in systems}
-        per_s: dict[str, list[float]] = {name: [] for name in systems}
-        for run in systems.values():
-            run(WORKFLOWS)
-        with monitor_host(options.directory) as monitor:
-            for _ in range(options.choose(9, 3)):
-                for name, run in systems.items():
-                    one_ms[name].append(1000 * median(run(1) for _ in range(15)))
-                    per_s[name].append(STEPS * WORKFLOWS / run(WORKFLOWS))
-    row = partial(Measurement, "workflows", host=monitor.host)
-    for name in systems:
-        yield row(f"one workflow of {STEPS} steps, {name}", median(one_ms[name]), "ms")
-        yield row(f"{WORKFLOWS} such workflows, {name}", median(per_s[name]), "steps/s")
-    if run_dbos:
-        for name, values, target in (("one workflow", one_ms, 1.0), (f"{WORKFLOWS} workflows", per_s, 1 / 1.5)):
-            ratio = median(ours / theirs for ours, theirs in zip(*values.values(), strict=True))
-            yield row(f"time of {name} relative to DBOS", ratio if values is one_ms else 1 / ratio, "x", target=target)
 
 
 def workflow_length(options: BenchOptions) -> Iterator[Measurement]:
@@ -118,27 +92,3 @@ def _start_cluster(options: BenchOptions) -> Iterator[tuple[BenchCluster, quorat
         quorate.Client(cluster.urls, timeout=TIMEOUT_S) as client,
     ):
         yield cluster, client
-
-
-@contextmanager
-def _start_dbos(processes: ProcessLauncher) -> Iterator[Callable[[int], float] | None]:
-    """Yield a function that times a number of DBOS workflows, or None unless `make bench-workflows` installed DBOS."""
-    if not RIVALS_PYTHON.exists():
-        yield None
-        return
-    from tests.live.postgres import PostgresServer
-
-    with PostgresServer(fsync=True) as postgres:
-        url = f"postgresql://postgres@127.0.0.1:{postgres.port}/bench"
-        command = [str(RIVALS_PYTHON), "-m", "bench.rivals.apps.dbos_app", url, str(STEPS)]
-        process = processes.start("dbos", command, interactive=True)
-
-        def run(count: int) -> float:
-            assert process.stdin is not None
-            assert process.stdout is not None
-            process.stdin.write(b"%d\n" % count)
-            process.stdin.flush()
-            return float(process.stdout.readline())
-
-        yield run
-        processes.kill("dbos")

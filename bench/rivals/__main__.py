@@ -15,8 +15,7 @@ import msgspec
 
 from bench import probes
 from bench.rivals.publish import publish, save_json
-from bench.rivals.results import ROWS, Results
-from bench.rivals.systems import SYSTEMS
+from bench.rivals.results import ROWS, TITLES, Results
 from bench.rivals.table import format_table
 from bench.rivals.trial import Trial, TrialError, run_trial
 
@@ -27,7 +26,7 @@ RUNS = 3
 @click.command()
 @click.option("--quick", is_flag=True, help="Run once, with shorter workloads.")
 @click.option(
-    "--system", "systems", multiple=True, type=click.Choice(list(SYSTEMS)), help="Measure only this system. Repeatable."
+    "--system", "systems", multiple=True, type=click.Choice(list(TITLES)), help="Measure only this system. Repeatable."
 )
 @click.option("--row", "rows", multiple=True, type=click.Choice(list(ROWS)), help="Measure only this row. Repeatable.")
 @click.option(
@@ -61,18 +60,21 @@ def main(
     should_publish: bool,
     directory: Path,
 ) -> None:
-    """Compare three Quorate peers with Celery and Dramatiq on a Redis server that flushes every write."""
+    """Compare three Quorate peers with Celery and Dramatiq on Redis, and with DBOS."""
     if load is not None:
         results = msgspec.json.decode(load.read_bytes(), type=Results)
     else:
-        systems = tuple(system for system in SYSTEMS if system in systems or not systems)
-        rows = tuple(row for row in ROWS if row in rows or not rows)
+        systems = systems or tuple(TITLES)
+        rows = tuple(row for row in ROWS if (row in rows or not rows) and set(ROWS[row].systems) & set(systems))
+        systems = tuple(name for name in TITLES if name in systems and any(name in ROWS[row].systems for row in rows))
+        if not rows:
+            raise click.ClickException("the selected systems have none of the selected rows")
         results = _measure(systems, rows, quick, directory)
     click.echo(format_table(results))
     if output is not None:
         save_json(results, output)
     if should_publish:
-        if results.quick or list(results.samples) != list(ROWS) or results.systems != list(SYSTEMS):
+        if results.quick or list(results.samples) != list(ROWS) or results.systems != list(TITLES):
             raise click.ClickException("cannot publish a partial run; omit --quick, --system and --row")
         publish(results, BENCH_DIRECTORY)
 
@@ -80,17 +82,18 @@ def main(
 def _measure(systems: tuple[str, ...], rows: tuple[str, ...], quick: bool, directory: Path) -> Results:
     os.sync()  # Writing back a fresh installation would slow down the first system.
     environment = f"{_describe_machine(directory)}\n{_describe_software(systems)}"
-    samples: dict[str, dict[str, list[float]]] = {row: {system: [] for system in systems} for row in rows}
+    samples: dict[str, dict[str, list[float]]] = {row: {} for row in rows}
     runs = 1 if quick else RUNS
     for run in range(1, runs + 1):
         for system in systems:
-            click.echo(f"Run {run} of {runs}: {system.title()}", err=True)
+            click.echo(f"Run {run} of {runs}: {TITLES[system]}", err=True)
+            own_rows = tuple(row for row in rows if system in ROWS[row].systems)
             try:
-                values = run_trial(Trial(system, rows, quick), directory)
+                values = run_trial(Trial(system, own_rows, quick), directory)
             except TrialError as error:
                 raise click.ClickException(str(error)) from error
             for row, value in values.items():
-                samples[row][system].append(round(value, 4))
+                samples[row].setdefault(system, []).append(round(value, 4))
     return Results(environment, quick, samples)
 
 
@@ -109,10 +112,10 @@ def _describe_software(systems: tuple[str, ...]) -> str:
     for system in systems:
         if util.find_spec(system) is None:
             raise click.ClickException(
-                f"{system.title()} is not installed in this environment; run `make bench-rivals`"
+                f"{TITLES[system]} is not installed in this environment; run `make bench-rivals`"
             )
-        versions.append(f"{system.title()} {metadata.version(system)}")
-    if systems != ("quorate",):
+        versions.append(f"{TITLES[system]} {metadata.version(system)}")
+    if {"celery", "dramatiq"} & set(systems):
         if shutil.which("redis-server") is None:
             raise click.ClickException("redis-server is not on the PATH; install Redis, or run `make bench-rivals`")
         banner = subprocess.run(["redis-server", "--version"], capture_output=True, text=True, check=True).stdout

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from html import escape
 
 from bench.measurement import format_number
-from bench.rivals.results import ROWS, Results
+from bench.rivals.results import ROWS, TITLES, Results
 
 COLUMNS = 3
 MARGIN = 20
@@ -36,7 +36,7 @@ def draw_chart(results: Results) -> str:
     height = -(-len(results.samples) // COLUMNS) * PANEL_HEIGHT + 2 * MARGIN + FOOTER_HEIGHT
     elements = [
         f'<svg xmlns="http://www.w3.org/2000/svg" width="{width}" height="{height}" viewBox="0 0 {width} {height}">',
-        "<title>Quorate compared with Celery and Dramatiq</title>",
+        "<title>Quorate compared with Celery, Dramatiq and DBOS</title>",
         f"<style>{STYLE}</style>",
         f'<rect class="page" x="0.5" y="0.5" width="{width - 1}" height="{height - 1}" rx="6"/>',
     ]
@@ -57,7 +57,7 @@ def _draw_panel(results: Results, name: str) -> Iterator[str]:
         top = 42 + number * BAR_PITCH
         median = results.median(name, system) or 0.0
         low, high = (LABEL_WIDTH + value * scale for value in (min(values), max(values)))
-        yield _text(0, top + 13, system.title(), "label")
+        yield _text(0, top + 13, TITLES[system], "label")
         yield f'<path class="axis" d="M{LABEL_WIDTH} {top - 3}v{BAR_PITCH}"/>'
         yield f'<path class="bar {system}" d="M{LABEL_WIDTH} {top}h{median * scale:.1f}v{BAR_HEIGHT}H{LABEL_WIDTH}z"/>'
         yield f'<path class="range" d="M{low:.1f} {top + BAR_HEIGHT / 2:g}H{high:.1f}"/>'

@@ -6,6 +6,10 @@ from typing import Literal
 
 import msgspec
 
+QUEUES = ("quorate", "celery", "dramatiq")
+ENGINES = ("quorate", "dbos")
+TITLES = {"quorate": "Quorate", "celery": "Celery", "dramatiq": "Dramatiq", "dbos": "DBOS"}
+
 Verdict = Literal["goal met", "met", "missed", ""]
 
 
@@ -24,15 +28,23 @@ class Row(msgspec.Struct, frozen=True):
     better: Literal["higher", "lower"]
     required: Target | None = None
     goal: Target | None = None
+    systems: tuple[str, ...] = QUEUES
 
 
 ROWS = {
     "latency": Row("`submit(f).result()`, p50", "ms", "lower", Target(1.0, "celery"), Target(0.7, "celery")),
     "loop": Row("`submit` in a loop, then results", "tasks/s", "higher", Target(1, "celery"), Target(1, "dramatiq")),
+    "pipeline": Row("The loop in a pipeline", "tasks/s", "higher", Target(1.5, "dramatiq"), Target(4, "dramatiq")),
+    "threads": Row("16 threads of `run`", "tasks/s", "higher", Target(2.5, "celery"), Target(5, "celery")),
     "cpu": Row("CPU-bound tasks", "tasks/s", "higher", Target(0.8, "celery"), Target(1.0, "celery")),
-    "arguments": Row("50 KB arguments", "tasks/s", "higher", Target(0.7, "celery"), Target(1.0, "celery")),
+    "arguments": Row("50 KB arguments", "tasks/s", "higher", Target(0.8, "celery"), Target(1.0, "celery")),
     "chain": Row("Chain of 100 tasks", "s", "lower", Target(0.6, "celery"), Target(0.4, "celery")),
     "bulk": Row("Bulk submission", "tasks/s", "higher", Target(7, "dramatiq"), Target(15, "dramatiq")),
+    "workflow": Row("One workflow of ten steps", "ms", "lower", Target(1, "dbos"), Target(0.6, "dbos"), ENGINES),
+    "workflows": Row("100 such workflows", "steps/s", "higher", Target(1.5, "dbos"), Target(4, "dbos"), ENGINES),
+    "calls": Row("`submit(f).result()`", "Python calls", "lower", Target(2_000), Target(1_000), ("quorate",)),
+    "rejoin": Row("Restart of a peer under load", "s", "lower", Target(5), Target(3), ("quorate",)),
+    "start-cpu": Row("Start-up CPU", "s", "lower"),
     "idle-writes": Row("Idle disk writes", "KB/s", "lower", Target(1), Target(0)),
     "idle-cpu": Row("Idle CPU", "% of a core", "lower"),
     "idle-memory": Row("Idle memory (PSS)", "MB", "lower"),
@@ -54,7 +66,7 @@ class Results(msgspec.Struct, frozen=True):
 
     @property
     def systems(self) -> list[str]:
-        return list(next(iter(self.samples.values())))
+        return [system for system in TITLES if any(system in values for values in self.samples.values())]
 
     def median(self, row: str, system: str) -> float | None:
         values = self.samples[row].get(system)

@@ -1,6 +1,6 @@
 """Start each system with its default settings, and drive it through the calls that its users would write.
 
-Celery and Dramatiq are imported only when they start, so this module can be imported without them.
+The rivals are imported only when they start, so this module can be imported without them.
 """
 
 import os
@@ -14,6 +14,7 @@ from typing import Any
 
 import quorate
 from bench.cluster import LOG_TAIL_CHARS, READY_TIMEOUT_S, BenchCluster, wait_until
+from bench.rivals import calls
 from bench.rivals.apps.work import REDIS_URL_VARIABLE
 from quorate.netsim.live.network.ports import free_ports
 from quorate.platforms.launcher import ProcessLauncher
@@ -21,6 +22,9 @@ from quorate.platforms.launcher import ProcessLauncher
 WORKER_PROCESSES = os.cpu_count() or 1
 """One per core, which is the default of both rivals. Quorate also adds workers up to the number of cores."""
 RESULT_TIMEOUT_MS = 120_000
+
+RunWorkflows = Callable[[int, int], Sequence[object]]
+"""Starts a number of workflows one at a time, each with a number of steps, and returns their results."""
 
 
 @dataclass(frozen=True)
@@ -33,8 +37,11 @@ class System:
         cpu: The CPU-bound task.
         submit: Submits a task with one argument and returns a handle.
         result: Waits for the result of a handle.
+        run: Submits a no-op and waits for its result.
         run_bulk: Runs a number of no-ops through the bulk interface and returns their results.
         run_chain: Runs a number of no-ops that each wait for the previous one, and returns the last result.
+        cluster: Quorate's peers.
+        run_workflows: Runs Quorate's workflows.
     """
 
     servers: ProcessLauncher
@@ -42,15 +49,19 @@ class System:
     cpu: Any
     submit: Callable[[Any, object], Any]
     result: Callable[[Any], object]
+    run: Callable[[], object]
     run_bulk: Callable[[int], Sequence[object]]
     run_chain: Callable[[int], object]
+    cluster: BenchCluster | None = None
+    run_workflows: RunWorkflows | None = None
 
 
 @contextmanager
 def start_quorate(directory: Path) -> Iterator[System]:
     from bench.rivals.apps import quorate_app as app
 
-    with BenchCluster(directory, modules=[app.__name__]) as cluster, quorate.Client(cluster.urls) as client:
+    peers = BenchCluster(directory, (calls.__name__,), [app.__name__])
+    with peers as cluster, quorate.Client(cluster.urls) as client:
 
         def run_chain(length: int) -> object:
             tasks = [
@@ -58,14 +69,21 @@ def start_quorate(directory: Path) -> Iterator[System]:
             ]
             return client.submit_many(tasks)[-1].result()
 
+        def run_workflows(count: int, steps: int) -> list[int]:
+            handles = [client.submit(app.steps, steps) for _ in range(count)]
+            return [handle.result() for handle in handles]
+
         yield System(
             cluster.processes,
             app.noop,
             app.cpu,
             submit=client.submit,
             result=lambda handle: handle.result(),
+            run=lambda: client.run(app.noop),
             run_bulk=lambda count: list(client.map(app.noop, range(count))),
             run_chain=run_chain,
+            cluster=cluster,
+            run_workflows=run_workflows,
         )
 
 
@@ -85,6 +103,7 @@ def start_celery(directory: Path) -> Iterator[System]:
             app.cpu,
             submit=lambda task, argument: task.delay(argument),
             result=lambda handle: handle.get(),
+            run=lambda: app.noop.delay().get(),
             run_bulk=lambda count: celery.group(app.noop.s() for _ in range(count))().get(),
             run_chain=lambda length: celery.chain(*[app.noop.si() for _ in range(length)])().get(),
         )
@@ -114,9 +133,28 @@ def start_dramatiq(directory: Path) -> Iterator[System]:
             app.cpu,
             submit=lambda task, argument: task.send(argument),
             result=lambda handle: handle.get_result(**wait),
+            run=lambda: app.noop.send().get_result(**wait),
             run_bulk=lambda count: list(dramatiq.group(noops(count)).run().get_results(**wait)),
             run_chain=lambda length: dramatiq.pipeline(noops(length)).run().get_result(**wait),
         )
+
+
+@contextmanager
+def start_dbos() -> Iterator[RunWorkflows]:
+    from dbos import DBOS
+
+    from bench.rivals.apps import dbos_app as app
+    from tests.live.postgres import PostgresServer
+
+    def run_workflows(count: int, steps: int) -> list[object]:
+        handles = [DBOS.start_workflow(app.steps, steps) for _ in range(count)]
+        return [handle.get_result() for handle in handles]
+
+    with PostgresServer(fsync=True) as postgres:
+        url = f"postgresql://postgres@127.0.0.1:{postgres.port}/bench"
+        DBOS(config={"name": "bench", "system_database_url": url, "log_level": "ERROR"})
+        DBOS.launch()
+        yield run_workflows
 
 
 SYSTEMS: dict[str, Callable[[Path], AbstractContextManager[System]]] = {

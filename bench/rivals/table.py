@@ -1,16 +1,16 @@
 """Format the results as a Markdown table, aligned so that it is also readable in a terminal."""
 
 from bench.measurement import format_number
-from bench.rivals.results import ROWS, Results, Row, Target
+from bench.rivals.results import ROWS, TITLES, Results, Row, Target
 
 
 def format_table(results: Results) -> str:
-    header = ["Work", *(system.title() for system in results.systems), "Ratio", "Required", "Goal", "Verdict"]
+    header = ["Work", *(TITLES[system] for system in results.systems), "Ratio", "Required", "Goal", "Verdict"]
     rows = [_build_cells(results, name) for name in results.samples]
     widths = [max(map(len, column)) for column in zip(header, *rows, strict=True)]
     lines = (header, ["-" * width for width in widths], *rows)
     table = "\n".join(f"| {' | '.join(map(str.ljust, cells, widths))} |" for cells in lines)
-    runs = len(next(iter(results.samples.values()))[results.systems[0]])
+    runs = max(len(values) for samples in results.samples.values() for values in samples.values())
     summary = f"Medians of {runs} alternating runs, with the range in parentheses." if runs > 1 else "One run."
     caveat = " The workloads were shortened with --quick." if results.quick else ""
     return f"{table}\n\n{summary} The ratio is Quorate's value divided by the rival's.{caveat}\n{results.environment}"
@@ -19,7 +19,7 @@ def format_table(results: Results) -> str:
 def _build_cells(results: Results, name: str) -> list[str]:
     row = ROWS[name]
     rivals = dict.fromkeys(target.rival for target in (row.required, row.goal) if target and target.rival)
-    ratios = [f"{ratio:.2f}x {rival.title()}" for rival in rivals if (ratio := results.ratio(name, rival)) is not None]
+    ratios = [f"{ratio:.2f}x {TITLES[rival]}" for rival in rivals if (ratio := results.ratio(name, rival)) is not None]
     return [
         f"{row.title}, {row.unit}",
         *(_format_samples(results, name, system) for system in results.systems),
@@ -31,7 +31,8 @@ def _build_cells(results: Results, name: str) -> list[str]:
 
 
 def _format_samples(results: Results, name: str, system: str) -> str:
-    values = results.samples[name][system]
+    if not (values := results.samples[name].get(system)):
+        return ""
     spread = f" ({format_number(min(values))}–{format_number(max(values))})" if len(values) > 1 else ""
     return format_number(results.median(name, system)) + spread
 
@@ -40,4 +41,4 @@ def _format_target(row: Row, target: Target | None) -> str:
     if target is None:
         return ""
     bound = "≥" if row.better == "higher" else "≤"
-    return f"{bound} {target.limit:g}" + (f"x {target.rival.title()}" if target.rival else "")
+    return f"{bound} {target.limit:g}" + (f"x {TITLES[target.rival]}" if target.rival else "")

@@ -13,8 +13,8 @@ from pathlib import Path
 
 import msgspec
 
-from bench.rivals.systems import SYSTEMS
-from bench.rivals.workloads import Workloads
+from bench.rivals.systems import SYSTEMS, start_dbos
+from bench.rivals.workloads import Workloads, measure_workflows
 from quorate.platforms.launcher import ProcessLauncher
 
 TIMEOUT_S = 600.0
@@ -49,8 +49,12 @@ def run_trial(trial: Trial, parent: Path) -> dict[str, float]:
 
 
 def _measure(trial: Trial, directory: Path) -> None:
-    with SYSTEMS[trial.system](directory) as system:
-        values = Workloads(system, quick=trial.quick).measure(trial.rows)
+    if trial.system == "dbos":
+        with start_dbos() as run_workflows:
+            values = measure_workflows(run_workflows, trial.rows)
+    else:
+        with SYSTEMS[trial.system](directory) as system:
+            values = Workloads(system, quick=trial.quick).measure(trial.rows)
     (directory / VALUES_FILE).write_bytes(msgspec.json.encode(values))
 
 

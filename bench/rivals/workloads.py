@@ -1,26 +1,44 @@
 """The workloads, which are the same for every system. Each one checks the results of its tasks."""
 
+import cProfile
+import functools
 import os
 import statistics
 import time
 from collections.abc import Callable, Collection, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from typing import Any
 
-from bench.probes import cpu_s_of_tree, read_counters
+import quorate
+from bench.cases.rolling_restart import OpenLoopLoad
+from bench.cluster import READY_TIMEOUT_S, BenchCluster, wait_until
+from bench.probes import precise_cpu_s_of_tree, read_counters
 from bench.rivals.apps.work import sum_squares
-from bench.rivals.systems import System
+from bench.rivals.calls import TOGGLE, count_calls
+from bench.rivals.systems import RunWorkflows, System
 
 WARM_UP_TASKS = 20
 SETTLE_S = 2.0
-IDLE_S = 5.0
-LATENCY_S = 4.0
+IDLE_S = 3.0
+LATENCY_S = 2.0
 LOOP_TASKS = 600
+PIPELINE_TASKS = 3_000
+THREADS = 16
+THREAD_TASKS = 800
+COUNTED_TASKS = 200
+WORKFLOWS = 100
+WORKFLOW_STEPS = 10
+SINGLE_WORKFLOWS = 21
+REJOIN_TASKS_PER_S = 100
 BULK_TASKS = 3_000
 CHAIN_LENGTH = 100
 CPU_TASKS = 300
 ARGUMENT_TASKS = 400
 ARGUMENT_BYTES = 50_000
 REPEATS = 3
+REPEAT_S = 1.5
+"""A workload is not repeated once it has run for this long."""
 QUICK_DIVISOR = 4
 IDLE_ROWS = ("idle-writes", "idle-cpu", "idle-memory")
 
@@ -36,31 +54,42 @@ class Workloads:
         self._system = system
         self._divisor = QUICK_DIVISOR if quick else 1
         self._repeats = 1 if quick else REPEATS
+        self._loop_per_s = functools.cache(self._measure_loop)
 
     def measure(self, rows: Collection[str]) -> dict[str, float]:
         """Return the value of each named row. The workloads always run in the same order."""
         check_results(self._run_loop(self._system.noop, WARM_UP_TASKS), [1] * WARM_UP_TASKS)
-        values = self._measure_idle() if any(row in rows for row in IDLE_ROWS) else {}
+        values = {"start-cpu": sum(precise_cpu_s_of_tree(server.pid) for server in self._system.servers.values())}
+        if any(row in rows for row in IDLE_ROWS):
+            values |= self._measure_idle()
         workloads = {
             "latency": self._latency_ms,
             "loop": self._loop_per_s,
+            "pipeline": self._loop_per_s if self._system.cluster is None else self._pipeline_per_s,
+            "threads": self._threads_per_s,
             "bulk": self._bulk_per_s,
             "chain": self._chain_s,
             "cpu": self._cpu_per_s,
             "arguments": self._arguments_per_s,
         }
         values |= {row: workload() for row, workload in workloads.items() if row in rows}
+        if self._system.run_workflows is not None:
+            values |= measure_workflows(self._system.run_workflows, rows)
+        if self._system.cluster is not None and "calls" in rows:
+            values["calls"] = self._calls_per_task(self._system.cluster)
+        if self._system.cluster is not None and "rejoin" in rows:
+            values["rejoin"] = _rejoin_s(self._system.cluster)
         return {row: values[row] for row in rows}
 
     def _measure_idle(self) -> dict[str, float]:
         roots = [server.pid for server in self._system.servers.values()]
         time.sleep(SETTLE_S)  # The delayed writes of the warm-up are not idle writes.
         duration_s = IDLE_S / self._divisor
-        cpu_s, written_bytes = sum(map(cpu_s_of_tree, roots)), sum(read_counters(roots, "io", "write_bytes"))
+        cpu_s, written_bytes = sum(map(precise_cpu_s_of_tree, roots)), sum(read_counters(roots, "io", "write_bytes"))
         time.sleep(duration_s)
         return {
             "idle-writes": (sum(read_counters(roots, "io", "write_bytes")) - written_bytes) / 1e3 / duration_s,
-            "idle-cpu": (sum(map(cpu_s_of_tree, roots)) - cpu_s) * 100 / duration_s,
+            "idle-cpu": (sum(map(precise_cpu_s_of_tree, roots)) - cpu_s) * 100 / duration_s,
             "idle-memory": sum(read_counters(roots, "smaps_rollup", "Pss")) * 1024 / 1e6,
         }
 
@@ -71,9 +100,43 @@ class Workloads:
             durations_s.append(_time_s(lambda: self._run_loop(self._system.noop, 1), [1]))
         return statistics.median(durations_s) * 1000
 
-    def _loop_per_s(self) -> float:
+    def _measure_loop(self) -> float:
         count = LOOP_TASKS // self._divisor
         return count / self._median_s(lambda: self._run_loop(self._system.noop, count), [1] * count)
+
+    def _pipeline_per_s(self) -> float:
+        count, system = PIPELINE_TASKS // self._divisor, self._system
+
+        def run() -> list[object]:
+            with quorate.pipeline():
+                handles = [system.submit(system.noop, None) for _ in range(count)]
+            return [system.result(handle) for handle in handles]
+
+        return count / self._median_s(run, [1] * count)
+
+    def _threads_per_s(self) -> float:
+        count, run = THREAD_TASKS // self._divisor, self._system.run
+        with ThreadPoolExecutor(THREADS) as threads:
+            check_results(list(threads.map(lambda _: run(), range(2 * THREADS))), [1] * 2 * THREADS)
+            return count / self._median_s(lambda: list(threads.map(lambda _: run(), range(count))), [1] * count)
+
+    def _calls_per_task(self, cluster: BenchCluster) -> float:
+        """Count the calls of the client and of the peers' event loops, but not those of the workers."""
+
+        def toggle(suffix: str) -> list[Path]:
+            files = [cluster.directory / f"{peer}.{suffix}" for peer in cluster.peers]
+            for peer in cluster.peers:
+                os.kill(cluster.processes[peer].pid, TOGGLE)
+            wait_until(lambda: all(map(Path.exists, files)), READY_TIMEOUT_S, "the profilers of the peers")
+            return files
+
+        time.sleep(SETTLE_S)  # The peers finish the work of the previous row.
+        toggle("started")
+        with cProfile.Profile(builtins=False) as client:
+            results = [self._system.result(self._system.submit(self._system.noop, None)) for _ in range(COUNTED_TASKS)]
+        total = sum(map(count_calls, toggle("profile"))) + count_calls(client)
+        check_results(results, [1] * COUNTED_TASKS)
+        return total / COUNTED_TASKS
 
     def _bulk_per_s(self) -> float:
         count = BULK_TASKS // self._divisor
@@ -97,7 +160,36 @@ class Workloads:
         return [self._system.result(handle) for handle in handles]
 
     def _median_s(self, run: Callable[[], Sequence[object]], expected: Sequence[object]) -> float:
-        return statistics.median(_time_s(run, expected) for _ in range(self._repeats))
+        durations_s: list[float] = []
+        while len(durations_s) < self._repeats and sum(durations_s) < REPEAT_S:
+            durations_s.append(_time_s(run, expected))
+        return statistics.median(durations_s)
+
+
+def measure_workflows(run: RunWorkflows, rows: Collection[str]) -> dict[str, float]:
+    """Return the values of the named rows that concern workflows."""
+
+    def time_s(count: int) -> float:
+        return _time_s(lambda: run(count, WORKFLOW_STEPS), [WORKFLOW_STEPS] * count)
+
+    workloads = {
+        "workflow": lambda: 1000 * statistics.median(time_s(1) for _ in range(SINGLE_WORKFLOWS)),
+        "workflows": lambda: WORKFLOWS * WORKFLOW_STEPS / time_s(WORKFLOWS),
+    }
+    if workloads.keys() & set(rows):
+        time_s(WARM_UP_TASKS)
+    return {row: workload() for row, workload in workloads.items() if row in rows}
+
+
+def _rejoin_s(cluster: BenchCluster) -> float:
+    peer = cluster.follower()
+    load = OpenLoopLoad([cluster.url(name) for name in cluster.peers if name != peer], REJOIN_TASKS_PER_S)
+    try:
+        cluster.kill(peer)
+        cluster.start(peer)
+        return wait_until(lambda: cluster.is_ready(peer), READY_TIMEOUT_S, f"peer {peer} ready")
+    finally:
+        load.close()
 
 
 def check_results(results: Sequence[object], expected: Sequence[object]) -> None:

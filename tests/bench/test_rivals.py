@@ -10,7 +10,6 @@ from click.testing import CliRunner
 
 from bench.rivals import __main__ as cli
 from bench.rivals.results import ROWS, Results
-from bench.rivals.systems import SYSTEMS
 from bench.rivals.table import format_table
 from bench.rivals.workloads import WrongResultError, check_results
 
@@ -20,7 +19,9 @@ def results_of(row: str, **samples: list[float]) -> Results:
 
 
 def full_results(*, quick: bool = False) -> Results:
-    return Results("A test machine.", quick, {row: {system: [0.0, 2.0, 3.0] for system in SYSTEMS} for row in ROWS})
+    return Results(
+        "A test machine.", quick, {row: {system: [0.0, 2.0, 3.0] for system in ROWS[row].systems} for row in ROWS}
+    )
 
 
 def test_ratio_divides_medians() -> None:
@@ -90,7 +91,7 @@ def test_publishing_replaces_the_table_and_keeps_the_rest_of_the_readme(bench_di
     readme = (bench_directory / "README.md").read_text("utf-8")
     assert readme.count(format_table(full_results())) == 1
     assert readme.startswith("# Benchmarks")
-    assert "## Remaining bottleneck" in readme
+    assert "## Method" in readme
     chart = ElementTree.parse(bench_directory / "results.svg")
     assert len(chart.findall(".//*[@class='bar quorate']")) == len(ROWS)
 

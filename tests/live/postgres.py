@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import Any
 
 import psycopg
-import pytest
 
 from quorate.netsim.live.network.ports import free_ports
 from tests.polling import eventually
@@ -22,6 +21,8 @@ def find_programs() -> Path:
         return Path(required)
     initdb = max(Path("/usr/lib/postgresql").glob("*/bin/initdb"), default=None) or shutil.which("initdb")
     if initdb is None:
+        import pytest  # The benchmarks use this module in an environment without pytest.
+
         pytest.skip("PostgreSQL is not installed; `.ci/run` installs it")
     return Path(initdb).resolve().parent
 
