@@ -41,7 +41,7 @@ VIRTUAL_SLEEPS: dict[str, str] = {
     "tests/quorate/testing/test_cluster.py": "handlers of a simulated cluster",
     "tests/quorate/testing/test_effects.py": "handlers of a simulated cluster",
     "tests/quorate/testing/test_executor.py": "handlers of a simulated cluster",
-    "tests/quorate/testing/test_final_reads.py": "handlers of a simulated cluster",
+    "tests/quorate/testing/test_batching.py": "handlers of a simulated cluster",
     "tests/quorate/testing/test_hooks.py": "handlers of a simulated cluster",
     "tests/quorate/testing/test_idle_time.py": "handlers of a simulated cluster",
     "tests/quorate/testing/test_locks.py": "handlers of a simulated cluster",

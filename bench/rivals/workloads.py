@@ -62,7 +62,7 @@ class Workloads:
         values = {"start-cpu": sum(precise_cpu_s_of_tree(server.pid) for server in self._system.servers.values())}
         if any(row in rows for row in IDLE_ROWS):
             values |= self._measure_idle()
-        workloads = {
+        workloads: dict[str, Callable[[], float]] = {
             "latency": self._latency_ms,
             "loop": self._loop_per_s,
             "pipeline": self._loop_per_s if self._system.cluster is None else self._pipeline_per_s,
@@ -172,7 +172,7 @@ def measure_workflows(run: RunWorkflows, rows: Collection[str]) -> dict[str, flo
     def time_s(count: int) -> float:
         return _time_s(lambda: run(count, WORKFLOW_STEPS), [WORKFLOW_STEPS] * count)
 
-    workloads = {
+    workloads: dict[str, Callable[[], float]] = {
         "workflow": lambda: 1000 * statistics.median(time_s(1) for _ in range(SINGLE_WORKFLOWS)),
         "workflows": lambda: WORKFLOWS * WORKFLOW_STEPS / time_s(WORKFLOWS),
     }

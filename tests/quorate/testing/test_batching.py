@@ -124,7 +124,7 @@ def test_async_pipeline_covers_asubmit(sent: list[ClientRequest]) -> None:
 
 
 def test_pipeline_reports_rejections_even_if_the_block_handled_them_or_raised(cluster: Cluster) -> None:
-    handles = []
+    handles: list[quorate.Handle[Any]] = []
 
     def submit() -> None:
         with quorate.pipeline():

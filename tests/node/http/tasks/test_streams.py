@@ -10,6 +10,7 @@ import aiohttp
 import pytest
 from aiohttp import web
 
+from quorate.api.tasks import SHORT_STREAM_BYTES
 from quorate.consensus.protocol.commands import PutConfig
 from quorate.node.http import HttpLimits, HttpSettings
 from quorate.scheduling.model.configs import TaskConfig
@@ -113,10 +114,25 @@ async def test_ndjson_results_arrive_before_request_ends(site: Site) -> None:
         assert json.loads(await asyncio.wait_for(response.content.readline(), 2.0))["line"] == 2
 
 
-async def test_ndjson_submission_rejects_prefer_wait_header(site: Site) -> None:
-    async with site.http.post(
-        "/v1/tasks", data=b'{"handler":"shop.ship"}', headers=NDJSON | {"Prefer": "wait=5"}
-    ) as response:
+async def test_ndjson_submission_with_prefer_wait_streams_each_task_as_it_finishes(site: Site) -> None:
+    body = b'{"handler":"shop.ship"}\n' * 2
+    async with site.http.post("/v1/tasks", data=body, headers=NDJSON | {"Prefer": "wait=60"}) as response:
+        accepted = [json.loads(await response.content.readline())["id"] for _ in range(2)]
+        for task in reversed(accepted):
+            site.peer.succeed(task, b"7")
+            info = json.loads(await response.content.readline())
+            assert (info["id"], info["result"], "args" in info) == (task, 7, False)
+        assert await response.read() == b""
+
+
+async def test_ndjson_submission_with_a_rejected_line_does_not_wait(site: Site) -> None:
+    _, lines = await _stream(site, {"handler": "shop.ship"}, {"handler": ""}, Prefer="wait=60")
+    assert [line["status"] for line in lines] == [201, 400]
+
+
+async def test_long_ndjson_submission_rejects_prefer_wait_header(site: Site) -> None:
+    body = b'{"handler":"shop.ship"}'.ljust(SHORT_STREAM_BYTES + 1)
+    async with site.http.post("/v1/tasks", data=body, headers=NDJSON | {"Prefer": "wait=5"}) as response:
         data = await response.json(content_type=None)
         assert (response.status, data["field"]) == (400, "Prefer")
         assert "/v1/tasks/wait" in data["detail"]

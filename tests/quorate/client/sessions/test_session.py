@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable
+from typing import Any
 
 import msgspec
 import pytest
@@ -49,7 +50,7 @@ class SlowPeer(HttpTransport):
             raise NotFoundError(404, {"type": "urn:quorate:problem:no_session"})
         return session_response(0)
 
-    async def long_poll(self, request: ClientRequest, on_lines: Callable[[list[bytes]], None]) -> None:
+    async def long_poll(self, request: ClientRequest, on_lines: Callable[[list[bytes]], None]) -> Any:
         """Grant the requested lock, but respond only after the session's lease has expired."""
         self.requests.append(request)
         self.now += TTL_S
