@@ -14,7 +14,7 @@ from typing import Any
 
 import msgspec
 
-from quorate.netsim.live.network.loopback import LoopbackNetwork
+from quorate.netsim.live.network.links import LoopbackNetwork
 from quorate.netsim.live.network.ports import free_ports
 from quorate.platforms.launcher import ProcessLauncher
 
