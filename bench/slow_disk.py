@@ -12,7 +12,7 @@ import os
 import sqlite3
 import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import ExitStack
 from typing import Any
 from unittest.mock import patch
@@ -28,13 +28,6 @@ def delay_flushes(delay_s: float, stack: ExitStack) -> None:
 
         return flush_slowly
 
-    pwritev = os.pwritev
-
-    def write_slowly(descriptor: int, buffers: Sequence[bytes], offset: int, flags: int = 0) -> int:
-        if flags & (os.RWF_DSYNC | os.RWF_SYNC):
-            time.sleep(delay_s)
-        return pwritev(descriptor, buffers, offset, flags)
-
     class SlowConnection(sqlite3.Connection):
         def execute(self, sql: str, parameters: Any = (), /) -> sqlite3.Cursor:
             if sql == "COMMIT":
@@ -43,7 +36,6 @@ def delay_flushes(delay_s: float, stack: ExitStack) -> None:
 
     stack.enter_context(patch("os.fsync", delayed(os.fsync)))
     stack.enter_context(patch("os.fdatasync", delayed(os.fdatasync)))
-    stack.enter_context(patch("os.pwritev", write_slowly))
     stack.enter_context(patch("sqlite3.connect", functools.partial(sqlite3.connect, factory=SlowConnection)))
     stack.enter_context(patch("quorate.node.disk.aio_fsync.AioFsync.open", lambda: None))
 

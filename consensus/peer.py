@@ -446,7 +446,8 @@ class Peer:
             replica.renewals.on_sessions_changed(applied.changed_clients, replica.now())
             self.leadership.leader.on_applied(applied)
         self.execution.attempts.on_events(applied.events)
-        replica.waiters.on_events(applied.events)
+        if replica.waiters.by_request:
+            replica.waiters.on_events(applied.events)
         for peer, peer_incarnation, number, outcome in applied.results:
             if peer == me and peer_incarnation == incarnation:
                 self._hit("batch.reply")

@@ -77,28 +77,18 @@ class EventLoopDriver:
         if ended - started > stall_s:
             self._defer_timeouts(STALL_GRACE_FACTOR * (ended - started))
         self._wake_at = max(ended, wake_at)
-        self._schedule_timer(wake_at)
+        if wake_at < self._timer_at:  # An earlier timer is kept, because an extra step is harmless.
+            self._schedule_timer(wake_at, ended)
 
     def _defer_timeouts(self, grace_s: float) -> None:
         peer = self._peer
         peer.raft.defer_timeouts(peer.now() + min(grace_s, MAX_GRACE_TIMEOUTS * peer.settings.election_max_s))
 
-    def _schedule_timer(self, wake_at: float) -> None:
-        """Set the timer for the next `Peer.step()` call.
-
-        An existing timer that fires earlier than necessary is kept, because an extra call is harmless.
-        """
-        if wake_at >= self._timer_at and self._timer is not None:
-            return
+    def _schedule_timer(self, wake_at: float, now: float) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        if wake_at == float("inf"):
-            self._timer = None
-            self._timer_at = wake_at
-            return
-        delay_s = max(MIN_SLEEP_S, wake_at - self._peer.now())
         self._timer_at = wake_at
-        self._timer = self._loop.call_later(delay_s, self._on_timer)
+        self._timer = self._loop.call_later(max(MIN_SLEEP_S, wake_at - now), self._on_timer)
 
     def _on_timer(self) -> None:
         self._timer = None

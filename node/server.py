@@ -380,9 +380,8 @@ class Node:
 
     # --- Input callbacks ---
 
-    def _on_flushed(self, tickets: list[int]) -> None:
-        for ticket in tickets:
-            self.peer.on_flushed(ticket)
+    def _on_flushed(self, ticket: int) -> None:
+        self.peer.on_flushed(ticket)
         self._durable.set()
         self.driver.wake()
 

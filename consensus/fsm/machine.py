@@ -114,11 +114,8 @@ class StateMachine:
         self.reconciliation = ReconciliationQueries(self._store)
         self.shards = ShardQueries(self._store)
         self.configs: dict[str, TaskConfigRecord] = self._store.configs.records
-        self.index = self._store.now.index
-        """Log index of the last applied entry."""
-        self.level = self._store.now.level
-        """The cluster's feature level, a version number that determines which commands peers may use."""
-        self.ready_count = self._store.ready.count
+        self.live_in, self.ready_in, self.running_in = self._store.live_in, self._store.ready_in, self._store.running_in
+        self._publish()
         self._next_due: tuple[int | None, int | None] | None = None
         """Cached result of `next_due`, cleared by every log entry."""
         self.join_tokens: dict[str, JoinTokenRecord] = self._store.join_tokens.records
@@ -157,10 +154,19 @@ class StateMachine:
         if store.conflict_index.disputed.head:
             record_ended_tasks(store)
         store.end_entry()
-        self.index, self.level, self.ready_count = index, now.level, store.ready.count
+        self._publish()
         return ApplyResult(
             store.events, results, store.rows, store.newly_purged, store.changed_peers, store.changed_clients
         )
+
+    def _publish(self) -> None:
+        """Copy the values that every step of a peer reads into plain attributes."""
+        now = self._store.now
+        self.index, self.term = now.index, now.term
+        self.elapsed, self.stamp, self.adjustments = now.elapsed, now.stamp, now.adjustments
+        self.level = now.level
+        """The cluster's feature level, a version number that determines which commands peers may use."""
+        self.ready_count = self._store.ready.count
 
     def _adjust_clocks(self, new: ClockAdjustments, stamp: int) -> None:
         now = self._store.now
@@ -206,22 +212,6 @@ class StateMachine:
     def awaits_activity(self, peer: str) -> bool:
         """Return whether an operation from `peer` is needed to show that it has survived another peer's failure."""
         return any(peer in loss.awaited for loss in self._store.peer_losses.records.values())
-
-    @property
-    def term(self) -> int:
-        return self._store.now.term
-
-    @property
-    def elapsed(self) -> int:
-        return self._store.now.elapsed
-
-    @property
-    def stamp(self) -> int:
-        return self._store.now.stamp
-
-    @property
-    def adjustments(self) -> ClockAdjustments:
-        return self._store.now.adjustments
 
     @property
     def age(self) -> int:
@@ -369,13 +359,6 @@ class StateMachine:
         """
         return reservations.reserving_peer(self._store, self.router, task, elapsed)
 
-    def live_in(self, namespace: str) -> int:
-        """Return the number of unfinished tasks in a namespace."""
-        return self._store.live_in(namespace)
-
-    def ready_in(self, namespace: str) -> int:
-        return self._store.ready_in(namespace)
-
     def count_parked(self, namespaces: Iterable[str]) -> Counter[str]:
         """Count the tasks of some namespaces that need an operator, by reason."""
         return Counter(reason for name in namespaces for reason in self._store.parked.get(name, {}).values())
@@ -384,9 +367,6 @@ class StateMachine:
         """Yield the first task and the size of each set of interchangeable ready tasks, except throttled ones."""
         by_seq = self._store.by_seq
         return ((by_seq[seq], count) for seq, count in self._store.ready.class_heads())
-
-    def running_in(self, namespace: str) -> int:
-        return self._store.running_in(namespace)
 
     @property
     def live_namespaces(self) -> list[str]:

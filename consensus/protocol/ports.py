@@ -110,7 +110,7 @@ class Disk(Protocol):
     def submit(self, ticket: int, ops: Sequence[DiskOp]) -> None:
         """Execute `ops` in order and make them durable. The driver then calls `Peer.on_flushed(ticket)`.
 
-        Batches run in submission order, and each is identified by an increasing number, its ticket. Any error is fatal
+        Only one batch is in flight at a time. An increasing number, its ticket, identifies it. Any error is fatal
         to the peer, because a failed fsync cannot be retried safely.
         """
 

@@ -54,6 +54,8 @@ class RaftFollower:
         self._acked_at = float("-inf")
         self.leader_commit = float("inf")
         """The commit index in the leader's last append, or infinity if it is unknown."""
+        self.commit_heard_at = float("inf")
+        """The latest time at which `leader_commit` is known to have been current."""
         self.ack_pending = False
         """Whether the leader is owed an acknowledgement."""
         self._keepalive_due = False
@@ -90,6 +92,8 @@ class RaftFollower:
         entries = message.entries
         if not self._admit(sender, message.term):
             return
+        if message.commit != self.leader_commit or not entries:  # Otherwise, the leader may be withholding it.
+            self.commit_heard_at = self._elections.heard_leader_at
         self._epoch, self.leader_commit = message.epoch, message.commit
         fresh_probe = message.probe > self._probe
         if fresh_probe:

@@ -487,6 +487,7 @@ class Raft(RaftView):
             self._campaigned_at = self.clock.monotonic()
         if self._leads:
             self.failpoints.hit("lead.begin")
+            self._components.follower.commit_heard_at = NEVER
             self._components.core.counters.elections += 1
             self._components.replication.begin_term()
             self._components.confchange.begin_term(self.clock.monotonic())

@@ -13,6 +13,7 @@ Invariants:
   disk.
 - The fastest followers that form a quorum get new entries at once, and so does a follower that is waiting for commits.
   The others get them with the next heartbeat, or after `hedge_s` if the quorum has not answered by then.
+- A follower that is not waiting learns the commit index with heartbeats, so it applies entries in batches.
 
 The rules on rejections and replies correct PySyncObj's defects L1 and S14, which `consensus/DESIGN.md` describes.
 """
@@ -125,9 +126,10 @@ class Replication:
         if heartbeat := now >= self.heartbeat_at:
             self.heartbeat_at = now + self._settings.heartbeat_s
             self._urgent_index = last_index + 1  # All followers race for the next entry, which ranks them again.
-        if heartbeat or now >= self.hedge_at:
-            self.hedge_at = NEVER
             self.expedite(None)
+        if now >= self.hedge_at:
+            self.hedge_at, self._last_broadcast = NEVER, None
+            self._urgent_index = max(self._urgent_index, last_index)
         if (last_index, commit_index, self.probe) == self._last_broadcast:
             return
         self._last_broadcast = last_index, commit_index, self.probe
@@ -173,12 +175,14 @@ class Replication:
             progress.sent(entries[-1][1], sum(map(len, map(_command_of, entries))))
         elif entries:  # PySyncObj has no flow control, so take the entries back and send only a heartbeat.
             entries, self._engine.next_index[peer] = [], previous + 1
-        progress.commit_sent, progress.probe_sent = state.commit_index, self.probe
+        if progress.is_waiting or progress.commit_sent < self._urgent_commit or progress.probe_sent < self.probe:
+            progress.commit_sent = state.commit_index  # PySyncObj's value is ahead of the disk on the only voter.
+        progress.probe_sent = self.probe
         message = AppendEntries(
             term=state.term,
             prev_index=previous,
             prev_term=previous_term,
-            commit=state.commit_index,  # PySyncObj's value is ahead of the disk if the leader is the only voter.
+            commit=progress.commit_sent,
             epoch=progress.epoch,
             probe=self.probe,
             entries=entries,
@@ -186,7 +190,7 @@ class Replication:
             flushed=self._gate.flushed_position,
         )
         self._wire.send(peer, message)
-        return self._window_is_open(progress)
+        return self._engine.next_index[peer] <= state.last_index and self._window_is_open(progress)
 
     # --- replies
 

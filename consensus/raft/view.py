@@ -75,6 +75,10 @@ class RaftView(RaftState):
         return max(self.commit_index, self.first_of_term) if self.leading else self._components.follower.leader_commit
 
     @property
+    def _commit_known_at(self) -> float:
+        return min(self.leader_contact, self._components.follower.commit_heard_at)
+
+    @property
     def is_replaying(self) -> bool:
         """Whether this peer is still applying the entries that it had committed before it restarted."""
         return self.applied_index < self._restored_commit
@@ -82,7 +86,7 @@ class RaftView(RaftState):
     @property
     def current_at(self) -> float:
         """The latest monotonic time at which the applied state is known to have been current, or minus infinity."""
-        return self.leader_contact if self.is_caught_up else self._was_current_at
+        return self._commit_known_at if self.is_caught_up else self._was_current_at
 
     def _track_catch_up(self) -> None:
         """Advance `current_at` on a peer that is never quite caught up, because entries keep arriving."""
@@ -91,7 +95,7 @@ class RaftView(RaftState):
             self._was_current_at = at
         elif index != float("inf"):
             return
-        self._catch_up_goal = self._leader_commit, self.leader_contact
+        self._catch_up_goal = self._leader_commit, self._commit_known_at
 
     def unapplied_entries(self) -> list[bytes]:
         """Return the state machine's entries after the applied index, including those not known to be committed."""

@@ -104,6 +104,7 @@ class HistoryBackfill:
         """The time at which each peer last reported that its own history is incomplete."""
         self._unwritten: deque[tuple[int, int]] = deque()
         """The index and timestamp of each log entry whose finished tasks are not on disk yet, oldest first."""
+        self._was_full = False
         self._written_at = -inf
         """The time at which the history last made progress or had nothing to write."""
         self.refresh()
@@ -157,6 +158,7 @@ class HistoryBackfill:
         if not self._unwritten:
             self._written_at = self._now()
         self._unwritten.append((index, elapsed))
+        self._was_full = self._is_backlog_full()
         self._ports.history.prune(self._machine().deletion_floor())
 
     def purge(self, index: int, ends: Sequence[int]) -> None:
@@ -166,13 +168,10 @@ class HistoryBackfill:
 
     def can_apply(self) -> bool:
         unwritten = self._unwritten
-        if not unwritten:
-            return True
-        self._forget_written()
-        if not unwritten:
-            return True
-        waiting_ms = self._machine().elapsed - unwritten[0][1]
-        return waiting_ms < MAX_UNWRITTEN_MS and not self._is_backlog_full()
+        if self._was_full or (unwritten and self._machine().elapsed - unwritten[0][1] >= MAX_UNWRITTEN_MS):
+            self._forget_written()
+            self._was_full = self._is_backlog_full()
+        return not unwritten or (not self._was_full and self._machine().elapsed - unwritten[0][1] < MAX_UNWRITTEN_MS)
 
     def write_due_at(self) -> float:
         """Return the time by which the history should have written more rows, or infinity if none are waiting."""

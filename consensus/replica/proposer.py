@@ -52,19 +52,19 @@ def _feature_level_message(level: int) -> str:
     return f"this request needs feature level {level}; upgrade all voters and check `quorate member list`"
 
 
-class PendingOp:
-    __slots__ = ("data", "deadline", "number", "reply", "reserved", "sends_in_doubt", "sent_at", "timeout_code", "work")
-
-    def __init__(self, number: int, data: bytes, deadline: float, reserved: bool, reply: Reply, work: int) -> None:
-        self.work = work
-        self.number = number
-        self.data = data
-        self.deadline = deadline
-        self.reserved = reserved
-        self.reply = reply
-        self.sends_in_doubt = 0  # The number of sends that may have reached a log.
-        self.sent_at = -1.0  # Negative while the operation is waiting to be sent.
-        self.timeout_code = "no_quorum"  # The rejection code if the operation reaches no log.
+class PendingOp(msgspec.Struct):
+    number: int
+    data: bytes
+    deadline: float
+    reserved: bool
+    reply: Reply
+    work: int
+    sends_in_doubt: int = 0
+    """The number of sends that may have reached a log."""
+    sent_at: float = -1.0
+    """Negative while the operation is waiting to be sent."""
+    timeout_code: str = "no_quorum"
+    """The rejection code if the operation reaches no log."""
 
     @property
     def is_bulk(self) -> bool:
@@ -119,7 +119,7 @@ class Proposer:
         return self._next - next(iter(self.pending), self._next) < WINDOW
 
     def propose(self, command: Command, deadline: float, reply: Reply) -> None:
-        """Queue a command, or reject it as `overloaded` if too many are unanswered."""
+        """Replicate a command. `reply` is called once, when it is applied locally, is rejected or times out."""
         if not self.has_capacity():
             reply(Refused("overloaded", f"this peer already has {self._limit} pending operations; retry later"), 0)
             return

@@ -5,13 +5,14 @@ entry is committed, `Peer.apply`.
 """
 
 from collections.abc import Callable
+from functools import partial
 from math import inf
 
 from quorate.consensus.fsm import SnapshotRestore, StateMachine
 from quorate.consensus.fsm.snapshot import CorruptStateError
 from quorate.consensus.protocol import codec
 from quorate.consensus.protocol.bounds import TOKEN_CEILING, counter_ceiling, time_ceiling_ms
-from quorate.consensus.protocol.commands import Command, Refused
+from quorate.consensus.protocol.commands import Refused
 from quorate.consensus.protocol.messages import Message
 from quorate.consensus.protocol.ports import MAX_FRAME_BYTES, PeerId, Ports
 from quorate.consensus.raft import Raft, StartupRecovery
@@ -67,12 +68,13 @@ class Replica:
         self.ticker = Ticker()
         self.machine = StateMachine()
         """The replicated state. Do not store a reference, because installing a snapshot replaces the object."""
-        self.cluster_time = ClusterTime(lambda: self.machine, self.now, settings.max_skew_ms)
-        self.renewals = ClientRenewals(lambda: self.machine)
+        self._get_machine: Callable[[], StateMachine] = partial(getattr, self, "machine")
+        self.cluster_time = ClusterTime(self._get_machine, self.now, settings.max_skew_ms)
+        self.renewals = ClientRenewals(self._get_machine)
         self.peer_loads: dict[PeerId, PeerLoad] = {}
         """The load that each member last reported. It is not replicated, so peers can briefly disagree."""
         self.reactor = Reactor(settings.events_kept, settings.events_kept_bytes)
-        self.waiters = CoordinationWaiters(lambda: self.machine, ports.failpoints.hit)
+        self.waiters = CoordinationWaiters(self._get_machine, ports.failpoints.hit)
         self.rejected_frames = 0
         self.on_frame_rejected: Callable[[PeerId, str], None] = lambda _sender, _reason: None
         """Called with the sender and the reason whenever a frame is rejected. The driver sets it to write a log."""
@@ -126,9 +128,10 @@ class Replica:
             self._record_snapshot_size()
             self.reactor.restart(recovery.snapshot_index)
         self.proposer = Proposer(settings.me, recovery.incarnation, settings.pending_ops, lambda: self.machine.level)
+        self.propose, self.propose_reserved = self.proposer.propose, self.proposer.propose_reserved
         self.forwarder = Forwarder(self.proposer, self.send, ports.failpoints.hit)
         self.backfill = HistoryBackfill(
-            settings, ports, self.raft, self.reactor, self.ticker, lambda: self.machine, self.send
+            settings, ports, self.raft, self.reactor, self.ticker, self._get_machine, self.send
         )
         self.raft.watch_other_writes(self.backfill.write_due_at)
         self.raft.when_members_change(self.ticker.request_tick)
@@ -177,14 +180,6 @@ class Replica:
         self.reads.expire(float("inf"))
 
     # --- writes
-
-    def propose(self, command: Command, deadline: float, reply: Reply) -> None:
-        """Replicate a command. `reply` is called once, when it is applied locally, is rejected or times out."""
-        self.proposer.propose(command, deadline, reply)
-
-    def propose_reserved(self, command: Command, deadline: float, reply: Reply) -> None:
-        """Replicate a session command, task completion or lock release, even if submissions have filled the queue."""
-        self.proposer.propose_reserved(command, deadline, reply)
 
     def reject_submission_if_unavailable(self, reply: Reply) -> bool:
         """Reply with a rejection and return True if this peer accepts no writes or its disk is nearly full."""

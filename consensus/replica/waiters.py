@@ -49,8 +49,6 @@ class CoordinationWaiters:
         return lambda: self._stop(request, callback)
 
     def on_events(self, events: Sequence[Event]) -> None:
-        if not self.by_request:
-            return
         for event in events:
             if isinstance(event, LockEvent) and event.request in self.by_request and event.kind not in NON_FINAL_EVENTS:
                 if event.kind != "granted":

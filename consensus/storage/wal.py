@@ -91,7 +91,10 @@ class WriteAheadLog:
         self._segments = list(tail.segments)
         self._last_index, self._last_term = tail.last_index, tail.last_term
         self.term, self.vote = tail.term, tail.vote
-        self._mark = self._taken = tail.mark
+        self.mark = tail.mark
+        """The position up to which the write-ahead log is known to be flushed."""
+        self.taken = tail.mark
+        """The position up to which `take()` has handed out records for writing."""
         self._ops: list[DiskOp] = [*tail.rewrites, *(Remove(name) for name in tail.stale)]
         self._buffer: list[bytes] = []
         self._buffer_at = 0
@@ -143,7 +146,7 @@ class WriteAheadLog:
             self._hit("wal.rotate")
             self._begin_segment(size)
         at = position(self._number, self._offset)
-        self._buffer.append(encode_record(kind, payload, at, self._mark))
+        self._buffer.append(encode_record(kind, payload, at, self.mark))
         self._offset += size
         self.written_bytes += size
         self.pending = True
@@ -159,7 +162,7 @@ class WriteAheadLog:
             previous=self._number,
             previous_end=self._offset,
             size=self._capacity,
-            mark=self._mark,
+            mark=self.mark,
             last_index=self._last_index,
             last_term=self._last_term,
             term=self.term,
@@ -194,22 +197,12 @@ class WriteAheadLog:
     def take(self) -> list[DiskOp]:
         """Return the pending disk operations and end the batch that the next `flushed()` call confirms."""
         ops = self.take_now()
-        self._taken = position(self._number, self._offset)
+        self.taken = position(self._number, self._offset)
         return ops
 
     def flushed(self) -> None:
         """Record that the batch returned by the last `take()` is durable."""
-        self._mark = self._taken
-
-    @property
-    def mark(self) -> Position:
-        """The position up to which the write-ahead log is known to be flushed."""
-        return self._mark
-
-    @property
-    def taken(self) -> Position:
-        """The position in the write-ahead log up to which `take()` has handed out records for writing."""
-        return self._taken
+        self.mark = self.taken
 
     def preallocate(self) -> list[DiskOp]:
         """Create and zero-fill the next segment once the current one is half full."""

@@ -27,7 +27,7 @@ class StorageFactory(Protocol):
         self,
         directory: Path,
         loop: asyncio.AbstractEventLoop,
-        on_flushed: Callable[[list[int]], None],
+        on_flushed: Callable[[int], None],
         on_failed: Callable[[OSError], None],
         /,
     ) -> Storage: ...

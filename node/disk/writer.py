@@ -9,11 +9,9 @@ import os
 import threading
 from collections import OrderedDict
 from collections.abc import Sequence
-from itertools import pairwise
 from pathlib import Path
 from typing import Protocol
 
-import msgspec
 import structlog
 
 from quorate.consensus.protocol.ports import Create, DiskOp, Remove, Rename, Sync, Write
@@ -28,7 +26,6 @@ DESCRIPTOR_RETRY_S = 0.05
 log = structlog.get_logger(__name__)
 
 _ZEROS = bytes(1024 * 1024)
-_MAX_BUFFERS = 512  # Per pwritev() call. The kernel's limit is 1,024.
 
 
 class FileSystem(Protocol):
@@ -37,7 +34,6 @@ class FileSystem(Protocol):
     def open(self, path: str, flags: int, mode: int, /) -> int: ...
     def close(self, fd: int, /) -> None: ...
     def pwrite(self, fd: int, data: bytes, offset: int, /) -> int: ...
-    def pwritev(self, fd: int, buffers: Sequence[bytes], offset: int, flags: int, /) -> int: ...
     def fdatasync(self, fd: int, /) -> None: ...
     def fsync(self, fd: int, /) -> None: ...
     def rename(self, old: str, new: str, /) -> None: ...
@@ -59,9 +55,6 @@ class OsFileSystem:
     def pwrite(self, fd: int, data: bytes, offset: int, /) -> int:
         return os.pwrite(fd, data, offset)
 
-    def pwritev(self, fd: int, buffers: Sequence[bytes], offset: int, flags: int, /) -> int:
-        return os.pwritev(fd, buffers, offset, flags)
-
     def fdatasync(self, fd: int, /) -> None:
         flush_file(fd, data_only=True)
 
@@ -69,14 +62,6 @@ class OsFileSystem:
         flush_file(fd)
 
     close = staticmethod(os.close)
-
-
-class DiskBatch(msgspec.Struct, frozen=True):
-    ticket: int
-    ops: tuple[DiskOp, ...]
-    size_bytes: int
-    appends_to: str
-    """The file name if the batch only writes to a single file, otherwise ""."""
 
 
 class DirectoryWriter:
@@ -92,16 +77,11 @@ class DirectoryWriter:
         self._directory_dirty = False
         self._directory_descriptor = files.open(str(directory), os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC, 0)
         self._stopping = threading.Event()
-        self._dsync_flag = getattr(os, "RWF_DSYNC", 0) if hasattr(os, "pwritev") else 0
 
-    def execute(self, batches: Sequence[DiskBatch]) -> None:
-        """Execute and sync the batches. Raises an OSError that names the file and the operation."""
-        ops = [op for batch in batches for op in batch.ops]
-        if batches[0].appends_to:
-            self._append(batches[0].appends_to, [op for op in ops if type(op) is Write])
-        else:
-            for op in ops:
-                self._execute_op(op)
+    def execute(self, ops: Sequence[DiskOp]) -> None:
+        """Execute and sync a batch. Raises an OSError that names the file and the operation."""
+        for op in ops:
+            self._execute_op(op)
         for name in list(self._dirty):
             self._sync(name)
         if self._directory_dirty:
@@ -118,49 +98,13 @@ class DirectoryWriter:
             self._files.close(descriptor)
         self._open.clear()
 
-    def can_write_inline(self, name: str) -> bool:
-        """Return whether the file is open and a write to it needs no directory sync."""
-        return name in self._open and not self._directory_dirty
-
-    def write(self, batches: Sequence[DiskBatch]) -> int:
-        """Write batches that all target one file, without fsync.
-
-        Return the file descriptor for the caller to flush.
-        """
-        name = batches[0].appends_to
-        for batch in batches:
-            for op in batch.ops:
-                if isinstance(op, Write):
-                    self._write(name, op.offset, op.data)
-        del self._dirty[name]
-        return self._descriptor(name)
-
-    def flush_error(self, batches: Sequence[DiskBatch], code: int) -> OSError:
-        """Build the error for a failed asynchronous flush."""
-        return self._wrap_error(OSError(code, os.strerror(code)), "flushing", batches[0].appends_to)
-
-    def _append(self, name: str, writes: list[Write]) -> None:
-        """Write to one file. Contiguous writes are written and synced in a single system call."""
-        contiguous = all(before.offset + len(before.data) == after.offset for before, after in pairwise(writes))
-        if not contiguous or not self._dsync_flag:
-            for write in writes:
-                self._write(name, write.offset, write.data)
-            return
-        buffers = [write.data for write in writes]
-        if len(buffers) > _MAX_BUFFERS:
-            buffers = [b"".join(buffers)]
-        offset = writes[0].offset
-        total_bytes = sum(map(len, buffers))
-        descriptor = self._descriptor(name)
-        try:
-            written = self._files.pwritev(descriptor, buffers, offset, self._dsync_flag)
-        except OSError as error:
-            if error.errno != errno.EOPNOTSUPP:
-                raise self._wrap_error(error, "writing", name) from error
-            self._dsync_flag = 0
-            written = 0
-        if written < total_bytes:
-            self._write(name, offset + written, b"".join(buffers)[written:])
+    def write_if_open(self, write: Write) -> int | None:
+        """Write without fsync and return the descriptor for the caller to flush, or None if the file is not open."""
+        descriptor = self._open.get(write.name)
+        if descriptor is not None:
+            self._write(write.name, write.offset, write.data)
+            del self._dirty[write.name]
+        return descriptor
 
     def _execute_op(self, op: DiskOp) -> None:
         match op:
@@ -189,7 +133,7 @@ class DirectoryWriter:
                 offset += written
                 data = data[written:]
         except OSError as error:
-            raise self._wrap_error(error, "writing", name) from error
+            raise self.wrap_error(error, "writing", name) from error
 
     def _create(self, name: str, size: int) -> None:
         """Preallocate a file by writing zeros, so that later flushes need no metadata update."""
@@ -208,7 +152,7 @@ class DirectoryWriter:
         try:
             self._files.rename(str(self._directory / old), str(self._directory / new))
         except OSError as error:
-            raise self._wrap_error(error, f"renaming to {new}", old) from error
+            raise self.wrap_error(error, f"renaming to {new}", old) from error
         self._close_file(new)
         if old in self._open:
             self._open[new] = self._open.pop(old)
@@ -224,21 +168,21 @@ class DirectoryWriter:
         except FileNotFoundError:
             return
         except OSError as error:
-            raise self._wrap_error(error, "removing", name) from error
+            raise self.wrap_error(error, "removing", name) from error
         self._directory_dirty = True
 
     def _sync(self, name: str) -> None:
         try:
             self._files.fdatasync(self._descriptor(name))
         except OSError as error:
-            raise self._wrap_error(error, "flushing", name) from error
+            raise self.wrap_error(error, "flushing", name) from error
         del self._dirty[name]
 
     def _sync_directory(self) -> None:
         try:
             self._files.fsync(self._directory_descriptor)
         except OSError as error:
-            raise self._wrap_error(error, "flushing", ".") from error
+            raise self.wrap_error(error, "flushing", ".") from error
         self._directory_dirty = False
 
     def _descriptor(self, name: str) -> int:
@@ -263,14 +207,14 @@ class DirectoryWriter:
                 return self._files.open(str(self._directory / name), flags, 0o600)
             except OSError as error:
                 if error.errno not in EXHAUSTED_ERRNOS:
-                    raise self._wrap_error(error, "opening", name) from error
+                    raise self.wrap_error(error, "opening", name) from error
                 if self._free_descriptor():
                     continue
                 if not is_reported:
                     is_reported = True
                     log.warning("disk.waiting_for_descriptor", file=name, hint="raise the open-file limit")
                 if self._stopping.wait(DESCRIPTOR_RETRY_S):
-                    raise self._wrap_error(error, "opening", name) from error
+                    raise self.wrap_error(error, "opening", name) from error
 
     def _free_descriptor(self) -> bool:
         """Close the least recently used file whose descriptor could be reused. Return False if there is none."""
@@ -289,7 +233,7 @@ class DirectoryWriter:
         if descriptor is not None:
             self._files.close(descriptor)
 
-    def _wrap_error(self, error: OSError, action: str, name: str) -> OSError:
+    def wrap_error(self, error: OSError, action: str, name: str) -> OSError:
         reason = error.strerror or str(error)
         hint = "; free some space and start the peer again" if error.errno in (errno.ENOSPC, errno.EDQUOT) else ""
         return OSError(error.errno, f"{action} failed: {reason}{hint}", str(self._directory / name))

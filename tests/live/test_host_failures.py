@@ -49,7 +49,7 @@ def breakable(function):
     return call
 
 AioFsync.open = classmethod(lambda cls: None)
-for name in ("fdatasync", "fsync", "pwritev"):
+for name in ("fdatasync", "fsync"):
     setattr(OsFileSystem, name, breakable(getattr(OsFileSystem, name)))
 """
 
@@ -67,7 +67,7 @@ def hanging(function):
     return call
 
 AioFsync.open = classmethod(lambda cls: None)
-for name in ("fdatasync", "fsync", "pwritev"):
+for name in ("fdatasync", "fsync"):
     setattr(OsFileSystem, name, hanging(getattr(OsFileSystem, name)))
 """
 

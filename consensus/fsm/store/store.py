@@ -158,6 +158,7 @@ class Store(Tables):
         return known.queues.get(queue, 1) if queue else known.weight
 
     def live_in(self, namespace: str) -> int:
+        """Return the number of unfinished tasks in a namespace."""
         counts = self.namespace_counts.get(namespace)
         return 0 if counts is None else counts.live
 

@@ -62,6 +62,7 @@ class RaftLog:
         self._state = state
         self.counters = counters
         self._entries: list[Entry] = [(NO_OP, *base), *entries]
+        self.base_index = base[0]
         state.last_index = self._entries[-1][1]
         self._configs = [config]
         self.on_config: Callable[[RaftConfig], object] = _ignore_config
@@ -81,10 +82,6 @@ class RaftLog:
     # --- queries
 
     @property
-    def base_index(self) -> int:
-        return self._entries[0][1]
-
-    @property
     def last_term(self) -> int:
         return self._entries[-1][2]
 
@@ -93,13 +90,13 @@ class RaftLog:
 
         It knows the terms of all entries that it still holds, and of the last entry that compaction removed.
         """
-        return self._entries[0][1] <= index <= self._entries[-1][1]
+        return self.base_index <= index <= self._entries[-1][1]
 
     def term_at(self, index: int) -> int:
-        return self._entries[index - self._entries[0][1]][2]
+        return self._entries[index - self.base_index][2]
 
     def entry(self, index: int) -> Entry:
-        return self._entries[index - self._entries[0][1]]
+        return self._entries[index - self.base_index]
 
     def checksum_at(self, index: int) -> int:
         """Return a checksum that identifies the log up to `index`, or 0 if compaction has removed too much.
@@ -132,12 +129,12 @@ class RaftLog:
         return other.checksum != 0 and self.checksum_at(other.index) not in (0, other.checksum)
 
     def read(self, first: int, count: int) -> list[Entry]:
-        at = first - self._entries[0][1]
-        return self._entries[at : at + count]
+        at = first - self.base_index
+        return self._entries[at : at + count] if at >= 0 else []
 
     def batch(self, first: int, limit_bytes: int) -> list[Entry]:
         """Return entries from `first` up to about `limit_bytes`, but at least one."""
-        at = first - self._entries[0][1]
+        at = first - self.base_index
         stop, size, end = at, 0, min(len(self._entries), at + MAX_APPEND_ENTRIES)
         while stop < end and size < limit_bytes:
             size += len(self._entries[stop][0])
@@ -191,7 +188,7 @@ class RaftLog:
 
     def truncate_from(self, index: int) -> None:
         """Discard the entries from `index` onwards."""
-        del self._entries[index - self._entries[0][1] :]
+        del self._entries[index - self.base_index :]
         self._wal.truncate(index, self.last_term)
         self._state.last_index = self._entries[-1][1]
         self._state.flushed_to(min(self._state.flushed_index, index - 1))
@@ -203,7 +200,7 @@ class RaftLog:
 
     def reset(self, index: int, term: int, config: RaftConfig) -> None:
         """Discard the whole log and continue from a durable snapshot."""
-        self._entries = [(NO_OP, index, term)]
+        self._entries, self.base_index = [(NO_OP, index, term)], index
         self._configs = [config]
         self._wal.reset(index, term)
         self._state.last_index = self._flushing_index = index
@@ -217,11 +214,11 @@ class RaftLog:
 
     def compact_to(self, index: int) -> None:
         """Drop the applied entries up to `index` from memory, remembering only the index and term of the last one."""
-        obsolete = index - self._entries[0][1]
+        obsolete = index - self.base_index
         if obsolete <= 0:
             return
-        _, base_index, base_term = self._entries[obsolete]
-        self._entries[: obsolete + 1] = [(NO_OP, base_index, base_term)]
+        self._entries[: obsolete + 1] = [(NO_OP, *self._entries[obsolete][1:])]
+        self.base_index = index
         newest = self.config_at(index)
         self._configs = [newest, *(config for config in self._configs if config.index > max(index, newest.index))]
 

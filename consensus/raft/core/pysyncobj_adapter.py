@@ -15,11 +15,11 @@ Invariants:
 - PySyncObj receives only messages that this module builds, so no peer can reach its other message handlers.
 """
 
-import functools
 import hashlib
 import importlib.util
 import sys
 from collections.abc import Callable, Iterable
+from functools import cache, partial
 from operator import attrgetter
 from types import CodeType, ModuleType
 from typing import Any, Protocol
@@ -43,7 +43,7 @@ class UnauditedEngineError(Exception):
     """The installed PySyncObj is not the audited version."""
 
 
-@functools.cache
+@cache
 def audited_code() -> CodeType:
     """Compile the PySyncObj source. Raise `UnauditedEngineError` if it is missing or its hash differs."""
     found = importlib.util.find_spec("pysyncobj.syncobj")
@@ -106,11 +106,7 @@ class _Overrides:
         the first entry and would truncate the others even if they match (defect S2). It does not see them, and
         `RaftLog.add` truncates at a conflict instead.
         """
-        if not self.log.has(first):
-            return []
-        if batch_bytes is not None:
-            return self.log.batch(first, self.append_bytes)
-        return self.log.read(first, count or 1)
+        return self.log.read(first, count or 1) if batch_bytes is None else self.log.batch(first, self.append_bytes)
 
     def _SyncObj__applyLogEntries(self) -> bool:  # noqa: N802 - name required by PySyncObj
         """Do nothing, because `apply.py` applies entries in bounded steps."""
@@ -192,14 +188,13 @@ PLACEHOLDER_VOTER = ""
 
 
 class _Transport(Transport):  # type: ignore[misc]  # PySyncObj is untyped.
-    """Connects PySyncObj's message handlers to `Engine`."""
+    """Passes PySyncObj's outgoing messages to `Engine`."""
 
     ready = True
 
     def __init__(self, send: Callable[[Any, dict[str, Any]], None]) -> None:
         super().__init__(None, None, None)
         self.send = send
-        self.deliver: Callable[[Any, dict[str, Any]], None] = self._onMessageReceived
 
 
 class Engine:
@@ -244,9 +239,10 @@ class Engine:
         engine_class = load_engine_class(clock, entropy, log)
         engine_class.host, engine_class.state = host, state
         engine_class.log, engine_class.append_bytes = log, settings.append_bytes
-        transport = _Transport(self._on_send)
-        self._sync: Any = engine_class(Node(roster.me), [], conf, transport=transport)
-        self._deliver = transport.deliver
+        engine_class._SyncObj__getCurrentLogIndex = staticmethod(partial(getattr, state, "last_index"))
+        self._sync: Any = engine_class(Node(roster.me), [], conf, transport=_Transport(self._on_send))
+        self._deliver: Callable[[Any, dict[str, Any]], None] = self._sync._SyncObj__onMessageReceived
+        self.apply: Callable[[bytes], None] = self._sync._SyncObj__doApplyCommand
         self._reply: dict[str, Any] = {}
         """PySyncObj's reply to the message being delivered."""
         self._send_append: SendAppend
@@ -444,9 +440,6 @@ class Engine:
     def when_applied(self, run: Callable[[bytes], None]) -> None:
         """Set the function that receives applied entries."""
         self._sync.run = run
-
-    def apply(self, command: bytes) -> None:
-        self._sync._SyncObj__doApplyCommand(command)
 
     def jump_to(self, index: int) -> None:
         """Mark everything up to a snapshot's index as committed and applied."""

@@ -37,7 +37,9 @@ class ClusterTimeline:
         return sorted(self._events, key=lambda event: event.at_ms)[::-1]
 
     def on_events(self, batch: Sequence[IndexedEvent]) -> None:
-        for event in [entry.event for entry in batch if isinstance(entry.event, SessionEvent)]:
+        for _, _, event in batch:
+            if not isinstance(event, SessionEvent):
+                continue
             kind = _SESSION_KINDS.get(event.kind)
             previous = self._incarnations.get(event.peer)
             if kind == "started" and previous is not None:

@@ -54,6 +54,23 @@ def test_committed_entry_reaches_the_other_followers_with_the_next_heartbeat() -
     assert [command for command, _, _ in solo.all(AppendEntries)[-1].entries] == [b"\x00submission"]
 
 
+def test_follower_that_is_not_waiting_gets_entries_without_the_new_commit_index() -> None:
+    solo = with_deferred_commit()
+    assert solo.raft.propose(b"submission")
+    assert recipients(solo) == ["b"]
+    assert solo.all(AppendEntries)[-1].commit < solo.raft.commit_index
+
+
+def test_entries_with_an_old_commit_index_do_not_make_the_applied_state_current() -> None:
+    solo = follower(entries=2, commit=3)
+    current_at = solo.raft.current_at
+    solo.now += 0.05
+    solo.append("b", 1, (3, 1), [b"4"], commit=3)
+    assert solo.raft.current_at == current_at
+    solo.append("b", 1, (4, 1), [], commit=3)
+    assert solo.raft.current_at > current_at
+
+
 def test_first_entry_after_a_heartbeat_goes_to_every_follower() -> None:
     solo = quiet_leader()
     recipients(solo, SMALL.heartbeat_s)
@@ -100,7 +117,7 @@ def test_quorum_is_not_extended_while_its_acknowledgements_are_in_flight() -> No
     assert solo.raft.propose(b"completion")
     assert recipients(solo) == ["b", "c"]
     solo.raft.expedite("b")
-    assert recipients(solo) == []
+    assert recipients(solo) == ["b"]
 
 
 def test_quorum_is_completed_again_after_a_follower_disconnects() -> None:

@@ -21,7 +21,7 @@ from quorate.consensus.storage.wal_recovery import CorruptWalError
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.clock import SeededEntropy
 from quorate.node.disk.directory import DirectoryDisk
-from quorate.node.disk.writer import DirectoryWriter, DiskBatch, OsFileSystem
+from quorate.node.disk.writer import DirectoryWriter, OsFileSystem
 from tests.netsim.crashes.campaign import campaign
 from tests.netsim.crashes.directory import CrashDirectory, Inode
 from tests.netsim.crashes.disk import crash, pick_survival_rates
@@ -253,14 +253,9 @@ def test_disk_operations_produce_identical_files_on_real_and_simulated_disks(
     disk = recording.disks["a"]
     writer = DirectoryWriter(tmp_path, OsFileSystem(), set())
     for batch in disk.recorded_batches[:60]:
-        writer.execute([_batch(batch.ops)])
+        writer.execute(batch.ops)
         assert {path.name: path.read_bytes() for path in tmp_path.iterdir()} == _after(batch.directory, batch.ops)
     writer.close()
-
-
-def _batch(ops: object) -> DiskBatch:
-    assert isinstance(ops, (list, tuple))
-    return DiskBatch(1, tuple(ops), 0, "")
 
 
 def _after(directory: CrashDirectory, ops: object) -> dict[str, bytes]:

@@ -9,7 +9,7 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
@@ -21,11 +21,6 @@ from quorate.node.disk.directory import AsyncFlush, DirectoryDisk, open_disk
 from quorate.node.disk.lock import DirectoryInUseError, DirectoryLock
 from quorate.node.disk.writer import OsFileSystem
 from tests.polling import wait_until
-
-HAS_RWF_DSYNC = hasattr(os, "RWF_DSYNC")
-"""Whether `os.RWF_DSYNC` exists. It is missing from Python builds that target an old libc, such as conda's."""
-FLUSHED_APPEND = ["pwritev"] if HAS_RWF_DSYNC else ["pwrite", "fdatasync"]
-requires_rwf_dsync = pytest.mark.skipif(not HAS_RWF_DSYNC, reason="this Python was built without RWF_DSYNC")
 
 
 class RecordingFileSystem(OsFileSystem):
@@ -54,12 +49,6 @@ class RecordingFileSystem(OsFileSystem):
     def pwrite(self, fd: int, data: bytes, offset: int, /) -> int:
         self._record("pwrite")
         return os.pwrite(fd, data[: self.max_write_bytes], offset)
-
-    def pwritev(self, fd: int, buffers: Sequence[bytes], offset: int, flags: int, /) -> int:
-        self._record("pwritev")
-        if self.max_write_bytes < 1 << 30:
-            return os.pwrite(fd, b"".join(buffers)[: self.max_write_bytes], offset)
-        return os.pwritev(fd, buffers, offset, flags)
 
     def fdatasync(self, fd: int, /) -> None:
         self._record("fdatasync")
@@ -115,7 +104,7 @@ class DiskHarness:
         self.tickets: list[int] = []
         self.failures: list[OSError] = []
         loop = asyncio.get_running_loop()
-        self.disk = DirectoryDisk(directory, loop, self.tickets.extend, self.failures.append, files, kernel)
+        self.disk = DirectoryDisk(directory, loop, self.tickets.append, self.failures.append, files, kernel)
 
     async def run(self, *ops: DiskOp) -> None:
         """Submit a batch and wait until it is flushed or the disk fails."""
@@ -171,15 +160,6 @@ async def test_flushed_operations_are_visible_to_reads(harness: DiskHarness) -> 
     assert harness.disk.read("b") == b"\0\0\0"
 
 
-@requires_rwf_dsync
-async def test_contiguous_append_uses_one_system_call(threaded: DiskHarness) -> None:
-    await threaded.run(Create("wal", 1000))
-    threaded.files.calls.clear()
-    await threaded.run(Write("wal", 0, b"abc"), Write("wal", 3, b"def"), Sync("wal"))
-    assert threaded.files.calls == ["pwritev"]
-    assert threaded.disk.read_at("wal", 0, 6) == b"abcdef"
-
-
 async def test_writes_at_different_offsets_of_a_file_share_one_fdatasync(threaded: DiskHarness) -> None:
     await threaded.run(Create("wal", 1000))
     threaded.files.calls.clear()
@@ -190,31 +170,6 @@ async def test_writes_at_different_offsets_of_a_file_share_one_fdatasync(threade
 async def test_file_is_synced_before_rename_and_its_directory_is_synced_afterwards(harness: DiskHarness) -> None:
     await harness.run(Write("meta.new", 0, b"1"), Rename("meta.new", "meta"))
     assert harness.files.calls[-4:] == ["pwrite", "fdatasync", "rename", "fsync"]
-
-
-async def test_queued_appends_share_a_flush_and_complete_in_order(threaded: DiskHarness) -> None:
-    await threaded.run(Create("wal", 1000))
-    threaded.files.calls.clear()
-    threaded.files.gate.clear()
-    for n in range(50):
-        threaded.disk.submit(2 + n, [Write("wal", n * 3, b"%03d" % n), Sync("wal")])
-    threaded.files.gate.set()
-    await wait_until(lambda: len(threaded.tickets) == 51)
-    assert threaded.tickets == list(range(1, 52))
-    assert threaded.files.calls.count(FLUSHED_APPEND[-1]) in (1, 2)
-    assert threaded.disk.read_at("wal", 0, 150) == b"".join(b"%03d" % n for n in range(50))
-
-
-async def test_batches_for_different_files_are_not_merged(threaded: DiskHarness) -> None:
-    await threaded.run(Create("wal", 100), Create("vote", 100))
-    threaded.files.calls.clear()
-    threaded.files.gate.clear()
-    for n in range(3):
-        threaded.disk.submit(2 + 2 * n, [Write("wal", n, b"j")])
-        threaded.disk.submit(3 + 2 * n, [Write("vote", n, b"v")])
-    threaded.files.gate.set()
-    await wait_until(lambda: len(threaded.tickets) == 7)
-    assert threaded.files.calls == FLUSHED_APPEND * 6
 
 
 async def test_partial_write_is_continued_until_all_bytes_are_written(harness: DiskHarness) -> None:
@@ -253,35 +208,10 @@ async def test_first_error_is_reported_once_and_stops_all_writes(
 async def test_failed_flush_is_not_retried(threaded: DiskHarness) -> None:
     await threaded.run(Create("wal", 100))
     threaded.files.calls.clear()
-    threaded.files.faults[FLUSHED_APPEND[-1]] = errno.EIO
+    threaded.files.faults["fdatasync"] = errno.EIO
     await threaded.run(Write("wal", 0, b"1"))
-    assert threaded.files.calls == FLUSHED_APPEND
+    assert threaded.files.calls == ["pwrite", "fdatasync"]
     assert threaded.tickets == [1]
-
-
-@requires_rwf_dsync
-async def test_falls_back_to_fdatasync_without_rwf_dsync(threaded: DiskHarness) -> None:
-    await threaded.run(Create("wal", 100))
-    threaded.files.calls.clear()
-    threaded.files.faults["pwritev"] = errno.EOPNOTSUPP
-    await threaded.run(Write("wal", 0, b"1"))
-    await threaded.run(Write("wal", 1, b"2"))
-    assert threaded.files.calls == ["pwritev", "pwrite", "fdatasync", "pwrite", "fdatasync"]
-    assert not threaded.failures
-
-
-async def test_disk_reports_failure_when_unwritten_bytes_exceed_limit(
-    threaded: DiskHarness, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(directory, "MAX_PENDING_BYTES", 1000)
-    threaded.files.gate.clear()
-    threaded.disk.submit(1, [Write("a", 0, bytes(800))])
-    threaded.disk.submit(2, [Write("a", 800, bytes(800))])
-    await wait_until(lambda: threaded.failures)
-    assert "too slow" in str(threaded.failures[0])
-    threaded.files.gate.set()
-    threaded.disk.close()
-    assert threaded.tickets == []
 
 
 @pytest.mark.parametrize("name", ["", "../x", "a/b", "lock", "history.sqlite-wal", "."])
@@ -291,12 +221,10 @@ async def test_invalid_file_names_are_rejected(harness: DiskHarness, name: str) 
     assert harness.files.calls == ["open"]  # Only the directory was opened.
 
 
-async def test_close_executes_pending_batches(tmp_path: Path) -> None:
+async def test_close_finishes_the_batch_in_flight(tmp_path: Path) -> None:
     harness = DiskHarness(tmp_path, RecordingFileSystem(), AioFsync.open())
     await harness.run(Create("wal", 100))
-    for n in range(20):
-        harness.disk.submit(2 + 2 * n, [Write("wal", n, b"x")])
-        harness.disk.submit(3 + 2 * n, [Write(f"f{n}", 0, b"x")])
+    harness.disk.submit(2, [Write("wal", 0, b"x" * 20), *(Write(f"f{n}", 0, b"x") for n in range(20))])
     harness.disk.close()
     harness.disk.close()
     assert sum(name.startswith("f") for name in os.listdir(tmp_path)) == 20
@@ -339,26 +267,18 @@ def test_forked_child_does_not_retain_directory_lock(tmp_path: Path) -> None:
 async def test_small_append_completes_only_after_asynchronous_flush(
     manual: DiskHarness, manual_flush: ManualFlush
 ) -> None:
-    manual.disk.submit(2, [Write("wal", 0, b"abc"), Sync("wal")])
+    manual.disk.submit(2, [Write("wal", 0, b"abc")])
     assert manual.files.calls == ["pwrite"]
     assert len(manual_flush.started) == 1
-    manual.disk.submit(3, [Write("wal", 3, b"d")])
-    manual.disk.submit(4, [Write("wal", 4, b"e")])
-    assert manual.files.calls == ["pwrite"]
     assert manual.tickets == [1]
     manual_flush.complete(0)
-    await wait_until(lambda: len(manual_flush.started) == 2)
-    assert manual.tickets == [1, 2]
-    manual_flush.complete(0)
-    await wait_until(lambda: manual.tickets == [1, 2, 3, 4])
-    assert manual.files.calls == ["pwrite"] * 3
+    await wait_until(lambda: manual.tickets == [1, 2])
 
 
 async def test_asynchronous_flush_error_is_reported_as_disk_failure(
     manual: DiskHarness, manual_flush: ManualFlush
 ) -> None:
     manual.disk.submit(2, [Write("wal", 0, b"abc")])
-    manual.disk.submit(3, [Write("wal", 3, b"def")])
     manual_flush.complete(errno.EIO)
     await wait_until(lambda: manual.failures)
     manual.disk.submit(4, [Write("wal", 6, b"ghi")])
@@ -372,7 +292,7 @@ async def test_flush_falls_back_to_thread_when_aio_submission_fails(
 ) -> None:
     manual_flush.refuses = True
     await manual.run(Write("wal", 0, b"abc"))
-    assert manual.files.calls == ["pwrite", *FLUSHED_APPEND]
+    assert manual.files.calls == ["pwrite", "pwrite", "fdatasync"]
     assert manual.disk.read_at("wal", 0, 3) == b"abc"
 
 
@@ -391,7 +311,7 @@ async def test_busy_event_loop_does_not_delay_flushes(tmp_path: Path) -> None:
     kernel.close()
     tickets: list[int] = []
     failures: list[OSError] = []
-    disk = open_disk(tmp_path, asyncio.get_running_loop(), tickets.extend, failures.append)
+    disk = open_disk(tmp_path, asyncio.get_running_loop(), tickets.append, failures.append)
     disk.submit(1, [Create("wal", 100_000)])
     await wait_until(lambda: tickets == [1])
     started = time.monotonic()
