@@ -41,13 +41,12 @@ from quorate.workflows import Signal, patched, restart, saga, sleep, step, workf
 
 if TYPE_CHECKING:
     from quorate.api.barriers import BarrierInfo, GenerationInfo
-    from quorate.api.breakers import BreakerInfo
     from quorate.api.cluster import ClusterInfo
+    from quorate.api.explain import AttemptLogInfo, LogLineInfo, ProgressInfo
     from quorate.api.kv import KeyValueInfo
     from quorate.api.locks import HolderInfo, PrimitiveInfo
-    from quorate.api.logs import AttemptLogInfo, LogLineInfo, ProgressInfo
     from quorate.api.namespaces import NamespaceInfo
-    from quorate.api.pauses import PauseInfo
+    from quorate.api.pauses import BreakerInfo, PauseInfo
     from quorate.api.rollouts import RolloutInfo
     from quorate.api.schedules import OccurrenceInfo, ScheduleInfo
     from quorate.api.tasks import CheckpointInfo, TaskInfo
@@ -152,11 +151,11 @@ _LAZY_EXPORTS = {
     "AsyncHandle": "quorate.client.aio_handle",
     "AsyncLeadership": "quorate.client.coordination.grants",
     "BarrierInfo": "quorate.api.barriers",
-    "BreakerInfo": "quorate.api.breakers",
+    "BreakerInfo": "quorate.api.pauses",
     "CheckpointInfo": "quorate.api.tasks",
-    "AttemptLogInfo": "quorate.api.logs",
-    "LogLineInfo": "quorate.api.logs",
-    "ProgressInfo": "quorate.api.logs",
+    "AttemptLogInfo": "quorate.api.explain",
+    "LogLineInfo": "quorate.api.explain",
+    "ProgressInfo": "quorate.api.explain",
     "Client": "quorate.client.sync",
     "ClusterInfo": "quorate.api.cluster",
     "Context": "quorate.context",

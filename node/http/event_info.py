@@ -1,6 +1,11 @@
-"""Converts state machine events to the names and JSON bodies of the event stream."""
+"""Renders events for the event streams, and shares the encoded frames between streams.
 
-from collections.abc import Callable
+Streams receive events while the entry is being applied. Without sharing, a bulk submission would block the event
+loop for the time that encoding its events takes, multiplied by the number of streams.
+"""
+
+import asyncio
+from collections.abc import Callable, Hashable, Sequence
 from typing import Any, Final
 
 import msgspec
@@ -30,9 +35,15 @@ from quorate.consensus.protocol.events import (
     TaskEvent,
     ValueEvent,
 )
+from quorate.consensus.replica.reactor import IndexedEvent
 from quorate.node.http.serialization import encode, format_hlc, format_time
 from quorate.node.http.task_info import split_custom_event
 from quorate.scheduling.model.lifecycle import EVENT_DESCRIPTIONS
+
+FRAMES_PER_CHUNK: Final = 256
+
+Framer = Callable[[bytes, bytes, bytes], bytes]
+"""Builds the wire format of an event from its ID, name and JSON body."""
 
 
 def encode_event(event: Event) -> tuple[bytes, bytes]:
@@ -134,3 +145,40 @@ _RENDERERS: Final[dict[type, tuple[bytes, Callable[[Any], msgspec.Struct]]]] = {
     BarrierEvent: (b"barrier", _barrier_event),
     ValueEvent: (b"value", _value_event),
 }
+
+
+class EventFrames:
+    """Caches the encoding of the latest batch of events until the next iteration of the event loop."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
+        self._events: Sequence[IndexedEvent] | None = None
+        self._frames: dict[Framer, dict[int, bytes]] = {}
+        self._chunks: dict[tuple[Hashable, Framer], list[bytes]] = {}
+
+    def encode(
+        self, events: Sequence[IndexedEvent], selection: Hashable, matches: Callable[[Event], bool], framer: Framer
+    ) -> list[bytes]:
+        """Return the matching events as chunks of frames. Streams with equal `selection` must match equal events."""
+        if events is not self._events:
+            self._clear()
+            self._events = events
+            self._loop.call_soon(self._clear)
+        chunks = self._chunks.get((selection, framer))
+        if chunks is None:
+            known = self._frames.setdefault(framer, {})
+            positions = [position for position, item in enumerate(events) if matches(item.event)]
+            for position in positions:
+                if position not in known:
+                    index, n, event = events[position]
+                    known[position] = framer(b"%d.%d" % (index, n), *encode_event(event))
+            chunks = self._chunks[selection, framer] = [
+                b"".join([known[position] for position in positions[start : start + FRAMES_PER_CHUNK]])
+                for start in range(0, len(positions), FRAMES_PER_CHUNK)
+            ]
+        return chunks
+
+    def _clear(self) -> None:
+        self._events = None
+        self._frames.clear()
+        self._chunks.clear()

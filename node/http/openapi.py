@@ -13,7 +13,7 @@ from quorate.api import cluster as api
 from quorate.api import join_tokens
 from quorate.api.endpoint import ANY_PERMISSION, JSON, NDJSON, SSE, Endpoint, ResponseVariant, RetrySafety
 from quorate.api.events import EventId, GapInfo
-from quorate.api.outbox import OutboxEntryInfo
+from quorate.api.reconciliation import OutboxEntryInfo
 from quorate.api.types import (
     ProblemInfo,
 )

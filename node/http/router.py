@@ -6,45 +6,13 @@ Importing a handler module registers its routes, so every such module must be im
 # ruff: noqa: F401
 
 from quorate.node.http import openapi
-from quorate.node.http.cluster import (
-    backup,
-    events,
-    health,
-    join_tokens,
-    members,
-    metrics,
-    operations,
-    peer_failures,
-    revocations,
-)
+from quorate.node.http.cluster import backup, events, health, join_tokens, members, metrics, revocations
 from quorate.node.http.coordination import acquire, barriers, batch_acquire, grants, queries, sessions, votes
-from quorate.node.http.overview import routes as overview
-from quorate.node.http.resources import (
-    breakers,
-    configs,
-    kv,
-    namespaces,
-    pauses,
-    queues,
-    reconciliation,
-    rollouts,
-    schedules,
-)
+from quorate.node.http.monitoring import routes as monitoring
+from quorate.node.http.resources import configs, kv, namespaces, pauses, reconciliation, rollouts, schedules
 from quorate.node.http.route import ROUTES, Route
-from quorate.node.http.routing import routes as shards
-from quorate.node.http.tasks import (
-    actions,
-    bulk,
-    checkpoints,
-    get,
-    logs,
-    outbox,
-    placement,
-    search,
-    submit,
-    wait,
-    workflows,
-)
+from quorate.node.http.shards import status as shards
+from quorate.node.http.tasks import actions, bulk, checkpoints, get, logs, outbox, search, submit, wait, workflows
 
 
 class Router:

@@ -39,13 +39,13 @@ from quorate.node.http.cluster.metrics import PeerCollector, RequestMetrics
 from quorate.node.http.cluster.task_metrics import OccurrenceMetrics, TaskMetrics
 from quorate.node.http.connection import HttpConnection
 from quorate.node.http.connection_limits import TOO_MANY_FILES, ConnectionLimiter, ConnectionSlot
-from quorate.node.http.event_frames import EventFrames
+from quorate.node.http.event_info import EventFrames
 from quorate.node.http.gateway import PeerGateway, ShutdownSignal, WaiterPool
 from quorate.node.http.listener import HttpListener
 from quorate.node.http.monitoring.monitor import Monitor
+from quorate.node.http.monitoring.routes import list_and_group_failures
 from quorate.node.http.monitoring.timeline import ClusterTimeline
 from quorate.node.http.overload import AdmissionControl
-from quorate.node.http.overview.routes import list_and_group_failures
 from quorate.node.http.ports import HistoryList, HostStatus, IdentifyCertificate, SummarizeFailures, Wake
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.response import STALE_HEADER, ResponseBuilder

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
 
 import msgspec
 from prometheus_client import CollectorRegistry
@@ -15,21 +16,23 @@ from quorate.consensus.peer import Peer
 from quorate.consensus.status import ReadinessCheck
 from quorate.node.admission.defaults import TaskDefaults
 from quorate.node.admission.errors import ProblemError, no_such_task, problem_from_outcome
-from quorate.node.http.event_frames import EventFrames
+from quorate.node.http.event_info import EventFrames
 from quorate.node.http.gateway import PeerGateway, ShutdownSignal, WaiterPool
-from quorate.node.http.monitoring.monitor import Monitor
-from quorate.node.http.monitoring.timeline import ClusterTimeline
 from quorate.node.http.overload import AdmissionControl
 from quorate.node.http.ports import HistoryList, SummarizeFailures
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.response import ResponseBuilder
 from quorate.node.http.serialization import OMITTED, encode
 from quorate.node.http.settings import HttpSettings
-from quorate.node.http.shards.sharding import Sharding
 from quorate.node.http.task_info import render_task
 from quorate.node.task_logs.exchange import TelemetryExchange
 from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.task import Retry, Task, TaskId
+
+if TYPE_CHECKING:  # These packages also contain handlers, which receive the service.
+    from quorate.node.http.monitoring.monitor import Monitor
+    from quorate.node.http.monitoring.timeline import ClusterTimeline
+    from quorate.node.http.shards.sharding import Sharding
 
 STACK_WAIT_S = 1.0
 STACK_POLL_S = 0.01
@@ -41,7 +44,7 @@ class HttpService:
     settings: HttpSettings
     history: HistoryList
     failures: SummarizeFailures
-    monitor: Monitor
+    monitor: "Monitor"
     gateway: PeerGateway
     waiters: WaiterPool
     responses: ResponseBuilder
@@ -51,8 +54,8 @@ class HttpService:
     shutdown: ShutdownSignal
     admission: AdmissionControl
     event_frames: EventFrames
-    timeline: ClusterTimeline
-    shards: Sharding
+    timeline: "ClusterTimeline"
+    shards: "Sharding"
     telemetry: TelemetryExchange | None = None
     """Fetches task logs and progress. A simulated peer has none."""
     shard_probes: dict[str, asyncio.Task[ShardStatusInfo]] = field(default_factory=dict)

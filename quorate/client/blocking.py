@@ -8,7 +8,6 @@ from datetime import datetime
 from typing import Any, Literal, Unpack
 
 from quorate.api.barriers import DAY_S, MINUTE_S, BarrierInfo
-from quorate.api.breakers import BreakerInfo
 from quorate.api.bulk import BulkAction, BulkPreviewInfo
 from quorate.api.cluster import (
     DRAIN_S,
@@ -19,16 +18,14 @@ from quorate.api.cluster import (
     MemberChangeInfo,
 )
 from quorate.api.configs import ConfigInfo
-from quorate.api.explain import ExplanationInfo, PlacementInfo
+from quorate.api.explain import AttemptLogInfo, ExplanationInfo, PlacementInfo, ProgressInfo
 from quorate.api.join_tokens import JoinTokenInfo, NewJoinTokenInfo
 from quorate.api.kv import KeyValueInfo
 from quorate.api.locks import PrimitiveInfo
-from quorate.api.logs import AttemptLogInfo, ProgressInfo
 from quorate.api.namespaces import NamespaceInfo
-from quorate.api.outbox import OutboxEntryInfo
-from quorate.api.pauses import PauseInfo, PauseScope
-from quorate.api.peer_failures import PeerFailureInfo
-from quorate.api.reconciliation import ConflictInfo, ReconciliationInfo
+from quorate.api.overview import PeerFailureInfo
+from quorate.api.pauses import BreakerInfo, PauseInfo, PauseScope
+from quorate.api.reconciliation import ConflictInfo, OutboxEntryInfo, ReconciliationInfo
 from quorate.api.revocations import RevocationInfo, RevocationResultInfo
 from quorate.api.rollouts import RolloutInfo
 from quorate.api.schedules import OccurrenceInfo, ScheduleInfo

@@ -17,13 +17,13 @@ from quorate.api.cluster import ClusterInfo, ClusterQuery, HealthCheckQuery, Mem
 from quorate.api.shards import GROUP_HEADER
 from quorate.consensus.status import MemberStatus, ReadinessCheck
 from quorate.node.admission.errors import invalid_field
-from quorate.node.http.fanout.status import fetch_statuses, select_shards, spans_shards
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.response import STALE_HEADER, TEXT
 from quorate.node.http.route import route
 from quorate.node.http.serialization import OMITTED
 from quorate.node.http.service import HttpService
 from quorate.node.http.shards.credentials import KEY_HEADER
+from quorate.node.http.shards.status import fetch_statuses, select_shards, spans_shards
 from quorate.node.security.tokens import hash_token
 from quorate.scheduling.model.task import State
 

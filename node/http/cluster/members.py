@@ -1,7 +1,10 @@
-"""`/v1/cluster/peers`: lists member addresses, and adds or removes members.
+"""HTTP handlers that list, add, remove and drain members, transfer leadership and raise the feature level.
 
 A change is acknowledged when it is committed. The later promotion of a learner is visible in `GET /v1/cluster`. Every
 principal can list the addresses, because clients need them for failover.
+
+A transfer request returns when this peer hears from the new leader. A drain request returns as soon as it is committed,
+while tasks may still be running. A request that changes nothing, such as a transfer to the current leader, succeeds.
 """
 
 import asyncio
@@ -11,11 +14,18 @@ from quorate.api import cluster as api
 from quorate.api.cluster import (
     PEER_ID_PATTERN,
     ClusterActivityInfo,
+    DrainInfo,
+    DrainRequest,
+    FeatureLevelInfo,
+    FeatureLevelRequest,
+    LeaderInfo,
+    LeaderTransferRequest,
     MemberChangeInfo,
     MemberRequest,
     PeerAddressInfo,
     PeerListInfo,
 )
+from quorate.consensus.protocol.commands import Pause
 from quorate.consensus.protocol.members import ConfChange
 from quorate.node.admission.errors import ProblemError
 from quorate.node.http.request import HttpRequest
@@ -74,3 +84,28 @@ async def get_activity(service: HttpService, _request: HttpRequest) -> ClusterAc
             for event in service.timeline.newest_first()
         ],
     )
+
+
+@route(api.TRANSFER_LEADERSHIP)
+async def transfer_leadership(service: HttpService, request: HttpRequest, body: LeaderTransferRequest) -> LeaderInfo:
+    if body.to is not None:
+        service.require_member(body.to, "to")
+    leader, _ = await service.gateway.transfer_leadership(body.to or "", request.timeout_s())
+    return LeaderInfo(leader, service.peer.status().term)
+
+
+@route(api.RAISE_LEVEL)
+async def raise_feature_level(
+    service: HttpService, request: HttpRequest, body: FeatureLevelRequest
+) -> FeatureLevelInfo:
+    level, _ = await service.gateway.raise_level(body.to or 0, request.timeout_s())
+    return FeatureLevelInfo(level)
+
+
+@route(api.DRAIN)
+async def drain_peer(service: HttpService, request: HttpRequest, body: DrainRequest) -> DrainInfo:
+    name = service.require_member(request.path_param, "id")
+    drain = Pause("peer", name, body.reason, request.principal, round(body.grace_period * 1000))
+    await service.gateway.propose(drain, request.timeout_s())
+    member = next(member for member in service.peer.status().members if member.id == name)
+    return DrainInfo(name, member.state, member.running)

@@ -23,8 +23,7 @@ from quorate.consensus.fsm.records.barriers import BarrierArrival, BarrierGenera
 from quorate.consensus.fsm.records.locks import Address
 from quorate.consensus.protocol.commands import Arrive, Depart, ResolveBarrier
 from quorate.node.admission.errors import ProblemError
-from quorate.node.http.coordination.listing import select_page
-from quorate.node.http.coordination.owners import authorize_session, parse_address
+from quorate.node.http.coordination.owners import authorize_session, parse_address, select_page
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
 from quorate.node.http.serialization import format_hlc

@@ -1,4 +1,4 @@
-"""Determines which lock or other primitive a request refers to, and on behalf of which owner and session.
+"""Determines which locks or other primitives a request refers to, and on behalf of which owner and session.
 
 Invariants:
 - Only the principal that opened a session can use it.
@@ -7,17 +7,25 @@ Invariants:
 """
 
 import asyncio
+from collections.abc import Callable, Iterator
 from hashlib import blake2b
+from itertools import islice
 from typing import Final, NamedTuple
 from urllib.parse import unquote_to_bytes
 
 import msgspec
 
 from quorate.api.locks import OwnerRequest
-from quorate.api.parameters import DEFAULT_NAMESPACE
+from quorate.api.parameters import DEFAULT_NAMESPACE, ListingQuery
 from quorate.api.types import PrimitiveName
 from quorate.consensus.fsm.records.locks import Address
 from quorate.node.admission.errors import ProblemError, invalid_field, no_quorum
+from quorate.node.http.parameters import (
+    decode_address_cursor,
+    decode_name_cursor,
+    encode_address_cursor,
+    encode_name_cursor,
+)
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.service import HttpService
 
@@ -25,6 +33,8 @@ ID_KEY_POLL_S: Final = 0.02
 
 NO_KEY: Final = " "
 """Placeholder key for a lock request without an `Idempotency-Key` header. No valid header has this value."""
+Scan = Callable[[str, str | None, str, tuple[str, str]], Iterator[Address]]
+"""Iterates over addresses, given the kind, the namespace, a name prefix and the namespace and name to start after."""
 
 
 class ResolvedOwner(NamedTuple):
@@ -101,3 +111,16 @@ async def _wait_for_id_key(service: HttpService, timeout_s: float) -> bytes:
             raise no_quorum()
         await asyncio.sleep(ID_KEY_POLL_S)
     return service.peer.machine.id_key
+
+
+def select_page(query: ListingQuery, scan: Scan, kind: str) -> tuple[list[Address], str | None]:
+    """Return the addresses on the page and the cursor of the next page."""
+    if query.all_namespaces and query.namespace:
+        raise invalid_field("all_namespaces", "`all_namespaces` cannot be combined with `namespace`; remove one")
+    (scope,) = query.scope
+    after = decode_address_cursor(query.cursor) if scope is None else (scope, decode_name_cursor(query.cursor))
+    found = list(islice(scan(kind, scope, query.prefix, after), query.limit + 1))
+    if len(found) <= query.limit:
+        return found, None
+    _, namespace, name = found[-2]
+    return found[:-1], encode_address_cursor(namespace, name) if scope is None else encode_name_cursor(name)

@@ -9,8 +9,7 @@ from quorate.api.locks import BreakInfo, HolderInfo, PrimitiveInfo, PrimitiveLis
 from quorate.consensus.fsm.queries.coordination import CoordinationQueries
 from quorate.consensus.fsm.records.locks import Address, LockTicket
 from quorate.consensus.protocol.commands.coordination import MEMBERS_MAX, UNLIMITED
-from quorate.node.http.coordination.listing import select_page
-from quorate.node.http.coordination.owners import parse_address
+from quorate.node.http.coordination.owners import parse_address, select_page
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
 from quorate.node.http.serialization import format_hlc

@@ -19,8 +19,7 @@ from quorate.node.admission.errors import ProblemError, too_large
 from quorate.node.http.authentication import Authenticator
 from quorate.node.http.connection import HttpConnection
 from quorate.node.http.dashboard.api_client import ApiClient, Dispatch
-from quorate.node.http.dashboard.navigation import MENU
-from quorate.node.http.dashboard.page import HANDLERS, HOME, PageRequest, Redirect, View, safe_page_url
+from quorate.node.http.dashboard.page import HANDLERS, HOME, MENU, PageRequest, Redirect, View, safe_page_url
 from quorate.node.http.dashboard.rendering import render
 from quorate.node.http.dashboard.sessions import LoginSessions
 from quorate.node.http.dashboard.shards import MERGED_PAGES, ShardPages

@@ -11,8 +11,8 @@ from typing import Final, cast
 from quorate.api import cluster
 from quorate.node.admission.errors import invalid_field
 from quorate.node.http.dashboard.page import HANDLERS, PageRequest, Redirect, View
-from quorate.node.http.fanout.status import fetch_status
 from quorate.node.http.service import HttpService
+from quorate.node.http.shards.status import fetch_status
 from quorate.scheduling.model.shards import ShardMap
 
 MERGED_PAGES: Final = frozenset({"tasks", "queues", "schedules"})

@@ -1,1 +1,1 @@
-"""In-memory records of recent activity: task statistics, incidents, and the timeline of elections and restarts."""
+"""Recent activity and health: task statistics, the timeline of elections and restarts, problems and runbooks."""

@@ -1,4 +1,4 @@
-"""`/v1/namespaces`: manages the weights, quotas and default retry policies of namespaces.
+"""`/v1/namespaces` and `/v1/queues`: manages the weights, quotas and retry policies of namespaces, and lists queues.
 
 `PUT` replaces all settings. A namespace without settings is usable, with weight 1 and no quotas.
 """
@@ -6,19 +6,23 @@
 import msgspec
 
 from quorate.api import namespaces as api
-from quorate.api.namespaces import NamespaceInfo, NamespaceListInfo, NamespaceRequest
-from quorate.api.parameters import PageQuery
+from quorate.api.namespaces import NamespaceInfo, NamespaceListInfo, NamespaceRequest, QueueInfo, QueueListInfo
+from quorate.api.parameters import FilteredPageQuery, PageQuery
 from quorate.api.tasks import RetryInfo
 from quorate.consensus.fsm import StateMachine
+from quorate.consensus.fsm.queries.queues import QueueAddress
 from quorate.consensus.fsm.records.namespaces import NamespaceRecord
 from quorate.consensus.protocol.commands import SetNamespace
 from quorate.node.admission.defaults import build_retry
 from quorate.node.admission.errors import invalid_field
-from quorate.node.http.fanout.listing import merge_shards
+from quorate.node.http.parameters import decode_address_cursor, encode_address_cursor
 from quorate.node.http.request import HttpRequest
+from quorate.node.http.resources.pauses import render_pause
 from quorate.node.http.route import route
+from quorate.node.http.serialization import format_hlc
 from quorate.node.http.service import HttpService
-from quorate.scheduling.model.task import Retry
+from quorate.node.http.shards.listing import merge_shards
+from quorate.scheduling.model.task import Retry, Task
 
 
 @route(api.LIST, merge_shards("namespaces"))
@@ -98,3 +102,28 @@ def _render_retry(packed: bytes) -> RetryInfo | None:
 
 
 _DEFAULT_SETTINGS = NamespaceRecord("", 1, 0, 0, 0, 0, False, {}, b"")
+
+
+@route(api.LIST_QUEUES, merge_shards("queues"))
+async def list_queues(service: HttpService, _request: HttpRequest, query: FilteredPageQuery) -> QueueListInfo:
+    limit, after = query.limit, decode_address_cursor(query.cursor)
+    machine = service.peer.machine
+    found, oldest = machine.queues.addresses(query.namespace, after, limit + 1), machine.queues.oldest_ready()
+    page = [_render_queue(machine, address, oldest.get(address)) for address in found[:limit]]
+    cursor = encode_address_cursor(*found[limit - 1]) if len(found) > limit else None
+    return QueueListInfo(page, cursor)
+
+
+def _render_queue(machine: StateMachine, address: QueueAddress, oldest: Task | None) -> QueueInfo:
+    namespace, name = address
+    pause = machine.pauses.get(("queue", f"{namespace}/{name}"))
+    wider_pause = machine.pauses.get(("cluster", "")) or machine.pauses.get(("namespace", namespace))
+    return QueueInfo(
+        namespace=namespace,
+        name=name,
+        counts={str(state): count for state, count in machine.queues.counts(address).items()},
+        oldest_ready_task=None if oldest is None else oldest.id,
+        oldest_ready_at=None if oldest is None else format_hlc(oldest.ready_stamp),
+        pause=None if pause is None else render_pause(pause),
+        paused_with=None if wider_pause is None else wider_pause.kind,
+    )

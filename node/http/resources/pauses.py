@@ -1,4 +1,4 @@
-"""`/v1/pauses`: pauses and resumes the cluster, namespaces, queues, handlers and peers.
+"""`/v1/pauses` and `/v1/breakers`: the pauses and circuit breakers that keep tasks from starting.
 
 A pause prevents new attempts and lets running ones continue. Ending a pause that does not exist succeeds, so the
 request can be retried.
@@ -9,17 +9,32 @@ from typing import Final
 import msgspec
 
 from quorate.api import pauses as api
-from quorate.api.pauses import PauseInfo, PauseListInfo, PauseRequest, PauseScope, PeerPauseRequest, ResumeQuery
+from quorate.api.pauses import (
+    BreakerInfo,
+    BreakerListInfo,
+    BreakerResetInfo,
+    BreakerResetRequest,
+    BreakerRuleInfo,
+    PauseInfo,
+    PauseListInfo,
+    PauseRequest,
+    PauseScope,
+    PeerPauseRequest,
+    ResumeQuery,
+)
 from quorate.api.types import HandlerName, Identifier
+from quorate.consensus.fsm import Breaker
 from quorate.consensus.fsm.records.namespaces import PauseRecord
-from quorate.consensus.protocol.commands import Done, Pause, Resume
+from quorate.consensus.protocol.commands import Done, Pause, ResetBreaker, Resume
 from quorate.node.admission.errors import invalid_field, problem_from_outcome
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
 from quorate.node.http.serialization import format_hlc
 from quorate.node.http.service import HttpService
+from quorate.scheduling.model.breaker import window_totals
 
 _NAME_TYPES: Final = {"namespace": Identifier, "queue": Identifier, "handler": HandlerName}
+CLOSED = "closed"
 
 
 @route(api.LIST)
@@ -101,3 +116,33 @@ def _validate_target(
             raise invalid_field(field, f"{name[:100]!r} is not a valid {kind} name") from None
     request.authorize(None if kind == "handler" else namespace, field)
     return name
+
+
+@route(api.LIST_BREAKERS)
+async def list_breakers(service: HttpService, _request: HttpRequest) -> BreakerListInfo:
+    machine, elapsed = service.peer.machine, service.peer.replica.cluster_time.elapsed()
+    breakers = [breaker for _, breaker in sorted(machine.breakers.items()) if breaker.kind != "peers"]
+    return BreakerListInfo([render_breaker(breaker, elapsed) for breaker in breakers])
+
+
+@route(api.RESET_BREAKER)
+async def reset_breaker(service: HttpService, request: HttpRequest, body: BreakerResetRequest) -> BreakerResetInfo:
+    await service.gateway.propose(ResetBreaker(body.kind, body.name), request.timeout_s())
+    return BreakerResetInfo(body.kind, body.name, CLOSED)
+
+
+def render_breaker(breaker: Breaker, elapsed: int) -> BreakerInfo:
+    rule = breaker.rule
+    totals = window_totals(breaker.slots, rule, elapsed)
+    return BreakerInfo(
+        kind=breaker.kind,
+        name=breaker.name,
+        state=breaker.state,
+        since=format_hlc(breaker.since),
+        succeeded=totals.succeeded,
+        failed=totals.failed,
+        probes=len(breaker.probe_fences),
+        opened=breaker.opened,
+        half_open_in=max(0, breaker.due - elapsed) / 1000 if breaker.state == "open" else None,
+        rule=BreakerRuleInfo(rule.failures, rule.percent, rule.window_ms / 1000, rule.open_ms / 1000, rule.probes),
+    )

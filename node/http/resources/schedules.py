@@ -34,12 +34,12 @@ from quorate.consensus.protocol.commands import (
 from quorate.node.admission.defaults import apply_config, require_config
 from quorate.node.admission.errors import ProblemError, invalid_field
 from quorate.node.admission.tasks import build_task
-from quorate.node.http.fanout.listing import merge_shards
 from quorate.node.http.parameters import decode_address_cursor, encode_address_cursor
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
 from quorate.node.http.serialization import WireTime, format_hlc, format_optional_time, format_time
 from quorate.node.http.service import HttpService
+from quorate.node.http.shards.listing import merge_shards
 from quorate.node.http.tasks.submit import submission_context
 from quorate.node.http.tasks.validation import check_handlers, refresh_configs
 from quorate.scheduling.cron import calendar

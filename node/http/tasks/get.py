@@ -1,4 +1,4 @@
-"""HTTP handlers that report whether a task exists, its state, its past events and why it is in that state."""
+"""HTTP handlers that report a task's state, its past events, why it is in that state and where it can run."""
 
 from typing import Final
 
@@ -7,18 +7,24 @@ from aiohttp import web
 from quorate.api import explain as explain_api
 from quorate.api import tasks as api
 from quorate.api.endpoint import NDJSON
-from quorate.api.explain import ExplanationInfo
+from quorate.api.explain import ExplanationInfo, PlacementInfo, RecommendedPeerInfo, UnsuitablePeerInfo
 from quorate.api.tasks import TaskInfo, TaskQuery, TimelineInfo
+from quorate.consensus.execution.placement import RecommendedPeer, explain_placement
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import prepare_read, route
-from quorate.node.http.serialization import encode
+from quorate.node.http.serialization import encode, format_time
 from quorate.node.http.service import HttpService
-from quorate.node.http.task_info import has_ended, render_task, render_timeline
+from quorate.node.http.task_info import current_reason, has_ended, render_task, render_timeline
 from quorate.node.http.tasks.explain import explain_task
+from quorate.scheduling.model.options import TaskOptions
 from quorate.scheduling.model.task import State, Task
+from quorate.scheduling.placement.constraints import dump_constraints
+from quorate.scheduling.placement.resources import to_units
+from quorate.scheduling.placement.score import Score
 
 LOCAL_WAIT_S: Final = 1.0
 """How long a read with `consistency=final` waits for the task before it checks that this peer still has a quorum."""
+SCORE_DIGITS = 4
 
 
 @route(api.GET)
@@ -79,3 +85,48 @@ async def get_timeline(service: HttpService, request: HttpRequest) -> TimelineIn
 async def get_why(service: HttpService, request: HttpRequest) -> ExplanationInfo:
     now = service.peer.replica.cluster_time.now()
     return explain_task(service.require_task(request), service.peer.machine, now, request.caller)
+
+
+@route(explain_api.PLACEMENT)
+async def get_placement(service: HttpService, request: HttpRequest) -> PlacementInfo:
+    task = service.require_task(request)
+    return render_placement(service, task)
+
+
+def render_placement(service: HttpService, task: Task) -> PlacementInfo:
+    machine, options = service.peer.machine, task.options or TaskOptions()
+    replica = service.peer.replica
+    placement = explain_placement(machine, task, service.settings.placement, replica.peer_loads)
+    start = (
+        None if placement.starts_in_ms is None else format_time(replica.cluster_time.wall_ms() + placement.starts_in_ms)
+    )
+    return PlacementInfo(
+        task.id,
+        task.state,
+        current_reason(task, machine),
+        placement.strategy,
+        [_render_recommendation(candidate) for candidate in placement.recommended],
+        [UnsuitablePeerInfo(candidate.peer, candidate.missing) for candidate in placement.unsuitable],
+        {name: to_units(amount) for name, amount in options.requires.items()},
+        dump_constraints(options.where),
+        dump_constraints(options.prefer),
+        placement.ahead,
+        start,
+        placement.run_ms / 1000 if placement.run_ms else None,
+    )
+
+
+def _render_recommendation(candidate: RecommendedPeer) -> RecommendedPeerInfo:
+    return RecommendedPeerInfo(
+        candidate.peer,
+        candidate.region,
+        round(candidate.score.total, SCORE_DIGITS),
+        _score_components(candidate.score),
+        candidate.free_slots,
+        candidate.blocking_reason or None,
+        candidate.missing,
+    )
+
+
+def _score_components(score: Score) -> dict[str, float]:
+    return {name: round(getattr(score, name), SCORE_DIGITS) for name in ("capability", "performance", "availability")}

@@ -3,8 +3,8 @@
 import asyncio
 from typing import Final, NamedTuple
 
-from quorate.api import logs as api
-from quorate.api.logs import (
+from quorate.api import explain as api
+from quorate.api.explain import (
     AttemptLogInfo,
     LogLineInfo,
     LogsQuery,

@@ -10,8 +10,8 @@ from itertools import islice
 import msgspec
 from aiohttp import web
 
-from quorate.api import outbox as api
-from quorate.api.outbox import OfflineResultInfo, OutboxEntryInfo, OutboxInfo, OutboxQuery
+from quorate.api import reconciliation as api
+from quorate.api.reconciliation import OfflineResultInfo, OutboxEntryInfo, OutboxInfo, OutboxQuery
 from quorate.consensus.islands.outbox import OutboxEntry, RemoteSubmission
 from quorate.consensus.protocol.commands import Done, OfflineResult, SetError, SetResult
 from quorate.node.admission.errors import ProblemError, problem_from_outcome
@@ -42,7 +42,7 @@ async def submit_to_outbox(
     return service.responses.json(encode(_render_entry(service, request, entry)), status=202, headers=headers)
 
 
-@route(api.LIST)
+@route(api.LIST_OUTBOX)
 async def list_entries(service: HttpService, request: HttpRequest, query: OutboxQuery) -> OutboxInfo:
     limit, after = query.limit, decode_number_cursor(query.cursor) or 0
     readable = [entry for entry in service.peer.islands.outbox.entries.values() if _may_read(request, entry)]
@@ -53,7 +53,7 @@ async def list_entries(service: HttpService, request: HttpRequest, query: Outbox
     return OutboxInfo(waiting, entries, cursor)
 
 
-@route(api.GET)
+@route(api.GET_OUTBOX_ENTRY)
 async def get_entry(service: HttpService, request: HttpRequest) -> OutboxEntryInfo:
     entry = _require_entry(service, request)
     for namespace in _namespaces_of(entry):
@@ -61,7 +61,7 @@ async def get_entry(service: HttpService, request: HttpRequest) -> OutboxEntryIn
     return _render_entry(service, request, entry)
 
 
-@route(api.DELETE)
+@route(api.DELETE_OUTBOX_ENTRY)
 async def delete_entry(service: HttpService, request: HttpRequest) -> None:
     """Delete a submission from this peer's outbox. If it cannot have reached the cluster, this withdraws it."""
     entry = _require_entry(service, request)

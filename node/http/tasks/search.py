@@ -22,12 +22,12 @@ from quorate.consensus.fsm import LAST_SEQ, SeqRange, TaskFilter, payload_bytes
 from quorate.consensus.protocol.events import TaskEvent
 from quorate.consensus.replica.reactor import IndexedEvent
 from quorate.node.history.reader import LIST_BYTES
-from quorate.node.http.fanout.listing import list_positions, merge_shards
 from quorate.node.http.parameters import fit_page, invalid_cursor
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
 from quorate.node.http.serialization import OMITTED
 from quorate.node.http.service import HttpService
+from quorate.node.http.shards.listing import list_positions, merge_shards
 from quorate.node.http.task_info import current_reason, render_task
 from quorate.node.http.tasks.filters import build_filter
 from quorate.scheduling.model.lifecycle import RETRYING, is_skipped

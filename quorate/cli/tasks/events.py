@@ -15,7 +15,7 @@ from quorate.conversion.text import strip_control_characters
 from quorate.scheduling.model.task import TERMINAL_STATES
 
 if TYPE_CHECKING:
-    from quorate.api.logs import AttemptLogInfo, LogLineInfo
+    from quorate.api.explain import AttemptLogInfo, LogLineInfo
     from quorate.client.sync import Client
 
 

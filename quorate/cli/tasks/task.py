@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
-from quorate.api.logs import ProgressInfo
+from quorate.api.explain import ProgressInfo
 from quorate.api.tasks import TaskInfo
 from quorate.cli.common.arguments import parse_value
 from quorate.cli.common.connection import CliConnection, with_connection

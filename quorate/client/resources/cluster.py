@@ -5,14 +5,12 @@ from contextlib import aclosing
 from functools import partial
 from typing import Any, Literal
 
-from quorate.api import breakers as breakers_api
 from quorate.api import cluster as cluster_api
 from quorate.api import join_tokens as join_tokens_api
+from quorate.api import overview as overview_api
 from quorate.api import pauses as pauses_api
-from quorate.api import peer_failures as peer_failures_api
 from quorate.api import revocations as revocations_api
 from quorate.api import shards as shards_api
-from quorate.api.breakers import BreakerInfo, BreakerResetRequest
 from quorate.api.cluster import (
     DRAIN_S,
     ClusterInfo,
@@ -27,8 +25,8 @@ from quorate.api.cluster import (
 )
 from quorate.api.endpoint import RetrySafety
 from quorate.api.join_tokens import JoinTokenInfo, JoinTokenRequest, NewJoinTokenInfo
-from quorate.api.pauses import PauseInfo, PauseRequest, PauseScope
-from quorate.api.peer_failures import PeerFailureInfo
+from quorate.api.overview import PeerFailureInfo
+from quorate.api.pauses import BreakerInfo, BreakerResetRequest, PauseInfo, PauseRequest, PauseScope
 from quorate.api.revocations import RevocationInfo, RevocationRequest, RevocationResultInfo
 from quorate.api.shards import SHARD_HEADER, ShardMapInfo
 from quorate.client.core import AsyncResource
@@ -118,7 +116,7 @@ class AsyncClusterMethods(AsyncResource):
 
     async def breakers(self) -> list[BreakerInfo]:
         """Return the circuit breakers that are not closed or have recent failures."""
-        return (await self._transport.call(breakers_api.LIST)).breakers
+        return (await self._transport.call(pauses_api.LIST_BREAKERS)).breakers
 
     async def reset_breaker(self, kind: Literal["handler", "peer"], name: str) -> None:
         """Close a circuit breaker and clear its counters.
@@ -130,7 +128,7 @@ class AsyncClusterMethods(AsyncResource):
         Raises:
             NotFoundError: There is no such breaker.
         """
-        await self._transport.call(breakers_api.RESET, body=BreakerResetRequest(kind, name))
+        await self._transport.call(pauses_api.RESET_BREAKER, body=BreakerResetRequest(kind, name))
 
     async def openapi(self) -> dict[str, Any]:
         """Return the OpenAPI document of the HTTP API."""
@@ -300,4 +298,4 @@ class AsyncOperations(AsyncResource):
         Returns:
             The failures with their impact and recovery progress, newest first.
         """
-        return (await self._transport.call(peer_failures_api.LIST, query={"consistency": consistency})).failures
+        return (await self._transport.call(overview_api.PEER_FAILURES, query={"consistency": consistency})).failures

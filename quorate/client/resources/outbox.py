@@ -5,9 +5,9 @@ from datetime import UTC, datetime
 from http import HTTPStatus
 from typing import Any
 
-from quorate.api import outbox as outbox_api
+from quorate.api import reconciliation as reconciliation_api
 from quorate.api import tasks as tasks_api
-from quorate.api.outbox import OutboxEntryInfo
+from quorate.api.reconciliation import OutboxEntryInfo
 from quorate.api.types import MAX_PAGE_SIZE
 from quorate.client.core import AsyncResource
 from quorate.client.protocol.messages import build_request
@@ -58,7 +58,9 @@ class AsyncOutboxEntries(AsyncResource):
     async def list(self) -> Sequence[OutboxEntryInfo]:
         """Return all submissions in the peer's outbox, oldest first."""
         return await collect(
-            self._transport.paginate(outbox_api.LIST, lambda page: page.entries, {"limit": MAX_PAGE_SIZE})
+            self._transport.paginate(
+                reconciliation_api.LIST_OUTBOX, lambda page: page.entries, {"limit": MAX_PAGE_SIZE}
+            )
         )
 
     async def get(self, number: int) -> OutboxEntryInfo:
@@ -73,7 +75,7 @@ class AsyncOutboxEntries(AsyncResource):
         Raises:
             NotFoundError: The entry does not exist.
         """
-        return await self._transport.call(outbox_api.GET, number)
+        return await self._transport.call(reconciliation_api.GET_OUTBOX_ENTRY, number)
 
     async def delete(self, number: int) -> None:
         """Withdraw a waiting outbox entry, or delete a rejected or unreadable one.
@@ -84,4 +86,4 @@ class AsyncOutboxEntries(AsyncResource):
         Raises:
             ConflictError: The entry may have reached the cluster.
         """
-        await self._transport.call(outbox_api.DELETE, number)
+        await self._transport.call(reconciliation_api.DELETE_OUTBOX_ENTRY, number)

@@ -5,11 +5,9 @@ from datetime import datetime
 from typing import Unpack
 
 from quorate.api import explain as explain_api
-from quorate.api import logs as logs_api
 from quorate.api import tasks as tasks_api
 from quorate.api import workflows as workflows_api
-from quorate.api.explain import ExplanationInfo, PlacementInfo
-from quorate.api.logs import AttemptLogInfo, ProgressInfo, TaskLogsInfo
+from quorate.api.explain import AttemptLogInfo, ExplanationInfo, PlacementInfo, ProgressInfo, TaskLogsInfo
 from quorate.api.tasks import CheckpointInfo, CheckpointRestoreRequest, TaskCancelRequest, TaskInfo, TimelineEventInfo
 from quorate.api.types import MAX_PAGE_SIZE
 from quorate.api.workflows import JournalEntryInfo
@@ -79,7 +77,7 @@ class AsyncTaskMethods(AsyncResource):
         """Yield each line once, and each change of an attempt's status to one that has no lines."""
 
         async def fetch(**query: int | None) -> TaskLogsInfo:
-            return await self._transport.call(logs_api.LOGS, task, query={**query, "consistency": consistency})
+            return await self._transport.call(explain_api.LOGS, task, query={**query, "consistency": consistency})
 
         positions: dict[int, int] = {}
         statuses: dict[int, str] = {}
@@ -119,7 +117,7 @@ class AsyncTaskMethods(AsyncResource):
         Raises:
             NotFoundError: The task does not exist or has expired from history.
         """
-        return await self._transport.call(logs_api.PROGRESS, task, query={"consistency": consistency})
+        return await self._transport.call(explain_api.PROGRESS, task, query={"consistency": consistency})
 
     async def why(self, task: str) -> ExplanationInfo:
         """Explain why a task is in its current state, for example why it has not started.

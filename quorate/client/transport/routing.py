@@ -15,7 +15,7 @@ from collections import defaultdict
 from functools import partial
 from http import HTTPStatus
 
-from quorate.api import outbox as outbox_api
+from quorate.api import reconciliation as reconciliation_api
 from quorate.api import shards as shards_api
 from quorate.api.shards import SHARD_MAP_HEADER, ShardMapInfo
 from quorate.api.tasks import PREFERRED_PEER_HEADER
@@ -77,7 +77,7 @@ class ShardRouter:
 
     def route(self, request: ClientRequest) -> tuple[str, EndpointPool]:
         """Return the shard of a request, or "" if it is unknown, and the endpoints to try."""
-        if self._outbox_pool is not None and request.path.startswith(outbox_api.LIST.path):
+        if self._outbox_pool is not None and request.path.startswith(reconciliation_api.LIST_OUTBOX.path):
             return "", self._outbox_pool
         if self._map is None:
             return "", self.pool

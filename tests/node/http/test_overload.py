@@ -9,7 +9,7 @@ from quorate.consensus.protocol.commands import Refused
 from quorate.consensus.protocol.events import Event
 from quorate.consensus.protocol.rejections import MESSAGES
 from quorate.node.admission.errors import problem_from_outcome
-from quorate.node.http import HttpSettings, event_frames, overload
+from quorate.node.http import HttpSettings, event_info, overload
 from quorate.node.http.event_info import encode_event
 from quorate.node.http.overload import TimeSlice, WorkLimiter
 from quorate.node.http.route import ROUTES
@@ -126,7 +126,7 @@ async def test_event_is_encoded_once_for_all_streams(site: Site, monkeypatch: py
         encoded.append(event)
         return encode_event(event)
 
-    monkeypatch.setattr(event_frames, "encode_event", record)
+    monkeypatch.setattr(event_info, "encode_event", record)
     queries = ("", "", "?queue=default", "?handler=builtin.noop")
     streams = [
         await site.http.get(f"/v1/events{query}", headers={"Accept": NDJSON["Content-Type"]}) for query in queries

@@ -12,7 +12,7 @@ import pytest
 from quorate.api import configs as configs_api
 from quorate.api import kv as kv_api
 from quorate.api import namespaces as namespaces_api
-from quorate.api import outbox as outbox_api
+from quorate.api import reconciliation as reconciliation_api
 from quorate.api import sessions as sessions_api
 from quorate.api import tasks as tasks_api
 from quorate.client.core import ClientCore
@@ -352,5 +352,5 @@ async def test_outbox_is_read_at_the_peer_that_stored_the_entry(network: Network
     network.script["d"] = [(202, {}), problem("overloaded")]
     await transport.send(build_request(tasks_api.SUBMIT, query={"accept": "local"}))
     await transport.send(build_request(configs_api.LIST))
-    await transport.send(build_request(outbox_api.DELETE, 1))
+    await transport.send(build_request(reconciliation_api.DELETE_OUTBOX_ENTRY, 1))
     assert network.contacted() == "dded"

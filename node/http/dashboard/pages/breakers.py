@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from quorate.api import breakers
+from quorate.api import pauses
 from quorate.node.http.dashboard.page import PageRequest, Redirect, View, action, page
 
 MAX_ROWS: Final = 100
@@ -10,12 +10,16 @@ MAX_ROWS: Final = 100
 
 @page("breakers")
 async def list_breakers(request: PageRequest) -> View:
-    found = sorted((await request.api.get(breakers.LIST)).breakers, key=lambda breaker: breaker.state == "closed")
-    context = {"breakers": found[:MAX_ROWS], "total": len(found), "may_act": request.may(breakers.RESET)}
+    found = sorted(
+        (await request.api.get(pauses.LIST_BREAKERS)).breakers, key=lambda breaker: breaker.state == "closed"
+    )
+    context = {"breakers": found[:MAX_ROWS], "total": len(found), "may_act": request.may(pauses.RESET_BREAKER)}
     return View("breakers.html", context)
 
 
 @action("reset-breaker")
 async def reset_breaker(request: PageRequest) -> Redirect:
-    reset = await request.api.send(breakers.RESET, body={name: request.require(name) for name in ("kind", "name")})
+    reset = await request.api.send(
+        pauses.RESET_BREAKER, body={name: request.require(name) for name in ("kind", "name")}
+    )
     return Redirect(request.back, f"The circuit breaker of {reset.kind} {reset.name} was reset.")

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from itertools import groupby
 from typing import Final
 
-from quorate.api import cluster, pauses, peer_failures
+from quorate.api import cluster, overview, pauses
 from quorate.api.cluster import ClusterActivityInfo, MemberInfo
 from quorate.node.http.dashboard.page import PageRequest, Redirect, View, action, page
 
@@ -15,7 +15,7 @@ MAX_FAILURES: Final = 10
 @page("cluster")
 async def show_cluster(request: PageRequest) -> View:
     activity = await request.api.get(cluster.ACTIVITY)
-    failures = await request.api.get(peer_failures.LIST)
+    failures = await request.api.get(overview.PEER_FAILURES)
     peers = sorted(request.cluster.peers, key=lambda peer: (not peer.region, peer.region or "", peer.id))
     return View(
         "cluster.html",

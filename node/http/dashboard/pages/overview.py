@@ -11,8 +11,7 @@ from quorate.api import overview
 from quorate.api.overview import FailureGroupInfo, IntervalInfo, PercentilesInfo, StatisticsInfo
 from quorate.api.types import ErrorName
 from quorate.node.http.dashboard.charts import Chart, Series, build_chart
-from quorate.node.http.dashboard.navigation import MENU
-from quorate.node.http.dashboard.page import PageRequest, View, page
+from quorate.node.http.dashboard.page import MENU, PageRequest, View, page
 from quorate.node.http.dashboard.rendering import format_duration
 from quorate.node.http.monitoring.statistics import INTERVALS
 

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from quorate.api import pauses, queues
+from quorate.api import namespaces, pauses
 from quorate.node.http.dashboard.page import PageRequest, Redirect, View, action, page
 
 PAGE_SIZE: Final = 25
@@ -11,7 +11,7 @@ PAGE_SIZE: Final = 25
 @page("queues")
 async def list_queues(request: PageRequest) -> View:
     cursor = request.query.get("cursor")
-    listing = await request.api.get(queues.LIST, namespace=request.namespace, limit=PAGE_SIZE, cursor=cursor)
+    listing = await request.api.get(namespaces.LIST_QUEUES, namespace=request.namespace, limit=PAGE_SIZE, cursor=cursor)
     return View("queues.html", {"listing": listing, "may_act": request.may(pauses.PAUSE)})
 
 

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from quorate.api import outbox, reconciliation
+from quorate.api import reconciliation
 from quorate.node.http.dashboard.page import PageRequest, Redirect, View, action, page
 
 PAGE_SIZE: Final = 20
@@ -20,9 +20,11 @@ async def show_reconciliation(request: PageRequest) -> View:
         cursor=query.get("cursor"),
     )
     uploads = await api.get(reconciliation.LIST, limit=PAGE_SIZE) if request.may(reconciliation.LIST) else None
-    entries = await request.local_api.get(outbox.LIST, limit=PAGE_SIZE, cursor=query.get("outbox_cursor"))
+    entries = await request.local_api.get(
+        reconciliation.LIST_OUTBOX, limit=PAGE_SIZE, cursor=query.get("outbox_cursor")
+    )
     context = {"phase": phase, "conflicts": conflicts, "uploads": uploads, "outbox": entries}
-    return View("reconciliation.html", {**context, "may_delete": request.may(outbox.DELETE)})
+    return View("reconciliation.html", {**context, "may_delete": request.may(reconciliation.DELETE_OUTBOX_ENTRY)})
 
 
 @page("conflict")
@@ -42,5 +44,5 @@ async def resolve_conflict(request: PageRequest) -> Redirect:
 
 @action("delete-outbox-entry")
 async def delete_outbox_entry(request: PageRequest) -> Redirect:
-    await request.local_api.call(outbox.DELETE, request.require("number"))
+    await request.local_api.call(reconciliation.DELETE_OUTBOX_ENTRY, request.require("number"))
     return Redirect(request.back, "The outbox entry was deleted.")

@@ -10,8 +10,8 @@ from typing import Final
 
 import msgspec
 
-from quorate.api import explain, logs, tasks, workflows
-from quorate.api.logs import AttemptLogInfo
+from quorate.api import explain, tasks, workflows
+from quorate.api.explain import AttemptLogInfo
 from quorate.api.tasks import TaskInfo, TimelineEventInfo
 from quorate.node.admission.errors import ProblemError, invalid_field
 from quorate.node.http.dashboard.journal import fetch_journal
@@ -64,7 +64,7 @@ async def show_task(request: PageRequest) -> View:
     timeline = await request.api.get(tasks.TIMELINE, task_id)
     attempts = list_attempts(timeline.events)
     log, progress = await asyncio.gather(
-        _fetch_log(request, task, attempts), request.api.get(logs.PROGRESS, task_id, peer_timeout=PEER_TIMEOUT)
+        _fetch_log(request, task, attempts), request.api.get(explain.PROGRESS, task_id, peer_timeout=PEER_TIMEOUT)
     )
     scope = task.namespace if request.caller.is_namespace_scoped else None  # Children can be in any namespace.
     return View(
@@ -108,7 +108,7 @@ async def _fetch_log(request: PageRequest, task: TaskInfo, attempts: Sequence[At
         return None
     try:
         found = await request.api.get(
-            logs.LOGS,
+            explain.LOGS,
             task.id,
             attempt=query.get("attempt") or (None if task.workflow else attempts[-1].number),
             after_line=query.get("after_line"),

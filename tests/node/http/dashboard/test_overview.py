@@ -6,7 +6,7 @@ from urllib.parse import urlencode
 from quorate.node.http import HttpSettings
 from quorate.node.http.dashboard.charts import Series, build_chart
 from quorate.node.http.dashboard.pages.overview import RELATED_PAGES
-from quorate.node.http.overview.runbooks import RUNBOOKS
+from quorate.node.http.monitoring.runbooks import RUNBOOKS
 from quorate.node.security.authorization import Permissions
 from quorate.node.security.tokens import hash_token
 from tests.node.http.conftest import OpenSite, Site

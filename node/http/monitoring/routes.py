@@ -1,19 +1,26 @@
-"""`/v1/statistics` and `/v1/health`. They report this peer's own view, and work without a quorum."""
+"""`/v1/statistics`, `/v1/health` and `/v1/failures`. The first two report this peer's view and need no quorum."""
 
+from collections.abc import Mapping
 from typing import Final
 
 from quorate.api import overview as api
 from quorate.api.overview import (
+    FailureAssessmentInfo,
     FailureGroupInfo,
     FailureSummaryInfo,
     HealthInfo,
+    PeerFailureInfo,
+    PeerFailureListInfo,
+    PeerRecoveryInfo,
+    PeerRecoveryPlanInfo,
     StatisticsInfo,
     StatisticsQuery,
 )
 from quorate.api.parameters import NamespaceFilterQuery
 from quorate.consensus.fsm import SeqRange, TaskFilter
+from quorate.consensus.fsm.records.peer_failures import PeerFailure
 from quorate.node.history.failures import FailureGroup, FailureQuery, FailureSummary, group_failures
-from quorate.node.http.overview.problems import find_problems
+from quorate.node.http.monitoring.problems import find_problems
 from quorate.node.http.ports import HistoryList
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
@@ -67,3 +74,27 @@ def _render_group(group: FailureGroup) -> FailureGroupInfo:
     error, message = ("", "") if task.error is None else (task.error.type, task.error.message[:MAX_MESSAGE_CHARS])
     ended_at = format_hlc(task.ended_stamp)
     return FailureGroupInfo(task.namespace, task.handler, error, group.size, task.id, message, ended_at)
+
+
+@route(api.PEER_FAILURES)
+async def list_failures(service: HttpService, _request: HttpRequest) -> PeerFailureListInfo:
+    records: Mapping[int, PeerFailure] = service.peer.machine.failures
+    info = [render_failure(records[number]) for number in sorted(records, reverse=True)]
+    return PeerFailureListInfo(info)
+
+
+def render_failure(failure: PeerFailure) -> PeerFailureInfo:
+    def after_s(elapsed: int) -> float | None:
+        return (elapsed - failure.at_elapsed) / 1_000 if elapsed else None
+
+    return PeerFailureInfo(
+        failure.number,
+        failure.peer,
+        failure.incarnation,
+        format_hlc(failure.stamp),
+        FailureAssessmentInfo(
+            failure.kind, failure.correlated, failure.lost, failure.quarantined, failure.dependents, failure.unserved
+        ),
+        PeerRecoveryPlanInfo(failure.plan, None if failure.plan == "await" else failure.expected_ms / 1_000),
+        PeerRecoveryInfo(after_s(failure.recovered_elapsed), after_s(failure.returned_elapsed), len(failure.open)),
+    )

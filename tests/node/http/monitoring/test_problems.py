@@ -10,7 +10,7 @@ from quorate.consensus.fsm.records.breakers import Breaker
 from quorate.consensus.status import ReadinessCheck
 from quorate.node.http import HttpSettings
 from quorate.node.http.monitoring.monitor import RECENT_S
-from quorate.node.http.overview.runbooks import DIRECTORY, RUNBOOKS
+from quorate.node.http.monitoring.runbooks import DIRECTORY, RUNBOOKS
 from quorate.node.http.ports import HostStatus
 from quorate.node.security.authorization import Permissions
 from quorate.node.security.tokens import hash_token

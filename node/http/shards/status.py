@@ -1,4 +1,4 @@
-"""Collects the status of the shards.
+"""Reports the shard map and the recorded owners under `/v1/shards`, and collects the status of the shards.
 
 Invariants:
 - The status of all shards is known within `PROBE_TIMEOUT_S`, however many are unreachable.
@@ -14,9 +14,11 @@ import msgspec
 from msgspec.structs import replace
 
 from quorate.api import cluster
-from quorate.api.shards import ShardStatusInfo
+from quorate.api import shards as api
+from quorate.api.shards import OwnershipInfo, OwnershipQuery, ShardInfo, ShardMapInfo, ShardStatusInfo
 from quorate.node.admission.errors import ProblemError
 from quorate.node.http.request import HttpRequest
+from quorate.node.http.route import route
 from quorate.node.http.service import HttpService
 from quorate.node.http.shards.client import ShardClient, ShardRequest
 from quorate.node.security.authorization import Caller
@@ -133,3 +135,27 @@ def _list_namespaces(service: HttpService, shard: str, in_use: Iterable[str] = (
     shard_map = service.shards.map
     names = {"default", *shard_map.namespaces, *in_use}
     return sorted(name for name in names if shard_map.shard_of(name) == shard)[:MAX_NAMESPACES]
+
+
+@route(api.MAP)
+async def get_map(service: HttpService, request: HttpRequest) -> ShardMapInfo:
+    shards, allowed = service.shards, request.caller.permissions.namespaces
+    if not shards.enabled:
+        return ShardMapInfo(service.peer.cluster)
+    shard_map = shards.map
+    namespaces: dict[str, list[str]] = {name: [] for name in shard_map.names}
+    for namespace, shard in shard_map.namespaces.items():
+        if allowed is None or namespace in allowed:
+            namespaces[shard].append(namespace)
+    found = [ShardInfo(name, shards.settings.peers.get(name, ()), names) for name, names in namespaces.items()]
+    problems = shards.problems() if allowed is None else []
+    version = shards.ownership.version
+    return ShardMapInfo(service.peer.cluster, shards.local, shard_map.default, version, found, problems)
+
+
+@route(api.OWNERSHIP)
+async def get_ownership(service: HttpService, _request: HttpRequest, query: OwnershipQuery) -> OwnershipInfo:
+    if not service.shards.enabled:
+        return OwnershipInfo(service.peer.cluster, "", "", [], [], {})
+    service.shards.ownership.suspect(query.newer_in)
+    return service.shards.ownership.report()

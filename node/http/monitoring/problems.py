@@ -12,7 +12,7 @@ from quorate.api.overview import HealthProblemInfo
 from quorate.consensus.fsm import StateMachine
 from quorate.consensus.status import LAG_READY, PeerStatus
 from quorate.node.http.monitoring.monitor import RECENT_S, describe_clock_problem
-from quorate.node.http.overview.runbooks import DIRECTORY, RUNBOOKS
+from quorate.node.http.monitoring.runbooks import DIRECTORY, RUNBOOKS
 from quorate.node.http.service import HttpService
 from quorate.node.security.authorization import Caller
 from quorate.scheduling.model.lifecycle import DIVERGED

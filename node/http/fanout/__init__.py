@@ -1,1 +1,0 @@
-"""The status and the listings that cover all shards."""

@@ -1,1 +1,0 @@
-"""Tests of statistics, recent failures and health problems."""
