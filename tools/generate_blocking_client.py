@@ -11,12 +11,14 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
+from quorate.client.coordination.aio_barriers import AsyncBarrier
 from quorate.client.coordination.votes import AsyncVoteHandle
 from quorate.client.resources.root import AsyncResources
 
 TARGET = Path(__file__).resolve().parents[1] / "quorate" / "client" / "blocking.py"
 ACCESSORS = [member.fget for member in vars(AsyncResources).values() if isinstance(member, property) and member.fget]
 CLASSES = [
+    AsyncBarrier,
     AsyncVoteHandle,
     *(inspect.signature(accessor).return_annotation for accessor in ACCESSORS),
     AsyncResources,
@@ -31,6 +33,8 @@ from collections.abc import Iterator
 from quorate.client.handle import Handle
 from quorate.client.runner import BlockingRunner, BlockingWrapper
 '''
+
+SPECIAL_METHODS = {"__aenter__": "__enter__", "__aexit__": "__exit__", "__repr__": "__repr__"}
 
 Method = ast.FunctionDef | ast.AsyncFunctionDef
 
@@ -61,6 +65,8 @@ def render_body(method: Method, returns: str) -> list[str]:
         return [f"return self._runner.iterate(self._target.{call})"]
     if isinstance(method, ast.AsyncFunctionDef):
         return [*render_list_conversions(parameters), *render_call(f"lambda target: target.{call}", returns)]
+    if method.name == "__repr__":
+        return ["return repr(self._target)"]
     # A property returns a resource. A plain method returns a handle.
     return [f"return {blocking_name(returns)}(self._runner, self._target.{call})"]
 
@@ -92,13 +98,15 @@ def render_class(cls: type) -> Iterator[str]:
     ]
     yield f'    """{ast.get_docstring(definitions[0], clean=False)}"""'
     for method in (node for definition in definitions for node in definition.body):
-        if not isinstance(method, Method) or method.name.startswith("_"):
+        if not isinstance(method, Method) or (method.name.startswith("_") and method.name not in SPECIAL_METHODS):
             continue
         assert method.returns is not None
         returns = ast.unparse(method.returns)
         yield from (f"    @{ast.unparse(decorator)}" for decorator in method.decorator_list)
-        yield f"    def {method.name}({ast.unparse(method.args)}) -> {blocking_name(returns)}:"
-        yield f'        """{ast.get_docstring(method, clean=False)}"""'
+        name = SPECIAL_METHODS.get(method.name, method.name)
+        yield f"    def {name}({ast.unparse(method.args)}) -> {blocking_name(returns)}:"
+        if docstring := ast.get_docstring(method, clean=False):
+            yield f'        """{docstring}"""'
         yield from (f"        {line}" for line in render_body(method, returns))
 
 

@@ -28,7 +28,7 @@ def run(client: quorate.Client) -> list[str | None]:
     for n in range(3):
         client.submit(gateway, f"o-{n}").exception(timeout=30)
     waiting = client.submit(gateway, "o-3")
-    seen = [client.breakers()[0].state, waiting.info().reason]
+    seen = [client.operations.breakers()[0].state, waiting.info().reason]
     GATEWAY_WORKS.set()
     return [*seen, waiting.result(timeout=30)]
 

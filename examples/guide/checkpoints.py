@@ -37,8 +37,8 @@ def run(client: quorate.Client) -> dict[str, Any]:
     first = client.submit(import_rows, 10, 6).result(timeout=30)
     once = client.options(retry=quorate.Retry()).submit(import_rows, 10, 6)
     once.exception(timeout=30)
-    saved = client.checkpoints(once.id)
-    client.restore(once.id, saved[-1].checkpoint)
+    saved = client.checkpoints.list(once.id)
+    client.checkpoints.restore(once.id, saved[-1].checkpoint)
     client.retry(once.id)
     return {
         "resumed": first,

@@ -34,12 +34,14 @@ def run(client: quorate.Client) -> dict[str, Any]:
         handle.result(timeout=30)
     failed.exception(timeout=30)
     entry = client.kv.get("balance.ann")
-    events = [event for event in client.timeline(deposits[0].id) if event.kind == "event"]
+    events = [event for event in client.diagnostics.timeline(deposits[0].id) if event.kind == "event"]
     return {
         "balance": entry.value,
         "written by one of them": entry.task in [handle.id for handle in deposits],
         "event": events[0].data,
-        "events of the failed one": [event for event in client.timeline(failed.id) if event.kind == "event"],
+        "events of the failed one": [
+            event for event in client.diagnostics.timeline(failed.id) if event.kind == "event"
+        ],
     }
 
 

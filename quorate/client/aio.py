@@ -44,22 +44,7 @@ class AsyncSubmitter:
     @overload
     async def submit(self, handler: str | Mapping[str, Any], /, *args: Any, **kwargs: Any) -> AsyncHandle[Any]: ...
     async def submit(self, handler: Any, /, *args: Any, **kwargs: Any) -> AsyncHandle[Any]:
-        """Submit a task, and return once a majority of the voters has stored it on disk.
-
-        Concurrent calls share requests. Inside `quorate.pipeline`, this returns at once.
-
-        Args:
-            handler: A function decorated with `@quorate.task`, a handler name, or a complete task request.
-            *args: Positional arguments for the handler.
-            **kwargs: Keyword arguments for the handler.
-
-        Returns:
-            A handle for waiting on the task.
-
-        Raises:
-            TypeError: The arguments do not match the handler's signature or annotations, or would change in JSON.
-            RequestRejectedError: A field is invalid, or a quota is exceeded.
-        """
+        """Submit a task, and return once a majority of the voters has stored it on disk. See `Client.submit`."""
         request, core = build_task_request(handler, args, kwargs, self._options), self._client._core
         if (pipeline := find_pipeline(is_async=True)) is not None:
             pending = await pipeline.submit_async(core, lambda operation: operation(core), request)
@@ -77,24 +62,7 @@ class AsyncSubmitter:
     @overload
     async def run(self, handler: str | Mapping[str, Any], /, *args: Any, **kwargs: Any) -> Any: ...
     async def run(self, handler: Any, /, *args: Any, **kwargs: Any) -> Any:
-        """Submit a task and wait indefinitely for its result.
-
-        If the task finishes quickly, a single HTTP request both submits it and returns the result.
-
-        Args:
-            handler: A function decorated with `@quorate.task`, a handler name, or a complete task request.
-            *args: Positional arguments for the handler.
-            **kwargs: Keyword arguments for the handler.
-
-        Returns:
-            The handler's return value. It has the annotated type if a decorated function built the task.
-            Otherwise, an annotated result has its JSON form.
-
-        Raises:
-            TypeError: The arguments do not match the handler's signature or annotations, or would change in JSON.
-            TaskFailedError: The task failed.
-            TaskCancelledError: The task was cancelled.
-        """
+        """Submit a task and wait indefinitely for its result. See `Client.run`."""
         request = build_task_request(handler, args, kwargs, self._options)
         core = self._client._core
         with core.prepare([request]) as prepared:
@@ -146,31 +114,7 @@ class AsyncClient(
 ):
     """The asyncio counterpart of `Client`. Any number of tasks on one event loop may share it.
 
-    Every method that contacts the cluster retries until `timeout`, and can raise `RequestRejectedError`,
-    `NoQuorumError`, `ConnectError` or `OutcomeUnknownError`. The individual methods list only their specific errors.
-
-    Every parameter that takes seconds also accepts a `timedelta`.
-
-    Args:
-        endpoints: Peer addresses (`host:port` or URL), tried in order. With two or more, the client also discovers the
-            other members, and moves to the leader if it is reachable and in the same region. The URL of a reverse proxy
-            may include a path prefix. Defaults to `QUORATE_ENDPOINTS`, then to ports 8101-8103 on 127.0.0.1.
-        token: Bearer token. Defaults to `QUORATE_TOKEN`.
-        ca: Path of the CA certificate (PEM). Defaults to `QUORATE_CA`.
-        cert: Path of the client certificate. Defaults to `QUORATE_CERT`.
-        key: Path of the client key. Defaults to `QUORATE_KEY`.
-        insecure_discovery: Send the token to discovered peers although the endpoints do not use TLS. Otherwise, a
-            client with a token and without TLS uses only `endpoints`. Defaults to `QUORATE_INSECURE_DISCOVERY`.
-        shard: In a sharded cluster, the shard for requests that name no namespace, task or peer, such as changes to
-            task configs. Other requests go to the shard that owns their subject. Defaults to `QUORATE_SHARD`.
-        timeout: Seconds allowed per request, including failover. Defaults to 30.
-        connect_timeout: Seconds allowed when no peer is reachable. Defaults to 10.
-        middleware: Functions decorated with `@quorate.submit_middleware`, which run around each task's submission. The
-            first is the outermost.
-
-    Raises:
-        ValueError: An endpoint, the token or a TLS file is invalid.
-        TypeError: An item of `middleware` is not a submit middleware.
+    It takes the same arguments as `Client`, and its methods raise the same errors.
     """
 
     def _start(self, timeout_s: float, connect_s: float) -> None:
@@ -178,31 +122,11 @@ class AsyncClient(
         AsyncSubmitter.__init__(self, self, {})
 
     def options(self, **options: Unpack[TaskOptions]) -> AsyncSubmitter:
-        """Set task options, as in `client.options(priority=5, after=[first]).submit(...)`.
-
-        Args:
-            **options: See `TaskOptions`.
-
-        Returns:
-            An object whose `submit`, `run` and `map` methods apply the options.
-        """
+        """Set task options, as in `client.options(priority=5, after=[first]).submit(...)`. See `Client.options`."""
         return AsyncSubmitter(self, options)
 
     async def submit_many(self, tasks: Iterable[Mapping[str, Any]]) -> list[AsyncHandle[Any]]:
-        """Submit several tasks.
-
-        A batch of up to 10,000 tasks and 4 MiB of JSON is atomic: the cluster accepts all of its tasks or none. A
-        larger one is sent in parts, so an error can leave some of its tasks submitted.
-
-        Args:
-            tasks: Task requests, such as `charge.request("o-1", 999)`.
-
-        Returns:
-            One handle per task, in order.
-
-        Raises:
-            RequestRejectedError: A task is invalid. If the batch was sent in parts, all earlier tasks were accepted.
-        """
+        """Submit several tasks. See `Client.submit_many`."""
         return await self._submit(tasks)
 
     @overload
@@ -212,16 +136,7 @@ class AsyncClient(
     @overload
     def task(self, task: str, handler: None = None) -> AsyncHandle[Any]: ...
     def task(self, task: str, handler: Any = None) -> AsyncHandle[Any]:
-        """Get a handle for an existing task, without contacting the cluster. Its `info` method reads the task.
-
-        Args:
-            task: Task ID, which may come from another process.
-            handler: The task's decorated function, which gives the result its annotated type. Without it, an annotated
-                result has its JSON form.
-
-        Returns:
-            A handle for the task. Its `key` is empty, because the idempotency key is not known.
-        """
+        """The async form of `Client.task`."""
         return AsyncHandle(self._core, task, "", get_converter(handler))
 
     async def close(self) -> None:

@@ -37,34 +37,11 @@ class AsyncHandle(HandleBase[R]):
         self._future: asyncio.Future[TaskInfo] | None = None
 
     async def result(self, timeout: Duration | None = None) -> R:  # noqa: ASYNC109  # as in concurrent.futures
-        """Wait for the task to finish and return its result.
-
-        Args:
-            timeout: Seconds to wait, or None to wait indefinitely. A timeout does not cancel the task.
-
-        Returns:
-            The handler's return value. It has the annotated type if the handle knows the decorated function.
-            Otherwise, an annotated result has its JSON form.
-
-        Raises:
-            TaskFailedError: The task failed.
-            TaskCancelledError: The task was cancelled.
-            TimeoutError: The task did not finish in time.
-        """
+        """Wait for the task to finish and return its result. See `Handle.result`."""
         return cast(R, task_result(await self._wait(to_seconds(timeout)), self._converter))
 
     async def exception(self, timeout: Duration | None = None) -> TaskFailedError | TaskCancelledError | None:  # noqa: ASYNC109
-        """Wait for the task to finish and return its error instead of raising it.
-
-        Args:
-            timeout: Seconds to wait, or None to wait indefinitely.
-
-        Returns:
-            The error that `result` would raise, or None if the task succeeded.
-
-        Raises:
-            TimeoutError: The task did not finish in time.
-        """
+        """Wait for the task to finish and return its error instead of raising it. See `Handle.exception`."""
         return task_error(await self._wait(to_seconds(timeout)))
 
     async def done(self) -> bool:
@@ -76,14 +53,7 @@ class AsyncHandle(HandleBase[R]):
         return (await self.info()).state
 
     async def info(self, consistency: Consistency = "linearizable") -> TaskInfo:
-        """Return the current details of the task.
-
-        Args:
-            consistency: "linearizable", or "stale" to read one peer's local state without quorum.
-
-        Raises:
-            NotFoundError: The task does not exist or has expired from history.
-        """
+        """Return the current details of the task. See `Handle.info`."""
         future = self._future
         if future is not None and future.done() and future.exception() is None:
             return future.result()
@@ -94,16 +64,7 @@ class AsyncHandle(HandleBase[R]):
         return await self._core.transport.call(PLACEMENT, await self._await_id())
 
     async def cancel(self, reason: str = "", *, force: bool = False) -> bool:
-        """Cancel the task.
-
-        Args:
-            reason: Explanation to record with the task.
-            force: End a workflow at once, without its cleanup.
-
-        Returns:
-            True if the task is now cancelled, or is a started workflow that has been asked to cancel. Such a workflow
-            runs its cleanup first, so only `result` tells how it ended. False if the task had succeeded or failed.
-        """
+        """Cancel the task. See `Handle.cancel`."""
         task, body = await self._await_id(), tasks_api.TaskCancelRequest(reason, force=force)
         try:
             await self._core.transport.call(tasks_api.CANCEL, task, body=body, key=self._core.backend.new_key())
@@ -118,10 +79,7 @@ class AsyncHandle(HandleBase[R]):
         await self._core.signal(await self._await_id(), signal, value, key)
 
     def future(self) -> "asyncio.Future[TaskInfo]":
-        """Return a future that resolves to the task's final details.
-
-        The first call starts one shared long poll for all tasks that were submitted in the same batch.
-        """
+        """Return a future that resolves to the task's final details. See `Handle.future`."""
         if self._needs_watch():
             watch_all(self._take_batch())
         assert self._future is not None
@@ -176,18 +134,7 @@ async def as_completed(
     handles: Iterable[AsyncHandle[R]],
     timeout: Duration | None = None,  # noqa: ASYNC109  # as in concurrent.futures
 ) -> AsyncIterator[AsyncHandle[R]]:
-    """Iterate over handles in the order in which their tasks finish.
-
-    Args:
-        handles: Handles to wait for.
-        timeout: Seconds to wait for all tasks, counted from the first iteration, or None to wait indefinitely.
-
-    Yields:
-        Each handle, once its task has succeeded, failed or been cancelled.
-
-    Raises:
-        TimeoutError: Some tasks did not finish in time.
-    """
+    """Iterate over handles in the order in which their tasks finish. See `quorate.as_completed`."""
     timeout = to_seconds(timeout)
     pending = list(handles)
     for handle in pending:
@@ -211,20 +158,7 @@ async def as_completed(
 
 
 async def gather(handles: Iterable[AsyncHandle[R]], timeout: Duration | None = None) -> list[R]:  # noqa: ASYNC109
-    """Wait for several tasks and return their results.
-
-    Args:
-        handles: Handles to wait for.
-        timeout: Seconds to wait for all tasks, or None to wait indefinitely.
-
-    Returns:
-        The results, in the order of `handles`.
-
-    Raises:
-        TaskFailedError: The first unsuccessful task in `handles` failed.
-        TaskCancelledError: The first unsuccessful task in `handles` was cancelled.
-        TimeoutError: Some tasks did not finish in time.
-    """
+    """Wait for several tasks and return their results in order. See `quorate.gather`."""
     timeout = to_seconds(timeout)
     pending = list(handles)
     for handle in pending:

@@ -19,7 +19,7 @@ from quorate.client.pipelining import PendingTask
 from quorate.client.protocol.filters import Consistency
 from quorate.client.protocol.responses import task_error, task_result
 from quorate.client.protocol.tasks import TypedSignal, V_contra
-from quorate.client.resources.tasks import AsyncTaskMethods
+from quorate.client.resources.tasks import AsyncDiagnostics, AsyncTaskMethods
 from quorate.client.runner import BlockingRunner
 from quorate.client.transport.waiter import WaitOutcome
 from quorate.conversion.converter import Converter
@@ -106,7 +106,7 @@ class Handle(HandleBase[R]):
 
     def placement(self) -> PlacementInfo:
         """Return the peers that can run the task, with their scores, and the reasons why the others cannot."""
-        return self._call(lambda core, task: AsyncTaskMethods(core).placement(task))
+        return self._call(lambda core, task: AsyncDiagnostics(core).placement(task))
 
     def cancel(self, reason: str = "", *, force: bool = False) -> bool:
         """Cancel the task.

@@ -5,10 +5,9 @@ from types import TracebackType
 from typing import Any, ParamSpec, Self, TypeVar, Unpack, cast, overload
 
 from quorate.client.base import ClientBase
-from quorate.client.blocking import Resources, VoteHandle
+from quorate.client.blocking import Barrier, Resources, VoteHandle
 from quorate.client.coordination.aio_barriers import AsyncBarrier
 from quorate.client.coordination.aio_locks import AsyncElection, AsyncLock, AsyncMembership
-from quorate.client.coordination.barriers import Barrier
 from quorate.client.coordination.factories import CoordinationFactories
 from quorate.client.coordination.grants import Grant
 from quorate.client.coordination.locks import Election, Lock, Membership

@@ -31,8 +31,8 @@ from quorate.testing.server import Exchange, SimulatedServers
 from quorate.testing.transcript import GENERATED_KEY_PREFIX
 
 UNSUPPORTED: Final[Mapping[str, Endpoint[Any]]] = {
-    "add_member": cluster_api.ADD_MEMBER,
-    "remove_member": cluster_api.REMOVE_MEMBER,
+    "operations.add_member": cluster_api.ADD_MEMBER,
+    "operations.remove_member": cluster_api.REMOVE_MEMBER,
     "operations.create_join_token": join_tokens_api.CREATE,
 }
 """The client operations that a simulated cluster rejects, because its set of peers is fixed."""

@@ -188,8 +188,8 @@ def test_context_and_log(client: quorate.Client) -> None:
 @row("`update_state`")
 def test_progress(client: quorate.Client) -> None:
     handle = app.spin.submit("progress")
-    eventually(lambda: client.progress(handle.id).message == "halfway", WAIT_S)
-    assert (client.progress(handle.id).done, client.progress(handle.id).total) == (1, 2)
+    eventually(lambda: client.diagnostics.progress(handle.id).message == "halfway", WAIT_S)
+    assert (client.diagnostics.progress(handle.id).done, client.diagnostics.progress(handle.id).total) == (1, 2)
     handle.cancel()
 
 

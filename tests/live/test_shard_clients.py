@@ -80,7 +80,7 @@ def test_client_goes_direct_unless_it_has_one_endpoint(
         with client.lock("door", namespace="north"), client.lock("door"):
             client.barrier(f"gate-{peers}", 1, namespace="north").wait()
         assert len(list(client._runner.core.sessions)) == 2
-        assert [shard.name for shard in client.shards().shards] == ["office", "north"]
+        assert [shard.name for shard in client.operations.shards().shards] == ["office", "north"]
     assert bool(forwarded) is (peers == "a"), forwarded
 
 
@@ -113,7 +113,7 @@ async def test_frozen_shard_does_not_block_the_other_in_one_client(own_cluster: 
     async with AsyncClient([own_cluster.url("a"), own_cluster.url("b")], timeout=600) as client:
 
         async def knows_map() -> bool:
-            await client.shards()
+            await client.operations.shards()
             return bool(client._transport.router.shard_of("north"))
 
         await eventually_async(knows_map, 10.0, "the shard map")

@@ -167,7 +167,7 @@ def test_progress_and_follow_continue_on_another_peer_after_a_failure(
     first = eventually(lambda: cluster.task("a", task)["peer"], 10.0, "the task starts")
     reader = next(peer for peer in cluster.ids if peer != first)
     with quorate.Client([cluster.url(reader)]) as client:
-        eventually(lambda: client.progress(task).done == 400, 10.0, "the latest progress arrives")
+        eventually(lambda: client.diagnostics.progress(task).done == 400, 10.0, "the latest progress arrives")
         assert main(["--endpoints", cluster.url(reader), "--output", "json", "task", "show", task]) == 0
         progress = json.loads(capsys.readouterr().out)["progress"]
         assert (progress["peer"], progress["total"], progress["message"]) == (first, 1_000, "resizing")
@@ -179,13 +179,13 @@ def test_progress_and_follow_continue_on_another_peer_after_a_failure(
         assert f"Peer {first}, which keeps the log of this attempt, is unreachable" in page(
             cluster, reader, f"id={task}"
         )
-        assert client.progress(task, "stale").status == "unreachable"
+        assert client.diagnostics.progress(task, "stale").status == "unreachable"
         cluster.kill(first)
         gate.touch()
         parts = list(followed)
         assert [(part.attempt, part.status) for part in parts[:2]] == [(1, "unreachable"), (2, "available")]
         assert [line.text for part in parts for line in part.lines] == ["begin 2", "end 2"]
-        assert client.progress(task).status == "not_running"
+        assert client.diagnostics.progress(task).status == "not_running"
 
         cluster.start(first)
         cluster.wait_until_ready()

@@ -66,7 +66,7 @@ def test_operator_sees_the_wait_and_sends_a_signal(client: quorate.Client, cli: 
     journal = json.loads(cli("-o", "json", "task", "show", handle.id)[1])["journal"]
     assert [entry["event"] for entry in journal] == ["started", "called", "ended", "called"]
     assert (journal[-1]["kind"], journal[-1]["name"]) == ("signal", "approval")
-    progress = client.progress(handle.id)
+    progress = client.diagnostics.progress(handle.id)
     assert (progress.status, progress.done, progress.total, progress.message) == ("reported", 1, 2, "waiting")
     assert cli("task", "signal", handle.id, "approval", "true")[0] == 0
     assert handle.result(30) is True
@@ -97,7 +97,7 @@ def test_each_line_is_logged_once_and_outlives_the_timeline(client: quorate.Clie
     assert list(followed) == []
     kinds = ("printed", "logged", "structured", "step")
     assert lines == [f"{kind} {number}" for number in range(rounds) for kind in kinds]
-    assert client.timeline(handle.id)[0].attempt > 1
+    assert client.diagnostics.timeline(handle.id)[0].attempt > 1
     assert [line.text for part in client.logs(handle.id) for line in part.lines] == lines
     output = "".join(map(live.log, live.ids))
     assert [output.count(f"{kind} 0 ") for kind in kinds] == [1] * len(kinds)

@@ -91,7 +91,7 @@ def resume(connection: CliConnection, kind: PauseScope, name: str) -> None:
 @with_connection
 def list_pauses(connection: CliConnection) -> None:
     """List active pauses and their reasons."""
-    connection.output.rows(PAUSE_COLUMNS, connection.client().pauses())
+    connection.output.rows(PAUSE_COLUMNS, connection.client().operations.pauses())
 
 
 @click.command(

@@ -146,7 +146,9 @@ def add_member(connection: CliConnection, peer: str, raft: str, nonvoter: bool) 
     The peer can be started before or after this command. It joins as a learner and becomes a voter once it has caught
     up.
     """
-    _print_change(connection, connection.client().add_member(peer, "nonvoter" if nonvoter else "voter", raft))
+    _print_change(
+        connection, connection.client().operations.add_member(peer, "nonvoter" if nonvoter else "voter", raft)
+    )
 
 
 @member.command("remove", epilog=examples("member remove d"))
@@ -159,7 +161,7 @@ def remove_member(connection: CliConnection, peer: str) -> None:
     so far are revoked, so it needs a new one if it is added again. The exit code is 6 if the peer was removed but
     another shard has not received the revocation yet.
     """
-    _print_change(connection, connection.client().remove_member(peer))
+    _print_change(connection, connection.client().operations.remove_member(peer))
 
 
 @member.command(epilog=examples("member set-role d voter"))
@@ -177,7 +179,7 @@ def set_role(connection: CliConnection, peer: str, role: MemberRole) -> None:
     if peer not in known:  # `add_member` would add a mistyped ID as a new peer.
         hint = f"The members are {', '.join(known)}. To add a peer, run `quorate member add {peer}`."
         raise CommandError(f"{peer!r} is not a member of this cluster", hint, ExitCode.NOT_FOUND)
-    _print_change(connection, client.add_member(peer, role))
+    _print_change(connection, client.operations.add_member(peer, role))
 
 
 def _print_change(connection: CliConnection, changed: MemberChangeInfo) -> None:

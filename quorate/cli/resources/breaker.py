@@ -19,7 +19,7 @@ def breaker() -> None:
 @with_connection
 def list_breakers(connection: CliConnection) -> None:
     """List breakers that have tripped or have recent failures."""
-    connection.output.rows(COLUMNS, connection.client().breakers())
+    connection.output.rows(COLUMNS, connection.client().operations.breakers())
 
 
 @breaker.command(epilog=examples("breaker reset handler shop.charge"))
@@ -31,5 +31,5 @@ def reset(connection: CliConnection, kind: Literal["handler", "peer"], name: str
 
     This closes the breaker and clears its failure counts.
     """
-    connection.client().reset_breaker(kind, name)
+    connection.client().operations.reset_breaker(kind, name)
     connection.output.record({"kind": kind, "name": name, "state": "closed"})

@@ -34,7 +34,7 @@ def lock() -> None:
 def list_locks(connection: CliConnection, prefix: str, kind: PrimitiveKind, namespace: str) -> None:
     """List the locks that are in use."""
     connection.output.rows(
-        LOCK_COLUMNS, map(_lock_row, connection.client().locks(prefix, kind=kind, namespace=namespace))
+        LOCK_COLUMNS, map(_lock_row, connection.client().coordination.locks(prefix, kind=kind, namespace=namespace))
     )
 
 
@@ -127,7 +127,7 @@ def wait_at_barrier(
 @with_connection
 def list_barriers(connection: CliConnection, prefix: str, namespace: str) -> None:
     """List barriers that have waiting parties."""
-    connection.output.rows(BARRIER_COLUMNS, connection.client().barriers(prefix, namespace=namespace))
+    connection.output.rows(BARRIER_COLUMNS, connection.client().coordination.barriers(prefix, namespace=namespace))
 
 
 @barrier.command("show", epilog=examples("coord barrier show deploy"))
@@ -178,7 +178,7 @@ def list_votes(connection: CliConnection, prefix: str, namespace: str) -> None:
 
     The JSON output includes the ballots.
     """
-    connection.output.rows(VOTE_COLUMNS, connection.client().votes(prefix, namespace=namespace))
+    connection.output.rows(VOTE_COLUMNS, connection.client().coordination.votes(prefix, namespace=namespace))
 
 
 @click.group(commands=[lock, barrier, vote])

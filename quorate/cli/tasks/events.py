@@ -48,7 +48,7 @@ def _task_events(connection: CliConnection, client: "Client", task: str, *, foll
         yield from _read_events(client, task, None)
         return
     status = client.cluster()
-    shard_map = client.shards().to_map() if status.shard else None
+    shard_map = client.operations.shards().to_map() if status.shard else None
     if shard_map is None:
         yield from _read_events(client, task, status.commit_index)
         return
@@ -59,7 +59,7 @@ def _task_events(connection: CliConnection, client: "Client", task: str, *, foll
 def _read_events(client: "Client", task: str, index: int | None) -> Iterator[dict[str, Any]]:
     """Yield a task's timeline and then, unless `index` is None, its events after that log index."""
     seen = set()
-    for entry in client.timeline(task):
+    for entry in client.diagnostics.timeline(task):
         seen.add((entry.kind, entry.at, entry.attempt))
         yield to_dict(entry) | {"at": entry.at.isoformat(timespec="milliseconds").replace("+00:00", "Z")}
     if index is None or client.task(task).info().has_ended:

@@ -35,7 +35,7 @@ def checkpoint() -> None:
 @with_connection
 def list_checkpoints(connection: CliConnection, task: str) -> None:
     """List a task's checkpoints, newest first."""
-    connection.output.rows(CHECKPOINT_COLUMNS, connection.client().checkpoints(task))
+    connection.output.rows(CHECKPOINT_COLUMNS, connection.client().checkpoints.list(task))
 
 
 @checkpoint.command(epilog=examples("task checkpoint restore 01JD2X5Q8ZK4M7N9P3R6T1V0WB 3"))
@@ -47,7 +47,7 @@ def restore(connection: CliConnection, task: str, number: int) -> None:
 
     If the task has failed, run `quorate task retry ID` afterwards.
     """
-    connection.output.rows(CHECKPOINT_COLUMNS, connection.client().restore(task, number))
+    connection.output.rows(CHECKPOINT_COLUMNS, connection.client().checkpoints.restore(task, number))
 
 
 PLACEMENT_COLUMNS = (
@@ -73,7 +73,7 @@ def placement(connection: CliConnection, task: str) -> None:
     The score and its components range from 0 to 1. For a peer that cannot run the task now, the table shows the reason
     and what is missing.
     """
-    report = to_dict(connection.client().placement(task))
+    report = to_dict(connection.client().diagnostics.placement(task))
     if connection.output.is_json:
         connection.output.record(report)
         return
@@ -138,7 +138,9 @@ def show(connection: CliConnection, task_id: str, consistency: Any) -> None:
     with connection.client() as client:
         info = client.task(task_id).info(consistency)
         entries = list(map(to_dict, client.journal(task_id, consistency))) if info.workflow else []
-        progress = client.progress(task_id, consistency) if info.state == "running" and not info.workflow else None
+        progress = (
+            client.diagnostics.progress(task_id, consistency) if info.state == "running" and not info.workflow else None
+        )
     if entries and connection.output.is_json:
         connection.output.document(to_dict(info) | {"journal": entries})
         return

@@ -32,7 +32,7 @@ The client keeps polling because only the cluster can declare that the barrier h
 
 
 class AsyncBarrier(AsyncResource):
-    """A barrier, created by `client.barrier`. It is reusable, and several asyncio tasks may share it.
+    """A barrier, created by `client.barrier`. It is reusable, and several threads or asyncio tasks may share it.
 
     With `style="double"`, use it as a context manager: the participants wait for each other both when they enter the
     block and when they leave it. If the block raises an error, this participant leaves without waiting for the others.

@@ -42,17 +42,7 @@ class AsyncLock(AsyncResource, Generic[G]):
         """The grants of each owner's `with` blocks, innermost last."""
 
     async def acquire(self, wait: Duration | None = None) -> G:
-        """Wait until the lock is held.
-
-        Args:
-            wait: Seconds to wait, or 0 to fail immediately. Defaults to the value that this object was created with.
-
-        Returns:
-            An object that represents the held lock and carries its fencing token.
-
-        Raises:
-            ConflictError: The wait timed out (`kind` is "held") or would deadlock (`kind` is "deadlock").
-        """
+        """Wait until the lock is held. See `Lock.acquire`."""
         return cast(G, self._grant_class(await self._acquire(wait)))
 
     async def _acquire(self, wait: Duration | None) -> Acquisition:
@@ -60,29 +50,12 @@ class AsyncLock(AsyncResource, Generic[G]):
         return await acquire(self._core.sessions, self._spec, self._owner or self._core.owner(), wait_s)
 
     async def info(self) -> PrimitiveInfo:
-        """Return the current holders and waiters.
-
-        If this object covers several lock names, the result describes the name that sorts first.
-        """
+        """Return the current holders and waiters. See `Lock.info`."""
         spec = self._spec
         return await self._transport.call(locks_api.GET, spec.names[0], query=spec.query)
 
     async def force_release(self, reason: str = "", *, fence: int | None = None, immediate: bool = False) -> list[int]:
-        """Take the lock away from its current holders. This requires the `operate` permission.
-
-        The next waiter acquires the lock when the holder has released it or its lease has ended.
-
-        Args:
-            reason: Explanation to record for operators.
-            fence: Evict only the holder with this fencing token.
-            immediate: Admit the next waiter at once, although the holder may still be working.
-
-        Returns:
-            The fencing tokens of the evicted holders.
-
-        Raises:
-            ConflictError: There is no matching holder.
-        """
+        """The async form of `Lock.force_release`."""
         spec, body = self._spec, ForceReleaseRequest(fence=fence, reason=reason, immediate=immediate)
         revoked = await self._transport.call(locks_api.FORCE_RELEASE, spec.names[0], body=body, query=spec.query)
         return revoked.fences
@@ -122,17 +95,7 @@ class AsyncElection(AsyncLock[AsyncLeadership]):
     _grant_class = AsyncLeadership
 
     async def campaign(self, wait: Duration | None = None) -> AsyncLeadership:
-        """Wait until this candidate is the leader.
-
-        Args:
-            wait: Seconds to wait, or 0 to fail immediately. Defaults to the value that this object was created with.
-
-        Returns:
-            The leadership. Release it to resign.
-
-        Raises:
-            ConflictError: Another candidate was still the leader when the wait ended (`kind` is "held").
-        """
+        """Wait until this candidate is the leader. See `Election.campaign`."""
         return await self.acquire(wait)
 
     async def leader(self) -> HolderInfo | None:
@@ -140,12 +103,7 @@ class AsyncElection(AsyncLock[AsyncLeadership]):
         return next(iter((await self.info()).holders), None)
 
     def observe(self) -> AsyncStream[HolderInfo | None]:
-        """Watch the election.
-
-        Returns:
-            An endless iterator that yields the current leader, and then each change of the leader or its value. None
-            means that there is no leader.
-        """
+        """Watch the election. See `Election.observe`."""
         return AsyncStream(watch_holders(self._transport, self._spec, lambda holders: next(iter(holders), None)))
 
 
@@ -155,17 +113,7 @@ class AsyncMembership(AsyncLock[AsyncLeadership]):
     _grant_class = AsyncLeadership
 
     async def join(self, wait: Duration | None = None) -> AsyncLeadership:
-        """Join the group. The membership lasts until it is released or the client's session ends.
-
-        Args:
-            wait: Seconds to wait if the group is full. Defaults to 0.
-
-        Returns:
-            An object that represents the membership. Release it to leave the group.
-
-        Raises:
-            ConflictError: The group is full.
-        """
+        """The async form of `Membership.join`."""
         return await self.acquire(wait)
 
     async def members(self) -> Holders:
@@ -173,10 +121,5 @@ class AsyncMembership(AsyncLock[AsyncLeadership]):
         return tuple((await self.info()).holders)
 
     def observe(self) -> AsyncStream[Holders]:
-        """Watch the group.
-
-        Returns:
-            An endless iterator that yields the current members, and then the members after each join, departure or
-            change of a published value.
-        """
+        """Watch the group. See `Membership.observe`."""
         return AsyncStream(watch_holders(self._transport, self._spec, lambda holders: holders))

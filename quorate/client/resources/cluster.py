@@ -40,7 +40,7 @@ DRAIN_POLL_INTERVAL_S = 0.2
 
 
 class AsyncClusterMethods(AsyncResource):
-    """The client methods for cluster status, membership, pauses and circuit breakers."""
+    """The client methods for cluster status and pauses."""
 
     async def cluster(self, *, all_shards: bool = False) -> ClusterInfo:
         """Return the members, leader and Raft progress as seen by one peer. This works without quorum.
@@ -52,6 +52,40 @@ class AsyncClusterMethods(AsyncResource):
             The status.
         """
         return await self._transport.call(cluster_api.STATUS, query={"local": None if all_shards else "true"})
+
+    async def pause(self, kind: PauseScope, name: str = "", *, reason: str = "") -> PauseInfo:
+        """Stop new attempts from starting. Running attempts continue.
+
+        Args:
+            kind: "cluster", "namespace", "queue", "handler" or "peer".
+            name: Name of the target. Use `namespace/queue` for a queue, and omit it for the cluster.
+            reason: Explanation to record for operators.
+
+        Returns:
+            The active pause.
+        """
+        return await self._transport.call(
+            pauses_api.PAUSE, body=PauseRequest(kind, name, reason), namespace=_paused_namespace(kind, name)
+        )
+
+    async def resume(self, kind: PauseScope, name: str = "") -> None:
+        """Let tasks start again after a pause or a drain. This succeeds even if the target is not paused.
+
+        Args:
+            kind: "cluster", "namespace", "queue", "handler" or "peer".
+            name: Name of the target. Use `namespace/queue` for a queue, and omit it for the cluster.
+        """
+        await self._transport.call(
+            pauses_api.RESUME, query={"kind": kind, "name": name or None}, namespace=_paused_namespace(kind, name)
+        )
+
+
+def _paused_namespace(kind: PauseScope, name: str) -> str:
+    return name.partition("/")[0] if kind in ("namespace", "queue") else ""
+
+
+class AsyncOperations(AsyncResource):
+    """Cluster administration, available as `client.operations`."""
 
     async def shards(self) -> ShardMapInfo:
         """Return the shards with their peers and namespaces, as one peer knows them. An unsharded cluster has none."""
@@ -88,32 +122,6 @@ class AsyncClusterMethods(AsyncResource):
         """Return the active pauses, sorted by kind and name."""
         return (await self._transport.call(pauses_api.LIST)).pauses
 
-    async def pause(self, kind: PauseScope, name: str = "", *, reason: str = "") -> PauseInfo:
-        """Stop new attempts from starting. Running attempts continue.
-
-        Args:
-            kind: "cluster", "namespace", "queue", "handler" or "peer".
-            name: Name of the target. Use `namespace/queue` for a queue, and omit it for the cluster.
-            reason: Explanation to record for operators.
-
-        Returns:
-            The active pause.
-        """
-        return await self._transport.call(
-            pauses_api.PAUSE, body=PauseRequest(kind, name, reason), namespace=_paused_namespace(kind, name)
-        )
-
-    async def resume(self, kind: PauseScope, name: str = "") -> None:
-        """Let tasks start again after a pause or a drain. This succeeds even if the target is not paused.
-
-        Args:
-            kind: "cluster", "namespace", "queue", "handler" or "peer".
-            name: Name of the target. Use `namespace/queue` for a queue, and omit it for the cluster.
-        """
-        await self._transport.call(
-            pauses_api.RESUME, query={"kind": kind, "name": name or None}, namespace=_paused_namespace(kind, name)
-        )
-
     async def breakers(self) -> list[BreakerInfo]:
         """Return the circuit breakers that are not closed or have recent failures."""
         return (await self._transport.call(pauses_api.LIST_BREAKERS)).breakers
@@ -133,14 +141,6 @@ class AsyncClusterMethods(AsyncResource):
     async def openapi(self) -> dict[str, Any]:
         """Return the OpenAPI document of the HTTP API."""
         return cluster_api.OPENAPI.decode_as(await self._transport.call(cluster_api.OPENAPI), dict[str, Any])
-
-
-def _paused_namespace(kind: PauseScope, name: str) -> str:
-    return name.partition("/")[0] if kind in ("namespace", "queue") else ""
-
-
-class AsyncOperations(AsyncResource):
-    """Cluster maintenance, available as `client.operations`."""
 
     async def transfer_leadership(self, to: str | None = None) -> LeaderInfo:
         """Transfer the Raft leadership, and wait until the new leader has taken over.

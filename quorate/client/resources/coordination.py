@@ -12,8 +12,8 @@ from quorate.client.transport.streams import AsyncStream
 from quorate.scheduling.model.limits import PrimitiveKind
 
 
-class AsyncCoordinationLists(AsyncResource):
-    """The client methods that list locks, barriers and votes."""
+class AsyncCoordination(AsyncResource):
+    """Lists of the locks, barriers and votes that are in use, available as `client.coordination`."""
 
     def locks(
         self, prefix: str = "", *, kind: PrimitiveKind = "lock", namespace: str = DEFAULT_NAMESPACE

@@ -3,17 +3,17 @@
 from quorate.client.resources.bulk import AsyncBulk
 from quorate.client.resources.cluster import AsyncClusterMethods, AsyncOperations
 from quorate.client.resources.configs import AsyncConfigs
-from quorate.client.resources.coordination import AsyncCoordinationLists
+from quorate.client.resources.coordination import AsyncCoordination
 from quorate.client.resources.kv import AsyncKeyValues
 from quorate.client.resources.namespaces import AsyncNamespaces
 from quorate.client.resources.outbox import AsyncOutboxEntries
 from quorate.client.resources.reconciliation import AsyncReconciliations
 from quorate.client.resources.rollouts import AsyncRollouts
 from quorate.client.resources.schedules import AsyncSchedules
-from quorate.client.resources.tasks import AsyncTaskMethods
+from quorate.client.resources.tasks import AsyncCheckpoints, AsyncDiagnostics, AsyncTaskMethods
 
 
-class AsyncResources(AsyncTaskMethods, AsyncClusterMethods, AsyncCoordinationLists):
+class AsyncResources(AsyncTaskMethods, AsyncClusterMethods):
     """The client methods for inspecting and managing tasks, the cluster and its resources."""
 
     @property
@@ -22,9 +22,24 @@ class AsyncResources(AsyncTaskMethods, AsyncClusterMethods, AsyncCoordinationLis
         return AsyncBulk(self._core)
 
     @property
+    def checkpoints(self) -> AsyncCheckpoints:
+        """The checkpoints that tasks have saved."""
+        return AsyncCheckpoints(self._core)
+
+    @property
     def configs(self) -> AsyncConfigs:
         """Task configs, which are named sets of default options."""
         return AsyncConfigs(self._core)
+
+    @property
+    def coordination(self) -> AsyncCoordination:
+        """Lists of the locks, barriers and votes that are in use."""
+        return AsyncCoordination(self._core)
+
+    @property
+    def diagnostics(self) -> AsyncDiagnostics:
+        """The timeline, progress and placement of a task."""
+        return AsyncDiagnostics(self._core)
 
     @property
     def kv(self) -> AsyncKeyValues:
@@ -38,7 +53,7 @@ class AsyncResources(AsyncTaskMethods, AsyncClusterMethods, AsyncCoordinationLis
 
     @property
     def operations(self) -> AsyncOperations:
-        """Cluster maintenance: leadership transfer, draining, backups and join tokens."""
+        """Cluster administration: members, shards, circuit breakers, draining, backups and credentials."""
         return AsyncOperations(self._core)
 
     @property

@@ -1,6 +1,6 @@
 """Read, explain, signal, cancel and retry tasks."""
 
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Sequence
 from datetime import datetime
 from typing import Unpack
 
@@ -36,20 +36,6 @@ class AsyncTaskMethods(AsyncResource):
             An iterator over the matching tasks, newest first.
         """
         return self._transport.paginate(tasks_api.LIST, lambda page: page.tasks, build_query(filters))
-
-    async def timeline(self, task: str) -> list[TimelineEventInfo]:
-        """Get the state changes and custom events of a task.
-
-        Args:
-            task: Task ID.
-
-        Returns:
-            The events, oldest first.
-
-        Raises:
-            NotFoundError: The task does not exist or has expired from history.
-        """
-        return (await self._transport.call(tasks_api.TIMELINE, task)).events
 
     def logs(
         self, task: str, *, attempt: int | None = None, follow: bool = False, consistency: Consistency = "linearizable"
@@ -104,21 +90,6 @@ class AsyncTaskMethods(AsyncResource):
                 return
             await self._backend.sleep(LOG_POLL_INTERVAL_S)
 
-    async def progress(self, task: str, consistency: Consistency = "linearizable") -> ProgressInfo:
-        """Get the latest progress that a running task or a workflow reported with `context.progress()`.
-
-        Args:
-            task: Task ID.
-            consistency: "linearizable", or "stale" to look up the running attempt without quorum.
-
-        Returns:
-            The progress, or a `status` that explains why there is none.
-
-        Raises:
-            NotFoundError: The task does not exist or has expired from history.
-        """
-        return await self._transport.call(explain_api.PROGRESS, task, query={"consistency": consistency})
-
     async def why(self, task: str) -> ExplanationInfo:
         """Explain why a task is in its current state, for example why it has not started.
 
@@ -132,20 +103,6 @@ class AsyncTaskMethods(AsyncResource):
             NotFoundError: The task does not exist or has expired from history.
         """
         return await self._transport.call(explain_api.WHY, task)
-
-    async def placement(self, task: str) -> PlacementInfo:
-        """Rank the peers by how suitable they are for running a task.
-
-        Args:
-            task: Task ID.
-
-        Returns:
-            The suitable peers with their scores, and the requirements that the other peers do not meet.
-
-        Raises:
-            NotFoundError: The task does not exist or has expired from history.
-        """
-        return await self._transport.call(explain_api.PLACEMENT, task)
 
     async def signal(
         self, task: str, signal: TypedSignal[V_contra] | str, value: V_contra | None = None, *, key: str = ""
@@ -241,7 +198,71 @@ class AsyncTaskMethods(AsyncResource):
         """
         return await self._transport.call(tasks_api.RETRY, task, key=self._backend.new_key())
 
-    async def checkpoints(self, task: str) -> list[CheckpointInfo]:
+    def events(self, after: str = "", **filters: Unpack[StreamFilters]) -> AsyncStream[Event]:
+        """Stream cluster events. If a peer fails, the stream resumes on another without repeating events.
+
+        Args:
+            after: ID of the last event already seen. If empty, the stream starts with the next event. In a sharded
+                cluster, an ID is valid only in its shard, so pass `namespace` or create the client with `shard`.
+            **filters: See `StreamFilters`.
+
+        Returns:
+            An endless iterator over the events.
+        """
+        return AsyncStream(self._transport.events(after, build_query(filters)))
+
+
+class AsyncDiagnostics(AsyncResource):
+    """Details of how a task runs, available as `client.diagnostics`."""
+
+    async def timeline(self, task: str) -> list[TimelineEventInfo]:
+        """Get the state changes and custom events of a task.
+
+        Args:
+            task: Task ID.
+
+        Returns:
+            The events, oldest first.
+
+        Raises:
+            NotFoundError: The task does not exist or has expired from history.
+        """
+        return (await self._transport.call(tasks_api.TIMELINE, task)).events
+
+    async def progress(self, task: str, consistency: Consistency = "linearizable") -> ProgressInfo:
+        """Get the latest progress that a running task or a workflow reported with `context.progress()`.
+
+        Args:
+            task: Task ID.
+            consistency: "linearizable", or "stale" to look up the running attempt without quorum.
+
+        Returns:
+            The progress, or a `status` that explains why there is none.
+
+        Raises:
+            NotFoundError: The task does not exist or has expired from history.
+        """
+        return await self._transport.call(explain_api.PROGRESS, task, query={"consistency": consistency})
+
+    async def placement(self, task: str) -> PlacementInfo:
+        """Rank the peers by how suitable they are for running a task.
+
+        Args:
+            task: Task ID.
+
+        Returns:
+            The suitable peers with their scores, and the requirements that the other peers do not meet.
+
+        Raises:
+            NotFoundError: The task does not exist or has expired from history.
+        """
+        return await self._transport.call(explain_api.PLACEMENT, task)
+
+
+class AsyncCheckpoints(AsyncResource):
+    """The checkpoints of tasks, available as `client.checkpoints`."""
+
+    async def list(self, task: str) -> Sequence[CheckpointInfo]:
         """List the checkpoints that a task has saved.
 
         Args:
@@ -255,7 +276,7 @@ class AsyncTaskMethods(AsyncResource):
         """
         return (await self._transport.call(tasks_api.CHECKPOINTS, task)).checkpoints
 
-    async def restore(self, task: str, checkpoint: int) -> list[CheckpointInfo]:
+    async def restore(self, task: str, checkpoint: int) -> Sequence[CheckpointInfo]:
         """Select the checkpoint from which the task's next attempt resumes.
 
         Args:
@@ -270,16 +291,3 @@ class AsyncTaskMethods(AsyncResource):
         """
         body = CheckpointRestoreRequest(checkpoint)
         return (await self._transport.call(tasks_api.RESTORE, task, body=body)).checkpoints
-
-    def events(self, after: str = "", **filters: Unpack[StreamFilters]) -> AsyncStream[Event]:
-        """Stream cluster events. If a peer fails, the stream resumes on another without repeating events.
-
-        Args:
-            after: ID of the last event already seen. If empty, the stream starts with the next event. In a sharded
-                cluster, an ID is valid only in its shard, so pass `namespace` or create the client with `shard`.
-            **filters: See `StreamFilters`.
-
-        Returns:
-            An endless iterator over the events.
-        """
-        return AsyncStream(self._transport.events(after, build_query(filters)))

@@ -300,7 +300,7 @@ def _attempts(client: "Client", info: "TaskInfo") -> tuple[list[str], datetime |
     """Return the peer of each attempt, or "" if the timeline no longer has it, and the start of the first attempt."""
     peers, started_at = {info.attempt: info.peer}, info.started_at
     if info.attempt > 1:
-        events = [event for event in client.timeline(info.id) if event.attempt and event.peer]
+        events = [event for event in client.diagnostics.timeline(info.id) if event.attempt and event.peer]
         peers = {event.attempt: event.peer for event in reversed(events)} | peers
         started_at = events[0].at if events else started_at
     return [peers.get(attempt) or "" for attempt in range(1, info.attempt + 1)], started_at

@@ -53,6 +53,6 @@ def test_namespace_settings_and_task_pauses_can_be_managed_from_the_cli(
     assert main(["cluster", "list-pauses"]) == 0
     assert "stocktaking" in capsys.readouterr().out
     assert main(["cluster", "resume", "namespace", "shop"]) == 0
-    assert client.pauses() == []
+    assert client.operations.pauses() == []
     assert main(["cluster", "pause", "queue", "shop"]) == 1
     assert "namespace/queue" in capsys.readouterr().err

@@ -56,7 +56,7 @@ def test_bulk_cancel_applies_once_per_task_despite_leader_crash(tmp_path: Path) 
             cancelled = list(client.tasks(state=State.CANCELLED))
             assert len(cancelled) == TASKS
             for task in cancelled[:: TASKS // 50]:
-                assert [event.kind for event in client.timeline(task.id)] == ["submitted", "cancelled"]
+                assert [event.kind for event in client.diagnostics.timeline(task.id)] == ["submitted", "cancelled"]
             purged = client.bulk.purge(queue="q", state=State.CANCELLED)
             assert (purged.done, purged.refused) == (TASKS, 0)
             assert not list(client.tasks(queue="q"))

@@ -26,7 +26,7 @@ def run_to_end(client: quorate.Client, handler: Any, /, *args: Any, **options: A
 
 
 def timeline_kinds(client: quorate.Client, task: str) -> list[str]:
-    return [event.kind for event in client.timeline(task)]
+    return [event.kind for event in client.diagnostics.timeline(task)]
 
 
 def test_retry_policy_matches_error_class_and_base_classes(client: quorate.Client) -> None:
@@ -119,21 +119,21 @@ def test_open_breaker_blocks_tasks_until_reset(client: quorate.Client) -> None:
     events = client.events(after="0.0")
     for _ in range(2):
         assert run_to_end(client, failing_handlers.breaks).state == "failed"
-    (breaker,) = [item for item in client.breakers() if item.name == "f.breaks"]
+    (breaker,) = [item for item in client.operations.breakers() if item.name == "f.breaks"]
     assert (breaker.kind, breaker.name, breaker.state, breaker.opened) == ("handler", "f.breaks", "open", 1)
     assert breaker.half_open_in is not None
     assert 0 < breaker.half_open_in <= 60
     waiting = client.submit(failing_handlers.breaks)
     assert (waiting.info().state, waiting.info().reason) == ("ready", "circuit_open")
     assert "after repeated failures" in client.why(waiting.id).explanation
-    client.reset_breaker("handler", "f.breaks")
+    client.operations.reset_breaker("handler", "f.breaks")
     waiting.exception(timeout=30)
-    assert [item.state for item in client.breakers() if item.name == "f.breaks"] == ["closed"]
+    assert [item.state for item in client.operations.breakers() if item.name == "f.breaks"] == ["closed"]
     payloads = (event.data for event in events if event.kind == "breaker")
     assert [next(payloads)["kind"], next(payloads)["kind"]] == ["opened", "reset"]
     events.close()  # type: ignore[attr-defined]  # it is a generator
     with pytest.raises(quorate.NotFoundError):
-        client.reset_breaker("handler", "f.raises")
+        client.operations.reset_breaker("handler", "f.raises")
 
 
 def test_cli_sets_failure_options_and_resets_breakers(
@@ -149,7 +149,7 @@ def test_cli_sets_failure_options_and_resets_breakers(
     assert (task["retry"]["max"], task["retry"]["on"]) == (9, ["A", "B:2"])
     assert task["on_failure"] == {"handler": "f.cleanup", "args": {"fails": 1}}
     client.cancel(task["id"])
-    client.reset_breaker("handler", "f.breaks")
+    client.operations.reset_breaker("handler", "f.breaks")
     for _ in range(2):
         run_to_end(client, failing_handlers.breaks)
     listed = run_cli("breaker", "list")

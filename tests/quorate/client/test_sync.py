@@ -62,7 +62,7 @@ def test_names_are_escaped_in_paths(cluster: FakeCluster, client: Client) -> Non
     for name, path in (("..", ".."), ("50%20off", "50%2520off"), ("a/b?", "a%2Fb%3F")):
         with pytest.raises(quorate.NotFoundError):
             client.lock(name).info()
-        assert cluster.peers[0].requests[-1][1] == f"/v1/locks/{path}?namespace=default"
+        assert cluster.peers[0].requests[-1][1] == f"/v1/locks/{path}?namespace=default&kind=lock"
 
 
 def test_task_can_refer_to_task_from_earlier_batch_of_streaming_submission(
@@ -102,7 +102,7 @@ def test_client_can_take_task_off_hold_and_retry_failed_task(client: Client) -> 
 
 def test_client_returns_task_timeline_and_explanation_of_its_state(client: Client) -> None:
     handle = client.submit("builtin.sleep")
-    assert [event.kind for event in client.timeline(handle.id)] == ["submitted"]
+    assert [event.kind for event in client.diagnostics.timeline(handle.id)] == ["submitted"]
     assert client.why(handle.id).explanation == "it is running"
 
 

@@ -64,12 +64,12 @@ def submissions(cluster: Cluster) -> None:
     handle = cluster.submit(held(3))
     assert (handle.state, handle.done(), handle.info().id) == ("held", False, handle.id)
     assert cluster.why(handle.id).state == "held"
-    assert handle.placement().id == cluster.placement(handle.id).id == handle.id
+    assert handle.placement().id == cluster.diagnostics.placement(handle.id).id == handle.id
     cluster.ready(handle.id)
     assert cluster.task(handle.id).result() == cluster.task(handle.id).future().result().result == 6
-    assert len(cluster.timeline(handle.id)) >= 3
+    assert len(cluster.diagnostics.timeline(handle.id)) >= 3
     assert [part.status for part in cluster.logs(handle.id, follow=True)] == ["unavailable"]
-    assert cluster.progress(handle.id).status == "not_running"
+    assert cluster.diagnostics.progress(handle.id).status == "not_running"
     first, second = cluster.submit_many([held(1), held(2)])
     assert first.cancel()
     assert cluster.cancel(second.id).state == cluster.task(first.id).info().state == "cancelled"
@@ -94,9 +94,9 @@ def workflows(cluster: Cluster) -> None:
 def retries_and_checkpoints(cluster: Cluster) -> None:
     handle = cluster.submit(fail_once)
     assert isinstance(handle.exception(), quorate.TaskFailedError)
-    newest, oldest = cluster.checkpoints(handle.id)
+    newest, oldest = cluster.checkpoints.list(handle.id)
     assert (newest.state, oldest.state) == ("second", "first")
-    cluster.restore(handle.id, oldest.checkpoint)
+    cluster.checkpoints.restore(handle.id, oldest.checkpoint)
     cluster.retry(handle.id)
     assert cluster.task(handle.id).result() == "first"
 
@@ -186,7 +186,7 @@ def pauses_and_breakers(cluster: Cluster) -> None:
     pause = cluster.pause("handler", "parity.double")
     handle = cluster.submit(double, 1)
     cluster.run(2)
-    assert (cluster.pauses(), handle.done()) == ([pause], False)
+    assert (cluster.operations.pauses(), handle.done()) == ([pause], False)
     cluster.resume("handler", "parity.double")
     assert handle.result() == 2
 
@@ -196,9 +196,9 @@ def pauses_and_breakers(cluster: Cluster) -> None:
 
     cluster.register(broken)
     cluster.submit(broken).exception()
-    assert ("parity.broken", "open") in [(breaker.name, breaker.state) for breaker in cluster.breakers()]
-    cluster.reset_breaker("handler", "parity.broken")
-    assert "open" not in [breaker.state for breaker in cluster.breakers()]
+    assert ("parity.broken", "open") in [(breaker.name, breaker.state) for breaker in cluster.operations.breakers()]
+    cluster.operations.reset_breaker("handler", "parity.broken")
+    assert "open" not in [breaker.state for breaker in cluster.operations.breakers()]
 
 
 @scenario
@@ -206,8 +206,8 @@ def maintenance(cluster: Cluster) -> None:
     operations = cluster.operations
     assert cluster.cluster().leader == cluster.leader
     assert len(cluster.endpoints) == 3
-    assert "/v1/tasks" in cluster.openapi()["paths"]
-    assert not cluster.shards().shards
+    assert "/v1/tasks" in cluster.operations.openapi()["paths"]
+    assert not cluster.operations.shards().shards
     follower = next(peer for peer in cluster.peers if peer != cluster.leader)
     assert operations.transfer_leadership(follower).leader == cluster.leader == follower
     assert operations.raise_level().level >= 1
@@ -231,8 +231,8 @@ def maintenance(cluster: Cluster) -> None:
 @scenario
 def unsupported_operations(cluster: Cluster) -> None:
     calls: dict[str, Callable[[], object]] = {
-        "add_member": lambda: cluster.add_member("d"),
-        "remove_member": lambda: cluster.remove_member("a"),
+        "operations.add_member": lambda: cluster.operations.add_member("d"),
+        "operations.remove_member": lambda: cluster.operations.remove_member("a"),
         "operations.create_join_token": cluster.operations.create_join_token,
     }
     assert calls.keys() == UNSUPPORTED.keys()
@@ -272,7 +272,7 @@ def locks(cluster: Cluster) -> None:
         cluster.run(10)
         assert (grant.lost, grant.has_ended, grant.fences) == (False, False, {"door": grant.fence})
         assert cluster.now < grant.trusted_until <= cluster.now + 2
-        assert list(cluster.locks()) == [other.lock("door").info()]
+        assert list(cluster.coordination.locks()) == [other.lock("door").info()]
         with pytest.raises(quorate.ConflictError):
             other.lock("door").acquire(wait=1)
         other.semaphore("pool", 1).acquire()
@@ -309,12 +309,12 @@ def barriers_and_votes(cluster: Cluster) -> None:
     phase.leave()
     cluster.submit(arrive).result()
     start = cluster.barrier("start", 2)
-    assert [found.present for found in cluster.barriers()] == [start.info().present] == [1]
+    assert [found.present for found in cluster.coordination.barriers()] == [start.info().present] == [1]
     start.release("passed")
     vote = cluster.vote("deploy")
     vote.propose("v2", ["ann", "bob", "eve"])
     vote.cast("ann", "yes")
-    assert [found.name for found in cluster.votes()] == [vote.info().name] == ["deploy"]
+    assert [found.name for found in cluster.coordination.votes()] == [vote.info().name] == ["deploy"]
     assert vote.close().state == vote.result().state != "open"
 
 

@@ -71,7 +71,7 @@ def test_failed_attempt_discards_its_uncommitted_side_effects(cluster: Cluster) 
     with pytest.raises(TaskFailedError):
         handle.result()
     assert cluster.value("k") is None
-    assert cluster.checkpoints(handle.id) == []
+    assert cluster.checkpoints.list(handle.id) == []
 
 
 def test_handler_side_effects_are_all_or_nothing_when_the_peer_is_killed(cluster: Cluster) -> None:
@@ -149,7 +149,7 @@ def test_attempt_that_lost_its_lease_cannot_save_checkpoint(cluster: Cluster) ->
 
     cluster.register(hold)
     handle = cluster.submit(hold)
-    cluster.run_until(lambda: cluster.checkpoints(handle.id) != [])
+    cluster.run_until(lambda: cluster.checkpoints.list(handle.id) != [])
     runs_on = handle.info().peer
     assert runs_on is not None
     partition = cluster.partition(runs_on, for_s=30.0)

@@ -287,8 +287,8 @@ async def test_out_of_range_ttl_is_rejected(client: AsyncClient, ttl: float) -> 
 
 async def test_active_locks_are_listed(client: AsyncClient) -> None:
     async with client.lock("a", "b"):
-        assert [item.name async for item in client.locks()] == ["a", "b"]
-        assert [item.name async for item in client.locks("b")] == ["b"]
+        assert [item.name async for item in client.coordination.locks()] == ["a", "b"]
+        assert [item.name async for item in client.coordination.locks("b")] == ["b"]
     with pytest.raises(ValueError, match=r"name: got \(\)"):
         client.lock()
 

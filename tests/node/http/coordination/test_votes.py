@@ -83,7 +83,7 @@ async def test_sync_and_async_clients_can_run_a_vote_from_start_to_result(site: 
                 sync_vote = other.vote("plan")
                 assert sync_vote.cast("a", "yes").is_accepted
                 assert sync_vote.result().value == {"go": True}
-                assert [item.name for item in other.votes("pl")] == ["plan"]
+                assert [item.name for item in other.coordination.votes("pl")] == ["plan"]
 
         waiter = asyncio.create_task(vote.result())
         await asyncio.to_thread(blocking)
