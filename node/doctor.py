@@ -21,7 +21,7 @@ from quorate.api import shards as shards_api
 from quorate.consensus.raft.core import pysyncobj_adapter
 from quorate.node import reachability
 from quorate.node.config import ClusterConfig, ConfigError, ConfigProblem, PeerConfig, files, load
-from quorate.node.config.data_directory import is_superseded
+from quorate.node.config.files import is_superseded
 from quorate.node.disk.backend import resolve_storage
 from quorate.node.disk.probe import measure_flush_latency
 from quorate.node.handlers.import_probe import probe_imports

@@ -54,7 +54,6 @@ from quorate.node.settings import (
     resolve_policy,
     resolve_recoveries,
     shard_settings,
-    task_log_settings,
     transport_settings,
     worker_settings,
 )
@@ -270,7 +269,7 @@ class Node:
         self._cleanups.append(self.history.close)
 
     def _open_task_logs(self) -> None:
-        self._task_logs = TaskLogStore(task_log_settings(self.config, self.me.id))
+        self._task_logs = TaskLogStore(self.pool.settings.task_log_directory, self.config.limits)
         self._cleanups.append(self._task_logs.close)
         self._task_logs.open(partial(is_obsolete, self.peer))
         self._telemetry = TelemetryExchange(self.peer, self._task_logs, self.pool.find_progress)

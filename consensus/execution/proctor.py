@@ -197,7 +197,7 @@ class Proctor:
         self._in_flight = False
         if is_renewed:
             self._open = sent_info is self._info  # Reopen if the descriptor has changed in the meantime.
-            lease_s = self._settings.session_ttl_s * (1.0 - self._settings.clock_rate_bound)
+            lease_s = self._settings.session_ttl_s * (1.0 - self._settings.clock_rate_percent / 100)
             self._trusted_until = max(self._trusted_until, sent_at + lease_s)
             self.on_lease_changed(self._trusted_until)
             self._was_trusted |= self.trusted(self._replica.now())  # A late answer may grant no time at all.

@@ -74,7 +74,7 @@ class TransferPolicy:
     def record_health(self, peer: PeerId, health: LeaderHealth, now: float) -> None:
         """Record a status report from any peer, including this one."""
         rules, before = self._rules, self._samples.get(peer)
-        slowness = max(health.flush_ms / rules.slow_flush_ms, health.loop_lag_ms / rules.loop_lag_ms)
+        slowness = max(health.flush_ms / rules.max_fsync_ms, health.loop_lag_ms / rules.max_loop_lag_ms)
         unchanged = before is not None and now - before.at < REPORT_TTL_S and (before.slowness < 1) == (slowness < 1)
         self._samples[peer] = HealthSample(slowness, before.since if before is not None and unchanged else now, now)
 

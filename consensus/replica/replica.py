@@ -91,7 +91,7 @@ class Replica:
             listed=settings.voters,
             address=settings.address,
             cluster=settings.group_name,
-            settings=settings.raft,
+            settings=settings,
             clock=ports.clock,
             entropy=ports.entropy,
             disk=ports.disk,
@@ -112,7 +112,7 @@ class Replica:
             failpoints=ports.failpoints,
         )
         self.divergence: DivergenceDetector = DivergenceDetector(settings, self.raft, self.send, ports.failpoints)
-        self.reads = LinearizableReads(self.raft.read_index, settings.waiting_reads)
+        self.reads = LinearizableReads(self.raft.read_index, settings.pending_reads)
         self.keepalives = KeepaliveSender(self.raft, self.ticker, self.send)
 
     def open(self) -> StartupRecovery:

@@ -1,34 +1,22 @@
 """The settings that a peer receives at startup."""
 
 from collections.abc import Mapping
+from functools import cached_property
 from types import MappingProxyType
 
-import msgspec
-
 from quorate.consensus.protocol.commands import Limits, ShardIdentity
+from quorate.consensus.protocol.config import LeaderConfig
 from quorate.consensus.protocol.levels import NEWEST, OLDEST
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.raft import RaftSettings
-from quorate.scheduling.cron.declared import ClusterDefaults
+from quorate.scheduling.model.declaration import ClusterDefaults
 from quorate.scheduling.model.shards import ShardMap
 from quorate.scheduling.placement.strategies import PlacementPolicy
 from quorate.scheduling.policy.priority import PriorityPolicy
 from quorate.scheduling.policy.recovery import RecoveryStrategy
 
 
-class LeadershipSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """Settings for automatic leadership transfer (see `leader/transfer.py`)."""
-
-    regions: tuple[str, ...] = ()
-    """The preferred regions for the leader, best first."""
-    slow_flush_ms: int = 100
-    loop_lag_ms: int = 200
-    """The event-loop lag at which a peer counts as too slow to be the leader."""
-    min_tenure_s: float = 30.0
-    """The minimum time that a leader serves before an automatic transfer."""
-
-
-class PeerSettings(msgspec.Struct, frozen=True, kw_only=True):
+class PeerSettings(RaftSettings, frozen=True, kw_only=True):
     me: PeerId
     voters: tuple[PeerId, ...]
     """The peers in the cluster file, used for bootstrap. Afterwards the Raft log defines the membership."""
@@ -48,16 +36,6 @@ class PeerSettings(msgspec.Struct, frozen=True, kw_only=True):
     auto_raise_level: bool = True
     """Whether to raise the feature level as soon as all voters support it, without waiting for an operator."""
 
-    heartbeat_s: float = 0.1
-    election_min_s: float = 0.6
-    election_max_s: float = 1.2
-    session_ttl_s: float = 5.0
-    session_renew_s: float = 1.0
-    clock_rate_bound: float = 0.05
-    """The maximum rate at which two peers' clocks drift apart.
-
-    With 0.05, a peer treats its lease as lost after 95% of the TTL.
-    """
     steal_delay_s: float = 0.05
     """How long each peer defers to the next better-ranked peer before it claims a task.
 
@@ -68,9 +46,7 @@ class PeerSettings(msgspec.Struct, frozen=True, kw_only=True):
     policy: PriorityPolicy | None = None
     policies: Mapping[str, PriorityPolicy] = MappingProxyType({})
     """The installed priority plugins by name. A rollout can select one of them instead of the default, `policy`."""
-    max_skew_ms: int = 2_000
-    """A leader whose wall clock differs from the voters' median by more than this transfers leadership."""
-    leadership: LeadershipSettings = LeadershipSettings()
+    leadership: LeaderConfig = LeaderConfig()
     replace_voter_after_s: float = 0.0
     """The time after which an offline voter is replaced by a nonvoter. 0 disables replacement."""
     limits: Limits = Limits()
@@ -78,6 +54,10 @@ class PeerSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The default options for the tasks of schedules that are declared in code."""
     recoveries: Mapping[str, RecoveryStrategy] = MappingProxyType({})
     """Recovery strategies by failure type. Other failure types use the built-in rule."""
+
+    @cached_property
+    def max_skew_ms(self) -> int:
+        return int(self.max_skew_s * 1000)
 
     def shard_identity(self, group_id: str) -> ShardIdentity | None:
         return None if self.shard_map is None else ShardIdentity(self.shard, self.shard_map.default, group_id)
@@ -102,7 +82,7 @@ class PeerSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     pending_ops: int = 6_000
     """The maximum number of unanswered proposals. Further ones are rejected as `overloaded`."""
-    waiting_reads: int = 16_384
+    pending_reads: int = 16_384
     events_kept: int = 10_000
     events_kept_bytes: int = 8 * 1024 * 1024
     """The maximum total payload of the buffered events, such as values, labels and custom event data."""
@@ -112,22 +92,3 @@ class PeerSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The size of the unwritten history rows at which this peer pauses applying entries."""
     free_space_floor_bytes: int = 64 * 1024 * 1024
     """The free disk space below which submissions are rejected as `disk_full`. Other writes continue."""
-    snapshot_entries: int = 50_000
-    snapshot_bytes: int = 16 * 1024 * 1024
-    segment_bytes: int = 2 * 1024 * 1024
-    """The size of one write-ahead log segment."""
-    keep_entries: int = 10_000
-    """The number of entries retained before a snapshot, so that slightly lagging peers can catch up from the log."""
-
-    @property
-    def raft(self) -> RaftSettings:
-        """The subset of these settings that Raft uses."""
-        return RaftSettings(
-            heartbeat_s=self.heartbeat_s,
-            election_min_s=self.election_min_s,
-            election_max_s=self.election_max_s,
-            snapshot_entries=self.snapshot_entries,
-            snapshot_bytes=self.snapshot_bytes,
-            keep_entries=self.keep_entries,
-            segment_bytes=self.segment_bytes,
-        )

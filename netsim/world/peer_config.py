@@ -12,9 +12,10 @@ from quorate.consensus.fsm.codec import read_command, read_entry
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol import levels
 from quorate.consensus.protocol.commands import Limits, PeerDescriptor
+from quorate.consensus.protocol.config import LeaderConfig
 from quorate.consensus.protocol.levels import NEWEST, OLDEST
 from quorate.consensus.protocol.ports import PeerId, Ports
-from quorate.consensus.replica.settings import LeadershipSettings, PeerSettings
+from quorate.consensus.replica.settings import PeerSettings
 from quorate.netsim.scenario.operations import RATE_BOUND
 from quorate.netsim.scenario.scenario import LOCAL_SHARD, OTHER_SHARDS, Conditions
 from quorate.netsim.world.workers import HANDLER, MERGE_HANDLER, SLOTS, WORKFLOW
@@ -38,18 +39,18 @@ def build_settings(
         shard=LOCAL_SHARD if conditions.sharded else "",
         shard_map=ShardMap(LOCAL_SHARD, (LOCAL_SHARD, *OTHER_SHARDS), {}) if conditions.sharded else None,
         levels=(OLDEST, newest_level),
-        heartbeat_s=conditions.heartbeat_s,
-        election_min_s=conditions.election_s[0],
-        election_max_s=conditions.election_s[1],
+        heartbeat_ms=round(conditions.heartbeat_s * 1000),
+        election_min_ms=round(conditions.election_s[0] * 1000),
+        election_max_ms=round(conditions.election_s[1] * 1000),
         session_ttl_s=conditions.session_ttl_s,
         session_renew_s=min(1.0, conditions.session_ttl_s * 0.8),
-        clock_rate_bound=RATE_BOUND,
+        clock_rate_percent=100 * RATE_BOUND,
         snapshot_entries=conditions.snapshot_entries,
         keep_entries=conditions.keep_entries,
         pending_ops=conditions.pending_ops,
         segment_bytes=conditions.segment_bytes,
         events_kept=conditions.events_kept,
-        leadership=LeadershipSettings(regions=conditions.leader_regions, min_tenure_s=conditions.leader_min_tenure_s),
+        leadership=LeaderConfig(regions=conditions.leader_regions, min_tenure_s=conditions.leader_min_tenure_s),
         limits=Limits(handler_breaker=conditions.breaker, tombstone_bytes=conditions.tombstone_bytes),
     )
 

@@ -15,9 +15,9 @@ from msgspec.structs import replace
 from quorate.api.join_tokens import JoinBundleInfo
 from quorate.consensus.status import MemberStatus
 from quorate.node.config import Address, ClusterConfig, PeerConfig, TlsConfig, TokensConfig, tokens_file
+from quorate.node.config.loader import dump_config
 from quorate.node.config.source import ConfigSource
 from quorate.node.config.validation import check_config
-from quorate.node.config.writer import dump_config
 
 CERTIFICATES = TlsConfig.in_directory(Path("certs"))
 TOKENS = TokensConfig(Path("tokens.yaml"))

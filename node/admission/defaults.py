@@ -18,7 +18,7 @@ from quorate.api.tasks import MAX_RETRY_ERRORS, RetryRequest, TaskRequest
 from quorate.api.types import MAX_TIMEOUT_S
 from quorate.node.admission.errors import invalid_field
 from quorate.scheduling.model.configs import MODE_BY_HANDLER, TaskConfigRecord
-from quorate.scheduling.model.declaration import Declaration
+from quorate.scheduling.model.declaration import ClusterDefaults, Declaration
 from quorate.scheduling.model.islands import EMPTY_PARTITION_RULE, PartitionRule
 from quorate.scheduling.model.task import Retry, split_errors
 from quorate.scheduling.policy.retry import resolve_retry
@@ -65,10 +65,7 @@ class TaskDefaults(msgspec.Struct, frozen=True):
 
     declaration: DeclarationLookup = _lookup_nothing
     namespace_retry: NamespaceRetryLookup = _lookup_nothing
-    retry: Retry | None = None
-    """Default retry policy from the cluster file."""
-    queues: Mapping[str, PartitionRule] = {}
-    """Default behavior of tasks during a network partition, by queue name, from the cluster file."""
+    cluster: ClusterDefaults = ClusterDefaults()
 
     def is_workflow(self, handler: str) -> bool:
         return (declaration := self.declaration(handler)) is not None and declaration.is_workflow
@@ -90,14 +87,14 @@ class EffectiveOptions(msgspec.Struct, frozen=True):
     declaration: Declaration | None
 
 
-def apply_defaults(request: TaskRequest, defaults: TaskDefaults, attempt_timeout_ms: int) -> EffectiveOptions:
+def apply_defaults(request: TaskRequest, defaults: TaskDefaults) -> EffectiveOptions:
     """Resolve the options of a task. Raise `ProblemError` if its timeout or retry policy is invalid."""
     declaration = defaults.declaration(request.handler)
-    queue, priority, timeout_ms = "default", 0, attempt_timeout_ms
+    queue, priority, timeout_ms = "default", 0, defaults.cluster.timeout_ms
     if declaration is not None:
         queue = declaration.queue or queue
         priority = declaration.priority or 0
-        timeout_ms = attempt_timeout_ms if declaration.timeout_ms is None else declaration.timeout_ms
+        timeout_ms = timeout_ms if declaration.timeout_ms is None else declaration.timeout_ms
     if request.timeout is not None:
         timeout_ms = round(request.timeout * 1000)
     if request.timeout and not timeout_ms:
@@ -109,7 +106,7 @@ def apply_defaults(request: TaskRequest, defaults: TaskDefaults, attempt_timeout
             ),
         )
     queue = _or_default(request.queue, queue)
-    rules = (None if declaration is None else declaration.partition, defaults.queues.get(queue))
+    rules = (None if declaration is None else declaration.partition, defaults.cluster.queues.get(queue))
     return EffectiveOptions(
         queue=queue,
         priority=_or_default(request.priority, priority),
@@ -132,7 +129,7 @@ def _resolve_retry(request: TaskRequest, declaration: Declaration | None, defaul
     if rule is None:
         rule = defaults.namespace_retry(request.namespace)
     if rule is None:
-        rule = defaults.retry
+        rule = defaults.cluster.retry
     return None if rule is None else resolve_retry(rule)
 
 

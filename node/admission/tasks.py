@@ -66,7 +66,6 @@ class SubmissionContext(msgspec.Struct, frozen=True):
 
     caller: Caller
     trace: str
-    attempt_timeout_ms: int
     args_bytes: int
     region: str = ""
     """Region of the peer that received the request."""
@@ -193,7 +192,7 @@ def build_task(
         raise forbidden(denial) from None
     after = _resolve_dependencies(request.after, refs) if request.after else ()
     args = _encode_args(request.args, "args", frozenset(request.after), refs, context.args_bytes)
-    effective = apply_defaults(request, context.defaults, context.attempt_timeout_ms)
+    effective = apply_defaults(request, context.defaults)
     partition = _build_partition_options(request, task, context, effective)
     not_before_ms = to_epoch_ms(request.not_before, "not_before")
     deadline_ms = to_epoch_ms(request.deadline, "deadline") if isinstance(request.deadline, datetime) else 0
@@ -389,7 +388,8 @@ def _build_compensation(
     args = _encode_args(
         _default_results_to_null(raw_args, MAX_DEPTH), "compensate.args", frozenset(refs), refs, context.args_bytes
     )
-    timeout_ms = context.attempt_timeout_ms if compensation.timeout is None else round(compensation.timeout * 1000)
+    default_ms = context.defaults.cluster.timeout_ms
+    timeout_ms = default_ms if compensation.timeout is None else round(compensation.timeout * 1000)
     return Compensation(
         compensation.handler,
         args,

@@ -4,21 +4,19 @@ The file is validated before anything starts. All problems are reported together
 suggested fix.
 """
 
-from quorate.node.config.errors import ConfigError, ConfigProblem
+from quorate.consensus.protocol.config import LimitsConfig, TimeoutsConfig
 from quorate.node.config.loader import load, validate
 from quorate.node.config.model import (
     Address,
     ClusterConfig,
-    LimitsConfig,
     PeerConfig,
     PlacementConfig,
     ShardConfig,
-    TimeoutsConfig,
     TlsConfig,
     TokensConfig,
-    WeightsConfig,
-    WorkersConfig,
 )
+from quorate.node.config.source import ConfigError, ConfigProblem
+from quorate.node.system.host import WorkersConfig
 
 __all__ = [
     "Address",
@@ -32,7 +30,6 @@ __all__ = [
     "TimeoutsConfig",
     "TlsConfig",
     "TokensConfig",
-    "WeightsConfig",
     "WorkersConfig",
     "load",
     "validate",

@@ -5,14 +5,11 @@ from typing import Annotated, Literal
 import msgspec
 from msgspec import Meta
 
-from quorate.scheduling.model.breaker import DEFAULT_PEER_RULE, BreakerRule
+from quorate.scheduling.model.breaker import DEFAULT_PEER_RULE, BreakerRule, Failures, Percent, Probes
 from quorate.scheduling.model.task import Retry
 from quorate.scheduling.policy.retry import resolve_retry
 
-Failures = Annotated[int, Meta(ge=1, le=1_000_000, description="a whole number from 1 to 1,000,000")]
-Percent = Annotated[int, Meta(ge=1, le=100, description="a whole number from 1 to 100")]
 BreakerSeconds = Annotated[float, Meta(ge=0.1, le=86_400, description="seconds, from 0.1 to 86,400")]
-Probes = Annotated[int, Meta(ge=1, le=100, description="a whole number from 1 to 100")]
 DelaySeconds = Annotated[float, Meta(ge=0, le=31_622_400, description="seconds, at most 31,622,400")]
 Retries = Annotated[int, Meta(ge=0, le=1_000, description="a whole number from 0 to 1,000")]
 Preset = Annotated[Literal["", "online", "on-premises"], Meta(description="`online` or `on-premises`")]
@@ -63,22 +60,19 @@ class HandlerBreakerConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=Tr
     probes: Probes = 1
     """Number of successful probe attempts that close the circuit."""
 
+    @property
+    def rule(self) -> BreakerRule | None:
+        """The breaker's policy, or None if it is disabled."""
+        window_ms, open_ms = round(self.window_s * 1000), round(self.open_s * 1000)
+        return BreakerRule(self.failures, self.percent, window_ms, open_ms, self.probes) if self.enabled else None
 
-class PeerBreakerConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+
+class PeerBreakerConfig(HandlerBreakerConfig, frozen=True):
     """Circuit breaker that stops assigning tasks to a peer where attempts fail more often than on other peers."""
 
     enabled: bool = True
-    """Whether the circuit breaker is active."""
     failures: Failures = DEFAULT_PEER_RULE.failures
-    """Minimum number of failed attempts in the window for the circuit to open."""
     percent: Percent = DEFAULT_PEER_RULE.percent
-    """Minimum percentage of failed attempts in the window for the circuit to open."""
-    window_s: BreakerSeconds = DEFAULT_PEER_RULE.window_ms / 1000
-    """Length of the window in which attempts are counted, in seconds."""
-    open_s: BreakerSeconds = DEFAULT_PEER_RULE.open_ms / 1000
-    """Seconds that the circuit stays open before it allows probe attempts."""
-    probes: Probes = DEFAULT_PEER_RULE.probes
-    """Number of successful probe attempts that close the circuit."""
 
 
 class RecoveryConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -123,11 +117,3 @@ class FailuresConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Circuit breaker for each peer."""
     recovery: RecoveryConfig = RecoveryConfig()
     """Recovery plugins by failure type."""
-
-
-def breaker_rule(config: HandlerBreakerConfig | PeerBreakerConfig) -> BreakerRule | None:
-    """Convert a breaker section to its policy, or return None if the breaker is disabled."""
-    if not config.enabled:
-        return None
-    window_ms, open_ms = round(config.window_s * 1000), round(config.open_s * 1000)
-    return BreakerRule(config.failures, config.percent, window_ms, open_ms, config.probes)

@@ -9,8 +9,7 @@ import re
 from pathlib import Path
 
 from quorate.conversion.strict_yaml import YamlValue
-from quorate.node.config.errors import ConfigError, ConfigProblem
-from quorate.node.config.source import ConfigSource, read
+from quorate.node.config.source import ConfigError, ConfigProblem, ConfigSource, read
 
 NAME_PATTERN = re.compile(r"[a-z0-9][a-z0-9-]{0,30}")
 _HASH = re.compile(r"[0-9a-f]{64}")

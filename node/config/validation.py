@@ -10,8 +10,8 @@ from pathlib import Path
 
 from quorate.consensus.protocol.commands.sessions import MAX_LABELS
 from quorate.consensus.protocol.members import MAX_VOTERS
-from quorate.node.config.errors import ConfigProblem
 from quorate.node.config.model import Address, ClusterConfig
+from quorate.node.config.source import ConfigProblem
 from quorate.scheduling.model.islands import InvalidPartitionRuleError, check_queue_rule
 from quorate.scheduling.model.shards import MAX_ASSIGNED_NAMESPACES, MAX_SHARDS, derive_tag
 from quorate.scheduling.placement.resources import MAX_RESOURCES, InvalidAmountError, parse_amount

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Protocol
 
 from quorate.consensus.protocol.ports import Disk
-from quorate.node.config import ClusterConfig, ConfigError
+from quorate.node.config import ClusterConfig
 from quorate.node.disk.directory import open_disk
 
 
@@ -37,9 +37,4 @@ def resolve_storage(config: ClusterConfig, installed: Mapping[str, StorageFactor
     """Return the configured backend, or the default one. Raises ConfigError if the plugin is not installed."""
     if config.storage is None:
         return open_disk
-    found = installed.get(config.storage)
-    if found is not None:
-        return found
-    message = f"unknown storage plugin {config.storage!r} (installed: {', '.join(installed) or 'none'})"
-    fix = "install the plugin, or remove the key to use the data directory"
-    raise ConfigError([config.source.problem("storage", message, fix)])
+    return config.find_plugin("storage", config.storage, "storage plugin", installed)

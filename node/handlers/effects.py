@@ -19,6 +19,7 @@ import msgspec
 
 from quorate.api.endpoint import Permission
 from quorate.consensus.protocol.commands import Acquire, AppendJournal
+from quorate.consensus.protocol.config import LimitsConfig
 from quorate.consensus.protocol.handler_rpc import DefaultsReply, GetDefaults, GetValue, RpcRequest, RpcResponse
 from quorate.conversion.converter import join_arguments
 from quorate.conversion.plain import ConversionError, require_plain, to_plain
@@ -28,6 +29,7 @@ from quorate.conversion.untyped import encode_untyped
 from quorate.errors import QuorateError
 from quorate.node.security.authorization import AccessDeniedError, Permissions, identify_task
 from quorate.scheduling.model import ulid
+from quorate.scheduling.model.declaration import ClusterDefaults
 from quorate.scheduling.model.effects import (
     KEY_DESCRIPTION,
     KEY_PATTERN,
@@ -42,8 +44,7 @@ from quorate.scheduling.model.effects import (
     checksum_of,
 )
 from quorate.scheduling.model.hooks import Hook, apply_submit_middleware
-from quorate.scheduling.model.islands import PartitionRule
-from quorate.scheduling.model.task import Attempt, NewTask, Retry, TaskId, unique_key_of
+from quorate.scheduling.model.task import Attempt, NewTask, TaskId, unique_key_of
 from quorate.scheduling.model.types import MAX_TOKEN
 
 P = ParamSpec("P")
@@ -98,16 +99,9 @@ class StagedHandle(HasOutput[Any]):
 class StagingSettings(msgspec.Struct, frozen=True):
     """The limits and defaults from the cluster file that apply to the tasks and writes that a handler stages."""
 
-    args_max_bytes: int = 256 * 1024
-    attempt_timeout_ms: int = 300_000
-    """Default attempt timeout. 0 disables it."""
-    value_max_bytes: int = 256 * 1024
-    checkpoint_max_bytes: int = 256 * 1024
+    limits: LimitsConfig = LimitsConfig()
+    task_defaults: ClusterDefaults = ClusterDefaults()
     principals: dict[str, Permissions] = {}
-    retry: Retry | None = None
-    """Retry policy used when the task, its handler and its namespace set none."""
-    queues: dict[str, PartitionRule] = {}
-    """Default behavior in a minority partition, by queue name."""
 
 
 DEFAULT_STAGING = StagingSettings()
@@ -186,7 +180,7 @@ class EffectBuffer:
         return task.id
 
     def put(self, namespace: str, key: str, value: Any, expect: int | None) -> None:
-        encoded = encode_json("value", value, self._settings.value_max_bytes)
+        encoded = encode_json("value", value, self._settings.limits.kv_value_bytes)
         self._stage_write(PutValue(namespace, key, encoded, expect), len(encoded))
 
     def delete(self, namespace: str, key: str, expect: int | None) -> None:
@@ -205,7 +199,7 @@ class EffectBuffer:
         self._stage(checkpoint, "state", len(checkpoint.state))
 
     def build_checkpoint(self, state: Any) -> Checkpoint:
-        encoded = encode_json("state", state, self._settings.checkpoint_max_bytes, encode_untyped)
+        encoded = encode_json("state", state, self._settings.limits.checkpoint_bytes, encode_untyped)
         return Checkpoint(encoded, checksum_of(encoded))
 
     def event(self, name: str, data: Any) -> None:
@@ -275,11 +269,10 @@ class EffectBuffer:
             submitter = SubmissionContext(
                 self._caller,
                 self.trace,
-                settings.attempt_timeout_ms,
-                settings.args_max_bytes,
+                settings.limits.args_bytes,
                 configs={} if defaults.configured is None else {defaults.configured.name: defaults.configured},
                 defaults=TaskDefaults(
-                    lambda name: look_up(name).declared, lambda _: defaults.retry, settings.retry, settings.queues
+                    lambda name: look_up(name).declared, lambda _: defaults.retry, settings.task_defaults
                 ),
             )
             if request.ref is not None:

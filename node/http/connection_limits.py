@@ -61,7 +61,7 @@ class ConnectionLimiter:
             raise TOO_MANY_FILES.with_traceback(None)
         group = address_group(address)
         same_address = self._by_address.get(group, {})
-        if len(same_address) >= self._limits.pending_per_address:
+        if len(same_address) >= self._limits.connections_per_address:
             self._evict(next(iter(same_address)), TOO_MANY_PENDING)
         if len(self) >= self._limits.connections:
             oldest = self._oldest_evictable()

@@ -68,7 +68,7 @@ class HttpService:
     @property
     def defaults(self) -> TaskDefaults:
         """The sources of default task options on this peer."""
-        return TaskDefaults(self.find_declaration, self._namespace_retry, self.settings.retry, self.settings.queues)
+        return TaskDefaults(self.find_declaration, self._namespace_retry, self.settings.task_defaults)
 
     def find_declaration(self, handler: str) -> Declaration | None:
         """Return the options and signature that a handler declares, preferring this peer's own copy of the handler.

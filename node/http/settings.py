@@ -10,25 +10,20 @@ from typing import Final
 import msgspec
 
 from quorate.api.shards import ShardPeerInfo
+from quorate.consensus.protocol.config import KIB, MIB, LimitsConfig
 from quorate.node.admin.join_bundle import JoinBundleIssuer
 from quorate.node.security.authorization import Permissions
 from quorate.node.system.open_files import FileBudget
-from quorate.scheduling.model.declaration import Declaration
-from quorate.scheduling.model.islands import PartitionRule
+from quorate.scheduling.model.declaration import ClusterDefaults, Declaration
 from quorate.scheduling.model.shards import ShardMap
-from quorate.scheduling.model.task import Retry
 from quorate.scheduling.placement.strategies import PlacementPolicy
 
-KIB = 1024
-MIB = 1024 * KIB
 
+class HttpLimits(LimitsConfig, frozen=True, kw_only=True):
+    """The `limits` of the cluster file and the internal limits of the HTTP server."""
 
-class HttpLimits(msgspec.Struct, frozen=True, kw_only=True):
-    args_bytes: int = 256 * KIB
-    request_bytes: int = 4 * MIB
     bodies_bytes: int = 64 * MIB
     """Maximum total size of the large bodies of all requests in progress."""
-    request_tasks: int = 10_000
     ndjson_lines: int = 1_000_000
     ndjson_streams: int = 32
     waiters: int = 100_000
@@ -40,20 +35,14 @@ class HttpLimits(msgspec.Struct, frozen=True, kw_only=True):
     """Above this total of unsent events, the stalled streams that hold more than an equal share are disconnected."""
     requests: int = 2_048
     """Maximum number of requests in progress."""
-    connections: int = 2_000
     files: FileBudget = FileBudget()
     """The file descriptors that connections must leave free."""
-    pending_per_address: int = 100
-    """Maximum connections per client address that have neither completed a request nor authenticated."""
-    pre_auth_s: float = 5.0
-    """Time that a new connection has for its TLS handshake and its first request."""
     head_s: float = 5.0
     """Time allowed from the first byte of a request's headers to the last."""
     body_stall_s: float = 5.0
     body_s: float = 30.0
     idle_s: float = 75.0
     header_line_bytes: int = 8 * KIB
-    header_bytes: int = 32 * KIB
     headers: int = 128
     write_stall_s: float = 30.0
     """A client is disconnected when its 64 KiB write buffer stays full for this long."""
@@ -81,14 +70,9 @@ UNSHARDED: Final = ShardSettings()
 class HttpSettings(msgspec.Struct, frozen=True, kw_only=True):
     request_timeout_s: float = 10.0
     """Timeout of requests without a `Quorate-Timeout` header."""
-    attempt_timeout_s: float = 300.0
-    """Default attempt timeout of tasks."""
-    retry: Retry | None = None
-    """Retry policy used when the task, its handler and its namespace have none."""
+    task_defaults: ClusterDefaults = ClusterDefaults()
     handlers: Mapping[str, Declaration] = {}
     """The options and signatures of this peer's handlers, so that it can validate tasks right after startup."""
-    queues: Mapping[str, PartitionRule] = {}
-    """Rules for running tasks without quorum, by queue."""
     host_names: frozenset[str] = frozenset()
     """Accepted `Host` names, lowercase and without port. IP addresses and `localhost` are always accepted."""
     requires_auth: bool = False

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import structlog
 
-from quorate.node.config.errors import ConfigError
+from quorate.node.config.source import ConfigError
 from quorate.node.config.tokens_file import NAME_PATTERN, load
 from quorate.node.system.private_files import create_private_directory, open_private
 from quorate.platforms import flush_file

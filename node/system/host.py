@@ -1,4 +1,4 @@
-"""Detect the CPU and memory available to this process, and their utilization.
+"""Detect the CPU and memory available to this process, their utilization, and the limits of its workers.
 
 Invariant: the lowest limit of the host, the process's own cgroup and that cgroup's ancestors applies. Unreadable limits
 are ignored instead of raising.
@@ -8,10 +8,12 @@ import ctypes
 import os
 import time
 from pathlib import Path, PurePosixPath
-from typing import Final
+from typing import Annotated, Final
 
 import msgspec
+from msgspec import Meta
 
+from quorate.consensus.protocol.config import Bytes, Count
 from quorate.platforms import query_psutil
 
 ROOT: Final = Path("/")
@@ -23,6 +25,32 @@ MEMORY_PER_THREAD: Final = 32 * MIB
 """Estimated memory use of a running handler. It caps the thread count on small hosts."""
 MAX_THREADS: Final = 1_024
 _get_cpu_clock: Final = getattr(ctypes.pythonapi, "clock_getcpuclockid", None)
+
+
+Threads = Annotated[int, Meta(ge=1, le=1_024, description="a whole number from 1 to 1,024")]
+AsyncAttempts = Annotated[int, Meta(ge=1, le=5_000, description="a whole number from 1 to 5,000")]
+
+
+class WorkersConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The worker processes and threads that run handlers. Their number grows and shrinks with the load."""
+
+    min: Threads = 1
+    """Number of idle threads that each worker keeps."""
+    max: Threads | None = None
+    """Maximum number of synchronous attempts that the peer runs at once, over all of its workers.
+
+    Defaults to 8 per CPU and at least 16, limited by the available memory.
+    """
+    max_async: AsyncAttempts = 1_000
+    """Maximum number of attempts of `async def` handlers that the peer runs at once."""
+    processes: Threads | None = None
+    """Maximum number of shared worker processes, which the peer adds under CPU load. Defaults to the number of CPUs."""
+    recycle_after_tasks: Count | None = None
+    """Replace a worker process after it has run this many attempts. By default, there is no limit."""
+    recycle_above_bytes: Bytes | None = None
+    """Replace a worker process when its resident memory exceeds this size. By default, there is no limit."""
+    unresponsive_s: Annotated[float, Meta(ge=1, le=86_400, description="seconds from 1 to 86,400")] = 5.0
+    """Replace a shared worker process in which a handler holds the GIL or blocks the event loop for this long."""
 
 
 class HostResources(msgspec.Struct, frozen=True):

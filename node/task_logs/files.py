@@ -21,6 +21,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from quorate.consensus.protocol.config import LimitsConfig
 from quorate.consensus.protocol.telemetry import MAX_SOURCE_CHARS, LineLevel, LogLine, LogPage
 from quorate.conversion.text import strip_control_characters
 from quorate.node.system.private_files import open_private
@@ -36,15 +37,6 @@ _FILE_NAME: Final = re.compile(r"([0-9A-Z]{26})-([0-9]{1,16})-([0-9]{1,16})\.[01
 
 _encode = msgspec.json.Encoder().encode
 _decode = msgspec.json.Decoder(LogLine).decode
-
-
-class TaskLogSettings(msgspec.Struct, frozen=True):
-    """The location and the size limits of a peer's task logs."""
-
-    directory: str
-    line_bytes: int
-    attempt_bytes: int
-    total_bytes: int
 
 
 class LogId(NamedTuple):
@@ -70,14 +62,17 @@ def parse_file_name(name: str) -> LogId | None:
 class LogWriter:
     """Appends the lines of one attempt. It is thread-safe and holds no file open between lines."""
 
-    def __init__(self, settings: TaskLogSettings, log: LogId, on_growth: Callable[[LogId, int], None]) -> None:
+    def __init__(
+        self, directory: str, limits: LimitsConfig, log: LogId, on_growth: Callable[[LogId, int], None]
+    ) -> None:
         """Create a writer. It calls `on_growth` with an upper bound of the log's size whenever that bound changes."""
-        self._directory = settings.directory
+        self._directory = directory
         self._log = log
         self._on_growth = on_growth
-        self._limits = (settings.attempt_bytes // 2, settings.attempt_bytes // 4, settings.attempt_bytes // 4)
+        attempt_bytes = min(limits.task_log_attempt_bytes, limits.task_log_total_bytes)
+        self._limits = (attempt_bytes // 2, attempt_bytes // 4, attempt_bytes // 4)
         # A line must fit in a segment even if JSON escapes double its size.
-        self._line_bytes = min(settings.line_bytes, settings.attempt_bytes // 10)
+        self._line_bytes = min(limits.task_log_line_bytes, attempt_bytes // 10)
         self._lock = threading.RLock()  # A signal handler or a finalizer may log during a write.
         self._paths: list[str] = []
         self._sizes = [0, 0, 0]

@@ -19,6 +19,7 @@ from typing import Final
 import msgspec
 import structlog
 
+from quorate.consensus.protocol.config import LimitsConfig
 from quorate.consensus.protocol.messages import TaskLogRequest
 from quorate.consensus.protocol.telemetry import LogPage
 from quorate.node.system.housekeeping import idle_delay_s
@@ -27,7 +28,6 @@ from quorate.node.task_logs.files import (
     BLOCK_BYTES,
     SEGMENTS,
     LogId,
-    TaskLogSettings,
     parse_file_name,
     read_first_time_ms,
     read_page,
@@ -44,11 +44,11 @@ logger = structlog.get_logger("quorate.task_logs")
 
 
 class TaskLogStore:
-    def __init__(self, settings: TaskLogSettings) -> None:
+    def __init__(self, directory: str, limits: LimitsConfig) -> None:
         """Create the store on the event-loop thread, without touching the disk."""
-        self._directory = settings.directory
-        self._marker = Path(settings.directory, MARKER_NAME)
-        self._max_bytes = settings.total_bytes
+        self._directory = directory
+        self._marker = Path(directory, MARKER_NAME)
+        self._max_bytes = limits.task_log_total_bytes
         self._loop = asyncio.get_running_loop()
         self._thread = ThreadPoolExecutor(1, "quorate-task-logs")
         self._reported: dict[LogId, int] = {}

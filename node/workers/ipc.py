@@ -11,8 +11,9 @@ from quorate.consensus.protocol.handler_rpc import RpcRequest, RpcResponse
 from quorate.consensus.protocol.telemetry import Progress
 from quorate.node.handlers.effects import DEFAULT_STAGING, StagingSettings
 from quorate.node.handlers.registry import HandlerManifest, HandlerSources
+from quorate.node.system.host import WorkersConfig
 from quorate.node.system.logs import DEFAULT_LOGGING, LogSettings
-from quorate.node.task_logs.files import LogId, TaskLogSettings
+from quorate.node.task_logs.files import LogId
 from quorate.scheduling.model.hooks import OutboxDelivery
 from quorate.scheduling.model.task import Attempt, AttemptOutcome, TaskError, TaskId
 
@@ -29,20 +30,15 @@ DRAINING_WORKERS = 4
 T = TypeVar("T")
 
 
-class WorkerSettings(msgspec.Struct, frozen=True):
-    """The settings of a peer's workers. The configuration reference describes the `workers` section they come from."""
+class WorkerSettings(WorkersConfig, frozen=True):
+    """The `workers` section of the cluster file, and what a worker needs from the other sections."""
 
-    min_threads: int = 1
     max_threads: int = 16
-    max_async: int = 1_000
     max_processes: int = 1
-    recycle_after_tasks: int | None = None
-    recycle_above_bytes: int | None = None
-    unresponsive_s: float = 5.0
-    result_max_bytes: int = 256 * 1024
+    """The values of `max` and `processes`, or their defaults for this host."""
     staging: StagingSettings = DEFAULT_STAGING
     logging: LogSettings = DEFAULT_LOGGING
-    task_logs: TaskLogSettings | None = None
+    task_log_directory: str = ""
     endpoints: tuple[str, ...] = ()
     """The URLs of the peer and the other members, for the worker's default client."""
     ca: str | None = None

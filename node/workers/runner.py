@@ -218,7 +218,7 @@ class AttemptRunner:
         monkey = sys.modules.get("gevent.monkey")
         self._gevent = sys.modules["gevent"] if monkey is not None and monkey.is_module_patched("threading") else None
         self._pid = os.getpid()
-        self._threads = ThreadPool(self._run, settings.min_threads, start_threads=not isolated)
+        self._threads = ThreadPool(self._run, settings.min, start_threads=not isolated)
         self._loop = HandlerLoop(settings.max_threads)
         self._active: dict[int, ActiveAttempt] = {}
         self._async_slots: set[int] = set()
@@ -353,7 +353,7 @@ class AttemptRunner:
             handler,
             attempt,
             context,
-            self._settings.result_max_bytes,
+            self._settings.staging.limits.result_bytes,
             lambda coroutine: self._loop.run(channel.adopt(coroutine)),
         )
         ran_ms, cpu_ms = (time.monotonic() - context.started_at) * 1000, (time.thread_time() - cpu_s) * 1000
@@ -363,7 +363,7 @@ class AttemptRunner:
         slot, attempt, handler, context, channel = active
         if self._begin(active):
             channel.task = asyncio.current_task()
-            outcome = await invoke_async_handler(handler, attempt, context, self._settings.result_max_bytes)
+            outcome = await invoke_async_handler(handler, attempt, context, self._settings.staging.limits.result_bytes)
             # Cancelling `asyncio.to_thread` does not stop its thread, which is still a part of the attempt.
             while context.cancelled.reason and self._loop.has_calls(context):
                 context.notifier.is_interrupted &= channel.is_announced
@@ -466,10 +466,10 @@ class AttemptRunner:
         return os.getpid() != self._pid
 
     def create_log_writer(self, attempt: Attempt) -> LogWriter | None:
-        if self._settings.task_logs is None:
+        if not (directory := self._settings.task_log_directory):
             return None
         numbers = (attempt.seq, attempt.attempt) if attempt.fence else (OFFLINE, OFFLINE)
-        return LogWriter(self._settings.task_logs, LogId(attempt.task, *numbers), self._report_log_size)
+        return LogWriter(directory, self._settings.staging.limits, LogId(attempt.task, *numbers), self._report_log_size)
 
     def _report_log_size(self, log_id: LogId, size_bytes: int) -> None:
         self._send(LogGrown(log_id, size_bytes), False)

@@ -1,20 +1,18 @@
 """Load the settings of a standby candidate from TOML or YAML, reporting all invalid fields at once."""
 
-from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, fields
+from collections.abc import Mapping
 from pathlib import Path
 from types import MappingProxyType
-from typing import Any
+from typing import Annotated
 
+from msgspec import Meta, Struct, structs
+
+from quorate.conversion.settings import SettingsConverter
 from quorate.errors import QuorateError
 from quorate.supervise.lease import StopPolicy
 
 HEARTBEAT_S = 1.0
 INTERVAL_S = 30.0
-MIN_INTERVAL_S = 2.0
-MAX_INTERVAL_S = 86_400.0
-MAX_NAME_LENGTH = 127
-"""The maximum length of a group or task name, chosen so that `GROUP/TASK` is a valid election name."""
 HEARTBEAT_FRACTION = 1 / 5
 """The upper limit of the default heartbeat interval, as a fraction of `liveness_check_interval`.
 
@@ -26,22 +24,24 @@ ELECTION_ALLOWANCE_S = 0.5
 This leaves time during a takeover for a Raft election and for starting the command.
 """
 
+Name = Annotated[str, Meta(pattern=r"^[^/]{1,127}\Z", description="a name of 1 to 127 characters without `/`")]
+"""A group or task name. The limit ensures that `GROUP/TASK` is a valid election name."""
+
 
 class StandbySettingsError(QuorateError, ValueError):
     """The standby settings are invalid. The message names the file and the fields."""
 
 
-@dataclass(frozen=True, slots=True)
-class StandbySettings:
+class StandbySettings(Struct, frozen=True):
     """The settings of a standby candidate. Times are in seconds, and the field names match the settings file."""
 
-    task_id: str
+    task_id: Name
     """Name of the job. Only one of the instances with this job name and group is active at a time."""
-    group_id: str
+    group_id: Name
     """Name of the standby group."""
-    heartbeat_frequency: float = HEARTBEAT_S
+    heartbeat_frequency: Annotated[float, Meta(ge=0.1, le=86_400, description="0.1 to 86,400 seconds")] = HEARTBEAT_S
     """Time between lease renewals."""
-    liveness_check_interval: float = INTERVAL_S
+    liveness_check_interval: Annotated[float, Meta(ge=2, le=86_400, description="2 to 86,400 seconds")] = INTERVAL_S
     """Time without a renewal before another candidate takes over. The takeover may need up to one more second."""
 
     @property
@@ -85,11 +85,13 @@ def parse_settings(values: object) -> StandbySettings:
     """Validate a mapping of settings and fill in defaults, or raise `StandbySettingsError`."""
     if not isinstance(values, Mapping):
         raise StandbySettingsError("expected a mapping of settings, such as `group_id: billing`")
-    problems = list(_find_problems(values))
-    if problems:
-        raise StandbySettingsError("; ".join(problems))
-    heartbeat_s = min(HEARTBEAT_S, values.get("liveness_check_interval", INTERVAL_S) * HEARTBEAT_FRACTION)
-    settings = StandbySettings(**{"heartbeat_frequency": heartbeat_s, **values})
+    converter = SettingsConverter("docs/guide/standby.md")
+    settings = converter.convert_struct(StandbySettings, dict(values), "")
+    if converter.problems or not isinstance(settings, StandbySettings):
+        raise StandbySettingsError(" ".join(f"{key}: {text}. Fix: {fix}." for key, text, fix in converter.problems))
+    if values.get("heartbeat_frequency") is None:
+        heartbeat_s = min(HEARTBEAT_S, settings.liveness_check_interval * HEARTBEAT_FRACTION)
+        settings = structs.replace(settings, heartbeat_frequency=heartbeat_s)
     try:
         settings.stop_policy()
     except ValueError as error:
@@ -110,25 +112,3 @@ def _load_file(path: Path) -> object:
         except yaml.YAMLError as error:
             raise ValueError(" ".join(str(error).split())) from error
     raise ValueError(f"got a file named *{path.suffix}, expected .toml, .yaml or .yml")
-
-
-def _find_problems(values: Mapping[Any, Any]) -> Iterator[str]:
-    known = [field.name for field in fields(StandbySettings)]
-    for name in values:
-        if name not in known:
-            yield f"{name}: unknown setting; expected one of {', '.join(known)}"
-    for name in ("task_id", "group_id"):
-        value = values.get(name)
-        if not isinstance(value, str) or not 0 < len(value) <= MAX_NAME_LENGTH:
-            yield f"{name}: got {_format_value(value)}, expected a name of 1 to {MAX_NAME_LENGTH} characters, in quotes"
-        elif "/" in value:
-            yield f"{name}: got {_format_value(value)}, expected a name without `/`"
-    for name, minimum in (("heartbeat_frequency", 0.1), ("liveness_check_interval", MIN_INTERVAL_S)):
-        value = values.get(name, minimum)
-        is_number = isinstance(value, int | float) and not isinstance(value, bool)
-        if not is_number or not minimum <= value <= MAX_INTERVAL_S:
-            yield f"{name}: got {_format_value(value)}, expected {minimum:g} to {MAX_INTERVAL_S:g} seconds"
-
-
-def _format_value(value: object) -> str:
-    return "nothing" if value is None else repr(value)[:80]

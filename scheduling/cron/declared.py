@@ -1,24 +1,13 @@
 """Turn the schedules that handlers declare into complete schedule definitions."""
 
-from collections.abc import Mapping
-from types import MappingProxyType
-
 import msgspec
 
 from quorate.scheduling.cron.schedule import ScheduleSpec
-from quorate.scheduling.model.declaration import Declaration
-from quorate.scheduling.model.islands import EMPTY_PARTITION_RULE, PartitionRule, resolve_partition_options
+from quorate.scheduling.model.declaration import ClusterDefaults, Declaration
+from quorate.scheduling.model.islands import EMPTY_PARTITION_RULE, resolve_partition_options
 from quorate.scheduling.model.schedules import DECLARED_SCHEDULE_PRINCIPAL, NamePart
-from quorate.scheduling.model.task import NewTask, Retry, TaskId, TaskOptions
+from quorate.scheduling.model.task import NewTask, TaskId, TaskOptions
 from quorate.scheduling.policy.retry import resolve_retry
-
-
-class ClusterDefaults(msgspec.Struct, frozen=True):
-    """The task options from the cluster file, which apply where a handler declares none."""
-
-    timeout_ms: int = 300_000
-    retry: Retry | None = None
-    queues: Mapping[str, PartitionRule] = MappingProxyType({})
 
 
 class DeclaredSchedule(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):

@@ -12,11 +12,11 @@ import msgspec
 WINDOW_BUCKETS = 10
 """Ten buckets keep a breaker's record small and its counts accurate to a tenth of the window."""
 
-Failures = Annotated[int, msgspec.Meta(ge=1, le=1_000_000)]
-Percent = Annotated[int, msgspec.Meta(ge=1, le=100)]
+Failures = Annotated[int, msgspec.Meta(ge=1, le=1_000_000, description="a whole number from 1 to 1,000,000")]
+Percent = Annotated[int, msgspec.Meta(ge=1, le=100, description="a whole number from 1 to 100")]
 WindowMs = Annotated[int, msgspec.Meta(ge=100, le=24 * 3600 * 1000)]
 OpenMs = Annotated[int, msgspec.Meta(ge=100, le=24 * 3600 * 1000)]
-Probes = Annotated[int, msgspec.Meta(ge=1, le=100)]
+Probes = Annotated[int, msgspec.Meta(ge=1, le=100, description="a whole number from 1 to 100")]
 
 
 class BreakerRule(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True, gc=False):

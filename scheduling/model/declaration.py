@@ -82,6 +82,14 @@ class Declaration(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknow
         return msgspec.structs.replace(self, signature=self.signatures[version])
 
 
+class ClusterDefaults(msgspec.Struct, frozen=True):
+    """The task options from the cluster file, which apply where a handler declares none."""
+
+    timeout_ms: int = 300_000
+    retry: Retry | None = None
+    queues: dict[str, PartitionRule] = {}
+
+
 def declare(handler: Handler, versions: Iterable[Handler] = ()) -> Declaration:
     """Build the declaration that a peer publishes for `handler`, the oldest of the peer's `versions` of it."""
     declaration = _declare_version(handler)

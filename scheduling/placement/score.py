@@ -11,8 +11,10 @@ Availability is the smallest free fraction among the peer's slots and the resour
 """
 
 from collections.abc import Mapping, Sequence
+from typing import Annotated
 
 import msgspec
+from msgspec import Meta
 
 from quorate.scheduling.placement.candidate import Candidate, PlacementRequest
 from quorate.scheduling.placement.constraints import CAPABILITY, satisfies
@@ -23,10 +25,18 @@ COMMON_RESOURCES = frozenset({CPU, MEMORY})
 """Resources that every host has. They are ignored when the score tries to keep peers with rare resources free."""
 
 
-class Weights(msgspec.Struct, frozen=True):
-    capability: float = 0.5
-    performance: float = 0.3
-    availability: float = 0.2
+Weight = Annotated[float, Meta(ge=0, le=1_000_000, description="a number from 0 to 1,000,000")]
+
+
+class Weights(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Relative weights of the components of a peer's placement score."""
+
+    capability: Weight = 0.5
+    """Weight of how well the peer matches the task's preferences."""
+    performance: Weight = 0.3
+    """Weight of the peer's success rate and speed."""
+    availability: Weight = 0.2
+    """Weight of the peer's free capacity."""
 
 
 class Score(msgspec.Struct, frozen=True):

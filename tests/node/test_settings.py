@@ -4,7 +4,6 @@ import asyncio
 from collections.abc import Sequence
 from pathlib import Path
 
-import msgspec
 import pytest
 from msgspec import structs
 
@@ -16,9 +15,8 @@ from quorate.node.config import (
     PeerConfig,
     PlacementConfig,
     TimeoutsConfig,
-    WeightsConfig,
+    WorkersConfig,
 )
-from quorate.node.config.model import WorkersConfig
 from quorate.node.handlers.registry import HandlerManifest, HandlerRegistry
 from quorate.node.settings import (
     http_settings,
@@ -26,10 +24,10 @@ from quorate.node.settings import (
     peer_settings,
     resolve_placement,
     resolve_policy,
-    staging_settings,
-    transport_settings,
+    worker_settings,
 )
 from quorate.node.system.host import HostResources
+from quorate.node.system.logs import DEFAULT_LOGGING
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.placement.candidate import Candidate, PlacementRequest
 from quorate.scheduling.placement.score import Weights
@@ -38,44 +36,17 @@ from quorate.scheduling.policy.priority import PriorityInputs
 PEER = PeerConfig("a", Address("127.0.0.1", 7101), Address("127.0.0.1", 8101), Path("data"))
 CONFIG = ClusterConfig(cluster="parts", peers=(PEER,))
 
-READ_WHILE_RUNNING = {"result_bytes": "the worker pool", "shutdown_s": "stopping"}
-"""Configuration keys that components read at run time instead of receiving at startup.
 
-This module skips them, because each component's own tests cover them.
-"""
-
-
-def all_settings(config: ClusterConfig) -> tuple[object, ...]:
+def test_sections_reach_consensus_the_http_server_and_workers() -> None:
+    limits, timeouts = LimitsConfig(args_bytes=2_048, kv_keys=7), TimeoutsConfig(heartbeat_ms=50, attempt_s=7.5)
+    config = structs.replace(CONFIG, limits=limits, timeouts=timeouts, workers=WorkersConfig(min=90, max_async=3))
     peer = peer_settings(config, "a", resolve_placement(config, {}), None, {}, {})
-    return (
-        peer,
-        http_settings(config, peer, {}, {}),
-        transport_settings(config, "a"),
-        staging_settings(config),
-    )
-
-
-def fields(section: type[msgspec.Struct]) -> list[str]:
-    return [field.name for field in structs.fields(section) if field.name not in READ_WHILE_RUNNING]
-
-
-@pytest.mark.parametrize("name", fields(LimitsConfig))
-def test_every_configured_limit_is_passed_to_a_component(name: str) -> None:
-    changed = structs.replace(CONFIG.limits, **{name: getattr(CONFIG.limits, name) + 1})
-    assert all_settings(structs.replace(CONFIG, limits=changed)) != all_settings(CONFIG)
-
-
-@pytest.mark.parametrize("name", fields(TimeoutsConfig))
-def test_every_configured_timeout_is_passed_to_a_component(name: str) -> None:
-    changed = structs.replace(CONFIG.timeouts, **{name: getattr(CONFIG.timeouts, name) + 1})
-    assert all_settings(structs.replace(CONFIG, timeouts=changed)) != all_settings(CONFIG)
-
-
-def test_tasks_submitted_by_handlers_use_configured_size_limit_and_timeout() -> None:
-    limits, timeouts = LimitsConfig(args_bytes=2_048), TimeoutsConfig(attempt_s=7.5)
-    settings = staging_settings(structs.replace(CONFIG, limits=limits, timeouts=timeouts))
-    assert settings.args_max_bytes == 2_048
-    assert settings.attempt_timeout_ms == 7_500
+    http = http_settings(config, peer, {}, {})
+    workers = worker_settings(config, "a", HostResources(cpus=1.0, memory_bytes=2**30), DEFAULT_LOGGING)
+    assert (peer.heartbeat_s, peer.limits.kv_keys, peer.task_defaults.timeout_ms) == (0.05, 7, 7_500)
+    assert (http.limits.args_bytes, http.task_defaults) == (2_048, peer.task_defaults)
+    assert (workers.max_threads, workers.max_async) == (90, 3)
+    assert (workers.staging.limits, workers.staging.task_defaults) == (limits, peer.task_defaults)
 
 
 def by_name(_request: PlacementRequest, candidates: Sequence[Candidate], _weights: Weights) -> list[str]:
@@ -98,7 +69,7 @@ def test_peer_advertises_its_own_async_limit() -> None:
 
 
 def test_placement_config_is_passed_to_task_assignment_planner() -> None:
-    config = structs.replace(CONFIG, placement=PlacementConfig("by-name", WeightsConfig(1, 2, 3)))
+    config = structs.replace(CONFIG, placement=PlacementConfig("by-name", Weights(1, 2, 3)))
     placement = peer_settings(config, "a", resolve_placement(config, {"by-name": by_name}), None, {}, {}).placement
     assert (placement.default, placement.weights, placement.plugins) == (
         "by-name",

@@ -1,20 +1,10 @@
 """The timers and size limits of Raft. Define new replication limits here instead of in the code that uses them."""
 
-import msgspec
-
-MIB = 1024 * 1024
+from quorate.consensus.protocol.config import MIB, TimeoutsConfig
 
 
-class RaftSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """Raft settings, with times in seconds and sizes in bytes. Inconsistent timers raise `ValueError`."""
-
-    heartbeat_s: float = 0.1
-    election_min_s: float = 0.6
-    election_max_s: float = 1.2
-    """The longest election timeout.
-
-    A leader also steps down after this long without hearing from a majority (Raft thesis, section 6.2).
-    """
+class RaftSettings(TimeoutsConfig, frozen=True, kw_only=True):
+    """The `timeouts` of the cluster file and the internal limits of Raft. Inconsistent timers raise `ValueError`."""
 
     snapshot_entries: int = 50_000
     """The number of entries that triggers a snapshot. The threshold is higher after a large snapshot."""

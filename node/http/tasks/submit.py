@@ -34,7 +34,6 @@ def submission_context(service: HttpService, request: HttpRequest) -> Submission
     return SubmissionContext(
         caller=request.caller,
         trace=request.trace(),
-        attempt_timeout_ms=round(service.settings.attempt_timeout_s * 1000),
         args_bytes=service.settings.limits.args_bytes,
         region=service.settings.region,
         defaults=service.defaults,

@@ -192,6 +192,8 @@ def test_election_timeout_depends_only_on_the_peers_entropy() -> None:
 
 @pytest.mark.parametrize("heartbeat_s", [0.01, 1.0])
 def test_engine_accepts_timers_far_from_pysyncobjs_defaults(heartbeat_s: float) -> None:
-    settings = RaftSettings(heartbeat_s=heartbeat_s, election_min_s=4 * heartbeat_s, election_max_s=5 * heartbeat_s)
+    settings = RaftSettings(
+        heartbeat_ms=(ms := round(heartbeat_s * 1000)), election_min_ms=4 * ms, election_max_ms=5 * ms
+    )
     solo = SoloRaft(settings=settings)
     assert solo.raft.election_at - solo.now == pytest.approx(4.5 * heartbeat_s, abs=0.51 * heartbeat_s)

@@ -406,4 +406,4 @@ def test_applying_pauses_while_can_apply_is_false() -> None:
 
 def test_inconsistent_timers_are_rejected() -> None:
     with pytest.raises(ValueError, match=r"heartbeat 0\.5 s, election 0\.6 to 1\.2 s"):
-        RaftSettings(heartbeat_s=0.5)
+        RaftSettings(heartbeat_ms=500)

@@ -6,10 +6,10 @@ from quorate.consensus.admin.backup import BackupCallback, BackupService
 from quorate.consensus.execution.attempts import AttemptManager
 from quorate.consensus.leader.transfer import LeaderHealth, ManualTransfers, PendingTransfer, TransferPolicy
 from quorate.consensus.protocol.commands import Done, Outcome
+from quorate.consensus.protocol.config import LeaderConfig
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.raft.compaction import Compaction
 from quorate.consensus.raft.view import RaftView
-from quorate.consensus.replica.settings import LeadershipSettings
 from tests.mutation.mutants.replication import always
 from tests.mutation.patch import Patcher
 
@@ -34,7 +34,7 @@ def ignore_minimum_tenure(patch: Patcher) -> None:
     step = TransferPolicy.step
 
     def mutated(self: TransferPolicy, now: float) -> None:
-        self._rules = LeadershipSettings(regions=self._rules.regions, min_tenure_s=0.0)
+        self._rules = LeaderConfig(regions=self._rules.regions, min_tenure_s=0.0)
         step(self, now)
 
     patch.setattr(TransferPolicy, "step", mutated)

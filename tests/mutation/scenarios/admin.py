@@ -6,8 +6,8 @@ from msgspec.structs import replace
 
 from quorate.consensus.admin.backup import BackupStream, verify_backup
 from quorate.consensus.protocol.commands import Command, Pause, Resume
+from quorate.consensus.protocol.config import LeaderConfig
 from quorate.consensus.protocol.ports import PeerId
-from quorate.consensus.replica.settings import LeadershipSettings
 from quorate.consensus.storage.backup_format import InvalidBackupError
 from quorate.netsim.scenario.violation import Violation
 from tests.mutation.scenarios.harness import SETUP, ReplyRecorder, ScenarioCluster, require
@@ -18,7 +18,7 @@ TRANSFER_CHECK = "automatic_transfer"
 SLOW_S = 0.4
 
 
-def _start_with_tenured_leader(seed: int, rules: LeadershipSettings) -> tuple[ScenarioCluster, PeerId]:
+def _start_with_tenured_leader(seed: int, rules: LeaderConfig) -> tuple[ScenarioCluster, PeerId]:
     """Start a cluster and wait until its leader has been in office long enough to be replaced automatically."""
     cluster = ScenarioCluster(seed, leadership=rules)
     leader = cluster.leader()
@@ -37,7 +37,7 @@ def _run_with_writes(cluster: ScenarioCluster, seconds: float) -> None:
 
 def slow_leader_disk() -> None:
     """Slow down the leader's disk. Leadership must move to a healthy peer and stay there."""
-    cluster, slow = _start_with_tenured_leader(131, LeadershipSettings(min_tenure_s=MIN_TENURE_S))
+    cluster, slow = _start_with_tenured_leader(131, LeaderConfig(min_tenure_s=MIN_TENURE_S))
     cluster.host(slow).disk.added_s.append(SLOW_S)
     _run_with_writes(cluster, 12.0)
     require(cluster.leader() != slow, TRANSFER_CHECK, f"{slow} leads on a disk that takes {SLOW_S} s for each flush")
@@ -54,7 +54,7 @@ def slow_leader_disk() -> None:
 
 def leader_event_loop_lags() -> None:
     """Delay the leader's event loop by less than the election timeout. Leadership must still move."""
-    cluster, slow = _start_with_tenured_leader(132, LeadershipSettings(min_tenure_s=MIN_TENURE_S))
+    cluster, slow = _start_with_tenured_leader(132, LeaderConfig(min_tenure_s=MIN_TENURE_S))
     cluster.host(slow).step_delays_s.append(SLOW_S)
     cluster.run(15.0)
     require(cluster.leader() != slow, TRANSFER_CHECK, f"{slow} still leads with an event-loop lag of {SLOW_S} s")
@@ -64,7 +64,7 @@ def leader_event_loop_lags() -> None:
 
 def every_leader_gets_slow_disk() -> None:
     """Slow down the disk of each new leader. Each must still lead for the minimum time before it is replaced."""
-    cluster, _ = _start_with_tenured_leader(133, LeadershipSettings(min_tenure_s=MIN_TENURE_S))
+    cluster, _ = _start_with_tenured_leader(133, LeaderConfig(min_tenure_s=MIN_TENURE_S))
     first = cluster.peer(cluster.leader()).raft.term
     rounds = 10
     for _ in range(rounds):
@@ -84,7 +84,7 @@ def every_leader_gets_slow_disk() -> None:
 
 def preferred_leader_region() -> None:
     """Put one peer in the region preferred for leaders. It must become leader, and do so again after a restart."""
-    cluster, _ = _start_with_tenured_leader(134, LeadershipSettings(min_tenure_s=MIN_TENURE_S, regions=("west",)))
+    cluster, _ = _start_with_tenured_leader(134, LeaderConfig(min_tenure_s=MIN_TENURE_S, regions=("west",)))
     target = cluster.others(cluster.leader())[0]
     info = replace(cluster.world.info, region="west")
     cluster.peer(target).describe(info)

@@ -10,9 +10,10 @@ from contextlib import AbstractContextManager
 
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import Done, Limits, Outcome, Refused
+from quorate.consensus.protocol.config import LeaderConfig
 from quorate.consensus.protocol.levels import OLDEST
 from quorate.consensus.protocol.ports import PeerId
-from quorate.consensus.replica.settings import LeadershipSettings, PeerSettings
+from quorate.consensus.replica.settings import PeerSettings
 from quorate.netsim.checkers import SETTLE_WITHIN_S, Checker, ClientRecord, InvariantMonitor, all_checkers
 from quorate.netsim.checkers.core.liveness import TasksFinish, detect_busy_loop
 from quorate.netsim.checkers.workflows import DescendantsEnd, WorkflowsContinue
@@ -68,9 +69,7 @@ class ReplyRecorder:
 class ScenarioCluster:
     """A bootstrapped cluster in which every peer has a session. `settings` overrides fields of `PeerSettings`."""
 
-    def __init__(
-        self, seed: int, peers: int = 3, **settings: int | str | LeadershipSettings | Limits | ShardMap
-    ) -> None:
+    def __init__(self, seed: int, peers: int = 3, **settings: int | str | LeaderConfig | Limits | ShardMap) -> None:
         world = self.world = World(seed, peers)
         world.settings_of = lambda peer: PeerSettings(
             me=peer,

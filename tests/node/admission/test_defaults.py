@@ -7,7 +7,7 @@ import pytest
 
 from quorate.api.tasks import TaskRequest
 from quorate.node.admission.defaults import TaskDefaults, apply_defaults
-from quorate.scheduling.model.declaration import Declaration
+from quorate.scheduling.model.declaration import ClusterDefaults, Declaration
 from quorate.scheduling.model.task import Retry
 
 TASK_RETRY, HANDLER_RETRY, NAMESPACE_RETRY, CLUSTER_RETRY = ({"max": n, "on": f"E{n}:{n}"} for n in (1, 2, 3, 4))
@@ -37,7 +37,7 @@ def test_retry_policy_precedence_is_task_then_handler_then_namespace_then_cluste
     defaults = TaskDefaults(
         declaration={"h": Declaration("h", retry=handler_retry)}.get,
         namespace_retry={"shop": namespace_retry}.get,
-        retry=cluster_retry,
+        cluster=ClusterDefaults(retry=cluster_retry),
     )
-    rule = apply_defaults(task_request(**({"retry": own} if own else {})), defaults, 300_000).retry
+    rule = apply_defaults(task_request(**({"retry": own} if own else {})), defaults).retry
     assert (None if rule is None else (rule.max, rule.on)) == (expected and (expected, (f"E{expected}:{expected}",)))

@@ -7,13 +7,13 @@ import msgspec
 import pytest
 from msgspec import structs
 
+from quorate.consensus.protocol.config import LeaderConfig
 from quorate.node.config import (
     ClusterConfig,
     LimitsConfig,
     PeerConfig,
     PlacementConfig,
     TimeoutsConfig,
-    WeightsConfig,
     WorkersConfig,
     load,
 )
@@ -25,7 +25,8 @@ from quorate.node.config.failures import (
     RetryConfig,
 )
 from quorate.node.config.loader import INTERNAL_FIELDS
-from quorate.node.config.model import DrillsConfig, LeaderConfig, PrincipalConfig, TlsConfig, TokensConfig, VotersConfig
+from quorate.node.config.model import DrillsConfig, PrincipalConfig, TlsConfig, TokensConfig, VotersConfig
+from quorate.scheduling.placement.score import Weights
 
 EXAMPLE = Path(__file__).resolve().parents[3] / "cluster.example.yaml"
 
@@ -56,7 +57,7 @@ FAILURE_SECTIONS = (FailuresConfig, RetryConfig, HandlerBreakerConfig, PeerBreak
         PeerConfig,
         WorkersConfig,
         PlacementConfig,
-        WeightsConfig,
+        Weights,
         LimitsConfig,
         TimeoutsConfig,
         TlsConfig,
@@ -75,7 +76,7 @@ def test_example_shows_every_key(kind: type[msgspec.Struct]) -> None:
 
 def test_example_has_no_unknown_keys() -> None:
     files = (TlsConfig, TokensConfig, PrincipalConfig)
-    placement = (PlacementConfig, WeightsConfig)
+    placement = (PlacementConfig, Weights)
     sections = (LimitsConfig, TimeoutsConfig, DrillsConfig, LeaderConfig, VotersConfig)
     kinds = (ClusterConfig, PeerConfig, WorkersConfig, *placement, *sections, *FAILURE_SECTIONS, *files)
     known = {field.name for kind in kinds for field in structs.fields(kind)}

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from quorate.node.config import load
-from quorate.node.config.writer import dump_config
+from quorate.node.config.loader import dump_config
 from tests.node.config.test_loader import VALID, problems_of, write_config
 
 SHARDS = "default_shard: office\nshards:\n  office:\n  north: {namespaces: [bakery]}\n"

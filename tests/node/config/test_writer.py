@@ -5,8 +5,8 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from quorate.node.config import Address, PeerConfig, load
+from quorate.node.config.loader import dump_config
 from quorate.node.config.source import ConfigSource
-from quorate.node.config.writer import dump_config
 from tests.live.processes import ROOT
 
 

@@ -14,6 +14,7 @@ from quorate.consensus.protocol.commands import (
     StageTasks,
     Unknown,
 )
+from quorate.consensus.protocol.config import LimitsConfig
 from quorate.consensus.protocol.handler_rpc import (
     DefaultsReply,
     GetDefaults,
@@ -42,7 +43,7 @@ from quorate.scheduling.model.task import NewTask, TaskId
 from tests.node.workers.harness import make_attempt
 
 SETTINGS = StagingSettings(
-    value_max_bytes=20, checkpoint_max_bytes=20, principals={"ann": Permissions(frozenset(["shop", "open"]))}
+    LimitsConfig(kv_value_bytes=20, checkpoint_bytes=20), principals={"ann": Permissions(frozenset(["shop", "open"]))}
 )
 
 
@@ -129,7 +130,7 @@ def test_number_of_events_emitted_by_handler_is_limited(context: Context) -> Non
 
 
 def test_total_size_of_uncommitted_side_effects_of_a_handler_is_limited() -> None:
-    context = Context(make_attempt("t.add"), StagingSettings(value_max_bytes=3 * 1024 * 1024))
+    context = Context(make_attempt("t.add"), StagingSettings(LimitsConfig(kv_value_bytes=3 * 1024 * 1024)))
     context.put("a", "x" * (3 * 1024 * 1024 - 10))
     with pytest.raises(InvalidEffectError, match="4,194,304 bytes in total"):
         context.put("b", "x" * (3 * 1024 * 1024 - 10))

@@ -8,7 +8,7 @@ from quorate.context import InvalidEffectError
 from quorate.node.handlers.context import Context
 from quorate.node.handlers.effects import StagingSettings
 from quorate.scheduling.model.configs import TaskConfig, TaskConfigRecord
-from quorate.scheduling.model.declaration import Declaration
+from quorate.scheduling.model.declaration import ClusterDefaults, Declaration
 from quorate.scheduling.model.task import Attempt, NewTask, Retry
 from quorate.testing import Cluster
 from tests.node.workers.harness import make_attempt, pool_harness, value_of
@@ -33,7 +33,9 @@ class DefaultsChannel:
 def stage_tasks(
     channel: DefaultsChannel, *names: str, attempt: Attempt | None = None, **options: object
 ) -> list[NewTask]:
-    context = Context(attempt or make_attempt("t.add"), StagingSettings(retry=CLUSTER_RETRY))
+    context = Context(
+        attempt or make_attempt("t.add"), StagingSettings(task_defaults=ClusterDefaults(retry=CLUSTER_RETRY))
+    )
     context.channel = channel
     for name in names:
         context.submit(quorate.task(name)(_nothing).options(**options) if options else name)  # type: ignore[arg-type]  # Arbitrary options.

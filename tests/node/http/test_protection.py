@@ -93,7 +93,7 @@ async def test_half_open_connection_flood_does_not_block_other_clients(site: Sit
         if n % 100 == 0:
             status, _ = await site.post("/v1/tasks", {"handler": "shop.ship"})
             assert status == 201
-    assert site.server._limiter.pending <= HttpLimits().pending_per_address
+    assert site.server._limiter.pending <= HttpLimits().connections_per_address
     for _ in range(20):
         response = await _raw(site, b"GET /livez HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
         assert _status(response) == 200, "a new client at the same address is served"
@@ -102,7 +102,7 @@ async def test_half_open_connection_flood_does_not_block_other_clients(site: Sit
 
 
 async def test_oldest_connection_with_incomplete_request_gets_429_at_per_address_limit(open_site: OpenSite) -> None:
-    site = await open_site(HttpSettings(limits=HttpLimits(pending_per_address=2)))
+    site = await open_site(HttpSettings(limits=HttpLimits(connections_per_address=2)))
     first, first_writer = await asyncio.open_connection("127.0.0.1", site.port)
     first_writer.write(b"GET /li")
     await eventually_async(lambda: _is(site.server._limiter.pending == 1), 2.0)
@@ -115,7 +115,7 @@ async def test_oldest_connection_with_incomplete_request_gets_429_at_per_address
 
 
 def test_at_connection_limit_new_client_is_rejected_only_if_no_idle_one_can_be_evicted() -> None:
-    limiter = ConnectionLimiter(HttpLimits(connections=2, pending_per_address=10))
+    limiter = ConnectionLimiter(HttpLimits(connections=2, connections_per_address=10))
     ended: list[str] = []
     first, second = limiter.admit("10.0.0.1", 0.0), limiter.admit("10.0.0.2", 0.0)
     first.close = lambda _: ended.append("one")

@@ -97,7 +97,7 @@ async def test_incomplete_handshake_times_out(place: TlsServer, sent: bytes) -> 
 async def test_handshake_flood_does_not_block_other_clients(place: TlsServer) -> None:
     server, port, _ = place
     attackers = [await asyncio.open_connection("127.0.0.1", port) for _ in range(500)]
-    assert server._limiter.pending <= HttpLimits().pending_per_address
+    assert server._limiter.pending <= HttpLimits().connections_per_address
     assert (await _submit(place, _files(place, "admin")))[0] == 201
     for _, writer in attackers:
         writer.close()

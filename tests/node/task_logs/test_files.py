@@ -7,8 +7,9 @@ from pathlib import Path
 
 import pytest
 
+from quorate.consensus.protocol.config import LimitsConfig
 from quorate.consensus.protocol.telemetry import LogPage
-from quorate.node.task_logs.files import LogId, LogWriter, TaskLogSettings, read_page
+from quorate.node.task_logs.files import LogId, LogWriter, read_page
 from quorate.scheduling.model.task import TaskId
 
 LOG = LogId(TaskId("01JD2X5Q8ZK4M7N9P3R6T1V0WB"), 7, 1)
@@ -17,7 +18,9 @@ ATTEMPT_BYTES = 16 * 1024
 
 def open_writer(directory: Path, reports: list[int] | None = None) -> LogWriter:
     sizes = [] if reports is None else reports
-    return LogWriter(TaskLogSettings(str(directory), 8192, ATTEMPT_BYTES, 1 << 20), LOG, lambda _, n: sizes.append(n))
+    return LogWriter(
+        str(directory), LimitsConfig(task_log_attempt_bytes=ATTEMPT_BYTES), LOG, lambda _, n: sizes.append(n)
+    )
 
 
 def read(directory: Path, after: int = 0, lines: int = 1_000, *, from_end: bool = False) -> LogPage:

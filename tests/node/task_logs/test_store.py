@@ -7,10 +7,11 @@ from pathlib import Path
 
 import pytest
 
+from quorate.consensus.protocol.config import LimitsConfig
 from quorate.consensus.protocol.messages import TaskLogRequest
 from quorate.consensus.protocol.telemetry import LogPage
 from quorate.node.task_logs import store as store_module
-from quorate.node.task_logs.files import BLOCK_BYTES, LogId, LogWriter, TaskLogSettings
+from quorate.node.task_logs.files import BLOCK_BYTES, LogId, LogWriter
 from quorate.node.task_logs.store import MAX_PENDING_READS, TaskLogStore
 from quorate.scheduling.model.task import TaskId
 from tests.polling import eventually_async
@@ -20,9 +21,9 @@ TASK = TaskId("01JD2X5Q8ZK4M7N9P3R6T1V0WB")
 
 def open_store(
     directory: Path, logs: int, is_obsolete: Callable[[LogId], bool] = lambda _: False
-) -> tuple[TaskLogStore, TaskLogSettings]:
-    settings = TaskLogSettings(str(directory), 1024, 16 * 1024, logs * BLOCK_BYTES)
-    store = TaskLogStore(settings)
+) -> tuple[TaskLogStore, tuple[str, LimitsConfig]]:
+    settings = str(directory), LimitsConfig(task_log_total_bytes=logs * BLOCK_BYTES)
+    store = TaskLogStore(*settings)
     store.open(is_obsolete)
     return store, settings
 
@@ -45,7 +46,9 @@ async def test_oldest_logs_are_deleted_and_their_age_is_remembered_after_a_resta
     await read(store, 1)  # The initial scan has finished.
     start_ms = time.time_ns() // 1_000_000 + 1_000
     for attempt in range(1, 6):
-        LogWriter(settings, LogId(TASK, 1, attempt), store.record_size).write(start_ms + attempt, "info", "stdout", "x")
+        LogWriter(*settings, LogId(TASK, 1, attempt), store.record_size).write(
+            start_ms + attempt, "info", "stdout", "x"
+        )
     await wait_until_stored(store, [3, 4, 5])
     store.close()
 
@@ -62,7 +65,7 @@ async def test_obsolete_logs_are_deleted(tmp_path: Path, monkeypatch: pytest.Mon
     monkeypatch.setattr(store_module, "idle_delay_s", lambda _now: 0.01)
     store, settings = open_store(tmp_path, 10, lambda log: log.attempt == 2)
     for attempt in range(1, 4):
-        LogWriter(settings, LogId(TASK, 1, attempt), store.record_size).write(1, "info", "stdout", "x")
+        LogWriter(*settings, LogId(TASK, 1, attempt), store.record_size).write(1, "info", "stdout", "x")
     await wait_until_stored(store, [1, 3])
     store.close()
 

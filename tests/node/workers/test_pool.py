@@ -102,7 +102,7 @@ async def test_idle_threads_are_stopped(monkeypatch: pytest.MonkeyPatch) -> None
     def count_threads() -> int:
         return sum(thread.name.startswith("quorate-worker") for thread in set(threading.enumerate()) - before)
 
-    async with pool_harness(min_threads=1, max_threads=4) as harness:
+    async with pool_harness(min=1, max_threads=4) as harness:
         await harness.wait_until_started(*[harness.start_gated() for _ in range(4)])
         assert count_threads() == 4
         harness.open_gates()

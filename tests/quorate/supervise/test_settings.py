@@ -37,7 +37,7 @@ def test_defaults_are_1s_heartbeat_and_30s_takeover() -> None:
         ({"heartbeat_frequency": 29}, "heartbeat_frequency: got a renewal interval of 29 s for a TTL of 29.5 s"),
         ({"group_id": 5}, "group_id: got 5, expected a name"),
         ({"group_id": None}, "group_id: got nothing"),
-        ({"hartbeat_frequency": 2}, "hartbeat_frequency: unknown setting; expected one of task_id, group_id"),
+        ({"hartbeat_frequency": 2}, "hartbeat_frequency: unknown key `hartbeat_frequency`. Fix: did you mean"),
     ],
 )
 def test_invalid_setting_is_named_in_error(overrides: dict[str, object], message: str) -> None:

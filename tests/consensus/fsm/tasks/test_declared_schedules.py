@@ -17,8 +17,8 @@ from quorate.consensus.protocol.commands import (
     SetSchedule,
     TriggerSchedule,
 )
-from quorate.scheduling.cron.declared import ClusterDefaults, DeclaredSchedule, define_schedules
-from quorate.scheduling.model.declaration import Declaration
+from quorate.scheduling.cron.declared import DeclaredSchedule, define_schedules
+from quorate.scheduling.model.declaration import ClusterDefaults, Declaration
 from quorate.scheduling.model.islands import PartitionRule
 from quorate.scheduling.model.schedules import ScheduleDeclaration
 from quorate.scheduling.model.task import Retry

@@ -8,7 +8,7 @@ import pytest
 from quorate.consensus.protocol.commands import Refused
 from quorate.node.admission.errors import _REJECTIONS
 from quorate.node.http import HttpSettings
-from quorate.scheduling.model.declaration import Declaration, Signature
+from quorate.scheduling.model.declaration import ClusterDefaults, Declaration, Signature
 from quorate.scheduling.model.islands import PartitionRule
 from quorate.scheduling.model.task import Retry, State
 from tests.node.http.conftest import OpenSite, Site
@@ -110,7 +110,7 @@ async def test_network_partition_options_default_to_handler_and_queue_settings(
 ) -> None:
     declared = Declaration("mine.add", idempotent=True, partition=PartitionRule(on_partition="finish"))
     queues = {"edge": PartitionRule(on_partition="continue", island="run"), "default": PartitionRule(on_conflict="ask")}
-    site = await open_site(HttpSettings(handlers={"mine.add": declared}, queues=queues))
+    site = await open_site(HttpSettings(handlers={"mine.add": declared}, task_defaults=ClusterDefaults(queues=queues)))
     _, data = await site.post("/v1/tasks", {"handler": "mine.add", "queue": "edge"})
     assert (
         data["partition"].items() >= {"on_partition": "finish", "island": "run", "on_conflict": "keep_majority"}.items()

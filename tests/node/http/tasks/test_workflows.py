@@ -22,7 +22,7 @@ from quorate.node.http.settings import HttpSettings
 from quorate.node.http.tasks.workflows import render_entry
 from quorate.node.security.authorization import Permissions
 from quorate.scheduling.model import journal
-from quorate.scheduling.model.declaration import Declaration
+from quorate.scheduling.model.declaration import ClusterDefaults, Declaration
 from quorate.scheduling.model.islands import PartitionRule
 from quorate.scheduling.model.journal import Hold, JournalEntry, Suspend, WorkflowStatus
 from quorate.scheduling.model.task import NewTask, Retry, TaskError, TaskId
@@ -44,7 +44,9 @@ def declare(site: Site, **fields: Any) -> None:
 
 @pytest.fixture
 async def site(open_site: OpenSite) -> Site:
-    site = await open_site(HttpSettings(retry=Retry(max=3), queues={"default": PartitionRule("continue")}))
+    site = await open_site(
+        HttpSettings(task_defaults=ClusterDefaults(retry=Retry(max=3), queues={"default": PartitionRule("continue")}))
+    )
     declare(site)
     return site
 
