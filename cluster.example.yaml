@@ -90,7 +90,7 @@ voters:
 # Defaults for failure handling (docs/guide/retries.md). Tasks, handlers and namespaces can override the retry policy.
 failures:
   retry:
-    #max: 0                     # Maximum retries after handler errors.
+    #max: 3                     # Maximum retries after handler errors. Defaults to the length of the schedule.
     #schedule: [1, 5, 30]       # Seconds before each retry. By default, delays double from 1 up to 300.
     #preset: ''                 # `online` or `on-premises`, instead of `schedule`.
     #on: []                     # Errors to retry, as `Class` or `Class:code`. Empty means all.

@@ -103,7 +103,7 @@ def _configuration_sections(struct: type[msgspec.Struct], path: str) -> Iterator
         sections += [(part, f"{path}.{field.encode_name}{suffix}".lstrip(".")) for part in nested]
         values = "; ".join(part.description for part in parts if isinstance(part, msgspec.Meta) and part.description)
         default = "required" if field.required else ""
-        if not nested and field.default is not msgspec.NODEFAULT:
+        if not nested and field.default not in (msgspec.NODEFAULT, msgspec.UNSET):
             default = f"`{json.dumps(field.default, default=str)}`"
         rows.append([f"`{field.encode_name}`", default, descriptions[field.name], values])
     yield f"## `{path}`\n\n{_summary(struct)}" if path else "## Top-level keys"

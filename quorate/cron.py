@@ -14,7 +14,7 @@ from zlib import crc32
 import msgspec
 
 from quorate.conversion.references import escape_data
-from quorate.scheduling.model.handler import TIMEOUT_MAX_S, BadArguments
+from quorate.scheduling.model.handler import BadArguments
 from quorate.scheduling.model.schedules import (
     MAX_DECLARED_ARGS_BYTES,
     MAX_JITTER_S,
@@ -24,6 +24,7 @@ from quorate.scheduling.model.schedules import (
     Overlap,
     ScheduleDeclaration,
 )
+from quorate.scheduling.model.types import MAX_DURATION_S
 
 
 @dataclass(frozen=True)
@@ -109,7 +110,7 @@ def _declare(handler: str, cron: object, request: RequestBuilder) -> ScheduleDec
         window_ms=None
         if cron.catch_up_window is None
         else _to_ms("catch_up_window", cron.catch_up_window, MAX_WINDOW_S),
-        deadline_after_ms=_to_ms("deadline_after", cron.deadline_after, TIMEOUT_MAX_S),
+        deadline_after_ms=_to_ms("deadline_after", cron.deadline_after, MAX_DURATION_S),
     )
     _check_timing(schedule)
     return schedule

@@ -22,6 +22,7 @@ from quorate.conversion.converter import join_arguments
 from quorate.conversion.durations import Duration, to_seconds
 from quorate.conversion.plain import ConversionError
 from quorate.conversion.references import add_dependencies
+from quorate.conversion.requests import normalize_retry
 from quorate.cron import CronOption, declare_schedules
 from quorate.platforms import LAZY_IMPORT_LOCK
 from quorate.scheduling.model.breaker import BreakerRule as Breaker
@@ -39,7 +40,6 @@ from quorate.scheduling.model.islands import PartitionRule
 from quorate.scheduling.model.options import TaskOptions as StoredOptions
 from quorate.scheduling.model.rollout import FIRST_VERSION
 from quorate.scheduling.model.task import Retry
-from quorate.scheduling.policy.retry import MAX_SCHEDULE_DELAY_S, resolve_retry
 
 if TYPE_CHECKING:
     from quorate.client.aio_handle import AsyncHandle
@@ -369,10 +369,10 @@ def _require_type(field: str, value: object, kind: Any, expected: str) -> None:
 
 
 def parse_retry(retry: Retry | Mapping[str, Any]) -> Retry:
-    """Validate a retry policy and expand its preset."""
+    """Convert a mapping to a retry policy."""
     if isinstance(retry, Mapping) and (unknown := retry.keys() - set(Retry.__struct_fields__)):
         raise TypeError(f"retry.{min(unknown)}: unknown field, expected one of {', '.join(Retry.__struct_fields__)}")
-    return resolve_retry(Retry(**retry) if isinstance(retry, Mapping) else retry)
+    return Retry(**retry) if isinstance(retry, Mapping) else retry
 
 
 def _parse_request_options(
@@ -445,10 +445,6 @@ def _default_name(function: Callable[..., object]) -> str:
 def _check_options(handler: Handler) -> None:
     """Reject options that a peer could not publish, or with which the cluster would reject every task."""
     try:
-        for delay_s in () if handler.retry is None else handler.retry.schedule:
-            _require_type("retry.schedule", delay_s, int | float, "seconds or a timedelta")
-            if not 0 <= delay_s <= MAX_SCHEDULE_DELAY_S:
-                raise ValueError(f"retry.schedule of handler {handler.name!r} has {delay_s!r}: expected 0 to 366 days")
         options = {"retry": handler.retry, "breaker": handler.breaker}
         msgspec.convert(msgspec.to_builtins({"name": handler.name, **options}), Declaration)
     except msgspec.ValidationError as error:
@@ -468,10 +464,7 @@ def _declared_fields(handler: Handler) -> dict[str, Any]:
     if handler.timeout_s is not None:
         fields["timeout"] = handler.timeout_s
     if handler.retry is not None:
-        retry = handler.retry
-        rows = [] if retry.preset else list(retry.schedule)
-        policy = {"max": retry.max, "schedule": rows, "preset": retry.preset, "on": list(retry.on)}
-        fields["retry"] = {name: value for name, value in policy.items() if value}
+        fields["retry"] = normalize_retry(handler.retry)
     return fields
 
 

@@ -11,10 +11,11 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from quorate.api.schedules import ScheduleRequest
-from quorate.api.tasks import ReadyRequest, RetryRequest, TaskBatchRequest, TaskCancelRequest, TaskRequest, WaitRequest
+from quorate.api.tasks import ReadyRequest, TaskBatchRequest, TaskCancelRequest, TaskRequest, WaitRequest
 from quorate.api.workflows import SignalRequest
 from quorate.conversion.plain import NumberOutOfRangeError, parse_exact_number
 from quorate.node.admission.errors import ProblemError, invalid_field
+from quorate.scheduling.model.task import Retry
 
 T = TypeVar("T", bound=msgspec.Struct)
 
@@ -154,6 +155,8 @@ def _validation_problem(message: str, request_type: type[msgspec.Struct]) -> Pro
     if missing:
         field = _join_path(path, missing["name"])
         return invalid_field(field, f"the required field `{field}` is missing")
+    if named := re.fullmatch(rf"{re.escape(path.rpartition('.')[2])}(\.\w+): (.*)", detail):
+        return invalid_field(path + named[1], named[2])  # A struct such as `Retry` has checked itself.
     inside_args = re.search(r"(^|\.)args[.\[]", path)
     field = re.sub(r"\[[^\]]*\]$", "", path)
     hint = (
@@ -177,7 +180,7 @@ def _join_path(path: str, name: str) -> str:
 def _collect_common_hints() -> dict[str, str]:
     """Map the names of nested request fields to descriptions of their valid values, for use in error messages."""
     hints: dict[str, str] = {}
-    for request_type in (TaskRequest, RetryRequest, WaitRequest, ReadyRequest, TaskCancelRequest):
+    for request_type in (TaskRequest, Retry, WaitRequest, ReadyRequest, TaskCancelRequest):
         hints |= _field_hints(request_type)
     return hints
 

@@ -14,14 +14,13 @@ from typing import Any, Final
 import msgspec
 from msgspec import UNSET
 
-from quorate.api.tasks import MAX_RETRY_ERRORS, RetryRequest, TaskRequest
+from quorate.api.tasks import TaskRequest
 from quorate.api.types import MAX_TIMEOUT_S
 from quorate.node.admission.errors import invalid_field
 from quorate.scheduling.model.configs import MODE_BY_HANDLER, TaskConfigRecord
 from quorate.scheduling.model.declaration import ClusterDefaults, Declaration
 from quorate.scheduling.model.islands import EMPTY_PARTITION_RULE, PartitionRule
-from quorate.scheduling.model.task import Retry, split_errors
-from quorate.scheduling.policy.retry import resolve_retry
+from quorate.scheduling.model.task import Retry
 
 
 def require_config(name: str, configs: Mapping[str, TaskConfigRecord], field: str = "config") -> TaskConfigRecord:
@@ -45,7 +44,7 @@ def apply_config(request: TaskRequest, record: TaskConfigRecord, defaults: "Task
     if request.timeout is None and config.timeout_ms:
         changes["timeout"] = config.timeout_ms / 1000
     if request.retry is None and config.retries is not None and not defaults.is_workflow(request.handler):
-        changes["retry"] = RetryRequest(max=config.retries)
+        changes["retry"] = Retry(max=config.retries)
     if request.strategy is None and config.strategy:
         changes["strategy"] = config.strategy
     return msgspec.structs.replace(request, **changes)
@@ -88,7 +87,7 @@ class EffectiveOptions(msgspec.Struct, frozen=True):
 
 
 def apply_defaults(request: TaskRequest, defaults: TaskDefaults) -> EffectiveOptions:
-    """Resolve the options of a task. Raise `ProblemError` if its timeout or retry policy is invalid."""
+    """Resolve the options of a task. Raise `ProblemError` if its timeout is invalid."""
     declaration = defaults.declaration(request.handler)
     queue, priority, timeout_ms = "default", 0, defaults.cluster.timeout_ms
     if declaration is not None:
@@ -106,12 +105,13 @@ def apply_defaults(request: TaskRequest, defaults: TaskDefaults) -> EffectiveOpt
             ),
         )
     queue = _or_default(request.queue, queue)
+    retry = request.retry or (None if declaration is None else declaration.retry)
     rules = (None if declaration is None else declaration.partition, defaults.cluster.queues.get(queue))
     return EffectiveOptions(
         queue=queue,
         priority=_or_default(request.priority, priority),
         timeout_ms=timeout_ms,
-        retry=_resolve_retry(request, declaration, defaults),
+        retry=retry or defaults.namespace_retry(request.namespace) or defaults.cluster.retry,
         idempotent=declaration is not None and declaration.idempotent,
         partition_rules=tuple([rule for rule in rules if rule is not None and rule != EMPTY_PARTITION_RULE]),
         declaration=declaration,
@@ -120,33 +120,3 @@ def apply_defaults(request: TaskRequest, defaults: TaskDefaults) -> EffectiveOpt
 
 def _or_default(value: Any, default: Any) -> Any:
     return default if value is UNSET else value
-
-
-def _resolve_retry(request: TaskRequest, declaration: Declaration | None, defaults: TaskDefaults) -> Retry | None:
-    if request.retry is not None:
-        return build_retry(request.retry)
-    rule = declaration.retry if declaration is not None else None
-    if rule is None:
-        rule = defaults.namespace_retry(request.namespace)
-    if rule is None:
-        rule = defaults.cluster.retry
-    return None if rule is None else resolve_retry(rule)
-
-
-def build_retry(request: RetryRequest | None) -> Retry | None:
-    """Convert a retry request to the stored policy, expanding any preset. Raise `ProblemError` if it is invalid."""
-    if request is None:
-        return None
-    on = split_errors(request.on) if isinstance(request.on, str) else request.on
-    if len(on) > MAX_RETRY_ERRORS:
-        raise invalid_field(
-            "retry.on", f"the retry policy lists {len(on)} error types, expected at most {MAX_RETRY_ERRORS}"
-        )
-    if request.max == 0:
-        return Retry(schedule=request.schedule, on=on)
-    policy = Retry(0 if request.max is UNSET else request.max, request.schedule, on, request.preset)
-    try:
-        return resolve_retry(policy)
-    except ValueError as error:
-        field, _, problem = str(error).partition(": ")
-        raise invalid_field(f"retry.{field}", problem) from None

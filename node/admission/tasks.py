@@ -44,6 +44,7 @@ from quorate.scheduling.model.options import (
     HandlerCall,
     PartitionOptions,
     TaskOptions,
+    non_default_fields,
 )
 from quorate.scheduling.model.task import NewTask, TaskId
 from quorate.scheduling.model.types import MAX_MS
@@ -58,6 +59,7 @@ YIELD_EVERY: Final = 200
 """Number of tasks to build before yielding to the event loop."""
 _encode: Final = msgspec.json.Encoder().encode
 _canonical: Final = msgspec.json.Encoder(order="sorted").encode
+_EMPTY_REQUEST: Final = TaskRequest(handler="")
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
@@ -305,37 +307,13 @@ def _build_options(
         raise invalid_field("throttle", detail)
     if (request.strategy or (declared is not None and declared.strategy)) == GEOGRAPHIC:
         fields["origin"] = context.region
-    if request.at_deadline != "nothing":
-        if request.deadline is None:
-            raise invalid_field(
-                "at_deadline", f"`at_deadline` is {request.at_deadline!r}, but the task has no deadline; set `deadline`"
-            )
-        fields["at_deadline"] = request.at_deadline
     if isinstance(request.expires, datetime):
         fields["expires_at_ms"] = to_epoch_ms(request.expires, "expires")
     if partition is not None:
         fields["partition"] = partition
-    if request.unique_key is not None:
-        fields["unique_key"] = request.unique_key
-    if request.debounce or request.debounce_max:
-        fields["debounce_ms"], fields["debounce_max_ms"] = _parse_debounce(request)
     if request.on_failure is not None:
         fields["on_failure"] = _build_failure_handler(request.on_failure, context)
     return TaskOptions(**fields) if fields else None
-
-
-def _parse_debounce(request: TaskRequest) -> tuple[int, int]:
-    """Return `debounce` and `debounce_max` in milliseconds."""
-    debounce, limit = request.debounce, request.debounce_max
-    if debounce is None or (limit is not None and limit < debounce):
-        raise invalid_field("debounce_max", f"got {limit:g} seconds; set `debounce` to at most that many seconds")
-    if request.unique_key is None:
-        raise invalid_field("unique_key", "`debounce` needs a `unique_key` that identifies the submissions to merge")
-    for field in ("delay", "not_before", "held", "after"):
-        if getattr(request, field):
-            what = "`after` or a handle among its arguments" if field == "after" else f"`{field}`"
-            raise invalid_field(field, f"`debounce` decides when the task starts, so the task cannot have {what}")
-    return round(debounce * 1000), round((limit or 0) * 1000)
 
 
 def _build_failure_handler(request: FailureHandlerRequest, context: SubmissionContext) -> HandlerCall:
@@ -512,37 +490,18 @@ def _resolve_result_refs(value: Any, field: str, after: frozenset[str], refs: Ma
 def _compute_digest(request: TaskRequest, not_before_ms: int, deadline_ms: int) -> bytes:
     """Hash the request (SHA-256, truncated to 16 bytes), to detect reuse of an idempotency key for a different request.
 
-    The hash excludes the key. It covers `ref` names instead of the generated task IDs, which differ on every retry.
+    The hash covers `ref` names instead of the generated task IDs, which differ on every retry. It omits the fields that
+    have their default values, so a new option does not change the hashes of existing tasks.
     """
-    contents = (
-        request.handler,
-        request.args,
-        request.namespace,
-        "default" if request.queue is UNSET else request.queue,
-        0 if request.priority is UNSET else request.priority,
-        deadline_ms or request.deadline,
-        not_before_ms,
-        request.timeout,
-        request.held,
-        request.after,
-        request.ref,
-        request.retry,
-        request.labels,
-        request.on_dependency_failure,
-        request.requires,
-        request.where,
-        request.prefer,
-        request.strategy,
-        request.on_failure,
-        request.at_deadline,
-        request.total_timeout,
-        request.throttle,
-        request.config,
-        request.delay,
-        request.unique_key,
-        request.debounce,
-        request.debounce_max,
-        request.expires.timestamp() if isinstance(request.expires, datetime) else request.expires,
-        request.partition,
+    comparable = msgspec.structs.replace(
+        request,
+        key=None,
+        traceparent=None,
+        allow_unknown_handler=False,
+        queue=UNSET if request.queue == "default" else request.queue,
+        priority=request.priority or UNSET,
+        deadline=deadline_ms or request.deadline,
+        not_before=None,
+        expires=request.expires.timestamp() if isinstance(request.expires, datetime) else request.expires,
     )
-    return hashlib.sha256(_canonical(contents)).digest()[:16]
+    return hashlib.sha256(_canonical([non_default_fields(comparable, _EMPTY_REQUEST), not_before_ms])).digest()[:16]

@@ -1,47 +1,17 @@
 """The `failures` section of the cluster file: default retry policy, circuit breakers and recovery plugins."""
 
-from typing import Annotated, Literal
+from typing import Annotated
 
 import msgspec
 from msgspec import Meta
 
 from quorate.scheduling.model.breaker import DEFAULT_PEER_RULE, BreakerRule, Failures, Percent, Probes
 from quorate.scheduling.model.task import Retry
-from quorate.scheduling.policy.retry import resolve_retry
 
 BreakerSeconds = Annotated[float, Meta(ge=0.1, le=86_400, description="seconds, from 0.1 to 86,400")]
-DelaySeconds = Annotated[float, Meta(ge=0, le=31_622_400, description="seconds, at most 31,622,400")]
-Retries = Annotated[int, Meta(ge=0, le=1_000, description="a whole number from 0 to 1,000")]
-Preset = Annotated[Literal["", "online", "on-premises"], Meta(description="`online` or `on-premises`")]
-ErrorPattern = Annotated[
-    str,
-    Meta(
-        pattern=r"^[A-Za-z_][A-Za-z0-9_.]{0,127}(:[^\x00-\x1f\x7f;]{1,100})?\Z",
-        description="an error as `Class` or `Class:code`",
-    ),
-]
 RecoveryName = Annotated[
     str, Meta(pattern=r"^([a-z0-9][a-z0-9._-]{0,62})?\Z", description="a plugin name or an empty string")
 ]
-
-
-class RetryConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Default retry policy, used when neither the task, its handler nor its namespace sets one."""
-
-    max: Retries = 0
-    """Maximum number of retries after handler errors."""
-    schedule: tuple[DelaySeconds, ...] = ()
-    """Delay before each retry, in seconds. By default, delays double from 1 second up to 300."""
-    preset: Preset = ""
-    """A predefined retry schedule to use instead of `schedule`."""
-    on: tuple[ErrorPattern, ...] = ()
-    """Errors to retry, as `Class` or `Class:code`. By default, all errors are retried."""
-
-    @property
-    def rule(self) -> Retry | None:
-        """The retry policy, or None if retries are disabled. Raises ValueError for conflicting options."""
-        rule = resolve_retry(Retry(self.max, self.schedule, self.on, self.preset))
-        return rule if rule.max else None
 
 
 class HandlerBreakerConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -109,8 +79,8 @@ class RecoveryConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class FailuresConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Cluster-wide defaults for failure handling."""
 
-    retry: RetryConfig = RetryConfig()
-    """Default retry policy."""
+    retry: Retry = Retry()
+    """Default retry policy, used when neither the task, its handler nor its namespace sets one."""
     handler_breaker: HandlerBreakerConfig = HandlerBreakerConfig()
     """Default circuit breaker for each handler."""
     peer_breaker: PeerBreakerConfig = PeerBreakerConfig()

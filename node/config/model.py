@@ -344,7 +344,8 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
 
     @property
     def task_defaults(self) -> ClusterDefaults:
-        return ClusterDefaults(round(self.timeouts.attempt_s * 1000), self.failures.retry.rule, self.queues)
+        retry = self.failures.retry if self.failures.retry.max else None
+        return ClusterDefaults(round(self.timeouts.attempt_s * 1000), retry, self.queues)
 
     def find_plugin(self, key: str, name: str, kind: str, installed: Mapping[str, T]) -> T:
         """Return the plugin that a key names. Raises ConfigError if it is not installed."""

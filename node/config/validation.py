@@ -62,14 +62,6 @@ def _check_shard_namespaces(config: ClusterConfig) -> Iterator[ConfigProblem]:
         yield config.source.problem("shards", message, "leave some namespaces to the default shard")
 
 
-def _check_retry_policy(config: ClusterConfig) -> Iterator[ConfigProblem]:
-    try:
-        _ = config.failures.retry.rule
-    except ValueError as error:
-        field, _, message = str(error).partition(": ")
-        yield config.source.problem(f"failures.retry.{field}", message, "remove one of the conflicting keys")
-
-
 def _check_unique_ids(config: ClusterConfig) -> Iterator[ConfigProblem]:
     seen: dict[str, str] = {}
     for index, peer in enumerate(config.peers):
@@ -285,7 +277,6 @@ def _check_leader_regions(config: ClusterConfig) -> Iterator[ConfigProblem]:
 
 
 _ERROR_CHECKS: tuple[ConfigCheck, ...] = (
-    _check_retry_policy,
     _check_queue_policies,
     _check_peer_count,
     _check_shard_names,

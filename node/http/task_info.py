@@ -8,15 +8,14 @@ from typing import Final
 
 import msgspec
 
+from quorate.api.task_options import render_options
 from quorate.api.tasks import (
     ErrorInfo,
     GroupedErrorInfo,
     HandlerCallInfo,
-    PartitionInfo,
     RecoveryPlanInfo,
     RetryInfo,
     TaskInfo,
-    ThrottleInfo,
     TimelineEventInfo,
     TimelineInfo,
     WorkflowInfo,
@@ -27,11 +26,9 @@ from quorate.consensus.protocol.rejections import expand_message
 from quorate.node.http.serialization import NULL, OMITTED, format_hlc, format_optional_hlc, format_optional_time
 from quorate.node.security.authorization import Caller
 from quorate.scheduling.model.lifecycle import EVENT_DESCRIPTIONS
-from quorate.scheduling.model.options import PartitionOptions, RecoveryPlan, TaskOptions, TaskRuntime, Throttle
-from quorate.scheduling.model.task import TERMINAL_STATES, State, Task, TaskError, TimelineEvent, decode_timeline
+from quorate.scheduling.model.options import RecoveryPlan, TaskRuntime
+from quorate.scheduling.model.task import TERMINAL_STATES, Retry, State, Task, TaskError, TimelineEvent, decode_timeline
 from quorate.scheduling.model.tracing import trace_id_of
-from quorate.scheduling.placement.constraints import dump_constraints
-from quorate.scheduling.placement.resources import to_units
 
 _OPTIONAL_FIELDS: Final = (OMITTED,) * len(TaskInfo.__struct_fields__[TaskInfo.__struct_fields__.index("phase") :])
 """Placeholders that leave the optional `TaskInfo` fields out of the response unless they are set later."""
@@ -44,9 +41,8 @@ def render_error(error: TaskError | None) -> ErrorInfo | None:
     return ErrorInfo(error.type, expand_message(error.message), error.code, error.traceback, error.classes, members)
 
 
-def render_retry(task: Task) -> RetryInfo | None:
-    retry = task.retry
-    return None if retry is None else RetryInfo(retry.max, retry.schedule, retry.on, retry.preset)
+def render_retry(retry: Retry) -> RetryInfo:
+    return RetryInfo(retry.max, retry.schedule, retry.on, retry.preset)
 
 
 def render_recovery(task: Task) -> list[RecoveryPlanInfo]:
@@ -87,7 +83,7 @@ def render_task(task: Task, machine: StateMachine, caller: Caller) -> TaskInfo:
         format_optional_time(task.not_before_ms),
         format_optional_time(task.deadline_ms),
         task.timeout_ms / 1000,
-        render_retry(task),
+        None if task.retry is None else render_retry(task.retry),
         task.labels or {},
         task.attempt,
         task.fence,
@@ -101,13 +97,9 @@ def render_task(task: Task, machine: StateMachine, caller: Caller) -> TaskInfo:
         *_OPTIONAL_FIELDS,
     )
     if task.options is not None:
-        _add_options(info, task.options)
-        if task.throttle is not None:
-            info.throttle = _render_throttle(task.throttle)
+        render_options(info, task.options, task.throttle)
         if task.options.schedule:
             info.schedule, info.occurrence = task.options.schedule, format_optional_time(task.options.occurrence_ms)
-        if task.options.partition is not None:
-            info.partition = _render_partition(task.options.partition)
         _add_failure_handler(info, task)
     if task.runtime is not None and task.runtime.plans:
         info.recovery = render_recovery(task)
@@ -158,37 +150,6 @@ def _add_failure_handler(info: TaskInfo, task: Task) -> None:
         info.failure_error = render_error(runtime.handling_error)
 
 
-def _add_options(info: TaskInfo, options: TaskOptions) -> None:
-    if options.requires:
-        info.requires = {name: to_units(amount) for name, amount in options.requires.items()}
-    if options.where:
-        info.where = dump_constraints(options.where)
-    if options.prefer:
-        info.prefer = dump_constraints(options.prefer)
-    if options.unique_key:
-        info.unique_key = options.unique_key
-        info.debounce, info.debounce_max = options.debounce_ms / 1000 or None, options.debounce_max_ms / 1000 or None
-    if options.strategy:
-        info.strategy = options.strategy
-    if options.at_deadline != "nothing":
-        info.at_deadline = options.at_deadline
-    if options.total_timeout_ms:
-        info.total_timeout = options.total_timeout_ms / 1000
-    if options.config:
-        info.config = options.config
-
-
-def _render_partition(options: PartitionOptions) -> PartitionInfo:
-    undo = options.compensation
-    return PartitionInfo(
-        options.on_partition,
-        "run" if options.run else "wait",
-        options.on_conflict,
-        options.merge or None,
-        None if undo is None else HandlerCallInfo(undo.handler, msgspec.Raw(undo.args)),
-    )
-
-
 def read_timeline(task: Task) -> list[TimelineEvent]:
     """Return the retained timeline events of a task, oldest first."""
     return decode_timeline(task.timeline, task.event_count)
@@ -232,8 +193,3 @@ def current_reason(task: Task, machine: StateMachine) -> str | None:
 
 def has_ended(task: Task) -> bool:
     return task.state in TERMINAL_STATES
-
-
-def _render_throttle(throttle: Throttle) -> ThrottleInfo:
-    period_s = throttle.per_ms / 1000 if throttle.starts else None
-    return ThrottleInfo(throttle.key, throttle.running or None, throttle.starts or None, period_s)

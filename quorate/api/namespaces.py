@@ -11,9 +11,10 @@ from quorate.api.endpoint import Endpoint, RetrySafety
 from quorate.api.parameters import FilteredPageQuery, PageQuery, ReadQuery
 from quorate.api.pauses import PauseInfo
 from quorate.api.shards import MergedListInfo
-from quorate.api.tasks import RetryInfo, RetryRequest
+from quorate.api.tasks import RetryInfo
 from quorate.api.types import MAX_QUOTA, Identifier
 from quorate.scheduling.model.limits import MAX_QUEUE_WEIGHTS, MAX_WEIGHT
+from quorate.scheduling.model.task import Retry
 
 MAX_SUBMIT_RATE: Final = 1_000_000
 
@@ -46,7 +47,7 @@ class NamespaceRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         dict[Identifier, Weight],
         Meta(max_length=MAX_QUEUE_WEIGHTS, description=f"weights of queues, at most {MAX_QUEUE_WEIGHTS:,}"),
     ] = {}
-    retry: RetryRequest | None = None
+    retry: Retry | None = None
 
 
 class NamespaceInfo(msgspec.Struct):

@@ -13,6 +13,19 @@ from quorate.api.tasks import TaskRequest
 from quorate.api.types import MAX_TIMEOUT_S, EmptyRequest, Identifier
 from quorate.scheduling.model.schedules import MAX_JITTER_S, MAX_WINDOW_S, CatchUp, Overlap
 
+FORBIDDEN_TEMPLATE_FIELDS: Final = (
+    "traceparent",
+    "key",
+    "unique_key",
+    "debounce",
+    "debounce_max",
+    "ref",
+    "after",
+    "not_before",
+    "delay",
+    "deadline",
+)
+
 
 class ScheduleRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """The definition of a schedule.

@@ -1,18 +1,29 @@
-"""Convert the options of a task request that a handler can also declare. Peers and `@quorate.task` share this code."""
+"""Convert task options from a request to their stored form, and back for a response.
+
+Peers and `@quorate.task` share this code. `docs/concepts/architecture.md` explains how to add an option.
+"""
 
 from collections.abc import Mapping
 from typing import Any
 
 import msgspec
 
-from quorate.api.tasks import PartitionRequest, TaskRequest, ThrottleRequest
+from quorate.api.tasks import (
+    HandlerCallInfo,
+    PartitionInfo,
+    PartitionRequest,
+    TaskInfo,
+    TaskRequest,
+    ThrottleInfo,
+    ThrottleRequest,
+)
 from quorate.conversion.plain import parse_exact_number, round_numbers
 from quorate.conversion.requests import normalize_request
 from quorate.scheduling.model.islands import PartitionRule
-from quorate.scheduling.model.options import Constraint, HandlerCall, TaskOptions, Throttle
+from quorate.scheduling.model.options import Constraint, HandlerCall, PartitionOptions, TaskOptions, Throttle
 from quorate.scheduling.model.schedules import MAX_DECLARED_ARGS_BYTES
-from quorate.scheduling.placement.constraints import InvalidConstraintError, parse_constraints
-from quorate.scheduling.placement.resources import InvalidAmountError, parse_amount
+from quorate.scheduling.placement.constraints import InvalidConstraintError, dump_constraints, parse_constraints
+from quorate.scheduling.placement.resources import InvalidAmountError, parse_amount, to_units
 
 _FIELD_TYPES = TaskRequest.__annotations__
 
@@ -26,7 +37,7 @@ class InvalidOptionError(ValueError):
 
 
 def parse_options(request: TaskRequest) -> dict[str, Any]:
-    """Return a request's placement, throttle and relative time limits as keyword arguments for `TaskOptions`."""
+    """Return the options that depend only on the request, as keyword arguments for `TaskOptions`."""
     fields: dict[str, Any] = {}
     if request.requires and (amounts := _parse_resources(request.requires)):
         fields["requires"] = amounts
@@ -42,7 +53,43 @@ def parse_options(request: TaskRequest) -> dict[str, Any]:
         fields["total_timeout_ms"] = max(1, round(request.total_timeout * 1000))
     if isinstance(request.expires, int | float):
         fields["expires_in_ms"] = round(request.expires * 1000)
+    if request.at_deadline != "nothing":
+        if request.deadline is None:
+            raise InvalidOptionError(
+                "at_deadline", f"`at_deadline` is {request.at_deadline!r}, but the task has no deadline; set `deadline`"
+            )
+        fields["at_deadline"] = request.at_deadline
+    if request.unique_key is not None:
+        fields["unique_key"] = request.unique_key
+    if request.debounce or request.debounce_max:
+        fields["debounce_ms"], fields["debounce_max_ms"] = _parse_debounce(request)
     return fields
+
+
+def render_options(info: TaskInfo, options: TaskOptions, throttle: Throttle | None) -> None:
+    """Add a task's stored options and its current throttle to a response."""
+    if options.requires:
+        info.requires = {name: to_units(amount) for name, amount in options.requires.items()}
+    if options.where:
+        info.where = dump_constraints(options.where)
+    if options.prefer:
+        info.prefer = dump_constraints(options.prefer)
+    if options.unique_key:
+        info.unique_key = options.unique_key
+        info.debounce, info.debounce_max = options.debounce_ms / 1000 or None, options.debounce_max_ms / 1000 or None
+    if options.strategy:
+        info.strategy = options.strategy
+    if options.at_deadline != "nothing":
+        info.at_deadline = options.at_deadline
+    if options.total_timeout_ms:
+        info.total_timeout = options.total_timeout_ms / 1000
+    if options.config:
+        info.config = options.config
+    if options.partition is not None:
+        info.partition = _render_partition(options.partition)
+    if throttle is not None:
+        period_s = throttle.per_ms / 1000 if throttle.starts else None
+        info.throttle = ThrottleInfo(throttle.key, throttle.running or None, throttle.starts or None, period_s)
 
 
 def parse_declared_options(
@@ -106,3 +153,30 @@ def _parse_constraint_field(field: str, requested: Mapping[str, Any]) -> tuple[C
         return parse_constraints(round_numbers(requested))
     except InvalidConstraintError as error:
         raise InvalidOptionError(f"{field}.{error.field}" if error.field else field, error.message) from None
+
+
+def _parse_debounce(request: TaskRequest) -> tuple[int, int]:
+    """Return `debounce` and `debounce_max` in milliseconds."""
+    debounce, limit = request.debounce, request.debounce_max
+    if debounce is None or (limit is not None and limit < debounce):
+        raise InvalidOptionError("debounce_max", f"got {limit:g} seconds; set `debounce` to at most that many seconds")
+    if request.unique_key is None:
+        raise InvalidOptionError(
+            "unique_key", "`debounce` needs a `unique_key` that identifies the submissions to merge"
+        )
+    for field in ("delay", "not_before", "held", "after"):
+        if getattr(request, field):
+            what = "`after` or a handle among its arguments" if field == "after" else f"`{field}`"
+            raise InvalidOptionError(field, f"`debounce` decides when the task starts, so the task cannot have {what}")
+    return round(debounce * 1000), round((limit or 0) * 1000)
+
+
+def _render_partition(options: PartitionOptions) -> PartitionInfo:
+    undo = options.compensation
+    return PartitionInfo(
+        options.on_partition,
+        "run" if options.run else "wait",
+        options.on_conflict,
+        options.merge or None,
+        None if undo is None else HandlerCallInfo(undo.handler, msgspec.Raw(undo.args)),
+    )

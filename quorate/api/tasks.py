@@ -13,10 +13,8 @@ from quorate.api.shards import MergedListInfo
 from quorate.api.types import (
     MAX_QUOTA,
     MAX_TIMEOUT_S,
-    PATTERN_END,
     EmptyRequest,
     ErrorName,
-    ErrorNames,
     HandlerName,
     Identifier,
     Key,
@@ -33,8 +31,8 @@ from quorate.api.types import (
     WaitSeconds,
 )
 from quorate.scheduling.model.options import DeadlineAction, OnConflict, OnPartition
-from quorate.scheduling.model.task import Count, State, TaskId
-from quorate.scheduling.model.types import TERMINAL_STATES
+from quorate.scheduling.model.task import Count, Retry, State, TaskId
+from quorate.scheduling.model.types import PATTERN_END, TERMINAL_STATES
 from quorate.scheduling.placement.constraints import ATTRIBUTE_DESCRIPTION
 from quorate.scheduling.placement.resources import AMOUNT_DESCRIPTION, MAX_RESOURCES, NAME_PATTERN
 
@@ -42,7 +40,6 @@ PREFERRED_PEER_HEADER: Final = "Quorate-Preferred-Peer"
 """Response header in which a follower names the leader, if further submissions should go there."""
 SHORT_STREAM_BYTES: Final = 512 * 1024
 """An NDJSON submission up to this size counts as an ordinary request, not against the limit on streams."""
-MAX_RETRY_ERRORS: Final = 50
 MAX_DELAY_S: Final = 3_650 * 24 * 3600
 MAX_THROTTLE_STARTS: Final = 1_000
 MAX_THROTTLE_PERIOD_S: Final = 7 * 24 * 3600
@@ -79,32 +76,6 @@ Where = Annotated[
         '{"region": "eu-west", "capability": ["disk"], "label:zone": {"not in": ["c"]}}',
     ),
 ]
-
-
-class RetryRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """A retry policy for attempts that fail with a handler error.
-
-    Attributes:
-        max: Maximum number of retries. Defaults to the length of the preset or schedule, otherwise 0.
-        schedule: Seconds to wait before each retry. The last delay repeats.
-        preset: A built-in schedule.
-        on: Errors to retry. If empty, all errors are retried.
-    """
-
-    max: Annotated[int, Meta(ge=0, le=1000, description="retries after handler errors, 0 to 1,000")] | UnsetType = UNSET
-    schedule: Annotated[
-        tuple[Annotated[float, Meta(ge=0, le=MAX_TIMEOUT_S)], ...],
-        Meta(max_length=100, description=f"at most 100 delays in seconds, each 0 to {MAX_TIMEOUT_S}"),
-    ] = ()
-    preset: Annotated[
-        Literal["", "online", "on-premises"], Meta(description="`online` or `on-premises`, in place of a schedule")
-    ] = ""
-    on: (
-        Annotated[
-            tuple[ErrorName, ...], Meta(max_length=MAX_RETRY_ERRORS, description="errors as `Class` or `Class:code`")
-        ]
-        | ErrorNames
-    ) = ()
 
 
 class FailureHandlerRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -213,7 +184,7 @@ class TaskRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
         timeout: Timeout of each attempt, in seconds. Defaults to the handler's timeout, then to the cluster's.
         at_deadline: Action at the deadline: do nothing, cancel the task, or escalate it to the highest priority.
         total_timeout: Seconds allowed from submission to completion, including all attempts and delays.
-        held: Whether to hold the task until `POST /v1/tasks/{id}/ready` is called.
+        held: Whether to hold the task until it is made ready.
         after: Tasks that must finish before this one starts.
         ref: Name by which other tasks in the same request can depend on this one.
         retry: Retry policy. Defaults to that of the handler, then the namespace, then the cluster.
@@ -253,7 +224,7 @@ class TaskRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
     held: bool = False
     after: Annotated[tuple[Ref, ...], Meta(max_length=10000, description="task IDs, or refs from this request")] = ()
     ref: Ref | None = None
-    retry: RetryRequest | None = None
+    retry: Retry | None = None
     on_failure: FailureHandlerRequest | None = None
     labels: Labels = {}
     on_dependency_failure: Literal["fail", "run"] = "fail"
@@ -364,7 +335,7 @@ class ErrorInfo(msgspec.Struct):
 
 
 class RetryInfo(msgspec.Struct, omit_defaults=True):
-    """A retry policy with its defaults applied.
+    """A `Retry` in a response, where a newer peer may add fields and presets.
 
     Attributes:
         max: Maximum number of retries.
@@ -410,20 +381,8 @@ class PartitionInfo(msgspec.Struct):
     compensate: HandlerCallInfo | None = None
 
 
-class ThrottleInfo(msgspec.Struct, omit_defaults=True):
-    """The concurrency and rate limits that a task shares with all tasks that have the same throttle key.
-
-    Attributes:
-        key: Name of the throttle.
-        running: Maximum number of concurrent attempts.
-        starts: Maximum number of attempts that start in any period of `per` seconds.
-        per: Length of the period, in seconds.
-    """
-
-    key: str
-    running: int | None = None
-    starts: int | None = None
-    per: float | None = None
+class ThrottleInfo(ThrottleRequest, frozen=True, forbid_unknown_fields=False, omit_defaults=True):
+    """The limits that a task shares with all tasks that have the same throttle key."""
 
 
 class RecoveryPlanInfo(msgspec.Struct):

@@ -11,20 +11,20 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import Meta
 
-from quorate.scheduling.model.handler import NAME_DESCRIPTION, NAME_PATTERN, TIMEOUT_MAX_S
+from quorate.scheduling.model.handler import NAME_DESCRIPTION, NAME_PATTERN
 from quorate.scheduling.model.tracing import TRACEPARENT_PATTERN
+from quorate.scheduling.model.types import MAX_DURATION_S
+from quorate.scheduling.model.types import PATTERN_END as PATTERN_END  # noqa: PLC0414 - exported
+from quorate.scheduling.model.types import ErrorName as ErrorName  # noqa: PLC0414 - exported
 from quorate.scheduling.model.ulid import PATTERN
 
-MAX_TIMEOUT_S: Final = round(TIMEOUT_MAX_S)
+MAX_TIMEOUT_S: Final = MAX_DURATION_S
 MAX_WAIT_S: Final = 3600
 MAX_LABELS: Final = 64
 MAX_NAME_LENGTH: Final = 256
 MAX_QUOTA: Final = 1_000_000_000
 DEFAULT_PAGE_SIZE: Final = 100
 MAX_PAGE_SIZE: Final = 1_000
-
-PATTERN_END: Final = r"$(?!\n)"
-"""Matches the end of a string. In Python, `$` alone also matches before a trailing newline."""
 
 UlidString = Annotated[str, Meta(pattern=f"^{PATTERN.pattern}{PATTERN_END}", description="a task ID (ULID)")]
 HandlerName = Annotated[str, Meta(pattern=f"^{NAME_PATTERN.pattern}{PATTERN_END}", description=NAME_DESCRIPTION)]
@@ -62,19 +62,6 @@ Ref = Annotated[
 ]
 LabelValue = Annotated[str, Meta(max_length=256, description="at most 256 characters")]
 SearchText = Annotated[str, Meta(min_length=1, max_length=200, description="1 to 200 characters")]
-_ERROR: Final = r"[A-Za-z_][A-Za-z0-9_.]{0,127}(:[^\x00-\x1f\x7f;]{1,100})?"
-ErrorName = Annotated[
-    str,
-    Meta(pattern=f"^{_ERROR}{PATTERN_END}", description="an error as `Class` or `Class:code`, e.g. `GatewayDown:503`"),
-]
-ErrorNames = Annotated[
-    str,
-    Meta(
-        max_length=8000,
-        pattern=f"^ *{_ERROR} *(; *{_ERROR} *)*;?{PATTERN_END}",
-        description="errors as `Class` or `Class:code`, separated by `;`",
-    ),
-]
 Timestamp = Annotated[
     datetime, Meta(tz=True, description="an RFC 3339 timestamp with a time zone, e.g. 2026-11-20T18:00:00Z")
 ]

@@ -24,10 +24,8 @@ from quorate.conversion.untyped import complete_json, encode_untyped
 BY_NAME_ADVICE: Final = (
     "submit the decorated function instead of its name so that its annotations apply, or pass the JSON form"
 )
-_CONVERTED_OPTIONS: Final = frozenset(
-    {"after", "retry", "throttle", "on_failure", "partition"}
-    | {"timeout", "total_timeout", "delay", "not_before", "expires", "deadline", "debounce", "debounce_max"}
-)
+_PLAIN_FIELDS: Final = frozenset({"handler", "args", "key", "namespace", "queue", "priority", "traceparent"})
+"""The most common fields. A request that has no others needs no conversion of its options."""
 
 
 def find_converter(request: Mapping[str, Any]) -> Converter | None:
@@ -46,7 +44,7 @@ def normalize_request(request: Mapping[str, Any]) -> Mapping[str, Any]:
     if may_have_references(args := request.get("args")):
         listed = set(list_dependencies(request)) - set(find_handles(args))
         request = add_dependencies(request) | {"args": escape_data(args, listed)}
-    if _CONVERTED_OPTIONS.isdisjoint(request):
+    if _PLAIN_FIELDS.issuperset(request):
         return request
     if isinstance(request.get("not_before"), timedelta):
         raise ConversionError("not_before: got a timedelta, expected a datetime; use `delay` for a relative time")
@@ -71,7 +69,13 @@ def normalize_request(request: Mapping[str, Any]) -> Mapping[str, Any]:
 def normalize_retry(retry: object) -> object:
     """Convert a `Retry`, or a mapping with its fields, to the JSON form of a retry policy."""
     if isinstance(retry, msgspec.Struct):
-        return msgspec.to_builtins(retry)
+        fields = msgspec.to_builtins(retry)
+        omitted = "schedule" if "preset" in fields else ""
+        return {
+            name: list(value) if isinstance(value, tuple) else value
+            for name, value in fields.items()
+            if name != omitted
+        }
     if isinstance(retry, Mapping) and isinstance(retry.get("schedule"), list | tuple):
         return {**retry, "schedule": [to_seconds(delay) for delay in retry["schedule"]]}
     return retry

@@ -52,7 +52,11 @@ class SettingsConverter:
                 )
             elif values.get(name) is _INVALID and not field.required:
                 del values[name]
-        return _INVALID if _INVALID in values.values() else kind(**values)
+        try:
+            return _INVALID if _INVALID in values.values() else kind(**values)
+        except ValueError as error:  # The struct has checked itself, and names the field as `section.field: problem`.
+            path, _, problem = str(error).partition(": ")
+            return self._report(f"{key_path}.{path.rpartition('.')[2]}", problem, "correct or remove the key")
 
     def _convert(self, kind: object, data: object, key: str) -> object:
         if isinstance(kind, type) and issubclass(kind, msgspec.Struct):

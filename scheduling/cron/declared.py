@@ -7,7 +7,6 @@ from quorate.scheduling.model.declaration import ClusterDefaults, Declaration
 from quorate.scheduling.model.islands import EMPTY_PARTITION_RULE, resolve_partition_options
 from quorate.scheduling.model.schedules import DECLARED_SCHEDULE_PRINCIPAL, NamePart
 from quorate.scheduling.model.task import NewTask, TaskId, TaskOptions
-from quorate.scheduling.policy.retry import resolve_retry
 
 
 class DeclaredSchedule(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -44,7 +43,6 @@ def _build_template(declaration: Declaration, namespace: str, args: bytes, defau
     queue = declaration.queue or "default"
     rules = (declaration.partition, defaults.queues.get(queue, EMPTY_PARTITION_RULE))
     partition = resolve_partition_options(EMPTY_PARTITION_RULE, rules, None, idempotent=declaration.idempotent)
-    retry = declaration.retry or defaults.retry
     return NewTask(
         TaskId(""),
         declaration.name,
@@ -53,7 +51,7 @@ def _build_template(declaration: Declaration, namespace: str, args: bytes, defau
         queue,
         declaration.priority or 0,
         timeout_ms=defaults.timeout_ms if declaration.timeout_ms is None else declaration.timeout_ms,
-        retry=None if retry is None else resolve_retry(retry),
+        retry=declaration.retry or defaults.retry,
         principal=DECLARED_SCHEDULE_PRINCIPAL,
         options=None if partition is None else TaskOptions(partition=partition),
     )

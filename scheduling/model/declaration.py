@@ -19,13 +19,14 @@ from quorate.conversion.schema import ANY, Budget, Index, Indexes, Schema, check
 from quorate.scheduling.model.breaker import BreakerRule
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.islands import EMPTY_PARTITION_RULE, PartitionRule
-from quorate.scheduling.model.options import Constraint, TaskOptions
+from quorate.scheduling.model.options import Constraint, TaskOptions, non_default_fields
 from quorate.scheduling.model.schedules import ScheduleDeclaration
 from quorate.scheduling.model.task import NewTask, Retry
 from quorate.scheduling.model.types import Ms, Priority
 
 PARAMETERS_MAX = 64
 NAME_MAX = 128
+_NO_OPTIONS = TaskOptions()
 
 ParameterName = Annotated[str, msgspec.Meta(min_length=1, max_length=NAME_MAX)]
 ParameterNames = Annotated[tuple[ParameterName, ...], msgspec.Meta(max_length=PARAMETERS_MAX)]
@@ -122,8 +123,9 @@ def _declare_version(handler: Handler) -> Declaration:
 def apply_declaration(task: NewTask, declaration: Declaration | None) -> NewTask:
     """Add a handler's declared options and labels to a task. Applying them again changes nothing.
 
-    The task can add labels, resources and constraints, or replace them one by one. It cannot replace the throttle.
-    A workflow loses the retry policy and partition rule that it got from its queue, namespace or cluster.
+    The task can add labels, resources and constraints, or replace them one by one. It cannot replace the throttle, and
+    it overrides the other options. A workflow loses the retry policy and partition rule that it got from its queue,
+    namespace or cluster.
     """
     if declaration is None:
         return task
@@ -134,17 +136,14 @@ def apply_declaration(task: NewTask, declaration: Declaration | None) -> NewTask
         task = msgspec.structs.replace(task, labels=declaration.labels | (task.labels or {}))
     if (declared := declaration.options) is None:
         return task
-    own = task.options or TaskOptions()
+    own = task.options or _NO_OPTIONS
     options = msgspec.structs.replace(
-        own,
-        total_timeout_ms=own.total_timeout_ms or declared.total_timeout_ms,
+        msgspec.structs.replace(declared, **non_default_fields(own, _NO_OPTIONS)),
         expires_in_ms=own.expires_in_ms or (0 if own.expires_at_ms else declared.expires_in_ms),
         requires=dict(sorted((declared.requires | own.requires).items())),
         where=_combine_constraints(declared.where, own.where),
         prefer=_combine_constraints(declared.prefer, own.prefer),
-        strategy=own.strategy or declared.strategy,
         throttle=declared.throttle or own.throttle,
-        on_failure=own.on_failure or declared.on_failure,
     )
     return msgspec.structs.replace(task, options=options)
 

@@ -24,10 +24,10 @@ from quorate.scheduling.model.islands import (
 from quorate.scheduling.model.rollout import FIRST_VERSION, VERSION_DESCRIPTION, VERSION_PATTERN
 from quorate.scheduling.model.schedules import ScheduleDeclaration
 from quorate.scheduling.model.task import Retry, TaskOptions
+from quorate.scheduling.model.types import MAX_DURATION_S
 
 NAME_PATTERN = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.:/-]{0,127}")
 NAME_DESCRIPTION = "1 to 128 letters, digits or `_.:/-`, starting with a letter, a digit or `_`"
-TIMEOUT_MAX_S = 366 * 24 * 3600.0
 PRIORITY_LIMIT = 100
 _DECLARED = "__quorate_declared__"
 
@@ -101,7 +101,7 @@ class Handler:
             raise ValueError(f"handler {self.name!r}: expected a function, got {type(self.function).__name__}")
         if inspect.isgeneratorfunction(self.function) or inspect.isasyncgenfunction(self.function):
             raise ValueError(f"handler {self.name!r} is a generator, which is not supported; return a list instead")
-        if self.timeout_s is not None and not 0 <= self.timeout_s <= TIMEOUT_MAX_S:
+        if self.timeout_s is not None and not 0 <= self.timeout_s <= MAX_DURATION_S:
             raise ValueError(f"timeout of handler {self.name!r} is {self.timeout_s!r}: expected seconds, or 0 for none")
         if self.isolation not in get_args(Isolation):
             raise ValueError(
@@ -135,7 +135,7 @@ class Handler:
         if self.checkpoint_check is not None and not callable(self.checkpoint_check):
             raise ValueError(f"check of handler {self.name!r} is {self.checkpoint_check!r}: expected a function")
         interval_s = self.checkpoint_interval_s
-        if interval_s is not None and not 0 < interval_s <= TIMEOUT_MAX_S:
+        if interval_s is not None and not 0 < interval_s <= MAX_DURATION_S:
             raise ValueError(
                 f"checkpoint_interval of handler {self.name!r} is {interval_s!r}: expected a positive number"
             )

@@ -5,9 +5,10 @@ machine changes the runtime state. A simple task has neither, so unused features
 name and can be extended with fields that have defaults.
 """
 
-from typing import Annotated, Literal
+from typing import Annotated, Any, Literal
 
 import msgspec
+from msgspec.structs import astuple
 
 from quorate.scheduling.model.types import Count, HlcTimestamp, Instant, Ms, Priority, TaskError
 
@@ -136,6 +137,12 @@ class TaskOptions(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknow
     """If not 0, the task starts this long after the latest submission with its unique key, which replaces it."""
     debounce_max_ms: Ms = 0
     """The longest time for which later submissions can postpone the task. 0 means no limit."""
+
+
+def non_default_fields(struct: msgspec.Struct, defaults: msgspec.Struct) -> dict[str, Any]:
+    """Return the fields in which a struct differs from another of the same type."""
+    fields = zip(struct.__struct_fields__, astuple(struct), astuple(defaults), strict=True)
+    return {name: value for name, value, default in fields if value is not default and value != default}
 
 
 class RecoveryPlan(msgspec.Struct, frozen=True, array_like=True, gc=False):

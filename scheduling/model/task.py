@@ -7,18 +7,24 @@ Fields named `*_stamp` are hybrid logical clock timestamps, `*_ms` are durations
 `*_elapsed` are milliseconds of cluster monotonic time, and `*_age` add the cluster's downtime to that.
 """
 
+import re
 from collections.abc import Container, Iterable
-from typing import TYPE_CHECKING, Annotated, Literal
+from typing import TYPE_CHECKING, Annotated, Literal, cast
 
 import msgspec
+from msgspec import UNSET, Meta
+from msgspec.structs import force_setattr
 
 from quorate.conversion.durations import Duration, to_seconds
 from quorate.scheduling.model.effects import Effect, SavedCheckpoint
 from quorate.scheduling.model.journal import WorkflowOutcome
 from quorate.scheduling.model.options import HandlerCall, OnPartition, TaskOptions, TaskRuntime, Throttle
 from quorate.scheduling.model.types import (
+    ERROR_PATTERN,
+    MAX_DURATION_S,
     TERMINAL_STATES,
     Count,
+    ErrorName,
     FencingToken,
     HlcTimestamp,
     Instant,
@@ -65,51 +71,84 @@ __all__ = [
 
 
 RetryOverride = Literal["", "fail", "retry"]
+MAX_RETRY_ERRORS = 50
+RETRY_PRESETS = {"online": (99, (30, 30, 60, 60, 120, 120, 180, 180, 300)), "on-premises": (9, (120, 120, 240, 900))}
+"""The retry limit and the delays of each preset. Stored tasks contain the delays, so they must not change.
+
+`online` suits a monitored service that recovers quickly, and `on-premises` suits one that may need a manual restart.
+"""
+RetryDelays = Annotated[
+    tuple[Annotated[float, Meta(ge=0, le=MAX_DURATION_S)], ...],
+    Meta(max_length=100, description=f"at most 100 delays in seconds, each 0 to {MAX_DURATION_S}"),
+]
+if TYPE_CHECKING:
+    RetryErrors = tuple[str, ...]  # `Retry` splits a string when it is constructed or decoded.
+else:
+    RetryErrors = Annotated[
+        Annotated[tuple[ErrorName, ...], Meta(max_length=MAX_RETRY_ERRORS)] | Annotated[str, Meta(max_length=8000)],
+        Meta(description="errors as `Class` or `Class:code`, in a list or separated by `;`"),
+    ]
 
 
 class Retry(msgspec.Struct, frozen=True, gc=False, forbid_unknown_fields=True, omit_defaults=True):
     """A retry policy for attempts that fail with a handler error.
 
     Attributes:
-        max: Maximum number of retries after the first attempt. Defaults to the length of `schedule` or to the preset's
-            limit.
-        schedule: Seconds (or a `timedelta`) to wait before each retry. The last value repeats. If empty, the delay
-            doubles from 1 to 300 seconds, with jitter.
-        on: Errors to retry, as exception classes or as strings of the form `Class` or `Class:code`. An error matches if
-            its class or a base class has the same name. If empty, all errors are retried.
+        max: Maximum number of retries after the first attempt. Defaults to the preset's limit or to the length of
+            `schedule`.
+        schedule: Seconds (in Python, also a `timedelta`) to wait before each retry. The last value repeats. If empty,
+            the delay doubles from 1 to 300 seconds, with jitter.
+        on: Errors to retry, as `Class` or `Class:code` or, in Python, as exception classes. An error matches if its
+            class or a base class has the same name. If empty, all errors are retried.
         preset: A predefined schedule, `online` or `on-premises`, to use instead of `schedule`.
     """
 
-    max: Annotated[int, msgspec.Meta(ge=0, le=1_000_000)] = 0
-    schedule: tuple[float, ...] = ()
-    on: tuple[str, ...] = ()
-    preset: str = ""
+    max: Annotated[int, Meta(ge=0, le=1_000, description="a whole number from 0 to 1,000")] = cast(int, UNSET)
+    schedule: RetryDelays = ()
+    on: RetryErrors = ()
+    preset: Annotated[Literal["", "online", "on-premises"], Meta(description="`online` or `on-premises`")] = ""
 
     if TYPE_CHECKING:
 
         def __init__(
             self,
-            max: int = 0,  # noqa: A002
+            max: int = ...,  # noqa: A002
             schedule: Iterable[Duration] = (),
             on: str | type[BaseException] | Iterable[str | type[BaseException]] = (),
             preset: str = "",
         ) -> None: ...
 
     def __post_init__(self) -> None:
-        schedule: object = self.schedule
-        on: object = self.on
+        """Complete the policy, so that it is the same in code, in requests, in the cluster file and in the log."""
+        given: tuple[object, object, object] = (self.max, self.schedule, self.on)
+        limit, schedule, on = given
         if schedule != ():
             if isinstance(schedule, str) or not isinstance(schedule, Iterable):
                 raise TypeError(f"retry.schedule: got {schedule!r}, expected a list of delays such as [1, 10, 60]")
-            msgspec.structs.force_setattr(self, "schedule", tuple(map(to_seconds, schedule)))
+            force_setattr(self, "schedule", tuple(map(to_seconds, schedule)))
         if on != ():
             errors = split_errors(on) if isinstance(on, str) else on if isinstance(on, Iterable) else (on,)
-            msgspec.structs.force_setattr(self, "on", tuple(map(_name_error, errors)))
+            force_setattr(self, "on", tuple(map(_name_error, errors)))
+        default_limit = len(self.schedule)
+        if self.preset:
+            if self.preset not in RETRY_PRESETS:
+                raise ValueError(f"retry.preset: got {self.preset!r}, expected one of {', '.join(RETRY_PRESETS)}")
+            default_limit, delays = RETRY_PRESETS[self.preset]
+            if self.schedule not in ((), delays):
+                raise ValueError("retry.schedule: cannot be combined with a preset; set only one of them")
+            force_setattr(self, "schedule", tuple(map(float, delays)))
+        if limit is UNSET:
+            force_setattr(self, "max", default_limit)
 
 
 def split_errors(text: str) -> tuple[str, ...]:
-    """Split a list of errors such as `Exception1;Exception2:ErrorCode2`."""
-    return tuple(name for part in text.split(";") if (name := part.strip()))
+    """Split and validate a list of errors such as `Exception1;Exception2:ErrorCode2`."""
+    names = tuple(name for part in text.split(";") if (name := part.strip()))
+    if len(names) > MAX_RETRY_ERRORS:
+        raise ValueError(f"retry.on: the policy lists {len(names)} error types, expected at most {MAX_RETRY_ERRORS}")
+    if not names or not all(re.fullmatch(ERROR_PATTERN, name) for name in names):
+        raise ValueError(f"retry.on: got {text[:100]!r}, expected errors as `Class` or `Class:code`, separated by `;`")
+    return names
 
 
 def _name_error(error: object) -> str:

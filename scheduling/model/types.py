@@ -26,6 +26,18 @@ KvVersion = FencingToken
 HlcTimestamp = Annotated[int, msgspec.Meta(ge=0, le=1 << 62)]
 """A hybrid logical clock (HLC) timestamp."""
 Priority = Annotated[int, msgspec.Meta(ge=-100, le=100)]
+MAX_DURATION_S = 366 * 24 * 3600
+"""The longest timeout or retry delay."""
+PATTERN_END = r"$(?!\n)"
+"""Matches the end of a string. In Python, `$` alone also matches before a trailing newline."""
+ERROR_PATTERN = r"[A-Za-z_][A-Za-z0-9_.]{0,127}(:[^\x00-\x1f\x7f;]{1,100})?"
+ErrorName = Annotated[
+    str,
+    msgspec.Meta(
+        pattern=f"^{ERROR_PATTERN}{PATTERN_END}",
+        description="an error as `Class` or `Class:code`, e.g. `GatewayDown:503`",
+    ),
+]
 
 
 class State(StrEnum):

@@ -7,47 +7,18 @@ peer and every log replay computes the same delay.
 import math
 from hashlib import blake2b
 
-import msgspec
-
 from quorate.scheduling.model.task import Retry, TaskError, TaskId
-from quorate.scheduling.model.types import RaisedError
+from quorate.scheduling.model.types import MAX_DURATION_S, RaisedError
 
 INITIAL_BACKOFF_MS = 2_000
 MAX_BACKOFF_MS = 300_000
 MAX_DOUBLINGS = 8
 """The backoff stops doubling after eight retries, because it then exceeds its maximum: 2 s * 2**8 > 300 s."""
-MAX_SCHEDULE_DELAY_S = 366 * 24 * 3600
-"""Delays in a retry schedule are clamped to one year, so they are always finite."""
-
-PRESETS: dict[str, Retry] = {
-    "online": Retry(max=99, schedule=(30, 30, 60, 60, 120, 120, 180, 180, 300), preset="online"),
-    "on-premises": Retry(max=9, schedule=(120, 120, 240, 900), preset="on-premises"),
-}
-"""Predefined retry schedules.
-
-`online` suits a monitored service that recovers quickly, and `on-premises` suits one that may need a manual restart.
-"""
 
 FAILURE_HANDLER_RETRY = Retry(max=30)
 """The retry policy of every `on_failure` handler. Its 30 retries span about two hours."""
 PERMANENT_ERRORS = frozenset({"Fail", "BadArguments", "MissingResult"})
 """Errors after which a failure handler is not retried, because another attempt would fail in the same way."""
-
-
-def resolve_retry(retry: Retry) -> Retry:
-    """Expand a preset, and default `max` to the length of the schedule.
-
-    Raises:
-        ValueError: The preset is unknown or is combined with a different schedule.
-    """
-    if not retry.preset:
-        return msgspec.structs.replace(retry, max=len(retry.schedule)) if retry.schedule and not retry.max else retry
-    preset = PRESETS.get(retry.preset)
-    if preset is None:
-        raise ValueError(f"preset: got {retry.preset!r}, expected one of {', '.join(sorted(PRESETS))}")
-    if retry.schedule and retry.schedule != preset.schedule:
-        raise ValueError("schedule: cannot be combined with a preset; set only one of them")
-    return msgspec.structs.replace(preset, max=retry.max or preset.max, on=retry.on)
 
 
 def retry_delay_ms(retry: Retry, task: TaskId, nth: int) -> int:
@@ -99,7 +70,7 @@ def next_failure_handler_retry_ms(task: TaskId, failures: int, error: TaskError)
 def _clamp_delay_ms(delay_s: float) -> int:
     if math.isnan(delay_s):
         return 0
-    return int(min(max(delay_s, 0.0), MAX_SCHEDULE_DELAY_S) * 1000)
+    return int(min(max(delay_s, 0.0), MAX_DURATION_S) * 1000)
 
 
 def _jitter(task: TaskId, nth: int) -> int:

@@ -8,12 +8,10 @@ import msgspec
 from quorate.api import namespaces as api
 from quorate.api.namespaces import NamespaceInfo, NamespaceListInfo, NamespaceRequest, QueueInfo, QueueListInfo
 from quorate.api.parameters import FilteredPageQuery, PageQuery
-from quorate.api.tasks import RetryInfo
 from quorate.consensus.fsm import StateMachine
 from quorate.consensus.fsm.queries.queues import QueueAddress
 from quorate.consensus.fsm.records.namespaces import NamespaceRecord
 from quorate.consensus.protocol.commands import SetNamespace
-from quorate.node.admission.defaults import build_retry
 from quorate.node.admission.errors import invalid_field
 from quorate.node.http.parameters import decode_address_cursor, encode_address_cursor
 from quorate.node.http.request import HttpRequest
@@ -22,6 +20,7 @@ from quorate.node.http.route import route
 from quorate.node.http.serialization import format_hlc
 from quorate.node.http.service import HttpService
 from quorate.node.http.shards.listing import merge_shards
+from quorate.node.http.task_info import render_retry
 from quorate.scheduling.model.task import Retry, Task
 
 
@@ -49,7 +48,6 @@ async def put_namespace(service: HttpService, request: HttpRequest, body: Namesp
         raise invalid_field(
             "burst", f"the rate limit has `burst` {body.burst} without a rate; set `rate` or remove `burst`"
         )
-    retry = build_retry(body.retry)
     command = SetNamespace(
         name,
         body.weight,
@@ -59,7 +57,7 @@ async def put_namespace(service: HttpService, request: HttpRequest, body: Namesp
         body.burst or 0,
         body.closed,
         body.queues,
-        b"" if retry is None else msgspec.msgpack.encode(retry),
+        b"" if body.retry is None else msgspec.msgpack.encode(body.retry),
     )
     await service.gateway.propose(command, request.timeout_s())
     return render_namespace(name, service.peer.machine)
@@ -88,17 +86,10 @@ def render_namespace(name: str, machine: StateMachine) -> NamespaceInfo:
         settings.burst or None,
         settings.closed,
         settings.queues,
-        _render_retry(settings.retry),
+        render_retry(msgspec.msgpack.decode(settings.retry, type=Retry)) if settings.retry else None,
         machine.live_in(name),
         machine.running_in(name),
     )
-
-
-def _render_retry(packed: bytes) -> RetryInfo | None:
-    if not packed:
-        return None
-    retry = msgspec.msgpack.decode(packed, type=Retry)
-    return RetryInfo(retry.max, retry.schedule, retry.on)
 
 
 _DEFAULT_SETTINGS = NamespaceRecord("", 1, 0, 0, 0, 0, False, {}, b"")

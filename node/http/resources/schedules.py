@@ -48,17 +48,6 @@ from quorate.scheduling.cron.schedule import MAX_CATCH_UP, ScheduleSpec, fits_wi
 from quorate.scheduling.model.configs import ConfigOverride
 from quorate.scheduling.model.task import NewTask, TaskId
 
-FORBIDDEN_TEMPLATE_FIELDS: Final = (
-    "traceparent",
-    "key",
-    "unique_key",
-    "debounce",
-    "ref",
-    "after",
-    "not_before",
-    "delay",
-    "deadline",
-)
 PLACEHOLDER_DEADLINE: Final = datetime(2000, 1, 1, tzinfo=UTC)
 """A dummy deadline for validating a schedule's task template, because `at_deadline` requires a deadline.
 
@@ -219,7 +208,7 @@ async def trigger_schedule(
 
 def _build_template(service: HttpService, request: HttpRequest, body: ScheduleRequest, namespace: str) -> NewTask:
     task = body.task
-    for field in FORBIDDEN_TEMPLATE_FIELDS:
+    for field in api.FORBIDDEN_TEMPLATE_FIELDS:
         if getattr(task, field):
             fix = "use deadline_after" if field == "deadline" else "remove it"
             raise invalid_field(f"task.{field}", f"this field is not allowed in the task template of a schedule; {fix}")

@@ -4,12 +4,13 @@ from typing import Any
 
 import click
 
+from quorate.api.schedules import FORBIDDEN_TEMPLATE_FIELDS
 from quorate.cli.common import arguments
 from quorate.cli.common.connection import CliConnection, with_connection
 from quorate.cli.common.help import examples
-from quorate.cli.common.options import NAMESPACE, with_options
+from quorate.cli.common.options import NAMESPACE
 from quorate.cli.common.output import to_dict
-from quorate.cli.common.task_options import TASK_OPTIONS
+from quorate.cli.common.task_options import collect_task_fields, task_options
 
 COLUMNS = ("namespace", "name", "rule", "zone", "next", "paused", "fired", "missed", "problem")
 
@@ -48,7 +49,7 @@ def schedule() -> None:
     metavar="SECONDS",
     help="Deadline of each task, relative to its scheduled time.",
 )
-@with_options(TASK_OPTIONS)
+@task_options("namespace", *FORBIDDEN_TEMPLATE_FIELDS)
 @NAMESPACE
 @with_connection
 def set_schedule(
@@ -58,8 +59,6 @@ def set_schedule(
     handler: str,
     args: tuple[str, ...],
     namespace: str,
-    timeout_: float | None,
-    retries: int | None,
     **fields: Any,
 ) -> None:
     """Create or replace a schedule.
@@ -67,8 +66,7 @@ def set_schedule(
     RULE is a quoted cron expression or interval, such as '30 2 * * mon-fri', '@daily' or 'every 15m'. Each occurrence
     submits a task for HANDLER.
     """
-    fields |= {"timeout": timeout_, "retry": None if retries is None else {"max": retries}}
-    given = {field: value for field, value in fields.items() if value is not None}
+    given = collect_task_fields(fields)
     settings: Any = {field: given.pop(field) for field in SCHEDULE_FIELDS if field in given}
     task = {"handler": handler, **given}
     with connection.client() as client:

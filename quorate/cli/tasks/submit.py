@@ -9,31 +9,13 @@ from quorate.cli.common import arguments
 from quorate.cli.common.connection import CliConnection, with_connection
 from quorate.cli.common.errors import CommandError, ExitCode
 from quorate.cli.common.help import examples
-from quorate.cli.common.options import KEY, parse_labels, with_options
+from quorate.cli.common.options import KEY
 from quorate.cli.common.output import to_dict
-from quorate.cli.common.task_options import (
-    DELAY,
-    PARTITION,
-    TASK_OPTIONS,
-    UNIQUE_OPTIONS,
-    parse_amounts,
-    parse_constraint_options,
-    parse_handler_call,
-    parse_time_or_seconds,
-)
+from quorate.cli.common.task_options import collect_task_fields, task_options
 from quorate.cli.tasks.wait import WAIT_TIMEOUT, print_results, wait_for_tasks
 from quorate.client.protocol.tasks import new_key
 from quorate.conversion.plain import decode_exact
 from quorate.errors import OutcomeUnknownError
-
-
-def _parse_throttle(_ctx: click.Context, _param: click.Parameter, given: str | None) -> dict[str, Any] | None:
-    if given is None:
-        return None
-    key, _, running = given.rpartition("=")
-    if not key or not running.isdecimal():
-        raise click.BadParameter(f"got {given!r}, expected key=number, e.g. gateway=5")
-    return {"key": key, "running": int(running)}
 
 
 @click.command(
@@ -48,69 +30,7 @@ def _parse_throttle(_ctx: click.Context, _param: click.Parameter, given: str | N
 @click.option("--wait", is_flag=True, help="Print the result instead of the ID. Exit with code 7 on failure.")
 @WAIT_TIMEOUT
 @KEY
-@with_options(UNIQUE_OPTIONS)
-@with_options(TASK_OPTIONS)
-@click.option("--after", multiple=True, metavar="ID", help="Start only after this task has finished. Repeatable.")
-@click.option(
-    "--on-dependency-failure",
-    type=click.Choice(["fail", "run"]),
-    help="Whether the task fails or runs if a dependency fails.",
-)
-@click.option("--not-before", metavar="TIME", help="Earliest start time, such as 2026-11-20T18:00:00Z.")
-@DELAY
-@click.option(
-    "--deadline", metavar="SECONDS|TIME", callback=parse_time_or_seconds, help="When the task should have finished."
-)
-@click.option("--retry-preset", type=click.Choice(["online", "on-premises"]), help="Use a predefined retry schedule.")
-@click.option("--retry-on", metavar="ERRORS", help="Retry only these errors, such as 'GatewayDown:503;Timeout'.")
-@click.option(
-    "--on-failure",
-    metavar="HANDLER[=JSON]",
-    callback=parse_handler_call,
-    help="Handler and arguments to run after the last attempt has failed.",
-)
-@click.option("--held", is_flag=True, default=None, help="Hold the task until you run `quorate task ready ID`.")
-@click.option("--config", metavar="NAME", help="Task config that provides defaults for omitted options.")
-@click.option("--namespace", help="Namespace to submit to.")
-@click.option(
-    "--label",
-    "labels",
-    multiple=True,
-    metavar="NAME=VALUE",
-    callback=parse_labels,
-    help="Label to attach to the task. Repeatable.",
-)
-@click.option(
-    "--requires",
-    multiple=True,
-    metavar="NAME=AMOUNT",
-    callback=parse_amounts,
-    help="Resource to reserve, such as cpu=2 or memory=4GiB. Repeatable.",
-)
-@click.option(
-    "--where",
-    multiple=True,
-    metavar="NAME=VALUE",
-    callback=parse_constraint_options,
-    help="Run only on matching peers, such as region=eu-west or 'zone!=c'. Repeatable.",
-)
-@click.option(
-    "--prefer",
-    multiple=True,
-    metavar="NAME=VALUE",
-    callback=parse_constraint_options,
-    help="Prefer matching peers. Uses the syntax of --where.",
-)
-@click.option(
-    "--throttle",
-    metavar="KEY=N",
-    callback=_parse_throttle,
-    help="Run at most N tasks at a time among all tasks that are submitted with the same KEY.",
-)
-@click.option(
-    "--strategy", help="Placement strategy: spread, round-robin, load, capability, geographic, cost or a plugin."
-)
-@PARTITION
+@task_options()
 @click.option(
     "--outbox",
     is_flag=True,
@@ -131,7 +51,6 @@ def submit(
     wait: bool,
     wait_timeout: float | None,
     source: BinaryIO | None,
-    timeout_: float | None,
     outbox: bool,
     **fields: Any,
 ) -> None:
@@ -143,9 +62,7 @@ def submit(
     Omitted options default to the handler's @quorate.task settings, then to those of the namespace and the cluster
     file.
     """
-    rule = {"max": fields.pop("retries"), "preset": fields.pop("retry_preset"), "on": fields.pop("retry_on")}
-    fields |= {"timeout": timeout_, "retry": {name: value for name, value in rule.items() if value is not None}}
-    given = {name: value for name, value in fields.items() if value is not None and value not in ((), {})}
+    given = collect_task_fields(fields)
     if outbox and (wait or source is not None):
         raise click.UsageError("--outbox cannot be combined with --wait or --file.")
     if source is not None:

@@ -22,10 +22,10 @@ from quorate.node.config.failures import (
     HandlerBreakerConfig,
     PeerBreakerConfig,
     RecoveryConfig,
-    RetryConfig,
 )
 from quorate.node.config.loader import INTERNAL_FIELDS
 from quorate.node.config.model import DrillsConfig, PrincipalConfig, TlsConfig, TokensConfig, VotersConfig
+from quorate.scheduling.model.task import Retry
 from quorate.scheduling.placement.score import Weights
 
 EXAMPLE = Path(__file__).resolve().parents[3] / "cluster.example.yaml"
@@ -47,7 +47,7 @@ def test_example_loads_without_warnings() -> None:
         assert config.warnings == ()
 
 
-FAILURE_SECTIONS = (FailuresConfig, RetryConfig, HandlerBreakerConfig, PeerBreakerConfig, RecoveryConfig)
+FAILURE_SECTIONS = (FailuresConfig, Retry, HandlerBreakerConfig, PeerBreakerConfig, RecoveryConfig)
 
 
 @pytest.mark.parametrize(

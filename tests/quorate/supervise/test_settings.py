@@ -33,7 +33,7 @@ def test_defaults_are_1s_heartbeat_and_30s_takeover() -> None:
         ({"liveness_check_interval": "30"}, "liveness_check_interval: got '30'"),
         ({"liveness_check_interval": float("nan")}, "liveness_check_interval: got nan"),
         ({"heartbeat_frequency": 0}, "heartbeat_frequency: got 0"),
-        ({"heartbeat_frequency": True}, "heartbeat_frequency: got True"),
+        ({"heartbeat_frequency": True}, "heartbeat_frequency: got true"),
         ({"heartbeat_frequency": 29}, "heartbeat_frequency: got a renewal interval of 29 s for a TTL of 29.5 s"),
         ({"group_id": 5}, "group_id: got 5, expected a name"),
         ({"group_id": None}, "group_id: got nothing"),

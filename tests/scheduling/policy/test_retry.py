@@ -5,6 +5,7 @@ import math
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec import msgpack
 
 from quorate.scheduling.model import ulid
 from quorate.scheduling.model.task import Retry, TaskError, split_errors
@@ -13,7 +14,6 @@ from quorate.scheduling.policy.retry import (
     is_retryable,
     next_failure_handler_retry_ms,
     next_retry_ms,
-    resolve_retry,
     retry_delay_ms,
 )
 
@@ -72,23 +72,24 @@ def written_out(*runs: tuple[int, float]) -> list[float]:
     ],
 )
 def test_presets_have_documented_delays(preset: str, minutes: list[float]) -> None:
-    rule = resolve_retry(Retry(preset=preset))
+    rule = Retry(preset=preset)
     waits = [next_retry_ms(rule, TASK, failures, E) for failures in range(1, len(minutes) + 2)]
     assert waits == [*[round(row * 60_000) for row in minutes], None]
 
 
 def test_retry_preset_allows_custom_retry_limit_but_not_custom_delays() -> None:
-    assert resolve_retry(Retry(max=2, preset="online", on=("E",))).max == 2
-    assert resolve_retry(resolve_retry(Retry(preset="online"))) == resolve_retry(Retry(preset="online"))
+    assert Retry(max=2, preset="online", on=("E",)).max == 2
+    assert msgpack.decode(msgpack.encode(Retry(preset="online")), type=Retry) == Retry(preset="online")
     with pytest.raises(ValueError, match="schedule"):
-        resolve_retry(Retry(preset="online", schedule=(1,)))
+        Retry(preset="online", schedule=(1,))
     with pytest.raises(ValueError, match="preset"):
-        resolve_retry(Retry(preset="weekend"))
+        Retry(preset="weekend")
 
 
 def test_retry_limit_defaults_to_number_of_delays_in_schedule() -> None:
-    assert resolve_retry(Retry(schedule=(1, 2, 3))).max == 3
-    assert resolve_retry(Retry(max=9, schedule=(1, 2, 3))).max == 9
+    assert Retry(schedule=(1, 2, 3)).max == 3
+    assert Retry(max=9, schedule=(1, 2, 3)).max == 9
+    assert Retry(max=0, schedule=(1, 2, 3)).max == 0
 
 
 def test_retry_error_filter_is_parsed_into_exception_names_and_error_codes() -> None:
