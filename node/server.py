@@ -382,6 +382,9 @@ class Node:
     def _on_flushed(self, ticket: int) -> None:
         self.peer.on_flushed(ticket)
         self._durable.set()
+        if self._housekeeper.is_idle:  # The new entries may create a join token or revoke a credential.
+            self._housekeeper.end_idle_period()
+            self.http.sweeper.end_idle_period()
         self.driver.wake()
 
     def _hello(self) -> Hello:

@@ -154,7 +154,7 @@ class HttpServer:
         self._limiter = ConnectionLimiter(self._settings.limits)
         self._listener: HttpListener | None = None
         self._dashboard: Dashboard | None = None
-        self._sweeper = Housekeeper(loop, self._sweep, self._is_busy)
+        self.sweeper = Housekeeper(loop, self._sweep, self._is_busy)
         self._swept_index = 0
         service.registry.register(PeerCollector(service.peer, self._request_metrics, service, self._limiter))
         peer, started_at = service.peer, service.peer.now()
@@ -174,7 +174,7 @@ class HttpServer:
         bound = await self._listener.listen(host, port)
         self._service.peer.raft.when_members_change(lambda: self._loop.call_soon(self._close_revoked))
         self._sweep()
-        self._sweeper.start()
+        self.sweeper.start()
         self._service.shards.start()
         return bound
 
@@ -188,7 +188,7 @@ class HttpServer:
 
     async def stop(self, timeout_s: float) -> None:
         """Stop accepting connections, end long polls and streams, and give other requests `timeout_s` to finish."""
-        self._sweeper.stop()
+        self.sweeper.stop()
         if self._listener is not None:
             self._listener.close()
         self.revocation_sync.stop()

@@ -25,6 +25,7 @@ class Housekeeper:
         self._work = work
         self._is_busy = is_busy
         self._timer: asyncio.TimerHandle | None = None
+        self.is_idle = False
         self._due = 0.0
         self._scheduled_s = 0.0
         """The sum of all intervals. Unlike a clock, it does not advance during a stall."""
@@ -36,7 +37,7 @@ class Housekeeper:
 
     def end_idle_period(self) -> None:
         """Return to the short interval now instead of at the next call."""
-        if self._timer is not None and self._due > self._loop.time() + BUSY_INTERVAL_S:
+        if self.is_idle and self._timer is not None:
             self._schedule(BUSY_INTERVAL_S)
 
     def stop(self) -> None:
@@ -55,6 +56,7 @@ class Housekeeper:
 
     def _schedule(self, delay_s: float) -> None:
         self.stop()
+        self.is_idle = delay_s > BUSY_INTERVAL_S
         self._scheduled_s += delay_s
         self._due = self._loop.time() + delay_s
         self._timer = self._loop.call_later(delay_s, self._run)
