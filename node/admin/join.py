@@ -10,12 +10,14 @@ import secrets
 import socket
 import ssl
 import time
+import warnings
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import urlsplit
 
 import msgspec
+from urllib3.exceptions import InsecureRequestWarning
 
 from quorate.api.join_tokens import JoinInfo
 from quorate.connections.tls_errors import UntrustedCertificateError, explain_validity_error
@@ -172,7 +174,8 @@ def _establish_trust(options: JoinOptions) -> ssl.SSLContext | None:
     unverified = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     unverified.check_hostname = False
     unverified.verify_mode = ssl.CERT_NONE  # The fingerprint is verified below, before any secret is sent.
-    ca_pem = _call_peer(options.endpoint, unverified, "GET", "/v1/cluster/authorities", None)
+    with warnings.catch_warnings(action="ignore", category=InsecureRequestWarning):
+        ca_pem = _call_peer(options.endpoint, unverified, "GET", "/v1/cluster/authorities", None)
     try:
         matches = secrets.compare_digest(certs.fingerprint(ca_pem), fingerprint)
     except ValueError:
