@@ -81,8 +81,7 @@ class Sender:
     async def submit(self, submission: Submission, mode: Mode) -> None:
         """Return once the cluster has accepted a task, or raise its error. In the mode `run`, also poll for it once."""
         lane, now = self._find_lane(submission, mode), self._backend.now()
-        # A signal handler must not wait for a background task, which may need a lock that its own thread holds.
-        if not (lane.queue or lane.is_busy(now)) or self._backend.is_closed or self._backend.is_reentered():
+        if not (lane.queue or lane.is_busy(now)) or self._backend.is_closed or not self._backend.can_delegate():
             lane.unacknowledged.add(submission)
             lane.held_until = now + HOLD_S
             try:

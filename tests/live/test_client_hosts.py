@@ -95,6 +95,41 @@ assert asyncio._get_running_loop() is None
     )
 
 
+def test_waiting_call_does_not_block_other_greenlets_if_threads_are_not_patched(run_program: RunProgram) -> None:
+    run_program(
+        "from gevent import monkey; monkey.patch_all(thread=False)\n"
+        + CREATE
+        + """
+import gevent, time
+held = [gevent.spawn(client.options(held=True).run, "builtin.noop") for _ in range(5)]
+started = time.monotonic()
+gevent.sleep(0)
+assert time.monotonic() - started < 4, "a long poll blocked the thread"
+gevent.killall(held)
+"""
+    )
+
+
+@pytest.mark.parametrize("patch", ["", PATCH], ids=["threads", "gevent"])
+def test_pipeline_survives_a_fork_inside_its_block(run_program: RunProgram, patch: str) -> None:
+    run_program(
+        patch
+        + CREATE
+        + FORK
+        + """
+label = {"program": str(os.getpid())}
+submit = client.options(labels=label).submit
+with quorate.pipeline():
+    handles = [submit("builtin.echo", n) for n in range(200)]
+    child = fork(lambda: submit("builtin.echo", "child"))
+    handles += [submit("builtin.echo", n) for n in range(200, 400)]
+join(child)
+assert quorate.gather(handles) == [[n] for n in range(400)]
+assert len(list(client.tasks(labels=label))) == 401
+"""
+    )
+
+
 def test_killed_greenlet_withdraws_its_lock_request(run_program: RunProgram) -> None:
     run_program(
         PATCH

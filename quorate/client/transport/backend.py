@@ -115,9 +115,9 @@ class Backend(ABC):
         """Return the description of the client's process that operators see in lists of lock holders."""
         return process_label(Path(sys.argv[0]).name)
 
-    def is_reentered(self) -> bool:
-        """Return whether the caller, such as a signal handler, has interrupted an operation of this client."""
-        return False
+    def can_delegate(self) -> bool:
+        """Return whether the caller can safely wait for a background task to send its request."""
+        return True
 
     @abstractmethod
     async def sleep(self, seconds: float) -> None:

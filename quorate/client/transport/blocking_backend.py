@@ -205,7 +205,7 @@ class BlockingBackend(Backend):
         async with contextlib.nullcontext() if request.wait_s else self._request_slots[request.shard]:
             self._expire_pools()
             # A pool warns about connections beyond its size, and its lock is not reentrant.
-            if len(self._exchanges) >= MAX_CONNECTIONS or self.is_reentered():
+            if len(self._exchanges) >= MAX_CONNECTIONS or self._is_reentered():
                 pool = self._create_pool(endpoint, self._tls, 1)
             else:
                 pool = self._pools.get(endpoint) or self._create_pool(endpoint, self._tls, MAX_CONNECTIONS)
@@ -231,10 +231,15 @@ class BlockingBackend(Backend):
         if self.now() >= self._pools_expire_at or self._socket_class is not socket.socket:
             self._pools, self._pools_expire_at, self._socket_class = {}, self.now() + IDLE_CONNECTION_S, socket.socket
 
-    def is_reentered(self) -> bool:
-        """Return whether the caller, such as a signal handler, has interrupted code that may hold a lock."""
-        if self._current.is_nested:
-            return True
+    def can_delegate(self) -> bool:
+        monkey = sys.modules.get("gevent.monkey")
+        if monkey and monkey.is_module_patched("socket") and not monkey.is_module_patched("threading"):
+            return False  # Waiting for a native thread would block all other greenlets.
+        # A background task may need a lock that is held by the code which a signal handler has interrupted.
+        return not (self._current.is_nested or self._is_reentered())
+
+    def _is_reentered(self) -> bool:
+        """Return whether the caller, such as a signal handler, has interrupted urllib3, which may hold a lock."""
         return bool(self._exchanges) and threading.get_ident() in [other.thread for other in list(self._exchanges)]
 
     async def _use(self, exchange: "Exchange", operation: Callable[[], T]) -> T:
@@ -342,7 +347,7 @@ class BlockingBackend(Backend):
         for exchange in list(self._exchanges):
             exchange.interrupt()
         pools, self._pools = self._pools, {}
-        if not self.is_reentered():
+        if not self._is_reentered():
             for pool in pools.values():
                 pool.close()
 
