@@ -7,7 +7,7 @@ Invariants:
 
 import asyncio
 from collections.abc import Awaitable, Callable, Container, Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import contextmanager
 from functools import partial
 from typing import Final, TypeVar
 
@@ -287,13 +287,10 @@ class WaiterPool:
             )
             raise ProblemError(429, "too_many", detail, retry_after_s=1)
 
-    def reserve(self, count: int) -> AbstractContextManager[None]:
+    @contextmanager
+    def reserve(self, count: int) -> Iterator[None]:
         """Reserve capacity for `count` waiters, or raise `ProblemError` (429) if the limit would be exceeded."""
         self.require_capacity(count)
-        return self._count(count)
-
-    @contextmanager
-    def _count(self, count: int) -> Iterator[None]:
         self.waiting += count
         try:
             yield
@@ -304,35 +301,35 @@ class WaiterPool:
         """Wait until all tasks have finished, or for at most `seconds`."""
         if seconds <= 0:
             return
-        with self._count(len(tasks)):
-            remaining = len(tasks)
-            done: asyncio.Future[None] = self._loop.create_future()
+        remaining = len(tasks)
+        done: asyncio.Future[None] = self._loop.create_future()
 
-            def on_ended(_task: Task | None) -> None:
-                nonlocal remaining
-                remaining -= 1
-                if not remaining:
-                    _resolve(done, None)
+        def on_ended(_task: Task | None) -> None:
+            nonlocal remaining
+            remaining -= 1
+            if not remaining:
+                _resolve(done, None)
 
-            unsubscribers = [self._peer.wait(task, on_ended) for task in tasks]
-            timer = self._loop.call_later(seconds, _resolve, done, None)
-            try:
-                with self._shutdown.subscribe(lambda: _resolve(done, None)):
-                    await done
-            finally:
-                timer.cancel()
-                for unsubscribe in unsubscribers:
-                    unsubscribe()
+        await self._wait(done, [self._peer.wait(task, on_ended) for task in tasks], seconds)
 
     async def wait_for_result(self, request: int, seconds: float) -> WaitResult | None:
         """Wait for the result of a lock request, barrier or vote. Return None on timeout or shutdown."""
-        with self._count(1):
-            future: asyncio.Future[WaitResult | None] = self._loop.create_future()
-            unsubscribe = self._peer.replica.waiters.wait(request, lambda result: _resolve(future, result))
-            timer = self._loop.call_later(max(0.0, seconds), _resolve, future, None)
-            try:
-                with self._shutdown.subscribe(lambda: _resolve(future, None)):
-                    return await future
-            finally:
-                timer.cancel()
+        future: asyncio.Future[WaitResult | None] = self._loop.create_future()
+        unsubscribe = self._peer.replica.waiters.wait(request, partial(_resolve, future))
+        return await self._wait(future, [unsubscribe], max(0.0, seconds))
+
+    async def _wait(
+        self, future: asyncio.Future[T | None], unsubscribers: Sequence[Callable[[], None]], seconds: float
+    ) -> T | None:
+        """Return the future's result, or None on timeout or shutdown. Each subscription counts as a waiter."""
+        expire = partial(_resolve, future, None)
+        timer = self._loop.call_later(seconds, expire)
+        self.waiting += len(unsubscribers)
+        try:
+            with self._shutdown.subscribe(expire):
+                return await future
+        finally:
+            self.waiting -= len(unsubscribers)
+            timer.cancel()
+            for unsubscribe in unsubscribers:
                 unsubscribe()

@@ -3,10 +3,13 @@
 import itertools
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
 from hypothesis import settings
 
+import quorate
 from tests.live.processes import LiveCluster
 from tests.polling import eventually
 
@@ -103,3 +106,21 @@ def test_peer_without_quorum_returns_503_before_deadline(cluster: LiveCluster) -
     eventually(is_rejected, 60.0, "503 with outcome refused")
     assert cluster.request("a", "GET", "/livez")[0] == 200
     assert cluster.request("a", "GET", "/readyz")[0] == 503
+
+
+@pytest.mark.slow
+def test_shared_and_pipelined_submissions_create_each_task_once_when_the_leader_is_killed(tmp_path: Path) -> None:
+    with (
+        LiveCluster(tmp_path).running() as cluster,
+        quorate.Client([cluster.url(peer) for peer in cluster.ids], timeout=120) as client,
+        ThreadPoolExecutor(16) as threads,
+    ):
+        leader = eventually(cluster.leader, 30.0, "a leader")
+        calls = [threads.submit(client.run, "builtin.echo", n) for n in range(600)]
+        calls[200].result()
+        with quorate.pipeline():
+            handles = [client.submit("builtin.echo", n) for n in range(600, 1_200)]
+            cluster.kill(leader)
+            handles += [client.submit("builtin.echo", n) for n in range(1_200, 1_500)]
+        assert [call.result() for call in calls] + quorate.gather(handles) == [[n] for n in range(1_500)]
+        assert sorted(task.args for task in client.tasks()) == [[n] for n in range(1_500)]

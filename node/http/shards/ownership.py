@@ -96,7 +96,7 @@ class Ownership:
         """This peer's shard, or "" if neither its cluster file nor its log has shards."""
         if self._settings.local:
             return self._settings.local
-        record = self.record
+        record = self._peer.machine.shards.local
         return "" if record is None else record.name
 
     @property
