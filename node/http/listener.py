@@ -15,14 +15,11 @@ from quorate.connections.tls_errors import explain_validity_error
 from quorate.node.admission.errors import ProblemError
 from quorate.node.http.connection_limits import TOO_MANY_FILES, ConnectionLimiter, ConnectionSlot
 from quorate.node.http.response import serialize_problem
-from quorate.node.system.accepted_socket import AcceptedSocket
+from quorate.node.system.sockets import PAUSE_S, AcceptedSocket, Acceptor
 
 TLS_SHUTDOWN_TIMEOUT_S: Final = 1.0
 TLS_WARNING_INTERVAL_S: Final = 60.0
-BACKLOG: Final = 1024
 ACCEPT_BATCH_SIZE: Final = 64
-PAUSE_S: Final = 0.2
-"""Seconds to stop accepting after the system runs out of file descriptors or memory."""
 RESOURCE_ERRNOS: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
 
 log = structlog.get_logger(__name__)
@@ -44,58 +41,33 @@ class HttpListener:
         self._protocol_factory = protocol_factory
         self._tls = tls
         self._handshake_s = handshake_s
-        self._sockets: list[socket.socket] = []
+        self._acceptor = Acceptor(ACCEPT_BATCH_SIZE, self._admit, self._on_accept_failure, self._may_accept)
         self._handshakes: set[asyncio.Task[None]] = set()
-        self._pauses: dict[socket.socket, asyncio.TimerHandle] = {}
         self._spare: int | None = None
         self._next_tls_warning_at = float("-inf")
 
     async def listen(self, host: str, port: int) -> int:
         """Start listening and return the bound port. Raise an `OSError` that names the address on failure."""
-        found = await self._loop.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
-        for family, _, _, _, address in dict.fromkeys(found):
-            bound_port = self._sockets[0].getsockname()[1] if self._sockets else port
-            listening = _bind(family, (address[0], bound_port, *address[2:]))
-            if listening is not None:
-                self._sockets.append(listening)
-                self._loop.add_reader(listening, self._accept, listening)
-        if not self._sockets:
-            raise OSError(
-                errno.EADDRNOTAVAIL, f"cannot listen at {host}:{port}: the address does not belong to this host"
-            )
+        bound = await self._acceptor.listen(host, port, "http")
         self._open_spare()
-        return int(self._sockets[0].getsockname()[1])
+        return bound
 
     def close(self) -> None:
         self._close_spare()
-        while self._sockets:
-            listening = self._sockets.pop()
-            self._loop.remove_reader(listening)
-            listening.close()
-        for pause in self._pauses.values():
-            pause.cancel()
+        self._acceptor.close()
         for task in self._handshakes:
             task.cancel()
 
-    def _accept(self, listening: socket.socket) -> None:
-        for accepted in range(ACCEPT_BATCH_SIZE):
-            # Only the first connection is known to be waiting, so only that one justifies an eviction. The event loop
-            # calls this method again while it closes the evicted connection.
-            if not self._has_free_descriptor(listening) and (accepted or self._limiter.free_descriptor()):
-                return
-            try:
-                connected, address = listening.accept()
-            except (BlockingIOError, InterruptedError, ConnectionAbortedError):
-                return
-            except OSError as failure:
-                if failure.errno not in RESOURCE_ERRNOS:
-                    raise
-                if self._reject_with_spare(listening):
-                    return
-                log.warning("http.accept_paused", reason=failure.strerror, pause_s=PAUSE_S)
-                self._pause(listening)
-                return
-            self._admit(connected, str(address[0]))
+    def _may_accept(self, listening: socket.socket, accepted: int) -> bool:
+        # Only the first connection is known to be waiting, so only that one justifies an eviction. The event loop
+        # tries again while it closes the evicted connection.
+        return self._has_free_descriptor(listening) or not (accepted or self._limiter.free_descriptor())
+
+    def _on_accept_failure(self, listening: socket.socket, failure: OSError) -> bool:
+        if failure.errno in RESOURCE_ERRNOS and self._reject_with_spare(listening):
+            return False
+        log.warning("http.accept_paused", reason=failure.strerror, pause_s=PAUSE_S)
+        return True
 
     def _reject_with_spare(self, listening: socket.socket) -> bool:
         """Use the spare descriptor to reject a waiting connection, which would otherwise hang in the backlog."""
@@ -136,7 +108,6 @@ class HttpListener:
         return not self._limiter.is_reserved(probe)
 
     def _admit(self, connected: socket.socket, address: str) -> None:
-        connected.setblocking(False)
         try:
             slot = self._limiter.admit(address, self._loop.time(), connected.fileno())
         except ProblemError as problem:
@@ -167,33 +138,6 @@ class HttpListener:
                 self._next_tls_warning_at = self._loop.time() + TLS_WARNING_INTERVAL_S
                 log.warning("tls.client_rejected", reason=reason)
 
-    def _pause(self, listening: socket.socket) -> None:
-        self._loop.remove_reader(listening)
-
-        def resume() -> None:
-            del self._pauses[listening]
-            self._loop.add_reader(listening, self._accept, listening)
-
-        self._pauses[listening] = self._loop.call_later(PAUSE_S, resume)
-
 
 def _cancel(task: asyncio.Task[None]) -> None:
     task.cancel()
-
-
-def _bind(family: int, address: tuple[object, ...]) -> socket.socket | None:
-    """Bind a listening socket. Return None if the host lacks the address, and raise `OSError` on other failures."""
-    listening = socket.socket(family, socket.SOCK_STREAM)
-    try:
-        listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        if family == socket.AF_INET6:
-            listening.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-        listening.bind(address)
-        listening.listen(BACKLOG)
-        listening.setblocking(False)
-    except OSError as failure:
-        listening.close()
-        if failure.errno == errno.EADDRNOTAVAIL:
-            return None
-        raise OSError(failure.errno, f"cannot listen at {address[0]}:{address[1]}: {failure.strerror}") from failure
-    return listening

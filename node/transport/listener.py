@@ -6,7 +6,6 @@ Invariants:
 """
 
 import asyncio
-import errno
 import socket
 from collections.abc import Callable
 from contextlib import suppress
@@ -15,7 +14,7 @@ from quorate.connections.tls_errors import REMOTE_CLOCK_HINT, explain_validity_e
 from quorate.consensus.protocol.messages import Hello
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.protocol.revocations import Certificate
-from quorate.node.system.accepted_socket import AcceptedSocket
+from quorate.node.system.sockets import AcceptedSocket, Acceptor
 from quorate.node.transport import handshake
 from quorate.node.transport.connection_limits import HandshakeLimiter
 from quorate.node.transport.frames import WireError
@@ -25,9 +24,6 @@ from quorate.node.transport.settings import PeerTls, TransportCallbacks, Transpo
 from quorate.node.transport.sockets import configure_keepalive
 
 ACCEPTS_PER_ITERATION = 8
-"""Maximum connections to accept per event-loop iteration, so that a connection flood cannot starve other work."""
-BACKLOG = 1024
-OUT_OF_FILES_PAUSE_S = 0.2
 
 
 class PeerListener:
@@ -49,36 +45,16 @@ class PeerListener:
         self._limiter = HandshakeLimiter(is_peer_address)
         self._pending: dict[InboundConnection, tuple[int, asyncio.TimerHandle]] = {}
         self._established: dict[PeerId, InboundConnection] = {}
-        self._sockets: list[socket.socket] = []
+        self._acceptor = Acceptor(ACCEPTS_PER_ITERATION, self._start_handshake, self._on_accept_failure)
 
     # --- Listening sockets ---
 
     async def open(self) -> int:
         """Start listening and return the port. Raises OSError if the address is unavailable."""
-        host, port = self._settings.listen
-        found = await self._loop.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
-        failure: OSError | None = None
-        for family, address in dict.fromkeys((entry[0], entry[4]) for entry in found):
-            try:
-                sock = socket.create_server(address[:2], family=family, backlog=BACKLOG)
-            except OSError as error:
-                failure = error
-                continue
-            sock.setblocking(False)
-            self._sockets.append(sock)
-            self._loop.add_reader(sock, self._accept, sock)
-        if failure is not None and (not self._sockets or failure.errno == errno.EADDRINUSE):
-            self.close()
-            in_use = failure.errno == errno.EADDRINUSE
-            hint = "stop the other process or choose a different `raft` port" if in_use else ""
-            raise OSError(failure.errno, f"cannot listen on {host}:{port}: {failure.strerror}; {hint}".rstrip("; "))
-        return int(self._sockets[0].getsockname()[1])
+        return await self._acceptor.listen(*self._settings.listen, "raft")
 
     def close(self) -> None:
-        for sock in self._sockets:
-            self._loop.remove_reader(sock)
-            sock.close()
-        self._sockets.clear()
+        self._acceptor.close()
         for connection in (*self._pending, *self._established.values()):
             connection.close()
 
@@ -86,33 +62,13 @@ class PeerListener:
         """Return the peers that have an established inbound connection."""
         return sorted(self._established)
 
-    def _accept(self, server_socket: socket.socket) -> None:
-        for _ in range(ACCEPTS_PER_ITERATION):
-            try:
-                sock, address = server_socket.accept()
-            except (BlockingIOError, InterruptedError):
-                return
-            except ConnectionError:
-                continue
-            except OSError as error:
-                self._pause(server_socket, error)
-                return
-            self._start_handshake(sock, str(address[0]))
-
-    def _pause(self, server_socket: socket.socket, error: OSError) -> None:
-        """Stop accepting briefly. Otherwise the loop would spin while the process is out of file descriptors."""
+    def _on_accept_failure(self, _listening: socket.socket, error: OSError) -> bool:
         self._rejections.record(self._loop.time(), "", "cannot_accept", str(error))
-        self._loop.remove_reader(server_socket)
-        self._loop.call_later(OUT_OF_FILES_PAUSE_S, self._resume, server_socket)
-
-    def _resume(self, server_socket: socket.socket) -> None:
-        if server_socket in self._sockets:
-            self._loop.add_reader(server_socket, self._accept, server_socket)
+        return True
 
     # --- Pending connections ---
 
     def _start_handshake(self, sock: socket.socket, address: str) -> None:
-        sock.setblocking(False)
         with suppress(OSError):  # If the socket is already closed, `_open` handles it.
             configure_keepalive(sock, self._settings.ack_timeout_s)
         connection = InboundConnection(self, address)

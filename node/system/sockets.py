@@ -1,0 +1,122 @@
+"""Listen on a port, and hand the accepted sockets over to the event loop.
+
+Invariant: once a transport owns the socket, only that transport closes it. Closing the socket directly would free its
+descriptor while the event loop still tracks it, and the next connection to get the same number would never work.
+"""
+
+import asyncio
+import errno
+import os
+import socket
+import ssl
+from collections.abc import Callable
+
+BACKLOG = 1024
+PAUSE_S = 0.2
+"""Seconds to stop accepting after the system runs out of file descriptors or memory."""
+
+
+class Acceptor:
+    """Accepts connections on all addresses of a host name.
+
+    Args:
+        batch_size: Connections to accept per event-loop iteration, so that a flood cannot starve other work.
+        on_accept: Receives each non-blocking socket and its remote address.
+        on_failure: Receives a listening socket that cannot accept, and returns whether to pause it.
+        may_accept: Returns whether a listening socket may accept again, given the number that it just accepted.
+    """
+
+    def __init__(
+        self,
+        batch_size: int,
+        on_accept: Callable[[socket.socket, str], None],
+        on_failure: Callable[[socket.socket, OSError], bool],
+        may_accept: Callable[[socket.socket, int], bool] = lambda _listening, _accepted: True,
+    ) -> None:
+        self._batch_size = batch_size
+        self._on_accept, self._on_failure, self._may_accept = on_accept, on_failure, may_accept
+        self._loop = asyncio.get_running_loop()
+        self._sockets: list[socket.socket] = []
+
+    async def listen(self, host: str, port: int, setting: str) -> int:
+        """Start listening and return the bound port. Raise an `OSError` that names the address and its setting."""
+        found = await self._loop.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
+        failures: list[OSError] = []
+        for family, _, _, _, address in dict.fromkeys(found):
+            try:
+                listening = socket.create_server((address[0], port, *address[2:]), family=family, backlog=BACKLOG)
+            except OSError as error:  # A host may lack one of the addresses, such as that of IPv6.
+                failures.append(error)
+                continue
+            port = listening.getsockname()[1]
+            listening.setblocking(False)
+            self._sockets.append(listening)
+            self._resume(listening)
+        in_use = [failure for failure in failures if failure.errno == errno.EADDRINUSE]
+        if in_use or not self._sockets:
+            self.close()
+            code = (in_use or failures)[0].errno or 0
+            fix = f"stop the other process or choose a different `{setting}` port" if in_use else f"check `{setting}`"
+            raise OSError(code, f"cannot listen on {host}:{port}: {os.strerror(code)}; {fix}")
+        return port
+
+    def close(self) -> None:
+        while self._sockets:
+            listening = self._sockets.pop()
+            self._loop.remove_reader(listening)
+            listening.close()
+
+    def _accept(self, listening: socket.socket) -> None:
+        for accepted in range(self._batch_size):
+            if not self._may_accept(listening, accepted):
+                return
+            try:
+                connected, address = listening.accept()
+            except (BlockingIOError, InterruptedError, ConnectionError):
+                return
+            except OSError as error:
+                if self._on_failure(listening, error):  # The loop would otherwise spin while the cause persists.
+                    self._loop.remove_reader(listening)
+                    self._loop.call_later(PAUSE_S, self._resume, listening)
+                return
+            connected.setblocking(False)
+            self._on_accept(connected, str(address[0]))
+
+    def _resume(self, listening: socket.socket) -> None:
+        if listening in self._sockets:
+            self._loop.add_reader(listening, self._accept, listening)
+
+
+class AcceptedSocket:
+    """A connected socket whose setup may be cancelled at any point."""
+
+    def __init__(self, sock: socket.socket) -> None:
+        self._socket = sock
+        self._has_transport = False
+
+    async def connect(
+        self,
+        protocol_factory: Callable[[], asyncio.BaseProtocol],
+        tls: ssl.SSLContext | None = None,
+        handshake_timeout_s: float | None = None,
+        shutdown_timeout_s: float | None = None,
+    ) -> None:
+        """Create a transport and perform the TLS handshake, if any. Raises OSError if the handshake fails."""
+
+        def create_protocol() -> asyncio.BaseProtocol:
+            protocol = protocol_factory()
+            self._has_transport = True  # The event loop creates the transport next, without yielding.
+            return protocol
+
+        await asyncio.get_running_loop().connect_accepted_socket(
+            create_protocol,
+            self._socket,
+            ssl=tls,
+            ssl_handshake_timeout=handshake_timeout_s if tls else None,
+            ssl_shutdown_timeout=shutdown_timeout_s if tls else None,
+        )
+
+    def close_if_unused(self) -> None:
+        """Close the socket if its setup ended before a transport was created."""
+        if not self._has_transport:
+            self._socket.close()
