@@ -21,8 +21,7 @@ import uvloop
 
 from quorate.node.config import load
 from quorate.node.server import Node
-from quorate.node.system.gc import collect_replaced_state, tune_gc
-from quorate.node.system.heap import start_heap_trimmer
+from quorate.node.system.tuning import collect_replaced_state, start_heap_trimmer, tune_gc
 
 PROBE_S = 0.005
 

@@ -33,7 +33,7 @@ from quorate.consensus.replica.reads import ReadReply
 from quorate.consensus.replica.replica import Replica
 from quorate.consensus.replica.settings import PeerSettings
 from quorate.consensus.status import PeerStatus, status_of
-from quorate.scheduling.cron.declared import define_schedules
+from quorate.scheduling.cron.schedule import define_schedules
 from quorate.scheduling.model import hlc
 from quorate.scheduling.model.task import TERMINAL_STATES, AttemptOutcome, NewTask, Stopping, Task, TaskId
 

@@ -27,10 +27,9 @@ from quorate.node.handlers.registry import HandlerModuleError
 from quorate.node.history.database import HistoryError
 from quorate.node.server import Node
 from quorate.node.settings import file_budget
-from quorate.node.system.gc import collect_replaced_state, tune_gc
-from quorate.node.system.heap import start_heap_trimmer
 from quorate.node.system.logs import DEFAULT_LOGGING, LogSettings
 from quorate.node.system.plugins import PluginError
+from quorate.node.system.tuning import collect_replaced_state, start_heap_trimmer, tune_gc
 
 EXIT_FATAL = 70
 """Exit code (EX_SOFTWARE) after a fatal error. The first error in the log is the cause."""

@@ -6,6 +6,7 @@ Invariant: a component receives whole sections, so a new key needs no change her
 import math
 import ssl
 from collections.abc import Callable, Iterable, Mapping
+from importlib.metadata import version
 
 from msgspec.structs import asdict
 
@@ -23,7 +24,6 @@ from quorate.node.security.authorization import PERMISSIONS, Permissions
 from quorate.node.system.host import HostResources, default_max_threads, detect_resources
 from quorate.node.system.logs import DEFAULT_LOGGING, LogSettings
 from quorate.node.system.open_files import FileBudget
-from quorate.node.system.version import VERSION
 from quorate.node.task_logs.files import DIRECTORY_NAME
 from quorate.node.transport import TransportSettings
 from quorate.node.workers.ipc import WorkerSettings
@@ -32,6 +32,8 @@ from quorate.scheduling.placement.resources import CPU, MEMORY, SCALE, parse_amo
 from quorate.scheduling.placement.strategies import PlacementPolicy, Strategy
 from quorate.scheduling.policy.priority import PriorityPolicy
 from quorate.scheduling.policy.recovery import RecoveryStrategy
+
+VERSION = version("quorate")
 
 
 def peer_settings(

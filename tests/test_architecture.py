@@ -330,7 +330,7 @@ def test_client_import_does_not_load_server() -> None:
 
 def test_standalone_peer_starts_without_importing_unused_libraries() -> None:
     program = (
-        "import gc, os, sys; from quorate.node.system.gc import fast_imports; before = dict(os.environ)\n"
+        "import gc, os, sys; from quorate.node.system.tuning import fast_imports; before = dict(os.environ)\n"
         "with fast_imports(): import quorate.node.process\n"
         "print(*sys.modules); import rich, cryptography.x509; assert os.environ == before and gc.isenabled()"
     )

@@ -15,7 +15,7 @@ from typing import Any
 from quorate.node.handlers.builtin_http import HttpCaller
 from quorate.node.handlers.builtin_workflows import ready_made_workflows
 from quorate.node.handlers.context import current
-from quorate.node.system.environment import environment_without_tokens
+from quorate.node.system.host import environment_without_tokens
 from quorate.scheduling.model.handler import Handler
 
 OUTPUT_MAX_BYTES = 64 * 1024

@@ -1,4 +1,4 @@
-"""Detect the CPU and memory available to this process, their utilization, and the limits of its workers.
+"""The CPU and memory of the host, and the limits and environment of the processes that Quorate starts on it.
 
 Invariant: the lowest limit of the host, the process's own cgroup and that cgroup's ancestors applies. Unreadable limits
 are ignored instead of raising.
@@ -189,3 +189,12 @@ def _read_text(path: Path) -> str:
         return os.fsdecode(path.read_bytes())
     except OSError:
         return ""
+
+
+def environment_without_tokens() -> dict[str, str]:
+    """Return this process's environment without `QUORATE_TOKEN` and other `QUORATE_*_TOKEN` variables."""
+    return {
+        name: value
+        for name, value in os.environ.items()
+        if not (name.startswith("QUORATE_") and name.endswith("_TOKEN"))
+    }

@@ -23,8 +23,8 @@ import msgspec
 
 from quorate.connections.callers import EMBEDDED_PEERS, EmbeddedPeer
 from quorate.node.handlers.registry import HandlerModuleError, HandlerRegistry
-from quorate.node.system.heap import start_heap_trimmer
 from quorate.node.system.logs import configure_worker_logging
+from quorate.node.system.tuning import start_heap_trimmer
 from quorate.node.workers.import_log import IMPORT_LOG_VARIABLE, ImportLog
 from quorate.node.workers.ipc import (
     FrameReader,

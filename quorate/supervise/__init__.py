@@ -4,10 +4,17 @@ This package does not contact the cluster. The caller supplies the lock or leade
 """
 
 from quorate.supervise.lease import HeldLease, StopPolicy
-from quorate.supervise.outcomes import CommandExited, CommandNotStarted, CommandOutcome, CommandStopped
 from quorate.supervise.settings import StandbySettings, StandbySettingsError, read_settings
-from quorate.supervise.signals import TerminationRequested
-from quorate.supervise.standby import Campaign, run_once, run_standby
+from quorate.supervise.supervisor import (
+    Campaign,
+    CommandExited,
+    CommandNotStarted,
+    CommandOutcome,
+    CommandStopped,
+    TerminationRequested,
+    run_once,
+    run_standby,
+)
 
 __all__ = [
     "Campaign",

@@ -1,4 +1,4 @@
-"""Run a command only while a lease is held.
+"""Run a command only while a lease is held, once or repeatedly.
 
 Invariants:
 - `run` releases the lease and returns only after every process of the command has exited, even if it is interrupted.
@@ -17,13 +17,114 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from types import FrameType
 
-from quorate.platforms import boottime_s
+from quorate.platforms import boottime_s, require_linux
 from quorate.supervise import watchdog
 from quorate.supervise.lease import HeldLease, StopPolicy
-from quorate.supervise.outcomes import CommandExited, CommandNotStarted, CommandOutcome, CommandStopped
-from quorate.supervise.signals import SignalForwarder
 from quorate.supervise.watchdog import PipeChannel, Terminal, descendants
+
+TERMINATION_SIGNALS = frozenset(each for each in signal.Signals if each.name[3:] in ("HUP", "INT", "QUIT", "TERM"))
+FORWARDED = TERMINATION_SIGNALS | {each for each in signal.Signals if each.name[3:] in ("USR1", "USR2", "WINCH")}
+
+
+class TerminationRequested(BaseException):
+    """A termination signal arrived while waiting for the lease. Like `KeyboardInterrupt`, it is not an `Exception`."""
+
+    def __init__(self, number: int) -> None:
+        self.number = number
+        super().__init__(f"interrupted by {signal.Signals(number).name}")
+
+    @property
+    def exit_code(self) -> int:
+        return 128 + self.number
+
+
+class SignalForwarder:
+    """A context manager that installs signal handlers, which forward signals to the supervised command.
+
+    While no command is running, a termination signal raises `TerminationRequested` instead. Use it in the main thread.
+    A signal that is already ignored, such as SIGHUP under `nohup`, stays ignored.
+    """
+
+    def __init__(self) -> None:
+        self.termination_requested = False
+        """Whether a termination signal has arrived, in which case the command must not be restarted."""
+        self._target: Callable[[int], None] | None = None
+        self._previous_handlers: dict[signal.Signals, signal._HANDLER] = {}
+
+    def __enter__(self) -> "SignalForwarder":
+        for number in FORWARDED:
+            previous = signal.getsignal(number)
+            if previous != signal.SIG_IGN:
+                self._previous_handlers[number] = previous
+                signal.signal(number, self._handle)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        for number, previous in self._previous_handlers.items():
+            signal.signal(number, previous)
+
+    def forward_to(self, target: Callable[[int], None] | None) -> None:
+        """Set the function that passes signals on to the supervised command. Pass None when no command is running."""
+        self._target = target
+
+    def _handle(self, number: int, _: FrameType | None) -> None:
+        self.termination_requested |= number in TERMINATION_SIGNALS
+        if self._target:
+            self._target(number)
+        elif number in TERMINATION_SIGNALS:
+            raise TerminationRequested(number)
+
+
+LEASE_LOST = 75
+"""EX_TEMPFAIL in sysexits.h. The other exit codes are those of shells."""
+CANNOT_RUN = 126
+NOT_FOUND = 127
+SIGNAL_BASE = 128
+
+
+@dataclass(frozen=True, slots=True)
+class CommandExited:
+    """The supervised command exited on its own. `status` is its wait(2) status."""
+
+    status: int
+
+    @property
+    def exit_code(self) -> int:
+        code = os.waitstatus_to_exitcode(self.status)
+        return code if code >= 0 else SIGNAL_BASE - code
+
+
+@dataclass(frozen=True, slots=True)
+class CommandStopped:
+    """The supervised command was stopped, because its lease was lost or the process that enforces the lease failed."""
+
+    reason: str
+
+    @property
+    def exit_code(self) -> int:
+        return LEASE_LOST
+
+
+@dataclass(frozen=True, slots=True)
+class CommandNotStarted:
+    """The command could not be started, because execve(2) failed with this errno."""
+
+    error_number: int
+
+    @property
+    def reason(self) -> str:
+        return os.strerror(self.error_number)
+
+    @property
+    def exit_code(self) -> int:
+        return NOT_FOUND if self.error_number == errno.ENOENT else CANNOT_RUN
+
+
+CommandOutcome = CommandExited | CommandStopped | CommandNotStarted
+
 
 NS = 1_000_000_000
 POLL_INTERVAL_S = 0.1
@@ -194,3 +295,36 @@ class _Supervision:
     def close(self) -> None:
         self._channel.close()
         self._terminal.close()
+
+
+Campaign = Callable[[], HeldLease]
+"""A function that blocks until it has acquired the lease. If a signal interrupts it, it must withdraw its request."""
+
+# On other systems, the child processes of a command could escape and outlive the lease.
+_REQUIREMENT = ("Supervising a command", "use `client.lock()` or `quorate.standby()` in Python")
+
+
+def run_once(
+    campaign: Campaign, command: Sequence[str], policy: StopPolicy, env: Mapping[str, str], report: ReportCallback
+) -> CommandOutcome:
+    """Acquire the lease and run the command once. A signal that ends the wait raises `TerminationRequested`."""
+    require_linux(*_REQUIREMENT)
+    with SignalForwarder() as signals:
+        return run(command, campaign(), policy, signals, env, report)
+
+
+def run_standby(
+    campaign: Campaign, command: Sequence[str], policy: StopPolicy, env: Mapping[str, str], report: ReportCallback
+) -> CommandOutcome:
+    """Run a service, restarting it each time the lease is lost and regained.
+
+    Returns when the command exits, cannot be started, or is terminated by a signal. A termination signal during the
+    wait raises `TerminationRequested`.
+    """
+    require_linux(*_REQUIREMENT)
+    with SignalForwarder() as signals:
+        while True:
+            outcome = run(command, campaign(), policy, signals, env, report)
+            if signals.termination_requested or not isinstance(outcome, CommandStopped):
+                return outcome
+            report(f"the command was stopped: {outcome.reason}; returning to standby")

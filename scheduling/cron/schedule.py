@@ -1,4 +1,4 @@
-"""Schedule specifications and the catch-up rules that decide which occurrence fires.
+"""Schedule specifications, also from declarations in code, and the catch-up rules that decide which occurrence fires.
 
 Invariant: each occurrence is decided once, oldest first. The leader proposes the result of `decide`, and the state
 machine accepts it only if that occurrence is still the next one.
@@ -13,9 +13,11 @@ import msgspec
 
 from quorate.scheduling.cron.calendar import Interval, ScheduleRule, next_ms
 from quorate.scheduling.model.configs import NAME_CHARS_MAX, ConfigOverride
+from quorate.scheduling.model.declaration import ClusterDefaults, Declaration
+from quorate.scheduling.model.islands import EMPTY_PARTITION_RULE, resolve_partition_options
 from quorate.scheduling.model.options import PriorityOffset
-from quorate.scheduling.model.schedules import CatchUp, Overlap
-from quorate.scheduling.model.task import Ms, NewTask, TaskId
+from quorate.scheduling.model.schedules import DECLARED_SCHEDULE_PRINCIPAL, CatchUp, NamePart, Overlap
+from quorate.scheduling.model.task import Ms, NewTask, TaskId, TaskOptions
 
 MISFIRE_GRACE_MS: Final = 60_000
 """An occurrence can fire this late without counting as missed, so elections and restarts skip nothing."""
@@ -157,3 +159,51 @@ def _last_due(rule: ScheduleRule, zone: tzinfo, due_ms: int, now_ms: int) -> int
         else:
             high_ms = middle_ms
     return next_ms(rule, zone, low_ms) or due_ms
+
+
+class DeclaredSchedule(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    """A schedule as one peer's code defines it."""
+
+    namespace: NamePart
+    name: NamePart
+    spec: ScheduleSpec
+
+
+def define_schedules(declaration: Declaration, defaults: ClusterDefaults) -> list[DeclaredSchedule]:
+    """Build the definitions of a handler's schedules, with the defaults that a submission of the handler would get."""
+    return [
+        DeclaredSchedule(
+            schedule.namespace,
+            schedule.name,
+            ScheduleSpec(
+                schedule.rule,
+                schedule.zone,
+                _build_template(declaration, schedule.namespace, schedule.args, defaults),
+                schedule.jitter_ms,
+                schedule.overlap,
+                schedule.catch_up,
+                schedule.window_ms,
+                schedule.deadline_after_ms,
+                inherits_retry=declaration.retry is None,
+            ),
+        )
+        for schedule in declaration.schedules
+    ]
+
+
+def _build_template(declaration: Declaration, namespace: str, args: bytes, defaults: ClusterDefaults) -> NewTask:
+    queue = declaration.queue or "default"
+    rules = (declaration.partition, defaults.queues.get(queue, EMPTY_PARTITION_RULE))
+    partition = resolve_partition_options(EMPTY_PARTITION_RULE, rules, None, idempotent=declaration.idempotent)
+    return NewTask(
+        TaskId(""),
+        declaration.name,
+        args,
+        namespace,
+        queue,
+        declaration.priority or 0,
+        timeout_ms=defaults.timeout_ms if declaration.timeout_ms is None else declaration.timeout_ms,
+        retry=declaration.retry or defaults.retry,
+        principal=DECLARED_SCHEDULE_PRINCIPAL,
+        options=None if partition is None else TaskOptions(partition=partition),
+    )

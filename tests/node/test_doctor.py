@@ -19,8 +19,7 @@ from msgspec import structs
 from quorate.consensus.raft.core import pysyncobj_adapter
 from quorate.node import doctor, reachability
 from quorate.node.config import Address, ClusterConfig
-from quorate.node.config.failures import FailuresConfig, RecoveryConfig
-from quorate.node.config.model import PlacementConfig
+from quorate.node.config.model import FailuresConfig, PlacementConfig, RecoveryConfig
 from quorate.node.disk import probe
 from quorate.node.disk.probe import FlushLatency, measure_flush_latency
 from quorate.node.doctor import Diagnostic

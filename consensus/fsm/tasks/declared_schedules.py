@@ -19,8 +19,7 @@ from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.tables import encode
 from quorate.consensus.fsm.tasks.schedules import MAX_SCHEDULES
 from quorate.consensus.protocol.commands import Applied, Done, ExpireDeclarations, Refused, reject
-from quorate.scheduling.cron.declared import DeclaredSchedule
-from quorate.scheduling.cron.schedule import ScheduleSpec
+from quorate.scheduling.cron.schedule import DeclaredSchedule, ScheduleSpec
 
 
 def check_capacity(store: Store, declared: Sequence[DeclaredSchedule]) -> Refused | None:

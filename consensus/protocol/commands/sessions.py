@@ -5,7 +5,7 @@ from typing import Annotated
 import msgspec
 
 from quorate.consensus.protocol.commands.shards import ShardIdentity
-from quorate.scheduling.cron.declared import DeclaredSchedule
+from quorate.scheduling.cron.schedule import DeclaredSchedule
 from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.options import Amount
 from quorate.scheduling.model.schedules import MAX_DECLARED

@@ -121,7 +121,7 @@ def restart(
     after another, unless --shard selects one.
     """
     from quorate.client.rolling_restart import RestartTimeouts, RollingRestartError, rolling_restart
-    from quorate.node.system.environment import environment_without_tokens
+    from quorate.node.system.host import environment_without_tokens
 
     def restart_peer(peer: str, http: str) -> None:
         host = urlsplit(http).hostname or ""

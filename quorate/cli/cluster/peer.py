@@ -82,7 +82,7 @@ def peer(
     --token, a new peer joins a running cluster instead. The same command restarts that peer later.
     """
     require_posix()
-    from quorate.node.system.gc import fast_imports
+    from quorate.node.system.tuning import fast_imports
 
     with fast_imports():
         from quorate.node.config import load

@@ -17,14 +17,18 @@ from quorate.node.config import (
     WorkersConfig,
     load,
 )
-from quorate.node.config.failures import (
+from quorate.node.config.loader import INTERNAL_FIELDS
+from quorate.node.config.model import (
+    DrillsConfig,
     FailuresConfig,
     HandlerBreakerConfig,
     PeerBreakerConfig,
+    PrincipalConfig,
     RecoveryConfig,
+    TlsConfig,
+    TokensConfig,
+    VotersConfig,
 )
-from quorate.node.config.loader import INTERNAL_FIELDS
-from quorate.node.config.model import DrillsConfig, PrincipalConfig, TlsConfig, TokensConfig, VotersConfig
 from quorate.scheduling.model.task import Retry
 from quorate.scheduling.placement.score import Weights
 

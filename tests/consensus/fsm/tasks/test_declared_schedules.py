@@ -17,7 +17,7 @@ from quorate.consensus.protocol.commands import (
     SetSchedule,
     TriggerSchedule,
 )
-from quorate.scheduling.cron.declared import DeclaredSchedule, define_schedules
+from quorate.scheduling.cron.schedule import DeclaredSchedule, define_schedules
 from quorate.scheduling.model.declaration import ClusterDefaults, Declaration
 from quorate.scheduling.model.islands import PartitionRule
 from quorate.scheduling.model.schedules import ScheduleDeclaration

@@ -13,8 +13,7 @@ from quorate.consensus.protocol.commands import (
     SetSchedule,
     TriggerSchedule,
 )
-from quorate.scheduling.cron.declared import DeclaredSchedule
-from quorate.scheduling.cron.schedule import ScheduleSpec
+from quorate.scheduling.cron.schedule import DeclaredSchedule, ScheduleSpec
 from quorate.scheduling.model.schedules import Overlap
 from quorate.scheduling.model.task import NewTask, TaskId, TaskOptions
 

@@ -4,7 +4,7 @@ import gc
 import weakref
 
 from quorate.consensus.fsm import StateMachine
-from quorate.node.system.gc import collect_replaced_state, tune_gc
+from quorate.node.system.tuning import collect_replaced_state, tune_gc
 
 
 def test_state_that_was_frozen_at_startup_is_freed_once_it_is_replaced() -> None:

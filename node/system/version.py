@@ -1,5 +1,0 @@
-"""The version of the installed Quorate distribution."""
-
-from importlib.metadata import version
-
-VERSION = version("quorate")
