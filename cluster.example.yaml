@@ -123,8 +123,9 @@ failures:
 #  shop: {on_partition: finish, island: run, on_conflict: keep_first}
 
 limits:
-  #args_bytes: 262144                 # JSON arguments of one task.
-  #result_bytes: 262144               # JSON result of one task.
+  #args_bytes: 67108864               # Arguments of one task, or one signal.
+  #result_bytes: 67108864             # Result of one task.
+  #blob_bytes: 17179869184            # All values above 64 KiB, which every voter stores as files.
   #request_bytes: 4194304             # One HTTP request body (status 413 if exceeded).
   #request_tasks: 10000               # Tasks in one atomic request (413).
   #live_tasks: 1000000                # Unfinished tasks (429).
@@ -132,7 +133,7 @@ limits:
   #kv_value_bytes: 262144             # One value in the key-value store.
   #kv_keys: 100000                    # Keys per namespace (429).
   #kv_total_bytes: 268435456          # The whole key-value store (429).
-  #checkpoint_bytes: 262144           # One checkpoint.
+  #checkpoint_bytes: 67108864         # One checkpoint.
   #checkpoints_per_task: 3            # Recent checkpoints retained for each task.
   #checkpoint_total_bytes: 268435456  # All checkpoints. Those of finished tasks are evicted first.
   #journal_entries: 20000             # Entries in a workflow's journal. Then it is held, and signals get 429.

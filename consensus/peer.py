@@ -73,6 +73,7 @@ class Peer:
         """Load the data directory and build the remaining components. See `Raft.open` for the exceptions."""
         replica = self.replica
         recovery = replica.open()
+        self.blobs = replica.blobs
         self.execution = Execution(replica)
         self.intake = Intake(replica, self.execution)
         self.leadership = Leadership(replica, self.execution.annotator.priority_offsets, self.execution.meter)
@@ -100,6 +101,7 @@ class Peer:
         self.execution.proctor.on_lease_lost = attempts.on_lease_lost
         self.raft.set_waiting_check(self._sample_waiting)
         attempts.island = self.islands.island
+        self.blobs.offline_blobs = self.islands.list_blobs
         self.islands.outbox.island = self.islands.island
         self.admin.supersession.on_superseded = self._stop_work
         self.raft.when_contradicted(self._on_contradicted)
@@ -130,6 +132,7 @@ class Peer:
                 self.execution.handler_rpc,
                 self.execution.journals,
                 self.replica.backfill,
+                self.replica.blobs,
                 self.intake.keepalives,
                 self.replica.keepalives,
             ),
@@ -167,6 +170,8 @@ class Peer:
             messages.KeepaliveReply: replica.keepalives.on_reply,
             messages.HistoryRequest: replica.backfill.on_request,
             messages.HistoryReply: replica.backfill.on_reply,
+            messages.BlobRequest: replica.blobs.transfers.on_request,
+            messages.BlobChunk: replica.blobs.transfers.on_chunk,
             messages.StatusReport: leader.on_status_report,
             messages.StatusReportReply: on_status_reply,
             messages.ConfirmClaims: self.execution.attempts.delegated.on_confirmed,
@@ -442,6 +447,8 @@ class Peer:
             replica.backfill.on_rows_appended(index, machine.elapsed)
         if applied.purged:
             replica.backfill.purge(index, applied.purged)
+        if applied.changed_blobs:
+            replica.blobs.on_changed(applied.changed_blobs)
         if applied.changed_peers or applied.changed_clients:
             replica.renewals.on_sessions_changed(applied.changed_clients, replica.now())
             self.leadership.leader.on_applied(applied)

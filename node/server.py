@@ -36,7 +36,9 @@ from quorate.consensus.raft import StartupRecovery
 from quorate.consensus.raft.core.identity import NAME as IDENTITY_FILE
 from quorate.consensus.status import PeerStatus, ReadinessCheck
 from quorate.node.config import ClusterConfig
+from quorate.node.disk import blobs
 from quorate.node.disk.backend import resolve_storage
+from quorate.node.disk.blobs import BlobDirectory, ThreadedBlobs
 from quorate.node.driver import EventLoopDriver
 from quorate.node.handlers.registry import Definition, HandlerRegistry, HandlerSources, find_reference
 from quorate.node.history import SqliteHistory
@@ -74,7 +76,7 @@ from quorate.node.workers.pool import OnDone, WorkerPool
 from quorate.scheduling.model import ulid
 from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.handler import Handler, HandlerDefinition
-from quorate.scheduling.model.hlc import format_rfc3339
+from quorate.scheduling.model.hlc import format_rfc3339, wall_ms_of
 from quorate.scheduling.model.task import AttemptOutcome, Stopping, Task, TaskError, TaskId
 
 if TYPE_CHECKING:
@@ -204,6 +206,7 @@ class Node:
         self.disk = self._open_storage(self.me.data, loop, self._on_flushed, self._on_disk_error)
         self._cleanups.append(self.disk.close)
         self._open_history()
+        self._open_blobs()
         entropy = SecureEntropy()
         self.transport = self._create_transport(entropy.random)
         ports = Ports(
@@ -213,6 +216,7 @@ class Node:
             disk=self.disk,
             work=self.pool,
             history=self.history,
+            blobs=self.blobs,
             zones=load_zone,
             id_key=entropy.randbytes(ulid.KEY_BYTES),
         )
@@ -267,6 +271,17 @@ class Node:
             self.me.data, self._loop, self._on_disk_error, has_other_copies=len(self.config.group_of(self.me.id)) > 1
         )
         self._cleanups.append(self.history.close)
+
+    def _open_blobs(self) -> None:
+        files = BlobDirectory(self.me.data / blobs.DIRECTORY_NAME, self.settings.free_space_floor_bytes)
+        files.prepare()
+        self.blobs = ThreadedBlobs(files, self._loop, lambda: self.driver.wake())  # noqa: PLW0108 - created later
+        self._cleanups.append(self.blobs.close)
+
+    def _clear_blob_inbox(self) -> None:
+        started = [wall_ms_of(task.started_stamp) for task in self.peer.machine.running_on(self.me.id)]
+        running_s = max(0, self.peer.wall_ms() - min(started)) / 1000 if started else 0
+        self.blobs.run(partial(self.blobs.files.clear_inbox, blobs.ABANDONED_S + running_s), lambda _result: None)
 
     def _open_task_logs(self) -> None:
         self._task_logs = TaskLogStore(self.pool.settings.task_log_directory, self.config.limits)
@@ -452,6 +467,7 @@ class Node:
             self.peer.execution.meter.record_host_usage(used.cpu, used.memory)
         if now - self._pruned_at >= MAINTENANCE_INTERVAL_S:
             self._pruned_at = now
+            self._clear_blob_inbox()
             self.history.shrink(self.peer.machine.deletion_floor(self.peer.replica.cluster_time.age()))
 
     def _catch_up_progress(self) -> CatchUpProgress:
@@ -552,6 +568,7 @@ class Node:
         await self.transport.close()
         self._list_threads.shutdown(wait=False, cancel_futures=True)
         self._task_logs.close()
+        self.blobs.close()
         if not self.peer.raft.is_disk_hung:  # Closing would wait for the writes. The directory stays locked until exit.
             self.history.close()
             self.disk.close()

@@ -16,6 +16,7 @@ from quorate.consensus.replica.settings import PeerSettings
 from quorate.node.admin.join_bundle import JoinBundleIssuer
 from quorate.node.config import ClusterConfig, ConfigError
 from quorate.node.config.model import PrincipalConfig
+from quorate.node.disk import blobs
 from quorate.node.handlers.effects import StagingSettings
 from quorate.node.handlers.registry import HandlerManifest
 from quorate.node.http import HttpLimits, HttpSettings
@@ -189,6 +190,7 @@ def worker_settings(config: ClusterConfig, peer_id: str, host: HostResources, lo
         staging=StagingSettings(config.limits, config.task_defaults, principal_permissions(config)),
         logging=logging,
         task_log_directory=str(config.peer(peer_id).data.absolute() / DIRECTORY_NAME),
+        blob_directory=str(config.peer(peer_id).data.absolute() / blobs.DIRECTORY_NAME),
         endpoints=local_endpoints(config, peer_id),
         ca=None if config.tls is None else str(config.tls.ca.absolute()),
     )

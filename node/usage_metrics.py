@@ -29,6 +29,16 @@ class UsageMetrics(Collector):
 
     def collect(self) -> Iterator[Metric]:
         yield from self._sizes()
+        yield GaugeMetricFamily(
+            "quorate_blobs_missing",
+            "Large values of which this peer has no copy; a voter fetches them all",
+            value=len(self._peer.machine.blobs.records.keys() - self._peer.blobs.local),
+        )
+        yield CounterMetricFamily(
+            "quorate_blobs_corrupt",
+            "Copies of large values that this peer found to be corrupt or missing",
+            value=self._peer.blobs.corrupt_copies,
+        )
         restarts = CounterMetricFamily(
             "quorate_worker_restarts",
             "Worker processes that this peer replaced, by reason: crashed, killed, start_failed or recycled",
@@ -60,7 +70,7 @@ class UsageMetrics(Collector):
         peer, machine, limits = self._peer, self._peer.machine, self._peer.machine.limits
         used = GaugeMetricFamily(
             "quorate_state_bytes",
-            "Bytes that count towards each cluster-wide limit: live, tombstones, kv, checkpoints and history",
+            "Bytes that count towards each cluster-wide limit: live, tombstones, kv, checkpoints, history and blobs",
             labels=["kind"],
         )
         allowed = GaugeMetricFamily(
@@ -72,6 +82,7 @@ class UsageMetrics(Collector):
             ("kv", machine.kv_bytes, limits.kv_total_bytes),
             ("checkpoints", machine.checkpoint_bytes, limits.checkpoint_total_bytes),
             ("history", machine.history_bytes, limits.history_bytes),
+            ("blobs", machine.blobs.size_bytes, limits.blob_bytes),
         ):
             used.add_metric([kind], size)
             allowed.add_metric([kind], limit)

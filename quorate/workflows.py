@@ -217,10 +217,10 @@ class Signal(Generic[T]):
         """Return the JSON form of a value. Raises `ConversionError` if the value has another type."""
         return self._converter.encode_keyword("value", value)
 
-    def decode(self, data: bytes) -> T:
-        """Return the value of this JSON text. Raises `ConversionError` if there is none."""
+    def decode(self, data: bytes, load: Callable[[bytes, Callable[[bytes], Any]], Any] | None = None) -> T:
+        """Return the value of this JSON text, or raise `ConversionError`. `load` reads its large parts."""
         parse = decode_exact if self._converter.codecs.needs_exact_numbers else msgspec.json.decode
-        self._converter.decode_arguments(values := [parse(data)])
+        self._converter.decode_arguments(values := [load(data, parse) if load else parse(data)])
         value: T = values[0]
         return value
 

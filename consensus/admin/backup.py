@@ -1,4 +1,4 @@
-"""Create and verify backups. A backup consists of a fresh snapshot and the task history.
+"""Create and verify backups. A backup consists of a fresh snapshot, the task history and the blobs.
 
 Invariant: a backup contains everything that this peer had applied when the backup was requested.
 """
@@ -9,9 +9,11 @@ import msgspec
 
 from quorate.consensus.fsm import SnapshotRestore, StateMachine
 from quorate.consensus.fsm.snapshot import CorruptStateError
+from quorate.consensus.protocol.messages import BlobChunk
 from quorate.consensus.replica.replica import Replica
 from quorate.consensus.storage import backup_format
 from quorate.consensus.storage.snapshot import InvalidSnapshotError, SnapshotHeader, SnapshotParser, snapshot_name
+from quorate.conversion.blobs import size_of
 from quorate.scheduling.model.task import Task
 
 
@@ -48,7 +50,7 @@ def verify_backup(file: backup_format.Readable) -> BackupContents:
             elif isinstance(part, backup_format.BackupState):
                 for chunk in parser.feed(part.data):
                     restore.feed(chunk)
-            else:
+            elif isinstance(part, backup_format.BackupRows):
                 end_seqs += [row.end_seq for row in part.rows]
         snapshot, machine = parser.finish(), restore.finish()
     except (InvalidSnapshotError, CorruptStateError) as error:
@@ -81,6 +83,9 @@ class BackupStream:
             replica.raft.lineage,
         )
         self._close = close
+        self._blobs = sorted(replica.blobs.local | replica.machine.blobs.records.keys())
+        self.next_blob = ""
+        """The blob that the reader must fetch and verify when `chunks` has yielded an empty chunk."""
 
     def close(self) -> None:
         """Release the snapshot file that this backup reads, so that log compaction may delete it."""
@@ -88,12 +93,23 @@ class BackupStream:
 
     def chunks(self) -> Iterator[bytes]:
         """Yield the bytes of the backup file. Reading can raise `OSError`."""
-        return backup_format.write(self.header, self._state(), self._history())
+        return backup_format.write(self.header, self._state(), self._history(), self._blob_chunks())
 
     def _state(self) -> Iterator[bytes]:
         for offset in range(0, self.header.state_bytes, SLICE_BYTES):
             size = min(SLICE_BYTES, self.header.state_bytes - offset)
             yield self._replica.ports.disk.read_at(self._name, offset, size)
+
+    def _blob_chunks(self) -> Iterator[BlobChunk]:
+        replica = self._replica
+        for blob in self._blobs:
+            self.next_blob = blob
+            yield BlobChunk(blob, 0, b"")
+            record, members = replica.machine.blobs.records.get(blob), replica.raft.config.members
+            # The backup omits only the blobs that are lost or unused. Reading any other one raises an error.
+            is_needed = record and blob in replica.machine.blobs.references and members.keys() & record.holders
+            for offset in range(0, size_of(blob) if is_needed or blob in replica.blobs.local else 0, SLICE_BYTES):
+                yield BlobChunk(blob, offset, replica.ports.blobs.files.read(blob, offset, SLICE_BYTES))
 
     def _history(self) -> Iterator[Sequence[Task]]:
         """Yield the task history in pages.
@@ -121,6 +137,7 @@ class BackupService:
         if len(self._pending) + self._open >= MAX_OPEN_BACKUPS:
             reply(None)
             return
+        self._replica.blobs.backups += 1
         self._pending.append((self._replica.raft.applied_index, deadline, reply))
         self._replica.ticker.request_tick()
 
@@ -135,6 +152,7 @@ class BackupService:
             if index >= min_index:
                 reply(self._open_stream(index, size))
             elif now >= deadline:
+                self._replica.blobs.backups -= 1
                 reply(None)
             else:
                 waiting.append(request)
@@ -148,6 +166,7 @@ class BackupService:
 
         def close() -> None:
             self._open -= 1
+            self._replica.blobs.backups -= 1
             release()
 
         return BackupStream(self._replica, index, size, close)

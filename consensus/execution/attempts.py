@@ -47,6 +47,7 @@ from quorate.consensus.replica.batch import ENTRY_WORK
 from quorate.consensus.replica.lookup import look_up_submission
 from quorate.consensus.replica.proposer import Reply
 from quorate.consensus.replica.replica import Replica
+from quorate.conversion.blobs import REFERENCE_MARKER, find_blobs
 from quorate.scheduling.model.hlc import clock_offset_ms
 from quorate.scheduling.model.journal import Restart, WorkflowOutcome
 from quorate.scheduling.model.options import OnPartition
@@ -145,6 +146,8 @@ A proposal that times out is sent again, because the task stays in the running s
 """
 TRANSIENT_REJECTIONS = frozenset({"no_quorum", "overloaded"})
 """Rejection codes meaning that the command never reached the log."""
+BLOB_REJECTIONS = frozenset({"unknown_blob", "blob_lost", "blobs_full", "quota"})
+"""Rejection codes meaning that a large value in the outcome of an attempt was not stored."""
 CLAIM_DEADLINE_S = 5.0
 MAX_STOPPING = 1_000
 """A peer claims no tasks while this many of its handlers have not stopped, which bounds the replicated records."""
@@ -518,7 +521,12 @@ class AttemptManager:
             self._finishing.add((task, fence))
         elif isinstance(result, Succeeded) and result.staged:
             self._finish_with_staged(task, fence, result)
-        elif isinstance(result, Succeeded) and not result.effects and len(result.result) <= MAX_BATCHED_RESULT_BYTES:
+        elif (
+            isinstance(result, Succeeded)
+            and not result.effects
+            and len(result.result) <= MAX_BATCHED_RESULT_BYTES
+            and not (REFERENCE_MARKER in result.result and find_blobs(result.result))
+        ):
             self._add_result(task, fence, result.result)
             self._claim_successors(task)
         elif isinstance(result, Restart):
@@ -646,6 +654,13 @@ class AttemptManager:
                 self._retry_finish(partial(self._finish, task, fence, ops, then, is_running=is_running))
                 return
             self._finishing.discard(attempt)
+            if isinstance(outcome, Refused) and outcome.reason in BLOB_REJECTIONS:
+                error = TaskError("ValueNotStored", f"cannot store a large value: {outcome.detail}", outcome.reason)
+                retry = Returned("a large value was deleted before it was stored")
+                self._finish(
+                    task, fence, self._operations(task, retry if outcome.reason == "unknown_blob" else Failed(error))
+                )
+                return
             if isinstance(outcome, Done) and outcome.value and outcome.value[0] == "staged_refused":
                 self._report_rejected_effects(task, fence)
             then(outcome)

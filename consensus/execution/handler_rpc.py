@@ -20,6 +20,7 @@ from quorate.consensus.protocol.handler_rpc import (
     RPC_TIMEOUT_S,
     AwaitGrant,
     DefaultsReply,
+    FetchBlob,
     GetDefaults,
     GetValue,
     ReadJournal,
@@ -58,6 +59,10 @@ class HandlerRpcService:
 
         if isinstance(request, AwaitGrant):
             self._await_grant(request.request, reply)
+            return
+
+        if isinstance(request, FetchBlob):
+            self._replica.blobs.fetch(request.blob, deadline, lambda outcome, _index: reply(outcome), verify=True)
             return
 
         if isinstance(request, GetDefaults):

@@ -11,7 +11,7 @@ from quorate.consensus.fsm.coordination import barriers, locks, votes
 from quorate.consensus.fsm.idempotency import apply_once
 from quorate.consensus.fsm.reconciliation.manual_resolution import resolve
 from quorate.consensus.fsm.reconciliation.upload import reconcile
-from quorate.consensus.fsm.resources import breakers, configs, join_tokens, kv, rollouts, shards
+from quorate.consensus.fsm.resources import blobs, breakers, configs, join_tokens, kv, rollouts, shards
 from quorate.consensus.fsm.resources.namespaces import set_namespace
 from quorate.consensus.fsm.resources.pauses import pause, resume
 from quorate.consensus.fsm.store.ownership import check_owned
@@ -33,6 +33,7 @@ from quorate.consensus.fsm.tasks.stopping import report_stop
 from quorate.consensus.protocol.commands import (
     Acquire,
     ActivateShard,
+    AddBlobs,
     AppendJournal,
     Applied,
     Cancel,
@@ -53,6 +54,7 @@ from quorate.consensus.protocol.commands import (
     Reconcile,
     RecordOwners,
     RejectCheckpoint,
+    ReportBlobs,
     ReportStop,
     ResetBreaker,
     ResolveConflict,
@@ -69,6 +71,7 @@ from quorate.consensus.protocol.commands import (
     reject,
 )
 from quorate.consensus.protocol.commands.namespaces import Pause, Resume, SetNamespace, SetPriority
+from quorate.conversion.blobs import REFERENCE_MARKER
 
 MALFORMED = reject("malformed")
 """The rejection of a command that cannot be decoded.
@@ -94,7 +97,15 @@ def raise_level(store: Store, command: RaiseLevel) -> Applied:
 def apply_command(store: Store, data: bytes) -> Applied:
     """Decode and apply a command."""
     command = read_command(data)
-    return MALFORMED if command is None else _apply(store, command)
+    if command is None:
+        return MALFORMED
+    if REFERENCE_MARKER not in data:
+        return _apply(store, command)
+    used = blobs.blobs_in(command)
+    outcome = blobs.check_registered(store, used) or _apply(store, command)
+    if isinstance(outcome, Done):
+        blobs.use_uploads(store, used)
+    return outcome
 
 
 def _apply(store: Store, command: Command) -> Applied:
@@ -153,6 +164,8 @@ APPLY: dict[type, Callable[[Store, Any], Applied]] = {
     OpenSession: leases.open_session,
     UpdateSession: leases.update,
     CloseSession: leases.close,
+    AddBlobs: blobs.add,
+    ReportBlobs: blobs.report,
     SetLimits: set_limits,
     RaiseLevel: raise_level,
     IdempotentCommand: _apply_idempotent,

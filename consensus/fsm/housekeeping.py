@@ -24,6 +24,7 @@ from quorate.consensus.fsm.reconciliation.conflicts import next_expiry as next_c
 from quorate.consensus.fsm.reconciliation.episodes import expire_one as expire_one_episode
 from quorate.consensus.fsm.reconciliation.episodes import next_expiry as next_episode_expiry
 from quorate.consensus.fsm.records.sort_keys import SEQ_BITS
+from quorate.consensus.fsm.resources import blobs
 from quorate.consensus.fsm.resources.breakers import advance_one_breaker
 from quorate.consensus.fsm.resources.kv import expire_one as expire_one_value
 from quorate.consensus.fsm.store import journals
@@ -216,6 +217,8 @@ JOBS: tuple[HousekeepingJob, ...] = (
     HousekeepingJob(
         "conflict_index.closed_episodes.head", _due_from(next_episode_expiry), expire_one_episode, is_cleanup=True
     ),
+    HousekeepingJob("blob_index.history.head", blobs.next_release, blobs.release_one, is_cleanup=True),
+    HousekeepingJob("blob_index.unreferenced.head", _due_from_tuple, blobs.delete_one, is_cleanup=True),
 )
 TRACKED_QUEUES = frozenset(
     (

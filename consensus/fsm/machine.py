@@ -41,7 +41,7 @@ from quorate.consensus.fsm.records.peer_failures import PeerFailure
 from quorate.consensus.fsm.records.rollouts import RolloutRecord
 from quorate.consensus.fsm.records.sort_keys import SEQ_MASK, SortedInts
 from quorate.consensus.fsm.recovery import start_recovered_cluster
-from quorate.consensus.fsm.resources import breakers, join_tokens
+from quorate.consensus.fsm.resources import blobs, breakers, join_tokens
 from quorate.consensus.fsm.resources.priority import expected_ms
 from quorate.consensus.fsm.resources.priority_recompute import recompute_priorities
 from quorate.consensus.fsm.snapshot import LOAD_ERRORS, CorruptStateError, IncrementalSnapshot, StoreLoader
@@ -54,7 +54,7 @@ from quorate.consensus.fsm.tasks import leases
 from quorate.consensus.fsm.tasks.eligibility import class_blocking_reason, count_by_blocking_reason
 from quorate.consensus.fsm.tasks.poison import record_peer_activity
 from quorate.consensus.fsm.tasks.schedules import reset_next_occurrences
-from quorate.consensus.protocol.commands import Applied, Limits, Op
+from quorate.consensus.protocol.commands import Applied, Limits, Op, Refused
 from quorate.consensus.protocol.commands.entry import ClockAdjustments
 from quorate.consensus.protocol.events import Event
 from quorate.scheduling.model.configs import TaskConfigRecord
@@ -84,6 +84,7 @@ class ApplyResult(msgspec.Struct):
     """The peers whose sessions were opened, opened again or ended."""
     changed_clients: list[str]
     """The client sessions that were opened, opened again or ended."""
+    changed_blobs: list[str]
 
 
 class StateMachine:
@@ -107,6 +108,7 @@ class StateMachine:
         self.schedules = ScheduleQueries(self._store)
         self.breakers: dict[BreakerKey, Breaker] = self._store.breakers.records
         self.router = ArgumentRouter(self._store)
+        self.blobs = self._store.blob_index
         self.kv = kv.KvQueries(self._store)
         self.workflows = WorkflowQueries(self._store)
         self.queues = QueueQueries(self._store)
@@ -131,7 +133,7 @@ class StateMachine:
         store.begin_entry()
         self._next_due = None
         store.events, store.rows, store.newly_purged = [], [], []
-        store.changed_peers, store.changed_clients = [], []
+        store.changed_peers, store.changed_clients, store.changed_blobs = [], [], []
         store.level, store.early_notifications = now.level, 0
         now.index, now.term = index, term
         results: list[tuple[str, int, int, Applied]] = []
@@ -156,7 +158,13 @@ class StateMachine:
         store.end_entry()
         self._publish()
         return ApplyResult(
-            store.events, results, store.rows, store.newly_purged, store.changed_peers, store.changed_clients
+            store.events,
+            results,
+            store.rows,
+            store.newly_purged,
+            store.changed_peers,
+            store.changed_clients,
+            store.changed_blobs,
         )
 
     def _publish(self) -> None:
@@ -308,6 +316,9 @@ class StateMachine:
         """Return the part of `history_floor` that no clock correction can undo, so that it can be deleted from disk."""
         end_seq, ended_age = self.history_floor(age)
         return end_seq, ended_age - self._store.now.adjustments.unconfirmed_ms
+
+    def check_blob_capacity(self, namespace: str, size_bytes: int) -> Refused | None:
+        return blobs.check_capacity(self._store, namespace, size_bytes)
 
     def is_purged(self, end_seq: int) -> bool:
         """Return whether the task history record numbered `end_seq` was deleted by a purge or a manual retry."""

@@ -23,6 +23,7 @@ from quorate.consensus.fsm.coordination.barriers import restore_arrival
 from quorate.consensus.fsm.coordination.wait_queues import restore_ticket
 from quorate.consensus.fsm.reconciliation.conflicts import restore_conflict
 from quorate.consensus.fsm.records.barriers import BarrierArrival, BarrierGeneration
+from quorate.consensus.fsm.records.blobs import BlobRecord, HistoryBlobs
 from quorate.consensus.fsm.records.breakers import Breaker
 from quorate.consensus.fsm.records.checkpoints import TaskCheckpoints
 from quorate.consensus.fsm.records.conflicts import ConflictRecord, ReconciliationRecord
@@ -32,7 +33,7 @@ from quorate.consensus.fsm.records.locks import LockTicket, Primitive
 from quorate.consensus.fsm.records.peer_failures import PeerFailure
 from quorate.consensus.fsm.records.schedules import ScheduleRecord
 from quorate.consensus.fsm.records.votes import VoteRecord
-from quorate.consensus.fsm.records.workflows import AbandonedChildren, WorkflowRecord
+from quorate.consensus.fsm.records.workflows import AbandonedChildren, JournalChunk, WorkflowRecord
 from quorate.consensus.fsm.resources.kv import index_value
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.tables import AnyTable, Tables, encode
@@ -244,6 +245,9 @@ _INDEXERS: dict[type, Callable[[Store, Any], None]] = {
     ConflictRecord: restore_conflict,
     PeerFailure: Store.attach_failure,
     WorkflowRecord: lambda store, record: store.count_journal(record, 1),
+    JournalChunk: lambda store, record: store.blob_index.count(record.data, 1),
+    BlobRecord: lambda store, record: store.blob_index.add(record),
+    HistoryBlobs: lambda store, record: store.blob_index.count_history(record, 1),
     AbandonedChildren: lambda store, record: store.abandoning.add(record.parent) if record.to_cancel else None,
 }
 """For each record type, the function that adds a restored record to the in-memory indexes."""

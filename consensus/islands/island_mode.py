@@ -16,22 +16,25 @@ Invariants:
 from collections.abc import Iterable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
 
+import msgspec
+
 from quorate.consensus.execution.attempts import AttemptManager, can_run_offline
 from quorate.consensus.execution.proctor import Proctor
 from quorate.consensus.fsm import StateMachine
 from quorate.consensus.fsm.codec import read_command, read_entry
+from quorate.consensus.fsm.resources.blobs import blobs_in
 from quorate.consensus.fsm.resources.pauses import pause_scopes
 from quorate.consensus.islands.offline_log import OfflineLog
 from quorate.consensus.islands.outbox import Outbox
 from quorate.consensus.islands.runner import NO_FENCE, ContinuedAttempts, OfflineJob, OfflineRunner, job_for
-from quorate.consensus.protocol.commands import Pause, PeerDescriptor
+from quorate.consensus.protocol.commands import Done, Outcome, Pause, PeerDescriptor, SetError
 from quorate.consensus.protocol.commands.reconciliation import OfflineResult
 from quorate.consensus.protocol.members import majority_of
 from quorate.consensus.protocol.messages import IslandHeartbeat
 from quorate.consensus.protocol.ports import PeerId, Ports
 from quorate.consensus.replica.replica import Replica
 from quorate.scheduling.model import hlc
-from quorate.scheduling.model.task import Attempt, AttemptOutcome, HlcTimestamp, NewTask, TaskId
+from quorate.scheduling.model.task import Attempt, AttemptOutcome, HlcTimestamp, NewTask, TaskError, TaskId
 from quorate.scheduling.policy.priority import LocalQueue
 
 NO_TASKS: frozenset[TaskId] = frozenset()
@@ -40,6 +43,15 @@ QUORUM_SUSPECT_S = 1.0
 HEARTBEAT_S = 0.5
 HEARTBEAT_TIMEOUT_S = 3 * HEARTBEAT_S + 0.1
 """The time without a heartbeat after which a peer counts as unreachable."""
+
+KEEP_BLOBS_S = 300.0
+"""How long a peer tries to copy the large values of an offline result from the peer that ran the task."""
+
+
+def without_values(result: OfflineResult, problem: str) -> OfflineResult:
+    """Replace the outcome of an offline run whose large values cannot be stored with an error."""
+    error = TaskError("ValueNotStored", f"cannot store a large value: {problem}")
+    return msgspec.structs.replace(result, ops=(SetError(error, None),))
 
 
 class Island:
@@ -286,8 +298,13 @@ class Island:
             hit("offline.durable")
             self._dispatched.discard(result.task)
 
-        self.offline_log.append(result, written)
-        self._replica.ticker.request_tick()
+        def on_kept(outcome: Outcome, _index: int) -> None:
+            self.offline_log.append(
+                result if isinstance(outcome, Done) else without_values(result, outcome.detail), written
+            )
+            self._replica.ticker.request_tick()
+
+        self._replica.blobs.keep(blobs_in(*result.ops), self._replica.now() + KEEP_BLOBS_S, on_kept)
 
     def _on_job_done(self, job: OfflineJob, result: OfflineResult | None) -> None:
         if result is not None:

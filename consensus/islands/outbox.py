@@ -19,6 +19,7 @@ from zlib import crc32
 
 import msgspec
 
+from quorate.consensus.fsm.resources.blobs import blobs_in
 from quorate.consensus.intake.tasks import TaskSubmitter
 from quorate.consensus.protocol.commands import Done, Outcome, Refused, Unknown
 from quorate.consensus.protocol.ports import Create, Disk, DiskOp, Remove, Rename, Sync, Write
@@ -50,6 +51,7 @@ MAX_LEADER_SILENCE_S = 1.0
 """The outbox delivers submissions only if this peer heard from a leader or quorum within this many seconds."""
 TRANSIENT_REJECTIONS = frozenset(
     {
+        "blobs_full",
         "cluster_superseded",
         "disk_full",
         "disk_hung",
@@ -218,8 +220,21 @@ class Outbox:
 
         `was_sent` says that the caller has already sent the submission with an unknown outcome.
         """
-        if self._replica.reject_submission_if_unavailable(reply):
-            return
+
+        def on_kept(outcome: Outcome, _index: int) -> None:
+            if isinstance(outcome, Done):
+                self._accept(tasks, reply, remote, was_sent=was_sent)
+            else:
+                reply(outcome, 0)
+
+        if not self._replica.reject_submission_if_unavailable(reply):
+            self._replica.blobs.keep(
+                blobs_in(*tasks, remote and remote.body), self._replica.now() + SEND_TIMEOUT_S, on_kept
+            )
+
+    def _accept(
+        self, tasks: Sequence[NewTask], reply: Reply, remote: RemoteSubmission | None, *, was_sent: bool
+    ) -> None:
         # A dependency that this replica does not know is checked on delivery.
         if (rejection := check_dependency_scopes(self._replica, tasks, allow_unknown=True)) is not None:
             reply(rejection, 0)

@@ -12,7 +12,8 @@ from collections.abc import Sequence
 import msgspec
 
 from quorate.consensus.execution.attempts import AttemptManager
-from quorate.consensus.islands.island_mode import Island
+from quorate.consensus.fsm.resources.blobs import blobs_in
+from quorate.consensus.islands.island_mode import Island, without_values
 from quorate.consensus.islands.offline_log import EpisodeLog
 from quorate.consensus.islands.outbox import Outbox
 from quorate.consensus.protocol.commands import Done, FinishOp, Outcome, Refused, SetError, StageTasks
@@ -104,6 +105,8 @@ class ResultUploader:
             if isinstance(outcome, Refused) and outcome.reason == "gap":
                 # The cluster no longer remembers this upload, so start again from the first result.
                 episode.uploaded = 0
+            elif isinstance(outcome, Refused) and outcome.reason in ("unknown_blob", "blob_lost"):
+                self._discard_lost(episode, outcome)
             self.last_rejection = f"{outcome.reason}: {outcome.detail}" if isinstance(outcome, Refused) else ""
             self._pause_until = self._replica.now() + PAUSE_S
             return
@@ -117,6 +120,12 @@ class ResultUploader:
         if last and len(committed) == len(results):
             self._replica.ports.failpoints.hit("offline.delete")
             self._island.offline_log.delete(episode)
+
+    def _discard_lost(self, episode: EpisodeLog, rejection: Refused) -> None:
+        """Fail the results that need a lost blob, so that they do not hold up the others."""
+        for position, result in enumerate(episode.results):
+            if any(blob in rejection.detail for blob in blobs_in(*result.ops)):
+                episode.results[position] = without_values(result, rejection.detail)
 
     def _batch(self, results: Sequence[OfflineResult]) -> tuple[OfflineResult, ...]:
         """Return the next batch to upload: as many of the first `results` as fit in one command, but at least one."""

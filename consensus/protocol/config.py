@@ -40,10 +40,12 @@ class LeaderConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class LimitsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Size and count limits. For limits on replicated state, the leader's values apply to the whole cluster."""
 
-    args_bytes: Bytes = 256 * KIB
-    """Maximum size of a task's JSON arguments, in bytes."""
-    result_bytes: Bytes = 256 * KIB
-    """Maximum size of a task's JSON result, in bytes."""
+    args_bytes: Bytes = 64 * MIB
+    """Maximum size of a task's arguments or of a signal, in bytes."""
+    result_bytes: Bytes = 64 * MIB
+    """Maximum size of a task's result, in bytes."""
+    blob_bytes: Bytes = 16 * 1024 * MIB
+    """Maximum total bytes of the values above 64 KiB. If finished tasks hold over half, the oldest are removed."""
     request_bytes: Annotated[
         int,
         Meta(
@@ -65,8 +67,8 @@ class LimitsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Maximum number of keys per namespace in the key-value store."""
     kv_total_bytes: Bytes = 256 * MIB
     """Maximum total size of the key-value store, in bytes."""
-    checkpoint_bytes: Bytes = 256 * KIB
-    """Maximum size of one JSON checkpoint, in bytes."""
+    checkpoint_bytes: Bytes = 64 * MIB
+    """Maximum size of one checkpoint, in bytes."""
     checkpoints_per_task: Annotated[int, Meta(ge=1, le=100, description="a whole number from 1 to 100")] = 3
     """Number of recent checkpoints retained for each task."""
     checkpoint_total_bytes: Bytes = 256 * MIB

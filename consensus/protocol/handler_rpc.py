@@ -16,6 +16,7 @@ from quorate.consensus.protocol.commands import (
     Unknown,
     Withdraw,
 )
+from quorate.consensus.protocol.commands.blobs import BlobName
 from quorate.scheduling.model.configs import TaskConfigRecord
 from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.journal import JournalPage
@@ -60,6 +61,12 @@ class ReadJournal(msgspec.Struct, frozen=True, array_like=True, tag="read_journa
     wait_ms: Ms = 0
 
 
+class FetchBlob(msgspec.Struct, frozen=True, array_like=True, tag="fetch_blob"):
+    """Ask the peer for an intact local copy of a blob that the worker could not read."""
+
+    blob: BlobName
+
+
 class GetDefaults(msgspec.Struct, frozen=True, array_like=True, tag="defaults"):
     """Request the task defaults of a handler, a namespace and optionally a task config."""
 
@@ -78,6 +85,6 @@ class DefaultsReply(msgspec.Struct, frozen=True, array_like=True, tag="defaults"
 
 RpcRequest = (
     GetValue | SaveCheckpoint | RejectCheckpoint | GetDefaults | Acquire | AwaitGrant | Release | Withdraw
-    | ReadJournal | AppendJournal
+    | ReadJournal | AppendJournal | FetchBlob
 )  # fmt: skip
 RpcResponse = ValueReply | DefaultsReply | JournalPage | Done | Refused | Unknown

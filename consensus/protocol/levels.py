@@ -54,6 +54,8 @@ LEVELS: Mapping[int, FeatureLevel] = {
             commands.RetryTask,
             commands.AppendJournal,
             commands.SendSignal,
+            commands.AddBlobs,
+            commands.ReportBlobs,
             commands.SetLimits,
             commands.RaiseLevel,
             commands.SetSchedule,

@@ -30,6 +30,7 @@ from quorate.consensus.protocol.bounds import (
     StateHash,
     Term,
 )
+from quorate.consensus.protocol.commands.blobs import BlobName
 from quorate.consensus.protocol.commands.coordination import MAX_KEEPALIVES, SessionId
 from quorate.consensus.protocol.lineage import Lineage
 from quorate.consensus.protocol.members import ConfChange, ConfChangeRejection
@@ -385,6 +386,23 @@ class IslandHeartbeat(msgspec.Struct, frozen=True, array_like=True, tag="il"):
     """The peers whose heartbeats the sender has recently received."""
 
 
+# --- blobs
+class BlobRequest(msgspec.Struct, frozen=True, array_like=True, tag="bq"):
+    """Ask for a byte range of a blob. A size of 0 reports that the recipient has sent a corrupt copy."""
+
+    blob: BlobName
+    offset: Count
+    size_bytes: Annotated[int, Meta(ge=0, le=MAX_CHUNK_BYTES)]
+
+
+class BlobChunk(msgspec.Struct, frozen=True, array_like=True, tag="bc"):
+    """The reply to `BlobRequest`. `data` is empty if the sender cannot supply it."""
+
+    blob: BlobName
+    offset: Count
+    data: Annotated[bytes, Meta(max_length=MAX_CHUNK_BYTES)]
+
+
 # --- task logs and progress
 class TaskLogRequest(msgspec.Struct, frozen=True, array_like=True, tag="tl"):
     """Ask the peer that ran an attempt for a page of its log. The reply repeats `number`."""
@@ -449,6 +467,8 @@ Message = (
     | KeepaliveReply
     | HistoryRequest
     | HistoryReply
+    | BlobRequest
+    | BlobChunk
     | StatusReport
     | StatusReportReply
     | ConfirmClaims

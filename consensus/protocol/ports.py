@@ -7,11 +7,12 @@ lookups may block.
 
 from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, tzinfo
-from typing import Protocol
+from typing import Protocol, TypeVar
 
 import msgspec
 
 from quorate.consensus.protocol.failpoints import NO_FAILPOINTS, Failpoints
+from quorate.conversion.blobs import BlobId
 from quorate.scheduling.model.task import Attempt, Task, TaskId
 
 PeerId = str
@@ -116,6 +117,58 @@ class Disk(Protocol):
 
     def free_bytes(self) -> int:
         """Return the free space of the file system, cached for at most one second."""
+
+
+class BlobWriter(Protocol):
+    """A new blob that is being written."""
+
+    def write(self, chunk: bytes) -> None: ...
+
+    def finish(self) -> BlobId:
+        """Move the blob to the inbox, where it waits without a flush until the peer adopts it."""
+
+    def abort(self) -> None: ...
+
+
+class BlobFiles(Protocol):
+    """The blobs on one peer. Every method blocks, can raise `OSError` and is safe in any thread or process."""
+
+    def names(self) -> list[BlobId]:
+        """Return the blobs that were adopted or received. Used at startup."""
+
+    def create(self, namespace: str) -> BlobWriter: ...
+
+    def write(self, namespace: str, data: bytes) -> BlobId:
+        """Write a whole blob to the inbox."""
+
+    def read(self, blob: BlobId, offset: int = 0, size: int = -1) -> bytes:
+        """Read a blob without verifying it, even if it is still in the inbox."""
+
+    def verify(self, blob: BlobId) -> bool:
+        """Return whether an adopted or received blob exists and matches its checksum."""
+
+    def adopt(self, blob: BlobId) -> bool:
+        """Take a blob from the inbox and make it durable. Return False if it is not there."""
+
+    def receive(self, blob: BlobId, offset: int, data: bytes) -> bool:
+        """Write the next chunk of a copy. The last one makes it durable, or returns False if it is corrupt."""
+
+    def remove(self, blob: BlobId) -> None:
+        """Delete an adopted or received blob."""
+
+    def discard(self, blob: BlobId) -> None:
+        """Delete a blob from the inbox."""
+
+
+T = TypeVar("T")
+
+
+class BlobPort(Protocol):
+    @property
+    def files(self) -> BlobFiles: ...
+
+    def run(self, job: Callable[[], T], done: Callable[[T | OSError], object]) -> None:
+        """Run a job outside the event loop. The driver then passes its result to `done` and steps the peer."""
 
 
 ISOLATED_TASK = ""
@@ -224,6 +277,7 @@ class Ports(msgspec.Struct, frozen=True):
     disk: Disk
     work: WorkerPort
     history: HistoryPort
+    blobs: BlobPort
     failpoints: Failpoints = NO_FAILPOINTS
     zones: Zones = only_utc
     id_key: bytes = b""

@@ -22,6 +22,10 @@ MESSAGES: Final[Mapping[str, str]] = {
         "party {party!r} has arrived again since this request; concurrent parties need distinct names"
     ),
     "arrived_twice": "a running task attempt can arrive at barrier {name!r} only once",
+    "blobs_full": (
+        "a large value of {size} bytes would exceed the cluster's limit of {limit} (`limits.blob_bytes`); purge "
+        "finished tasks or raise the limit"
+    ),
     "cannot_upgrade": (
         "cannot upgrade the shared lock {name!r} to exclusive, because that could deadlock; release it first"
     ),
@@ -136,6 +140,10 @@ MESSAGES: Final[Mapping[str, str]] = {
     "quota": (
         "namespace {namespace!r} has {live} live tasks, and {count} more would exceed its quota of {limit}; retry later"
     ),
+    "quota.blobs": (
+        "namespace {namespace!r} stores {used} bytes of large values, and {size} more would exceed its quota of "
+        "{limit}; purge finished tasks or raise the quota"
+    ),
     "quota_burst": "{count} tasks exceed the burst limit of {limit} in namespace {namespace!r}; submit fewer at a time",
     "quota_burst.live": (
         "{count} tasks exceed the quota of {limit} live tasks in namespace {namespace!r}; submit fewer at a time"
@@ -206,6 +214,7 @@ MESSAGES: Final[Mapping[str, str]] = {
         "cannot retry task {task} because the unfinished task {holder} has the same unique key; wait for that task or "
         "cancel it"
     ),
+    "unknown_blob": "the large value {blob} does not exist or has expired; upload it again",
     "unknown_checkpoint": "task {task} has no checkpoint {number} (available: [{available}])",
     "unknown_config": "config {name!r} does not exist; create it with `quorate config set`",
     "unknown_dependency": "dependency {task} does not exist",

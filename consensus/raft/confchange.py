@@ -7,11 +7,14 @@ Invariants:
   end up with majorities that do not overlap.
 - A new voter starts as a learner. It is promoted once it has everything that was committed one election timeout ago
   (section 4.2.1).
+- A promotion or removal also waits until the new voters hold the large values, which are not in the log.
 - A voter with a new disk is demoted by one change and promoted by the next.
 - A change is rejected if a majority of the resulting voters is unreachable.
 - A leader that is no longer a voter transfers leadership once that change is committed (section 4.2.2).
 - The entry that removes a peer also revokes its identity.
 """
+
+from collections.abc import Callable, Mapping
 
 from msgspec.structs import replace
 
@@ -44,6 +47,7 @@ class ConfChanger:
         """
         self.goal_until = float("-inf")
         self._began_at = 0.0
+        self.allows_voters: Callable[[Mapping[PeerId, str]], bool] = lambda _voters: True
 
     def begin_term(self, now: float) -> None:
         self.goal_until = float("-inf")
@@ -68,7 +72,9 @@ class ConfChanger:
         for peer, progress in self._replication.progress.items():
             if not progress.voter and self._has_caught_up(progress) and not self._roster.is_nonvoter(peer):
                 member = self._next_step(peer)
-                if member is not None and self.may_change(commit_index):
+                if member is None or not self.may_change(commit_index):
+                    continue
+                if member.role != "voter" or self.allows_voters({**self._roster.config.voters, peer: member.disk}):
                     self._failpoints.hit("member.promote")
                     self._propose({**self._roster.config.members, peer: member})
                     return
@@ -116,6 +122,8 @@ class ConfChanger:
         if voters != before.voters.keys() and (rejection := self._lacks_majority(voters, now)):
             newly_elected = now - self._began_at < self._settings.election_max_s
             return None if newly_elected else rejection
+        if voters != before.voters.keys() and not self.allows_voters({peer: after[peer].disk for peer in voters}):
+            return None
         self._failpoints.hit("member.change")
         self._propose(after)
         return self._roster.config.index

@@ -305,6 +305,10 @@ class Raft(RaftView):
         """Set the function that tells the leader whether this peer needs to learn of each commit at once."""
         self._components.follower.is_waiting = is_waiting
 
+    def guard_voters(self, allows: Callable[[Mapping[PeerId, str]], bool]) -> None:
+        """Delay each change of the voters, except for a replaced disk, until `allows` accepts the new ones."""
+        self._components.confchange.allows_voters = allows
+
     def watch_other_writes(self, due_at: Callable[[], float]) -> None:
         """Make writes outside Raft count towards a hung disk. See `DiskWatchdog.other_write_due_at`."""
         self._components.disk_watchdog.other_write_due_at = due_at

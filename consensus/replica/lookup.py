@@ -5,14 +5,22 @@ instead. It adds the results to the proposed command, together with the log inde
 """
 
 from collections.abc import Sequence
+from itertools import accumulate, pairwise
 from typing import NamedTuple
 
 import msgspec
 
 from quorate.consensus.protocol.commands import FinishedDependency, Refused
 from quorate.consensus.replica.replica import Replica
+from quorate.conversion.blobs import find_blobs
+from quorate.conversion.plain import TAG
 from quorate.scheduling.model.shards import ShardMap
 from quorate.scheduling.model.task import NewTask, Task, TaskId
+
+MAX_FOUND_BYTES = 512 * 1024
+"""Above this total size, the results of finished dependencies are passed in blobs instead of in the command."""
+REFERENCE_BYTES = 200
+RESULTS_PER_BLOB = 100
 
 
 class SubmissionLookup(NamedTuple):
@@ -99,6 +107,7 @@ def check_dependency_shards(shard_map: ShardMap, shard: str, tasks: Sequence[New
 def look_up_ended(replica: Replica, dependencies: Sequence[TaskId]) -> tuple[tuple[FinishedDependency, ...], str]:
     """Look up dependencies. Return those that have finished, and the ID of the first one not found ("" if none)."""
     found: dict[TaskId, FinishedDependency] = {}
+    movable: dict[str, list[TaskId]] = {}
     missing = ""
     for dependency in dependencies:
         if dependency in found or dependency in replica.machine.tasks:
@@ -108,7 +117,24 @@ def look_up_ended(replica: Replica, dependencies: Sequence[TaskId]) -> tuple[tup
             missing = missing or dependency
         else:
             found[dependency] = FinishedDependency(dependency, ended.state, ended.result, ended.producer)
+            if ended.result and len(ended.result) > REFERENCE_BYTES and not find_blobs(ended.result):
+                movable.setdefault(ended.namespace, []).append(dependency)
+    if movable and sum([len(each.result or b"") for each in found.values()]) > MAX_FOUND_BYTES:
+        for namespace, tasks in movable.items():
+            for start in range(0, len(tasks), RESULTS_PER_BLOB):
+                _move_to_blob(replica, namespace, found, tasks[start : start + RESULTS_PER_BLOB])
     return tuple(found.values()), missing
+
+
+def _move_to_blob(
+    replica: Replica, namespace: str, found: dict[TaskId, FinishedDependency], tasks: list[TaskId]
+) -> None:
+    """Replace results with references to the spans of one document, so that they fit in a command."""
+    results = [found[task].result or b"" for task in tasks]
+    blob = replica.blobs.write(namespace, b"".join(results))
+    for task, span in zip(tasks, pairwise(accumulate(map(len, results), initial=0)), strict=True):
+        reference = msgspec.json.encode({TAG: "document", "id": blob, "span": span})
+        found[task] = msgspec.structs.replace(found[task], result=reference)
 
 
 def find_finished(replica: Replica, task: TaskId, new: NewTask | None) -> Task | None:

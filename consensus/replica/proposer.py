@@ -23,6 +23,7 @@ from quorate.consensus.protocol.levels import FeatureLevelError
 from quorate.consensus.protocol.messages import Forward, Message
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.replica.batch import ENTRY_BYTES, ENTRY_WORK, count_work
+from quorate.conversion.blobs import REFERENCE_MARKER
 
 Reply = Callable[[Outcome, int], None]
 """A callback that receives a proposal's outcome and the log index at which it was observed (0 if there is none)."""
@@ -92,6 +93,8 @@ class Proposer:
         self._level = level
         self.wait_for_level: LevelWait = lambda _level, _deadline, _retry, _reply: False
         """Offered each command that needs a higher feature level. If it returns False, the command is rejected."""
+        self.wait_for_blobs: Callable[[Command, float, Callable[[], None], Reply], bool] = lambda *_: False
+        """See `BlobStore.hold`."""
         self._next = 1
         self.pending: dict[int, PendingOp] = {}
         """Unanswered operations in numeric order.
@@ -153,6 +156,10 @@ class Proposer:
             if not self.wait_for_level(error.level, deadline, retry, reply):
                 reply(Refused("feature_level", _feature_level_message(error.level)), 0)
             return
+        if REFERENCE_MARKER in data:
+            retry = partial(self.propose_reserved if reserved else self.propose, command, deadline, reply)
+            if self.wait_for_blobs(command, deadline, retry, reply):
+                return
         if len(data) > MAX_OP_BYTES:
             detail = f"the request and its dependency results take {len(data):,} bytes; the limit is {MAX_OP_BYTES:,}"
             reply(Refused("too_large", detail), 0)

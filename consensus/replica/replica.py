@@ -17,6 +17,7 @@ from quorate.consensus.protocol.messages import Message
 from quorate.consensus.protocol.ports import MAX_FRAME_BYTES, PeerId, Ports
 from quorate.consensus.raft import Raft, StartupRecovery
 from quorate.consensus.raft.snapshot_install import SnapshotSink
+from quorate.consensus.replica.blobs import BlobStore
 from quorate.consensus.replica.cluster_time import ClusterTime
 from quorate.consensus.replica.divergence import DivergenceDetector
 from quorate.consensus.replica.history import HistoryBackfill, HistoryGatedSnapshot, find_task
@@ -133,6 +134,9 @@ class Replica:
         self.backfill = HistoryBackfill(
             settings, ports, self.raft, self.reactor, self.ticker, self._get_machine, self.send
         )
+        self.blobs = BlobStore(self)
+        self.proposer.wait_for_blobs = self.blobs.hold
+        self.raft.guard_voters(self.blobs.allows_voters)
         self.raft.watch_other_writes(self.backfill.write_due_at)
         self.raft.when_members_change(self.ticker.request_tick)
         return recovery

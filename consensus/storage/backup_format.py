@@ -1,7 +1,7 @@
-"""The binary format of a backup: the state at one log index and the history of finished tasks.
+"""The binary format of a backup: the state at one log index, the history of finished tasks and the blobs.
 
-A file contains a header frame, snapshot frames, history frames and an end frame. Each frame consists of a length (u32),
-a checksum (u32), a kind (u8) and the payload.
+A file contains a header frame, snapshot frames, history frames, blob frames and an end frame. Each frame consists of a
+length (u32), a checksum (u32), a kind (u8) and the payload.
 
 Invariants:
 
@@ -20,11 +20,12 @@ import msgspec
 
 from quorate.consensus.protocol.codec import DECODE_ERRORS
 from quorate.consensus.protocol.lineage import Lineage
+from quorate.consensus.protocol.messages import BlobChunk
 from quorate.scheduling.model.task import Task
 
 MAGIC = b"QRTSAVE1"
 VERSION = 1
-_HEADER, _STATE, _ROWS, _END = 1, 2, 3, 4
+_HEADER, _STATE, _ROWS, _END, _BLOB = 1, 2, 3, 4, 5
 _FRAME = struct.Struct("<IIB")
 MAX_PAYLOAD = 64 * 1024 * 1024
 
@@ -58,15 +59,18 @@ class BackupRows(msgspec.Struct, frozen=True):
     rows: list[Task]
 
 
-BackupPart = BackupHeader | BackupState | BackupRows
+BackupPart = BackupHeader | BackupState | BackupRows | BlobChunk
 
 _encoder = msgspec.msgpack.Encoder()
 _header = msgspec.msgpack.Decoder(BackupHeader)
+_blob = msgspec.msgpack.Decoder(BlobChunk)
 _rows = msgspec.msgpack.Decoder(list[Task])
 
 
-def write(header: BackupHeader, state: Iterable[bytes], pages: Iterable[Sequence[Task]]) -> Iterator[bytes]:
-    """Yield the bytes of a backup, consuming `state` and `pages` lazily."""
+def write(
+    header: BackupHeader, state: Iterable[bytes], pages: Iterable[Sequence[Task]], blobs: Iterable[BlobChunk] = ()
+) -> Iterator[bytes]:
+    """Yield the bytes of a backup, consuming its parts lazily."""
     digest = hashlib.blake2b(MAGIC, digest_size=32)
     yield MAGIC
 
@@ -80,6 +84,8 @@ def write(header: BackupHeader, state: Iterable[bytes], pages: Iterable[Sequence
         yield framed(_STATE, data)
     for rows in pages:
         yield framed(_ROWS, _encoder.encode(rows))
+    for chunk in blobs:
+        yield framed(_BLOB, _encoder.encode(chunk)) if chunk.data else b""
     yield framed(_END, digest.digest())
 
 
@@ -139,6 +145,8 @@ def _decode_part(kind: int, payload: bytes, offset: int) -> BackupPart:
             return header
         if kind == _STATE:
             return BackupState(payload)
+        if kind == _BLOB:
+            return _blob.decode(payload)
         if kind == _ROWS:
             return BackupRows(_rows.decode(payload))
     except DECODE_ERRORS as error:

@@ -14,8 +14,11 @@ Invariants:
 
 from typing import NamedTuple
 
+import msgspec
+
 from quorate.consensus.fsm.store.throttles import key_of
 from quorate.consensus.protocol.events import SessionEvent, TaskEvent
+from quorate.conversion.blobs import find_blobs
 from quorate.netsim.checkers.core.checker import Checker, CheckTrigger, Cursor
 from quorate.netsim.checkers.core.commits import ProgressTracker
 from quorate.netsim.checkers.core.event_log import MergedEventLog
@@ -40,6 +43,7 @@ class ValidStart(Checker):
     trigger = CheckTrigger.STATE_CHANGE
 
     def __init__(self, world: World, progress: ProgressTracker, event_log: MergedEventLog) -> None:
+        self._hosts = world.hosts
         self._progress = progress
         self._event_log = event_log
         self._grants: dict[int, ObservedGrant] = {}
@@ -86,6 +90,13 @@ class ValidStart(Checker):
             else:
                 self._check_start(host, start)
 
+    def _read_span(self, result: bytes) -> bytes:
+        """Return the result of a dependency, which the submission may have moved into a blob with other results."""
+        for blob in find_blobs(result) if b'"span":' in result else ():
+            copies = [host.blobs.flushed[blob] for host in self._hosts.values() if blob in host.blobs.flushed]
+            return max(copies, default=b"")[slice(*msgspec.json.decode(result)["span"])]
+        return result
+
     def _check_start(self, host: SimHost, start: StartedAttempt) -> None:
         attempt = start.attempt
         grant = self._grants.pop(attempt.fence, None)
@@ -106,7 +117,11 @@ class ValidStart(Checker):
             running[attempt.task] = attempt.fence
         for dependency in grant.after:
             ended = self._results.get(dependency)
-            if ended is not None and ended[0] <= grant.at and attempt.results.get(dependency) != ended[1]:
+            if (
+                ended is not None
+                and ended[0] <= grant.at
+                and self._read_span(attempt.results.get(dependency, b"")) != ended[1]
+            ):
                 raise self.violation(
                     f"peer {start.peer} started task {attempt.task} (fencing token {attempt.fence}) without the result "
                     f"of its dependency {dependency}"

@@ -28,6 +28,7 @@ from quorate.netsim.scenario.scenario import Conditions, peer_names
 from quorate.netsim.scenario.trace import Trace, TraceEvent
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world import peer_config
+from quorate.netsim.world.blobs import BLOB_JOB_S, SimBlobs
 from quorate.netsim.world.clock import SeededEntropy
 from quorate.netsim.world.failpoints import DISK_FAILPOINTS, Killed
 from quorate.netsim.world.host import NEVER, NOT_OBSERVED, PeerObservation, SimHost
@@ -279,6 +280,7 @@ class SimCluster(Timeline):
     def lose_power(self, peer_id: PeerId) -> None:
         self._end_process(self.hosts[peer_id], "power")
         self.hosts[peer_id].disk.lose_power()
+        self.hosts[peer_id].blobs.lose_power()
 
     def tear_write(self, peer_id: PeerId) -> None:
         """Cut a peer's power in the middle of a write."""
@@ -479,6 +481,8 @@ class SimProcess:
         host.disk.before_op = self._before_disk_op
         host.disk.attach(self._flushed, self._disk_failed)
         host.history.restart()
+        host.blobs.inbox.clear()
+        self._blob_entropy = world.stream(f"blobs {host.id} {host.boot_id}")
         self.ports = Ports(
             clock=host.clock,
             entropy=world.stream(f"peer {host.id} {host.boot_id}"),
@@ -486,12 +490,20 @@ class SimProcess:
             disk=host.disk,
             work=self.work,
             history=host.history,
+            blobs=SimBlobs(host.blobs, self._after_disk_delay),
             failpoints=self,
             zones=host.zones,
         )
 
     def _flushed(self, ticket: int) -> None:
         self._world.deliver_input(self._host, lambda peer: peer.on_flushed(ticket))
+
+    def _after_disk_delay(self, call: Callable[[], None]) -> None:
+        def deliver() -> None:
+            if self._host.work is self.work:
+                self._world.deliver_input(self._host, lambda _peer: call())
+
+        self._world.after(BLOB_JOB_S * self._blob_entropy.random(), deliver)
 
     def _disk_failed(self, error: OSError) -> None:
         self._host.failure = str(error)

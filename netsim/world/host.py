@@ -9,6 +9,7 @@ from collections.abc import Callable
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.levels import NEWEST
 from quorate.consensus.protocol.ports import PeerId, WorkerPort, Zones, only_utc
+from quorate.netsim.world.blobs import SimBlobFiles
 from quorate.netsim.world.clock import SeededEntropy, VirtualClock
 from quorate.netsim.world.disk import SimDisk
 from quorate.netsim.world.history import SimHistory
@@ -33,6 +34,8 @@ class SimHost:
         self.id = peer_id
         self.disk = SimDisk(timeline.after, disk_entropy, lambda: timeline.now)
         self.history = SimHistory(timeline.after)
+        self.blobs = SimBlobFiles()
+        self.disk.wipe_listeners.append(self.blobs.wipe)
         self.clock = VirtualClock(timeline)
         self.zones: Zones = only_utc
         """The host's time zone database."""

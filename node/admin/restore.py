@@ -15,9 +15,11 @@ import msgspec
 from quorate.consensus.admin import restore as admin_restore
 from quorate.consensus.admin.backup import BackupContents, verify_backup
 from quorate.consensus.fsm.recovery import LATEST_MS
+from quorate.consensus.protocol.messages import BlobChunk
 from quorate.consensus.raft.core.identity import DiskIdentity, read_identity
 from quorate.consensus.storage import backup_format
 from quorate.node.config import ClusterConfig
+from quorate.node.disk import blobs
 from quorate.node.disk.offline import OfflineDirectory, open_offline
 from quorate.node.history.database import FILE_NAME, open_for_writing
 from quorate.node.history.writer import HistoryBatch, HistoryWriter
@@ -106,6 +108,7 @@ def restore(config: ClusterConfig, peer_id: str, file: Path) -> BackupContents:
             flushed=0,
             lineage=backup.header.lineage,
         )
+        _restore_blobs(data, file)
         _restore_history(data, file, backup)
         peer_ids = [peer.id for peer in config.group_of(peer_id)]
         with file.open("rb") as stream:
@@ -129,6 +132,16 @@ def _require_same_shard(config: ClusterConfig, peer_id: str, backup: BackupConte
             f"the backup is from {source}, but peer {peer_id!r} is {target}; restore it on a peer of "
             + ("the default shard" if record is None else "its own shard")
         )
+
+
+def _restore_blobs(data: Path, file: Path) -> None:
+    """Restore the blobs. A corrupt one is left out, which fails only the tasks that need it."""
+    directory = blobs.BlobDirectory(data / blobs.DIRECTORY_NAME)
+    directory.prepare()
+    with file.open("rb") as stream:
+        for part in backup_format.read(stream):
+            if isinstance(part, BlobChunk):
+                directory.receive(part.blob, part.offset, part.data)
 
 
 def _restore_history(data: Path, file: Path, backup: BackupContents) -> None:

@@ -9,8 +9,10 @@ Invariant: apart from new IDs, the result depends only on the arguments. Every t
 
 import asyncio
 import hashlib
+import re
 from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime
+from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -18,6 +20,17 @@ from msgspec import UNSET
 
 from quorate.api.task_options import InvalidOptionError, parse_options
 from quorate.api.tasks import CompensationRequest, FailureHandlerRequest, PartitionRequest, TaskRequest
+from quorate.conversion.blobs import (
+    INLINE_BYTES,
+    REFERENCE,
+    STORED_MAX_BYTES,
+    BlobId,
+    find_blobs,
+    namespace_of,
+    needs_blobs,
+    pack,
+    value_size,
+)
 from quorate.conversion.plain import ConversionError
 from quorate.conversion.untyped import TAG_BYTES, check_tags
 from quorate.node.admission.decode import MAX_DEPTH, check_depth
@@ -60,7 +73,12 @@ YIELD_EVERY: Final = 200
 _encode: Final = msgspec.json.Encoder().encode
 _canonical: Final = msgspec.json.Encoder(order="sorted").encode
 _EMPTY_REQUEST: Final = TaskRequest(handler="")
+_DISPLAYED_REFERENCE: Final = re.compile(rb'(?P<start>%b)(?:,"\w+":(?:"[^"\\]*"|\d+))+\}' % REFERENCE.pattern)
+"""A reference with further keys, such as the size and the link that a response adds."""
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+
+BlobWriter = Callable[[str, bytes], BlobId]
+"""Writes a blob in a namespace."""
 
 
 class SubmissionContext(msgspec.Struct, frozen=True):
@@ -76,6 +94,8 @@ class SubmissionContext(msgspec.Struct, frozen=True):
     defaults: TaskDefaults = NO_DEFAULTS
     is_template: bool = False
     """Whether the task is a schedule's template. Each of its tasks gets the options that are declared at the time."""
+    write_blob: BlobWriter | None = None
+    """Stores a large part of the arguments. Without it, they stay inline."""
 
 
 def admit_task(
@@ -193,7 +213,7 @@ def build_task(
     except AccessDeniedError as denial:
         raise forbidden(denial) from None
     after = _resolve_dependencies(request.after, refs) if request.after else ()
-    args = _encode_args(request.args, "args", frozenset(request.after), refs, context.args_bytes)
+    args = _encode_args(request.args, "args", frozenset(request.after), refs, request.namespace, context)
     effective = apply_defaults(request, context.defaults)
     partition = _build_partition_options(request, task, context, effective)
     not_before_ms = to_epoch_ms(request.not_before, "not_before")
@@ -312,17 +332,17 @@ def _build_options(
     if partition is not None:
         fields["partition"] = partition
     if request.on_failure is not None:
-        fields["on_failure"] = _build_failure_handler(request.on_failure, context)
+        fields["on_failure"] = _build_failure_handler(request.on_failure, request.namespace, context)
     return TaskOptions(**fields) if fields else None
 
 
-def _build_failure_handler(request: FailureHandlerRequest, context: SubmissionContext) -> HandlerCall:
+def _build_failure_handler(request: FailureHandlerRequest, namespace: str, context: SubmissionContext) -> HandlerCall:
     """Build the call to the task's `on_failure` handler.
 
     Its arguments cannot contain `$result` references, because it may run after a dependency failed without a result.
     """
     return HandlerCall(
-        request.handler, _encode_args(request.args, "on_failure.args", frozenset(), {}, context.args_bytes)
+        request.handler, _encode_args(request.args, "on_failure.args", frozenset(), {}, namespace, context)
     )
 
 
@@ -364,7 +384,12 @@ def _build_compensation(
     refs = {request.ref or "self": task}
     raw_args = request.args if compensation.args is None else compensation.args
     args = _encode_args(
-        _default_results_to_null(raw_args, MAX_DEPTH), "compensate.args", frozenset(refs), refs, context.args_bytes
+        _default_results_to_null(raw_args, MAX_DEPTH),
+        "compensate.args",
+        frozenset(refs),
+        refs,
+        request.namespace,
+        context,
     )
     default_ms = context.defaults.cluster.timeout_ms
     timeout_ms = default_ms if compensation.timeout is None else round(compensation.timeout * 1000)
@@ -393,51 +418,57 @@ def _default_results_to_null(value: Any, depth: int) -> Any:
     return {name: _default_results_to_null(item, depth - 1) for name, item in value.items()}
 
 
-def _encode_args(args: Any, field: str, after: frozenset[str], refs: Mapping[str, TaskId], limit_bytes: int) -> bytes:
-    """Encode a task's arguments as JSON, replacing the task names in `$result` references with task IDs.
+def _encode_args(
+    args: Any, field: str, after: frozenset[str], refs: Mapping[str, TaskId], namespace: str, context: SubmissionContext
+) -> bytes:
+    """Return the stored form of a task's arguments, with task IDs for the task names in `$result` references.
 
     A reference may name only a task that is listed as a dependency in `after`.
     """
     encoded = _encode(args)
-    if len(encoded) > limit_bytes:
-        raise too_large(
-            field,
-            (
-                f"the task's arguments are too large: got {len(encoded):,} bytes, expected at most "
-                f"{limit_bytes:,}; store the data elsewhere and pass a reference"
-            ),
-        )
     if _count_brackets(encoded) > MAX_DEPTH:
         check_depth(args, MAX_DEPTH, field)
     if TAG_BYTES in encoded:
         _check_tags(args, field)
-    if RESULT_BYTES not in encoded:
+    if RESULT_BYTES in encoded:
+        args = _resolve_result_refs(args, field, after, refs)
+        encoded = _encode(args)
+    if len(encoded) <= min(INLINE_BYTES, context.args_bytes) and TAG_BYTES not in encoded:
         return encoded
-    resolved = _encode(_resolve_result_refs(args, field, after, refs))
-    if len(resolved) > limit_bytes:
-        raise too_large(
-            field,
-            (
-                f"the task's arguments grow to {len(resolved):,} bytes when `ref` names are replaced with "
-                f"task IDs, expected at most {limit_bytes:,}"
-            ),
-        )
-    return resolved
+    return _store_value(args, encoded, field, context.args_bytes, namespace, context.write_blob)
 
 
-def encode_signal(value: Any, limit_bytes: int) -> bytes:
-    """Encode the value of a signal as JSON. It has the limits of arguments, but is plain data without references."""
+def encode_signal(value: Any, limit_bytes: int, namespace: str = "", write_blob: BlobWriter | None = None) -> bytes:
+    """Return the stored form of a signal's value. It has the limits of arguments, but no `$result` references."""
     check_depth(value, MAX_DEPTH, "value")
     encoded = _encode(value)
-    if len(encoded) > limit_bytes:
-        detail = f"got {len(encoded):,} bytes, expected at most {limit_bytes:,}; store the data elsewhere"
-        raise too_large("value", f"the signal's value is too large: {detail}")
     if TAG_BYTES in encoded:
         _check_tags({"value": value}, "")
+    return _store_value(value, encoded, "value", limit_bytes, namespace, write_blob)
+
+
+def _store_value(
+    data: Any, encoded: bytes, field: str, limit_bytes: int, namespace: str, write_blob: BlobWriter | None
+) -> bytes:
+    """Check the size and the blobs of a value, and move its large parts to new blobs."""
+    subject = "the signal's value is" if field == "value" else "the task's arguments are"
+    if any(namespace_of(blob) != namespace for blob in find_blobs(encoded)):
+        raise invalid_field(field, f"a large value belongs to another namespace; upload it to {namespace!r}")
+    if (size := value_size(encoded)) > limit_bytes:
+        detail = f"got {size:,} bytes, expected at most {limit_bytes:,}; send less data or raise `limits.args_bytes`"
+        raise too_large(field, f"{subject} too large: {detail}")
+    if write_blob is not None and len(encoded) > INLINE_BYTES:
+        encoded = _encode(pack(data, partial(write_blob, namespace), is_arguments=field != "value"))
+    encoded = _DISPLAYED_REFERENCE.sub(rb"\g<start>}", encoded)
+    if len(encoded) > STORED_MAX_BYTES:
+        detail = f"{len(encoded):,} bytes must stay inline, but at most {STORED_MAX_BYTES:,} can; use fewer references"
+        raise too_large(field, f"{subject} too large: {detail}")
     return encoded
 
 
 def _check_tags(args: Any, field: str) -> None:
+    if needs_blobs(args):
+        return
     for step, value in args.items() if isinstance(args, dict) else enumerate(args):
         try:
             check_tags(value)

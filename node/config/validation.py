@@ -147,14 +147,6 @@ def _check_weights(config: ClusterConfig) -> Iterator[ConfigProblem]:
 
 def _check_limits(config: ClusterConfig) -> Iterator[ConfigProblem]:
     limits = config.limits
-    for name in ("args_bytes", "result_bytes"):
-        value = getattr(limits, name)
-        if value > limits.request_bytes:
-            message = (
-                f"this limit exceeds the size limit of a whole request: got {value:,}, expected at most "
-                f"request_bytes ({limits.request_bytes:,})"
-            )
-            yield config.source.problem(f"limits.{name}", message, "raise `request_bytes` or lower this limit")
     if limits.request_tasks > limits.live_tasks:
         message = (
             f"one request could exceed the limit on unfinished tasks: got {limits.request_tasks:,}, expected "

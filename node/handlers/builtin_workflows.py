@@ -19,7 +19,6 @@ from quorate.errors import TaskCancelledError, TaskFailedError
 from quorate.node.handlers.context import current
 from quorate.node.handlers.effects import build_request
 from quorate.scheduling.model.handler import Handler
-from quorate.scheduling.model.outcomes import Fail
 
 BATCH_TASKS = 500
 """The number of tasks above which an input is split. It bounds the cost of a replay."""
@@ -94,13 +93,8 @@ async def map_reduce(
     **settings: Unpack[Settings],
 ) -> Any:
     job = _configure(Job([map], combine, chunk), items, settings)
-    try:
-        outcome = await _run(job, items, share=99)
-        result = await _submit(job, reduce, [outcome.results])
-    except TaskFailedError as error:
-        if "arguments are too large" in error.message or error.message.startswith("the result of builtin.batch is"):
-            raise Fail(f"{error.message}, or aggregate the results with `combine`", "too_large") from error
-        raise
+    outcome = await _run(job, items, share=99)
+    result = await _submit(job, reduce, [outcome.results])
     _report(100, len(items), len(items), len(outcome.failed))
     return result
 

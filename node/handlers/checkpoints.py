@@ -10,6 +10,7 @@ from typing import Any
 import msgspec
 
 from quorate.conversion.untyped import decode_untyped
+from quorate.node.handlers.values import ValueLostError
 from quorate.scheduling.model.effects import SavedCheckpoint, checksum_of
 
 CheckpointValidator = Callable[[Any], bool]
@@ -23,14 +24,23 @@ class ValidCheckpoint(msgspec.Struct, frozen=True):
 
 
 def latest_valid_checkpoint(
-    checkpoints: Sequence[SavedCheckpoint], check: CheckpointValidator | None, reject: Callable[[int, str], None]
+    checkpoints: Sequence[SavedCheckpoint],
+    load: Callable[[bytes], Any],
+    check: CheckpointValidator | None,
+    reject: Callable[[int, str], None],
 ) -> ValidCheckpoint | None:
     """Return the newest valid checkpoint, calling `reject(number, reason)` for each newer one that is invalid."""
     for checkpoint in checkpoints:
         if checksum_of(checkpoint.state) != checkpoint.checksum:
             reject(checkpoint.number, "checksum")
             continue
-        state = decode_untyped(msgspec.json.decode(checkpoint.state))
+        try:
+            state = decode_untyped(load(checkpoint.state))
+        except ValueLostError as error:
+            if not error.is_final:
+                raise
+            reject(checkpoint.number, "checksum")
+            continue
         if check is None or check(state):
             return ValidCheckpoint(checkpoint.number, state)
         reject(checkpoint.number, f"rejected by {getattr(check, '__qualname__', 'the validator')}")

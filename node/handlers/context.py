@@ -43,6 +43,7 @@ from quorate.node.handlers.effects import (
 from quorate.node.handlers.locks import AttemptLock, HeldLock, LockOptions, SemaphoreOptions, build_attempt_acquire
 from quorate.node.handlers.rpc import NullChannel, OperationTimeoutError, RpcChannel, expect_success, expect_value
 from quorate.node.handlers.signals import CancellationSignal, Deadline, SignalNotifier
+from quorate.node.handlers.values import NO_FILES, ValueFiles, ValueStore
 from quorate.node.system.clock import BOOT_CLOCK, THREAD_CLOCK
 from quorate.node.system.logs import get_structured_logger
 from quorate.scheduling.model.barrier import BarrierStyle, OnDeath
@@ -143,6 +144,7 @@ class Context:
         "_settings",
         "_staging_pid",
         "args",
+        "blob_files",
         "call_id",
         "cancelled",
         "channel",
@@ -176,6 +178,8 @@ class Context:
         self._saved_at: float | None = None
         self.channel: RpcChannel = NULL_CHANNEL
         """Internal RPC channel to the peer, set by the worker pool."""
+        self.blob_files: ValueFiles = NO_FILES
+        """Internal access to the peer's blobs, set by the worker pool."""
         self.recorder: Recorder | None = None
         """Internal destination of log lines and progress, set by the worker pool."""
         self.definition: Handler | None = None
@@ -375,8 +379,9 @@ class Context:
     def results(self) -> Mapping[TaskId, Any]:
         """The results of the tasks listed in `after`, keyed by task ID. An annotated result has its JSON form."""
         if self._results is None:
+            values = self.open_values()
             self._results = {
-                task: decode_untyped(msgspec.json.decode(result)) for task, result in self._attempt.results.items()
+                task: decode_untyped(values.load(result)) for task, result in self._attempt.results.items()
             }
         return self._results
 
@@ -694,7 +699,9 @@ class Context:
         """
         if check is None and self.definition is not None:
             check = self.definition.checkpoint_check
-        latest = latest_valid_checkpoint(self._attempt.checkpoints, check, self._reject_checkpoint)
+        latest = latest_valid_checkpoint(
+            self._attempt.checkpoints, self.open_values().load, check, self._reject_checkpoint
+        )
         self._restore_done, self._restored = True, None if latest is None else latest.state
         return self._restored
 
@@ -711,10 +718,21 @@ class Context:
         """Reject further effects, because the worker is about to report the result. For internal use."""
         self._staging_pid = None
 
+    @property
+    def args_max_bytes(self) -> int:
+        """The limit on the arguments of a task. For internal use."""
+        return self._settings.limits.args_bytes
+
+    def open_values(self) -> ValueStore:
+        """Return the store that reads and writes this attempt's values. For internal use."""
+        return ValueStore(self.blob_files, self._attempt.namespace, self.channel.call, self.find_stop_reason)
+
     def create_buffer(self) -> EffectBuffer:
         """Create an empty buffer, whose task IDs derive from `call_id`. For internal use."""
         attempt = msgspec.structs.replace(self._attempt, task=self.call_id)
-        return EffectBuffer(attempt, self._settings, self.channel.call, self.hooks.submit_middleware)
+        return EffectBuffer(
+            attempt, self._settings, self.channel.call, self.hooks.submit_middleware, self.open_values()
+        )
 
     def _effect_buffer(self) -> EffectBuffer:
         if self.workflow is not None:

@@ -13,6 +13,7 @@ Invariants:
 import itertools
 import re
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Any, NoReturn, ParamSpec, Protocol
 
 import msgspec
@@ -21,12 +22,14 @@ from quorate.api.endpoint import Permission
 from quorate.consensus.protocol.commands import Acquire, AppendJournal
 from quorate.consensus.protocol.config import LimitsConfig
 from quorate.consensus.protocol.handler_rpc import DefaultsReply, GetDefaults, GetValue, RpcRequest, RpcResponse
+from quorate.conversion.blobs import INLINE_BYTES, PART_MIN_BYTES, pack
 from quorate.conversion.converter import join_arguments
-from quorate.conversion.plain import ConversionError, require_plain, to_plain
+from quorate.conversion.plain import ConversionError, require_plain
 from quorate.conversion.references import HasOutput
 from quorate.conversion.requests import encode_untyped_arguments, normalize_request
 from quorate.conversion.untyped import encode_untyped
 from quorate.errors import QuorateError
+from quorate.node.handlers.values import ValueStore
 from quorate.node.security.authorization import AccessDeniedError, Permissions, identify_task
 from quorate.scheduling.model import ulid
 from quorate.scheduling.model.declaration import ClusterDefaults
@@ -136,7 +139,8 @@ class EffectBuffer:
         attempt: Attempt,
         settings: StagingSettings,
         call_peer: Callable[[GetDefaults], RpcResponse],
-        middleware: Sequence[Hook] = (),
+        middleware: Sequence[Hook],
+        values: ValueStore,
     ) -> None:
         self.tasks: list[NewTask] = []
         self.effects: list[Effect] = []
@@ -146,6 +150,7 @@ class EffectBuffer:
         self._settings = settings
         self._call_peer = call_peer
         self._middleware = middleware
+        self._values = values
         self._defaults_cache: dict[GetDefaults, DefaultsReply] = {}
         self._caller = identify_task(settings.principals, attempt.principal, attempt.namespace)
         self._task_ids: dict[str, TaskId] = {}
@@ -172,12 +177,25 @@ class EffectBuffer:
 
     def _add_request(self, request: dict[str, Any], task_id: TaskId | None) -> TaskId:
         self._check_count("tasks")
-        body = _encode_request(request, self._attempt.namespace)
+        body = self._encode_request(request)
         task = self._build_task(body, self._next_id if task_id is None else lambda: task_id)
         self._reserve_bytes("tasks", len(msgspec.msgpack.encode(task)))
         self.tasks.append(task)
         self._task_ids[task.id] = task.id
         return task.id
+
+    def _encode_request(self, request: dict[str, Any]) -> bytes:
+        """Encode a task as an HTTP request body, with its large arguments in blobs."""
+        try:
+            body = {"namespace": self._attempt.namespace, **normalize_request(request)}
+            if body.get("args") and IDENTIFIER_PATTERN.fullmatch(str(body["namespace"])):
+                # As the buffer fills, smaller arguments move out of it too.
+                inline_bytes = INLINE_BYTES if self.size_bytes < STAGED_MAX_BYTES // 2 else PART_MIN_BYTES
+                write = partial(self._values.files.write, body["namespace"])
+                body["args"] = pack(body["args"], write, is_arguments=True, inline_bytes=inline_bytes)
+            return msgspec.json.encode(body)
+        except (TypeError, ValueError, OverflowError, RecursionError) as error:
+            raise InvalidEffectError("args", f"the task is not JSON-serializable: {error}") from error
 
     def put(self, namespace: str, key: str, value: Any, expect: int | None) -> None:
         encoded = encode_json("value", value, self._settings.limits.kv_value_bytes)
@@ -199,7 +217,15 @@ class EffectBuffer:
         self._stage(checkpoint, "state", len(checkpoint.state))
 
     def build_checkpoint(self, state: Any) -> Checkpoint:
-        encoded = encode_json("state", state, self._settings.limits.checkpoint_bytes, encode_untyped)
+        limit = self._settings.limits.checkpoint_bytes
+        try:
+            encoded, size = self._values.dump(require_plain("state", state, encode_untyped), limit)
+        except (TypeError, ValueError, OverflowError, RecursionError) as error:
+            raise InvalidEffectError("state", f"the value is not JSON-serializable: {error}") from error
+        if size > limit:
+            raise InvalidEffectError(
+                "state", f"the value is too large: got {size:,} bytes as JSON, expected at most {limit:,}"
+            )
         return Checkpoint(encoded, checksum_of(encoded))
 
     def event(self, name: str, data: Any) -> None:
@@ -270,6 +296,7 @@ class EffectBuffer:
                 self._caller,
                 self.trace,
                 settings.limits.args_bytes,
+                write_blob=self._values.files.write,
                 configs={} if defaults.configured is None else {defaults.configured.name: defaults.configured},
                 defaults=TaskDefaults(
                     lambda name: look_up(name).declared, lambda _: defaults.retry, settings.task_defaults
@@ -312,9 +339,9 @@ def build_request(
         raise InvalidEffectError("args", f"the task is not JSON-serializable: {error}") from error
 
 
-def encode_json(field: str, value: Any, max_bytes: int, encode: Callable[[Any], Any] = to_plain) -> bytes:
+def encode_json(field: str, value: Any, max_bytes: int) -> bytes:
     try:
-        encoded = msgspec.json.encode(require_plain(field, value, encode))
+        encoded = msgspec.json.encode(require_plain(field, value))
     except (TypeError, ValueError, OverflowError, RecursionError) as error:
         raise InvalidEffectError(field, f"the value is not JSON-serializable: {error}") from error
     if len(encoded) > max_bytes:
@@ -339,14 +366,6 @@ def check_version(expect: Any) -> None:
         raise InvalidEffectError(
             "expect", f"got {expect!r}, expected a version, 0 (the key must not exist) or None (any version)"
         )
-
-
-def _encode_request(request: dict[str, Any], namespace: str) -> bytes:
-    """Encode a task as an HTTP request body."""
-    try:
-        return msgspec.json.encode({"namespace": namespace, **normalize_request(request)})
-    except (TypeError, ValueError, OverflowError, RecursionError) as error:
-        raise InvalidEffectError("args", f"the task is not JSON-serializable: {error}") from error
 
 
 def verify_child_effects(

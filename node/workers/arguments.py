@@ -1,20 +1,23 @@
 """Convert an attempt's JSON arguments to the handler's types, and the handler's return value to JSON.
 
 Invariants:
-- Neither public function raises. A failure is returned as a `TaskError`, which fails the attempt.
+- An invalid value is returned as a `TaskError`, which fails the attempt. Only reading or writing a blob can raise.
 - Arguments without `$result` references are not searched for them.
 """
 
 import contextlib
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import msgspec
 
+from quorate.conversion.blobs import find_blobs, holds_bytes, value_size
 from quorate.conversion.codec import list_parts
 from quorate.conversion.plain import ConversionError, decode_exact, encode_json
 from quorate.conversion.references import is_reference
 from quorate.conversion.untyped import encode_or_keep, encode_untyped, untag_container
+from quorate.node.handlers.values import ValueLostError, ValueStore
 from quorate.scheduling.model.handler import Arguments, BadArguments, Handler
 from quorate.scheduling.model.task import Attempt, TaskError
 from quorate.scheduling.policy.graph import (
@@ -37,11 +40,13 @@ HandlerFinder = Callable[[str, str], Handler | None]
 
 
 def prepare_arguments(
-    attempt: Attempt, handler: Handler, find_handler: HandlerFinder | None = None
+    attempt: Attempt, handler: Handler, values: ValueStore, find_handler: HandlerFinder | None = None
 ) -> Arguments | TaskError:
     """Return the positional arguments (a list) or keyword arguments (a dict) with which to call the handler."""
     try:
-        return _decode_arguments(attempt, handler, find_handler)
+        return _decode_arguments(attempt, handler, values, find_handler)
+    except ValueLostError:
+        raise
     except MissingResult as error:
         return _make_error("MissingResult", str(error))
     except (BadArguments, NestingTooDeepError, msgspec.DecodeError, RecursionError) as error:
@@ -53,35 +58,45 @@ def prepare_arguments(
         return _make_error("BadArguments", f"{handler.name}: converting the arguments raised {error!r}")
 
 
-def _decode_arguments(attempt: Attempt, handler: Handler, find_handler: HandlerFinder | None) -> Arguments:
+def _decode_arguments(
+    attempt: Attempt, handler: Handler, values: ValueStore, find_handler: HandlerFinder | None
+) -> Arguments:
     converter, references = handler.converter, None
     decode = decode_exact if converter.codecs.needs_exact_numbers else msgspec.json.decode
     if RESULT_MARKER in attempt.args:
-        references = _References(attempt, _decode_results(attempt, find_handler) if find_handler else {}, decode)
+        # A result that the arguments do not use may be large, or even lost.
+        used = {
+            task: result
+            for task, result in attempt.results.items()
+            if not find_blobs(result) or task.encode() in attempt.args
+        }
+        attempt = msgspec.structs.replace(attempt, results=used)
+        typed = _decode_results(attempt, values, find_handler) if find_handler else {}
+        references = _References(attempt, typed, partial(values.load, decode=decode))
         # The tagged form lets a parameter without an annotation receive the result's type.
         arguments = references.fill(encode_untyped)
     else:
-        arguments = decode(attempt.args) if attempt.args else {}
+        arguments = values.load(attempt.args, decode) if attempt.args else {}
     if not isinstance(arguments, dict | list):
         raise BadArguments(f"args: expected a JSON object or array, got {type(arguments).__name__}")
     handler.check_arguments(arguments)
     converter.decode_arguments(arguments)
     # Built-in handlers are meant to work with the JSON form.
     if references and references.needs_annotations and not handler.name.startswith("builtin."):
-        references = _References(attempt, references.typed, msgspec.json.decode)
+        references = _References(attempt, references.typed, values.load)
         if type(kept := references.fill(encode_or_keep)) is type(arguments):
             converter.restore_results(arguments, references.fill(encode_untyped), kept)
     return arguments
 
 
-def _decode_results(attempt: Attempt, find_handler: HandlerFinder) -> dict[str, Any]:
+def _decode_results(attempt: Attempt, values: ValueStore, find_handler: HandlerFinder) -> dict[str, Any]:
     """Return those results of dependencies whose annotations this worker knows, as values of the annotated types."""
     typed: dict[str, Any] = {}
     for task, (name, version) in attempt.producers.items():
         if task in attempt.results and (producer := find_handler(name, version)) is not None:
             # Another version of the producer's code may have returned the result.
             with contextlib.suppress(ConversionError):
-                typed[task] = producer.converter.decode_result(msgspec.json.decode(attempt.results[task]))
+                typed[task] = producer.converter.decode_result(values.load(attempt.results[task]))
     return typed
 
 
@@ -97,11 +112,13 @@ class _References:
 
     def fill(self, encode: Callable[[Any], Any]) -> Any:
         """Return the arguments with each typed result as `encode` returns it, and the others as they are stored."""
-        left_bytes = sum(map(len, self._attempt.results.values())) + REPEATED_MAX_BYTES
+        left_bytes = REPEATED_MAX_BYTES + sum(
+            [2 * value_size(each) - len(each) for each in self._attempt.results.values()]
+        )  # JSON enlarges bytes.
 
         def convert(reference: ResultReference, data: Any) -> Any:
             nonlocal left_bytes
-            if (left_bytes := left_bytes - len(encode_json(data))) < 0:
+            if (left_bytes := left_bytes - len(data["value"] if holds_bytes(data) else encode_json(data))) < 0:
                 raise BadArguments(
                     f"the arguments repeat more than {REPEATED_MAX_BYTES:,} bytes of results; pass each handle once"
                 )
@@ -126,17 +143,19 @@ class _References:
         return value
 
 
-def encode_result(value: object, handler: Handler, max_bytes: int) -> bytes | TaskError:
-    """Return the handler's return value as JSON of at most `max_bytes`."""
+def encode_result(value: object, handler: Handler, values: ValueStore, max_bytes: int) -> bytes | TaskError:
+    """Return the stored form of the handler's return value, which may have at most `max_bytes`."""
     try:
-        result = encode_json(handler.converter.encode_result(value))
+        result, size = values.dump(handler.converter.encode_result(value), max_bytes)
+    except OSError:
+        raise
     # Encoding a user-defined value can raise anything.
     except Exception as error:  # noqa: BLE001
         problem = f"{handler.name} returned a {type(value).__name__} that cannot be stored as JSON: {error}"
         return _make_error("ResultNotSerializable", problem)
-    if len(result) > max_bytes:
-        problem = f"the result of {handler.name} is {len(result)} bytes as JSON (limit {max_bytes})"
-        return TaskError("ResultTooLarge", f"{problem}; store it externally and return a reference")
+    if size > max_bytes:
+        problem = f"the result of {handler.name} is {size} bytes as JSON (limit {max_bytes})"
+        return TaskError("ResultTooLarge", f"{problem}; return less data or raise `limits.result_bytes`")
     return result
 
 

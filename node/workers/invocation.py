@@ -145,7 +145,7 @@ def _exit_forked_child(exception: BaseException) -> NoReturn:
 
 def prepare_context(handler: Handler, attempt: Attempt, context: Context) -> TaskError | None:
     context.definition = handler
-    arguments = prepare_arguments(attempt, handler, context.find_handler)
+    arguments = prepare_arguments(attempt, handler, context.open_values(), context.find_handler)
     if isinstance(arguments, TaskError):
         return arguments
     context.args = arguments
@@ -202,7 +202,7 @@ async def _await_until_stopped(awaitable: Awaitable[Any], context: Context) -> A
 
 def _succeed(value: Any, handler: Handler, context: Context, result_max_bytes: int) -> AttemptOutcome:
     context.stop_staging()
-    result = encode_result(value, handler, result_max_bytes)
+    result = encode_result(value, handler, context.open_values(), result_max_bytes)
     if isinstance(result, TaskError):
         # The handler has done all of its work, which a retry would repeat only to fail in the same way.
         return _fail(result, context, "fail")

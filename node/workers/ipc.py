@@ -36,6 +36,7 @@ class WorkerSettings(WorkersConfig, frozen=True):
     max_threads: int = 16
     max_processes: int = 1
     """The values of `max` and `processes`, or their defaults for this host."""
+    blob_directory: str = ""
     staging: StagingSettings = DEFAULT_STAGING
     logging: LogSettings = DEFAULT_LOGGING
     task_log_directory: str = ""

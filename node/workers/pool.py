@@ -20,6 +20,7 @@ import structlog
 from quorate.consensus.protocol.commands import Acquire, Refused, Release, Unknown, Withdraw
 from quorate.consensus.protocol.handler_rpc import (
     AwaitGrant,
+    FetchBlob,
     GetDefaults,
     GetValue,
     ReadJournal,
@@ -653,7 +654,7 @@ def _has_waited_too_long(job: WorkerJob, now: float) -> bool:
 
 def _bind_to_attempt(attempt: Attempt, request: RpcRequest) -> RpcRequest:
     """Overwrite the attempt identity in a request, so that a handler cannot act for an attempt of another worker."""
-    if isinstance(request, GetValue | GetDefaults | AwaitGrant):
+    if isinstance(request, GetValue | GetDefaults | AwaitGrant | FetchBlob):
         return request
     if isinstance(request, ReadJournal):
         return msgspec.structs.replace(request, task=attempt.task)

@@ -26,6 +26,7 @@ import time
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from functools import partial
+from pathlib import Path
 from types import FrameType
 from typing import Any, NamedTuple
 
@@ -35,6 +36,8 @@ from quorate.connections.callers import RETURN_HOOKS, TASK_FINDERS
 from quorate.consensus.protocol.commands import Refused, Unknown
 from quorate.consensus.protocol.handler_rpc import RPC_TIMEOUT_S, RpcRequest, RpcResponse
 from quorate.consensus.protocol.telemetry import LineLevel, Progress
+from quorate.conversion.blobs import REFERENCE_MARKER, find_blobs
+from quorate.node.disk.blobs import BlobDirectory
 from quorate.node.handlers.context import Context, current_or_none, set_current
 from quorate.node.handlers.registry import HandlerModuleError, HandlerRegistry
 from quorate.node.handlers.signals import LeaseSignal
@@ -182,6 +185,14 @@ def _interrupt_client_caller() -> None:
 RETURN_HOOKS.append(_interrupt_client_caller)
 
 
+async def _prefetch(attempt: Attempt, context: Context) -> None:
+    """Wait in a thread for large values, because the other async handlers share the event loop."""
+    values = [attempt.args, *[result for task, result in attempt.results.items() if task.encode() in attempt.args]]
+    if any(map(find_blobs, values)):
+        with contextlib.suppress(asyncio.CancelledError):  # The attempt must still report its outcome.
+            await asyncio.to_thread(context.open_values().prefetch, values)
+
+
 class AttemptRunner:
     def __init__(
         self,
@@ -227,6 +238,7 @@ class AttemptRunner:
         self._request_numbers = itertools.count()
         self._unsent_progress: dict[tuple[TaskId, int], Progress] = {}
         self._variables = contextvars.Context()
+        self._blob_files = BlobDirectory(Path(settings.blob_directory), settings.staging.limits.free_disk_bytes)
         self.startup_threads: frozenset[threading.Thread] | None = None
         """If the worker has its own process, the threads that no handler has started."""
         self._stopped = threading.Event()
@@ -324,6 +336,7 @@ class AttemptRunner:
         if len(_namespaces) < 2:
             _namespaces.add(attempt.namespace)
         context.channel = context.recorder = channel = AttemptChannel(self, attempt)
+        context.blob_files = self._blob_files
         context.hooks = self._registry.hooks
         context.find_handler = self._registry.get
         if attempt.fence:  # An attempt without a fencing token started without a lease.
@@ -363,6 +376,8 @@ class AttemptRunner:
         slot, attempt, handler, context, channel = active
         if self._begin(active):
             channel.task = asyncio.current_task()
+            if REFERENCE_MARKER in attempt.args or attempt.results:
+                await _prefetch(attempt, context)
             outcome = await invoke_async_handler(handler, attempt, context, self._settings.staging.limits.result_bytes)
             # Cancelling `asyncio.to_thread` does not stop its thread, which is still a part of the attempt.
             while context.cancelled.reason and self._loop.has_calls(context):

@@ -7,6 +7,7 @@ from uuid import UUID
 
 import msgspec
 
+from quorate.conversion.blobs import holds_bytes
 from quorate.conversion.plain import ConversionError, describe_json, get_tag
 
 
@@ -40,6 +41,8 @@ def is_tagged_text(data: Any) -> bool:
 def parse_formatted(name: str, data: Any) -> Any:
     """Parse the plain or tagged JSON form of one of the `FORMATS`, ignoring the zone name of a timestamp."""
     cls, description = FORMATS[name]
+    if cls is bytes and holds_bytes(data):
+        return data["value"]
     if get_tag(data) == name:
         data = data.get("value")
     kind = type(data)

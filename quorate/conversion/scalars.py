@@ -10,10 +10,12 @@ from typing import Any, Final
 
 import msgspec
 
+from quorate.conversion.blobs import INLINE_BYTES
 from quorate.conversion.codec import Codec, SchemaBuilder, call_user_code
 from quorate.conversion.formats import FORMATS, is_tagged_text, parse_formatted, split_zone
 from quorate.conversion.plain import (
     SCALARS,
+    TAG,
     ConversionError,
     NoneType,
     check_finite,
@@ -100,11 +102,13 @@ class FormatCodec(Codec):
         self.name = self._cls.__name__
         self.json_types = frozenset({str}) | (PRIMITIVES["float"] if self._cls is Decimal else frozenset())
 
-    def _encode(self, value: Any, references: bool) -> str:
+    def _encode(self, value: Any, references: bool) -> Any:
         if self._cls is Decimal and type(value) is int:
             return str(value)
         if self._kind == "bytes" and isinstance(value, bytes | bytearray | memoryview):
-            return str(msgspec.to_builtins(bytes(value)))
+            data = bytes(value)
+            # msgspec would encode large data as base64 too, but it normally becomes a blob.
+            return {TAG: "bytes", "value": data} if len(data) >= INLINE_BYTES else str(msgspec.to_builtins(data))
         if not isinstance(value, self._cls) or (self._kind == "date" and isinstance(value, datetime)):
             raise self._wrong_value(value)
         text = self._format(value)

@@ -13,8 +13,9 @@ from typing import Annotated, Any, Final
 
 import msgspec
 
+from quorate.conversion.blobs import needs_blobs
 from quorate.conversion.formats import FORMATS, is_tagged_text, parse_formatted
-from quorate.conversion.plain import JSON_NAMES, ConversionError, NoneType, describe_json, encode_json, get_tag
+from quorate.conversion.plain import JSON_NAMES, TAG, ConversionError, NoneType, describe_json, encode_json, get_tag
 from quorate.conversion.references import is_reference
 
 NODES_MAX: Final = 128
@@ -89,6 +90,10 @@ def check_value(schema: Sequence[TypeNode], index: int, data: Any, budget: Budge
     primitive = PRIMITIVES.get(node.kind)
     budget.steps -= 1
     if (primitive is not None and type(data) in primitive) or budget.steps < 0 or depth == 0 or is_reference(data):
+        return
+    if get_tag(data) == "blob":
+        data = {TAG: "bytes", "value": ""}
+    elif needs_blobs(data):
         return
     if primitive is not None and not (node.kind == "str" and is_tagged_text(data)):
         raise ConversionError(f"expected {_describe(node)}, got {describe_json(data)}")

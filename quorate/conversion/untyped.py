@@ -11,6 +11,7 @@ Invariants:
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
+from quorate.conversion.blobs import holds_bytes, needs_blobs
 from quorate.conversion.codec import Codec, call_user_code
 from quorate.conversion.formats import FORMATS, parse_formatted
 from quorate.conversion.plain import (
@@ -81,6 +82,10 @@ def _tag_or_keep(value: Any, references: bool) -> Any:
 
 
 def _tag_unless_tagged(value: Any, references: bool) -> Any:
+    if holds_bytes(value):
+        return value
+    if get_tag(value) in ("blob", "document"):
+        return {TAG: value[TAG]} | to_plain({name: item for name, item in value.items() if name != TAG})
     if get_tag(value) and value.keys() == {TAG, "value"}:
         return make_tagged(value[TAG], complete_json(value["value"], references))
     return _tag(value, references, complete_json)
@@ -96,7 +101,8 @@ def _tag(value: Any, references: bool, encode: Callable[[Any, bool], Any] = enco
         return make_tagged(cls.__name__, items if cls is tuple else sorted(items, key=encode_json))
     for kind, item in FORMATS.items():
         if isinstance(value, item.cls):
-            return make_tagged(kind, _FORMAT_CODECS[kind].encode(value, False))
+            data = _FORMAT_CODECS[kind].encode(value, False)
+            return data if holds_bytes(data) else make_tagged(kind, data)
     raise UntypedValueError(f"a value of type {cls.__name__} is not plain JSON and would not keep its type")
 
 
@@ -118,7 +124,7 @@ def encode_pairs(value: Any, encode_key: Callable[[Any], Any], encode_item: Call
 
 def decode_untyped(data: Any) -> Any:
     """Return the value that JSON data stands for, or raise `ConversionError` if it has a malformed tag."""
-    return data if type(data) in SCALARS or TAG_BYTES not in encode_json(data) else decode_tags(data)
+    return data if type(data) in SCALARS or not (get_tag(data) or TAG_BYTES in encode_json(data)) else decode_tags(data)
 
 
 def decode_tags(data: Any) -> Any:
@@ -131,7 +137,7 @@ def decode_tags(data: Any) -> Any:
         return _convert_fields(decode_tags, data)
     kind, payload = read_tagged(data)
     if kind in FORMATS:
-        return _FORMAT_CODECS[kind].decode(payload)
+        return _FORMAT_CODECS[kind].decode(data)
     return call_user_code(kind, COLLECTIONS.get(kind, dict), convert_items(decode_tags, payload))
 
 
@@ -147,10 +153,10 @@ def _convert_fields(convert: Callable[[Any], Any], data: dict[str, Any]) -> dict
 
 def read_tagged(data: dict[str, Any]) -> tuple[str, Any]:
     """Return the kind and the payload of an object that has the tag key, or raise `ConversionError`."""
-    kind, payload = get_tag(data), data.get("value")
+    kind, payload = get_tag(data), data.get("value", ())
     if kind not in _KINDS or data.keys() != {TAG, "value"}:
         raise ConversionError(f"an object with the key `{TAG}` needs one of {', '.join(_KINDS)} there, and a `value`")
-    if type(payload) is not (str if kind in FORMATS else list):
+    if type(payload) is not (str if kind in FORMATS else list) and not holds_bytes(data):
         raise ConversionError(f"the `value` of a tagged {kind} must be {'a string' if kind in FORMATS else 'an array'}")
     if kind == "dict" and not all(type(pair) is list and len(pair) == 2 for pair in payload):
         raise ConversionError("the `value` of a tagged dict must be an array of [key, value] pairs")
@@ -162,13 +168,13 @@ def check_tags(data: Any, is_key: bool = False) -> None:
 
     Unlike decoding, this reads no time zone files and hashes no keys, whose collisions could keep a peer busy.
     """
-    if type(data) not in (list, dict) or is_reference(data):
+    if type(data) not in (list, dict) or is_reference(data) or needs_blobs(data):
         return
     kind, payload = read_tagged(data) if type(data) is dict and TAG in data else ("", data)
     if is_key and kind in ("", "set", "dict"):
         raise ConversionError("a key or an item of a set cannot be a list, set or dict")
     if kind in FORMATS:
-        parse_formatted(kind, payload)
+        parse_formatted(kind, data)
     elif kind == "dict":
         convert_items(lambda pair: check_tags(pair[0], True), payload)
         convert_items(lambda pair: check_tags(pair[1]), payload)

@@ -14,6 +14,7 @@ from functools import partial
 from msgspec.structs import replace
 
 from quorate.consensus.protocol.handler_rpc import AwaitGrant, ReadJournal, RpcRequest, RpcResponse
+from quorate.conversion.blobs import VALUE_MAX_BYTES
 from quorate.netsim.world.clock import ContinuousClock
 from quorate.netsim.world.cluster import AttemptCallback
 from quorate.netsim.world.host import SimHost
@@ -31,7 +32,6 @@ from quorate.testing.attempt import VirtualAttempt
 from quorate.testing.crashes import CrashPoints
 from quorate.testing.workflows import WorkflowMonitor, describe_wait
 
-RESULT_MAX_BYTES = 256 * 1024
 START_S = (0.0001, 0.003)
 """Minimum and maximum virtual seconds between assigning an attempt to a worker and starting its handler."""
 STEP_S = (0.00001, 0.0002)
@@ -146,6 +146,7 @@ class LockstepWorkers:
 
     def _body(self, handler: Handler, run: VirtualAttempt) -> None:
         run.context.started_at = run.clock.monotonic()
+        run.context.blob_files = self._host.blobs
         run.context.hooks = self._registry.hooks
         run.context.find_handler = self._registry.get
         if handler.is_workflow:  # As in a real worker, a replay must not repeat any output.
@@ -156,7 +157,7 @@ class LockstepWorkers:
             handler,
             run.attempt,
             run.context,
-            RESULT_MAX_BYTES,
+            VALUE_MAX_BYTES,
         )
 
     def _finish(self, run: VirtualAttempt, outcome: AttemptOutcome) -> None:

@@ -12,8 +12,9 @@ from typing import Annotated, Any
 
 import msgspec
 
+from quorate.conversion.blobs import needs_blobs
 from quorate.conversion.codec import SchemaBuilder
-from quorate.conversion.converter import split_arguments
+from quorate.conversion.converter import POSITIONAL_KEY, split_arguments
 from quorate.conversion.plain import ConversionError
 from quorate.conversion.schema import ANY, Budget, Index, Indexes, Schema, check_value
 from quorate.scheduling.model.breaker import BreakerRule
@@ -230,6 +231,8 @@ def find_mismatch(
     """
     if isinstance(args, Mapping) and "$result" in args:
         return None  # The arguments are another task's result, which is not known yet.
+    if isinstance(args, Mapping) and (needs_blobs(args) or needs_blobs(args.get(POSITIONAL_KEY))):
+        return None  # Only a worker reads such a long list of arguments.
     positions, keywords = split_arguments(args)
     mismatch = _find_binding_mismatch(signature, len(positions), keywords)
     if mismatch is not None or not signature.schema:

@@ -62,6 +62,7 @@ __all__ = [
     "TaskRuntime",
     "TimelineEvent",
     "UniqueKey",
+    "all_arguments",
     "decode_timeline",
     "lineage_below",
     "live_bytes_of",
@@ -337,6 +338,14 @@ def total_args_bytes(task: "Task | NewTask") -> int:
     """Return the combined size of the arguments of a task and its failure handler."""
     on_failure = None if task.options is None else task.options.on_failure
     return len(task.args) + (0 if on_failure is None else len(on_failure.args))
+
+
+def all_arguments(task: "Task | NewTask") -> bytes:
+    """Return the arguments of a task, its failure handler and its compensation, joined for a search."""
+    if (options := task.options) is None:
+        return task.args
+    calls = (options.on_failure, None if options.partition is None else options.partition.compensation)
+    return b"".join([task.args, *[call.args for call in calls if call is not None]])
 
 
 def live_bytes_of(task: "Task | NewTask") -> int:

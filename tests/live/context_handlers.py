@@ -114,7 +114,7 @@ async def fetch_all() -> int:
 
 @quorate.task("c.statement", retry=RETRY)
 def statement() -> str:
-    return "x" * 300_000
+    return "x" * 64 * 1024 * 1024
 
 
 @quorate.task("c.raises")

@@ -2,6 +2,7 @@
 
 import msgspec
 
+from quorate.consensus.fsm.records.blobs import BlobIndex
 from quorate.consensus.fsm.records.sorted_index import SortedIndex
 from quorate.scheduling.model.effects import SavedCheckpoint
 from quorate.scheduling.model.task import Count, Instant, TaskId
@@ -36,7 +37,8 @@ class TaskCheckpoints(msgspec.Struct, array_like=True, gc=False):
 class CheckpointIndex:
     """In-memory index of checkpoints, rebuilt on restore."""
 
-    def __init__(self) -> None:
+    def __init__(self, blobs: BlobIndex) -> None:
+        self._blobs = blobs
         self.size = 0
         self.ended: SortedIndex[tuple[int, TaskId]] = SortedIndex()
         """(expiry time, task ID) for each ended task that has checkpoints."""
@@ -44,12 +46,14 @@ class CheckpointIndex:
 
     def add(self, record: TaskCheckpoints) -> None:
         self.size += record.size
+        self._blobs.count(b"".join([saved.state for saved in record.saved]), 1)
         if record.until_elapsed:
             self.ended.add((record.until_elapsed, record.task))
             self._ended_sizes[record.task] = record.size
 
     def remove(self, record: TaskCheckpoints) -> None:
         self.size -= record.size
+        self._blobs.count(b"".join([saved.state for saved in record.saved]), -1)
         if record.until_elapsed:
             self.ended.remove((record.until_elapsed, record.task))
             del self._ended_sizes[record.task]

@@ -8,6 +8,7 @@ from typing import Literal
 
 import msgspec
 
+from quorate.consensus.fsm.records.blobs import BlobIndex
 from quorate.consensus.fsm.records.sorted_index import UniqueSortedIndex
 from quorate.consensus.protocol.commands.reconciliation import OfflineResult, PartitionEpisode
 from quorate.scheduling.model.options import OnConflict, PartitionOptions
@@ -129,6 +130,11 @@ class ConflictRecord(msgspec.Struct, array_like=True, gc=False):
     """The principal that submitted the task. Merge and compensation tasks run as this principal."""
 
     @property
+    def values(self) -> bytes:
+        """The encoded fields that can refer to blobs."""
+        return msgspec.msgpack.encode((self.island, self.cluster, self.offline_result, self.record, self.options))
+
+    @property
     def size(self) -> int:
         """Approximate size of the retained data, in bytes."""
         result_bytes = sum([len(side.result or b"") for side in (self.island, self.cluster) if side is not None])
@@ -142,7 +148,8 @@ class ConflictRecord(msgspec.Struct, array_like=True, gc=False):
 class ConflictIndex:
     """In-memory index of network partitions and conflicts, rebuilt on restore."""
 
-    def __init__(self) -> None:
+    def __init__(self, blobs: BlobIndex) -> None:
+        self._blobs = blobs
         self.episodes: UniqueSortedIndex[tuple[int, EpisodeKey]] = UniqueSortedIndex()
         """(number, key) of every recorded network partition."""
         self.closed_episodes: UniqueSortedIndex[tuple[int, int, EpisodeKey]] = UniqueSortedIndex()
@@ -174,6 +181,7 @@ class ConflictIndex:
 
     def add_conflict(self, conflict: ConflictRecord) -> None:
         self.size += conflict.size
+        self._blobs.count(conflict.values, 1)
         self.numbers.add(conflict.number)
         if conflict.until:
             self.settled.add((conflict.until, conflict.number))
@@ -184,6 +192,7 @@ class ConflictIndex:
     def remove_conflict(self, conflict: ConflictRecord) -> None:
         """Remove a conflict from the index. Call this before changing the record."""
         self.size -= conflict.size
+        self._blobs.count(conflict.values, -1)
         self.numbers.discard(conflict.number)
         self.settled.discard((conflict.until, conflict.number))
         self.open.discard(conflict.number)

@@ -36,6 +36,7 @@ class NamespaceRecord(msgspec.Struct, array_like=True):
     closed: bool
     queues: dict[str, Count]
     retry: bytes
+    blob_bytes: Count = 0
     tokens: Count = 0
     """Tokens in the bucket that limits the submission rate, as of the time `filled_elapsed`. A task costs 1,000."""
     filled_elapsed: Instant = 0

@@ -47,6 +47,7 @@ def set_namespace(store: Store, command: SetNamespace) -> Applied:
         command.closed,
         dict(sorted(command.queues.items())),
         command.retry,
+        command.blob_bytes,
     )
     changed.tokens, changed.filled_elapsed = _initial_tokens(store, known, changed), store.now.elapsed
     store.namespaces.put(command.name, changed)

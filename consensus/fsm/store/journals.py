@@ -15,6 +15,7 @@ import msgspec
 from quorate.consensus.fsm.records.workflows import AbandonedChildren, JournalChunk, WorkflowRecord
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.tables import encode
+from quorate.conversion.blobs import REFERENCE_MARKER
 from quorate.scheduling.model.journal import JournalEntry, JournalEvent
 from quorate.scheduling.model.task import Task, TaskId, TaskRuntime
 
@@ -59,6 +60,8 @@ def append(store: Store, record: WorkflowRecord, event: JournalEvent, at_ms: int
     record.length += 1
     record.size_bytes += len(data)
     store.live_bytes += len(data)
+    if REFERENCE_MARKER in data:
+        store.blob_index.count(data, 1)
 
 
 def read(store: Store, record: WorkflowRecord, start: int, limit_bytes: int) -> list[JournalEntry]:
@@ -123,7 +126,7 @@ def drop(store: Store, task: TaskId) -> None:
 
 def _drop_chunks(store: Store, record: WorkflowRecord) -> None:
     for number in range(record.chunks):
-        store.journal_chunks.drop((record.task, number))
+        store.blob_index.count(store.journal_chunks.drop((record.task, number)).data, -1)
 
 
 def next_eviction(store: Store, queue: list[tuple[int, TaskId]]) -> int:

@@ -9,7 +9,7 @@ installed a snapshot therefore never reports an outdated outcome. Rows past the 
 from collections.abc import Iterable, Iterator
 
 from quorate.consensus.fsm.records.core import PURGED_BLOCK_SIZE, PurgedBlock
-from quorate.consensus.fsm.store.retention import expired_end_seq
+from quorate.consensus.fsm.store.retention import expired_end_seq, release_history_blobs
 from quorate.consensus.fsm.store.store import Store
 
 Span = tuple[int, int]
@@ -29,6 +29,7 @@ def mark_purged(store: Store, end_seq: int) -> None:
     bits[bit >> 3] |= 1 << (bit & 7)
     block.bits = bytes(bits)
     store.newly_purged.append(end_seq)
+    release_history_blobs(store, end_seq)
 
 
 def _drop_old(store: Store) -> None:

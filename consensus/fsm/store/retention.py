@@ -5,10 +5,12 @@ Invariants:
 - Sizes do not depend on the encoded `Task`, which grows when a release appends a field.
 """
 
+from quorate.consensus.fsm.records.blobs import HistoryBlobs
 from quorate.consensus.fsm.records.core import HistoryUsage
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.tables import encode
-from quorate.scheduling.model.task import Task
+from quorate.conversion.blobs import find_blobs
+from quorate.scheduling.model.task import Task, all_arguments
 
 BLOCKS = 128
 """The history expires in blocks of about 1/128 of `Limits.history_bytes`, so that the state needs no size per task."""
@@ -45,6 +47,8 @@ def _stored_bytes(task: Task, payload: int) -> int:
 
 def add_to_history(store: Store, task: Task, payload: int) -> None:
     """Count a task that has just ended, and expire the oldest tasks if the history exceeds its byte limit."""
+    if store.blobs.records:
+        _retain_blobs(store, task)
     usage, limit = store.now.history, store.bounds.history_bytes
     size = _stored_bytes(task, payload)
     usage.total_bytes += size
@@ -56,10 +60,25 @@ def add_to_history(store: Store, task: Task, payload: int) -> None:
         trim_history(usage, limit)
 
 
+def _retain_blobs(store: Store, task: Task) -> None:
+    handled = task.runtime and task.runtime.handled
+    if blobs := find_blobs(b"".join([all_arguments(task), task.result or b"", handled or b""])):
+        row = HistoryBlobs(task.end_seq, task.ended_age, blobs)
+        store.history_blobs.put(task.end_seq, row)
+        store.blob_index.count_history(row, 1)
+
+
+def release_history_blobs(store: Store, end_seq: int) -> None:
+    """Release the blobs of a finished task that leaves the history."""
+    if end_seq in store.history_blobs.records:
+        store.blob_index.count_history(store.history_blobs.drop(end_seq), -1)
+
+
 def trim_history(usage: HistoryUsage, limit_bytes: int) -> None:
     """Expire the oldest blocks of tasks until the rest fits in the limit."""
     while usage.total_bytes > limit_bytes and usage.blocks:
-        usage.floor, size = usage.blocks.pop(0)
+        end_seq, size = usage.blocks.pop(0)
+        usage.floor = max(usage.floor, end_seq)
         usage.total_bytes -= size
 
 

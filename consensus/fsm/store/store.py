@@ -14,6 +14,7 @@ from typing import Any
 import msgspec
 
 from quorate.consensus.fsm.records.barriers import BarrierIndex
+from quorate.consensus.fsm.records.blobs import BlobIndex
 from quorate.consensus.fsm.records.breakers import BreakerIndex
 from quorate.consensus.fsm.records.checkpoints import CheckpointIndex
 from quorate.consensus.fsm.records.conflicts import ConflictIndex
@@ -36,9 +37,10 @@ from quorate.consensus.fsm.store.timers import TaskTimers
 from quorate.consensus.protocol.commands import Limits
 from quorate.consensus.protocol.events import Event
 from quorate.consensus.protocol.levels import OLDEST
+from quorate.conversion.blobs import REFERENCE_MARKER
 from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.lifecycle import DIVERGED
-from quorate.scheduling.model.task import State, Task, TaskId, UniqueKey, live_bytes_of, unique_key_of
+from quorate.scheduling.model.task import State, Task, TaskId, UniqueKey, all_arguments, live_bytes_of, unique_key_of
 
 HELD = State.HELD
 READY = State.READY
@@ -117,7 +119,8 @@ class Store(Tables):
         self.notify_queue: deque[tuple[TaskId, int]] = deque()
         """(task ID, `end_seq`) of ended tasks whose dependents are not all notified yet, oldest first."""
         self.value_index = KvIndex()
-        self.checkpoint_index = CheckpointIndex()
+        self.blob_index = BlobIndex(self.blobs.records)
+        self.checkpoint_index = CheckpointIndex(self.blob_index)
         self.retained_journals = RetainedJournals()
         self.abandoning: UniqueSortedIndex[TaskId] = UniqueSortedIndex()
         """The keys of the `abandoned` records that have children to cancel."""
@@ -126,7 +129,7 @@ class Store(Tables):
         self.vote_index = VoteIndex()
         self.breaker_index = BreakerIndex()
         self.idempotency_index = IdempotencyIndex()
-        self.conflict_index = ConflictIndex()
+        self.conflict_index = ConflictIndex(self.blob_index)
         self.recovering: dict[TaskId, int] = {}
         """Maps each task that a peer failure interrupted to the ID of that failure, until the task runs again."""
         # State of the entry being applied.
@@ -147,6 +150,8 @@ class Store(Tables):
         """The peers whose sessions the current log entry opened, opened again or ended."""
         self.changed_clients: list[str] = []
         """The same for client sessions."""
+        self.changed_blobs: list[str] = []
+        """The blobs whose records the current log entry changed or deleted."""
         self.stale_priorities: dict[TaskId, None] = {}
         """The tasks whose inherited priority must be recomputed once the current log entry has been applied."""
 
@@ -202,6 +207,8 @@ class Store(Tables):
         counts.workflows += task.runtime is not None and task.runtime.has_journal
         if task.key:
             self.keys[task.namespace, task.key] = task.id
+        if task.options is not None or REFERENCE_MARKER in task.args:
+            self.blob_index.count(all_arguments(task), 1)
         if task.options is None:
             self.live_bytes += live_bytes_of(task) if task.labels else len(task.args)
         else:
@@ -235,6 +242,8 @@ class Store(Tables):
         """Remove an ended task from the indexes, except for its idempotency key, which passes to its tombstone."""
         if task.key:
             self.keys.discard_hash(task)
+        if task.options is not None or REFERENCE_MARKER in task.args:
+            self.blob_index.count(all_arguments(task), -1)
         counts = self.namespace_counts[task.namespace]
         counts.live -= 1
         counts.workflows -= task.runtime is not None and task.runtime.has_journal
@@ -428,14 +437,18 @@ class Store(Tables):
     def attach_schedule(self, schedule: ScheduleRecord) -> None:
         """Index a new or changed schedule."""
         self.live_bytes += len(schedule.spec.task.args)
+        self.blob_index.count(all_arguments(schedule.spec.task), 1)
         self.schedule_index.add(schedule)
 
     def detach_schedule(self, schedule: ScheduleRecord) -> None:
         """Remove a schedule from the indexes. Call this before changing the record."""
         self.live_bytes -= len(schedule.spec.task.args)
+        self.blob_index.count(all_arguments(schedule.spec.task), -1)
         self.schedule_index.remove(schedule)
 
     def attach_tombstone(self, tombstone: Tombstone) -> None:
+        if tombstone.result and REFERENCE_MARKER in tombstone.result:
+            self.blob_index.count(tombstone.result, 1)
         self.live_bytes += tombstone.size
         self.tombstone_bytes += tombstone.payload_bytes
         if self.tombstone_bytes > self.bounds.tombstone_bytes:
@@ -449,6 +462,8 @@ class Store(Tables):
             self.notify_queue.append((tombstone.id, tombstone.end_seq))
 
     def detach_tombstone(self, tombstone: Tombstone) -> None:
+        if tombstone.result and REFERENCE_MARKER in tombstone.result:
+            self.blob_index.count(tombstone.result, -1)
         self.live_bytes -= tombstone.size
         self.tombstone_bytes -= tombstone.payload_bytes
         if tombstone.key:

@@ -12,6 +12,7 @@ import msgspec
 from xxhash import xxh3_64_intdigest, xxh3_128_intdigest
 
 from quorate.consensus.fsm.records.barriers import BarrierArrival, BarrierGeneration
+from quorate.consensus.fsm.records.blobs import BlobRecord, HistoryBlobs
 from quorate.consensus.fsm.records.breakers import Breaker
 from quorate.consensus.fsm.records.breakers import Key as BreakerKey
 from quorate.consensus.fsm.records.checkpoints import TaskCheckpoints
@@ -287,6 +288,8 @@ class Tables:
         self.abandoned = StateTable[TaskId, AbandonedChildren](
             "abandoned", AbandonedChildren, lambda record: record.parent
         )
+        self.blobs = StateTable[str, BlobRecord]("blobs", BlobRecord, lambda record: record.id)
+        self.history_blobs = StateTable[int, HistoryBlobs]("history_blobs", HistoryBlobs, lambda record: record.end_seq)
         self._hash = 0
         self._touched = [table.touched for table in self.all()]
         self._all = self.all()
@@ -338,6 +341,8 @@ class Tables:
             self.workflows,
             self.journal_chunks,
             self.abandoned,
+            self.blobs,
+            self.history_blobs,
         )
 
     def rehash(self) -> None:

@@ -11,6 +11,7 @@ from quorate.consensus.fsm.resources.priority import propagate_urgency, update_b
 from quorate.consensus.fsm.store import journals
 from quorate.consensus.fsm.store.purged import is_purged, is_retained, mark_purged
 from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.fsm.tasks import checkpoint_retention
 from quorate.consensus.fsm.tasks.submit import STALE_LOOKUP
 from quorate.consensus.fsm.tasks.tombstones import drop
 from quorate.consensus.fsm.tasks.transitions import record_event
@@ -41,6 +42,8 @@ def _purge_one(store: Store, task: TaskId, end_seq: int) -> str:
     elif not is_retained(store, end_seq):
         return "not_found"
     journals.drop(store, task)
+    if (checkpoints := store.checkpoints.records.get(task)) is not None:
+        checkpoint_retention.drop(store, checkpoints)
     mark_purged(store, end_seq)
     return ""
 

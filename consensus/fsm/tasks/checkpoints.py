@@ -21,6 +21,7 @@ from quorate.consensus.protocol.commands import (
     SaveCheckpoint,
     reject,
 )
+from quorate.conversion.blobs import value_size
 from quorate.scheduling.model.effects import Checkpoint, SavedCheckpoint, checksum_of
 from quorate.scheduling.model.task import Task, TaskId
 
@@ -46,8 +47,8 @@ def save(store: Store, command: SaveCheckpoint) -> Applied:
 def validate(store: Store, checkpoint: Checkpoint) -> Refused | None:
     """Check a checkpoint's size and checksum without changing the state."""
     bounds, size = store.bounds, len(checkpoint.state)
-    if size > bounds.checkpoint_bytes:
-        return reject("checkpoint_too_large", field="state", size=size, limit=bounds.checkpoint_bytes)
+    if (total := value_size(checkpoint.state)) > bounds.checkpoint_bytes:
+        return reject("checkpoint_too_large", field="state", size=total, limit=bounds.checkpoint_bytes)
     if checksum_of(checkpoint.state) != checkpoint.checksum:
         return reject("checksum", field="state")
     missing = store.checkpoint_index.size + size - bounds.checkpoint_total_bytes

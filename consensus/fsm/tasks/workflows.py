@@ -139,6 +139,8 @@ def restart(store: Store, task: Task, outcome: Restart) -> None:
     record.seen = record.signals_read = 0
     transitions.stop(store, task)
     store.live_bytes += len(outcome.args) - len(task.args)
+    store.blob_index.count(task.args, -1)
+    store.blob_index.count(outcome.args, 1)
     task.state, task.args = State.READY, outcome.args
     transitions.end_workflow_attempt(store, task, "restarted", "")
 

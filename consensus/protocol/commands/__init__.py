@@ -13,6 +13,7 @@ Invariants:
 # ruff: noqa: F401
 
 from quorate.consensus.protocol.commands.barriers import Arrive, Depart, ResolveBarrier
+from quorate.consensus.protocol.commands.blobs import AddBlobs, ReportBlobs
 from quorate.consensus.protocol.commands.breakers import ResetBreaker
 from quorate.consensus.protocol.commands.cluster import Limit, Limits, RaiseLevel, SetLimits
 from quorate.consensus.protocol.commands.configs import DeleteConfig, PutConfig
@@ -93,7 +94,7 @@ Command = (
     OpenSession | UpdateSession | CloseSession | Submit | Claim | WithdrawClaim | Finish | MakeReady | Cancel
     | RetryTask | CommitResults | ReportStop | SetLimits | RaiseLevel
     | SetSchedule | DeleteSchedule | PauseSchedule | ResumeSchedule | FireSchedule | TriggerSchedule
-    | ExpireDeclarations | AppendJournal | SendSignal
+    | ExpireDeclarations | AppendJournal | SendSignal | AddBlobs | ReportBlobs
     | PurgeTasks | ChangeValue | SaveCheckpoint | RejectCheckpoint | RestoreCheckpoint
     | PutConfig | DeleteConfig
     | ResetBreaker

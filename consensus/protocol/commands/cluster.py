@@ -36,7 +36,7 @@ class Limits(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
     """The maximum number of keys per namespace."""
     kv_total_bytes: Limit = 256 << 20
     """The maximum total size of all keys and values in the key-value store."""
-    checkpoint_bytes: Limit = 256 * 1024
+    checkpoint_bytes: Limit = 64 << 20
     checkpoints_per_task: Annotated[int, msgspec.Meta(ge=1, le=100)] = 3
     """The number of checkpoints retained per task."""
     checkpoint_total_bytes: Limit = 256 << 20
@@ -52,6 +52,8 @@ class Limits(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
     """The length at which the journal of a workflow accepts no more calls and signals."""
     journal_bytes: Annotated[int, msgspec.Meta(ge=1, le=1 << 46)] = 16 << 20
     """The size at which the journal of a workflow accepts no more calls and signals."""
+    blob_bytes: Limit = 16 << 30
+    """The maximum total size of the large values, of which every voter has a copy."""
 
 
 class SetLimits(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="set_limits"):

@@ -35,6 +35,8 @@ class SetNamespace(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_
     """The fair-share weight of each queue. Unlisted queues have weight 1."""
     retry: bytes = b""
     """The default retry policy, encoded as msgpack, or empty for none."""
+    blob_bytes: Count = 0
+    """The maximum total size of the namespace's large values."""
 
 
 class Pause(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="pause"):

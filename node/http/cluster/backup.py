@@ -10,6 +10,7 @@ from aiohttp import web
 
 from quorate.api import cluster as api
 from quorate.consensus.admin.backup import BackupStream
+from quorate.conversion.blobs import BlobId
 from quorate.node.admission.errors import ProblemError
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
@@ -55,7 +56,13 @@ async def _send(service: HttpService, request: HttpRequest, backup: BackupStream
     request.mark_established()
     await response.prepare(request.raw)
     for chunk in backup.chunks():
-        await response.write(chunk)
+        await (response.write(chunk) if chunk else _fetch_blob(service, backup.next_blob))
         await asyncio.sleep(0)  # Reading a chunk blocks on the disk, so yield between chunks.
     await response.write_eof()
     return response
+
+
+async def _fetch_blob(service: HttpService, blob: BlobId) -> None:
+    peer, fetched = service.peer, asyncio.Event()
+    peer.blobs.fetch(blob, peer.now() + BACKUP_TIMEOUT_S, lambda _outcome, _index: fetched.set(), verify=True)
+    await fetched.wait()

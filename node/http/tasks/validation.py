@@ -9,6 +9,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from quorate.api.tasks import TaskRequest
+from quorate.conversion.blobs import needs_blobs
 from quorate.conversion.schema import Budget
 from quorate.node.admission.errors import ProblemError, invalid_field, unknown_handler_message
 from quorate.node.http.service import HttpService
@@ -85,7 +86,8 @@ def _list_members(task: TaskRequest) -> Iterator[tuple[str, Any]]:
     args = task.args if task.handler in MODE_BY_HANDLER and isinstance(task.args, Mapping) else {}
     for field in ("steps", "tasks", "stages", "map", "combine", "reduce", "worker"):
         for member in value if isinstance(value := args.get(field), list) else filter(None, [value]):
-            yield f"args.{field}", member.get("handler") if isinstance(member, dict) else member
+            if not needs_blobs(member):
+                yield f"args.{field}", member.get("handler") if isinstance(member, dict) else member
 
 
 def check_strategy(service: HttpService, strategy: str) -> None:

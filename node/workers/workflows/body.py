@@ -22,6 +22,7 @@ from typing import Any, Protocol
 
 import msgspec
 
+from quorate.conversion.blobs import find_blobs
 from quorate.conversion.durations import Duration, to_seconds
 from quorate.conversion.plain import ConversionError, encode_json
 from quorate.conversion.references import HasOutput
@@ -30,6 +31,7 @@ from quorate.conversion.task_errors import make_task_error
 from quorate.conversion.untyped import decode_untyped
 from quorate.errors import TaskCancelledError, TaskFailedError
 from quorate.node.handlers.effects import StagedHandle
+from quorate.node.handlers.values import ValueLostError
 from quorate.node.workers.errors import flatten_group, to_task_error
 from quorate.node.workers.workflows.driver import Driver, StepPayload
 from quorate.node.workers.workflows.loop import SAGAS, WorkflowLoop, end_tasks, find_source_line
@@ -47,7 +49,7 @@ class SignalType(Protocol):
     @property
     def name(self) -> str: ...
 
-    def decode(self, data: bytes) -> Any: ...
+    def decode(self, data: bytes, load: Callable[[bytes, Callable[[bytes], Any]], Any]) -> Any: ...
 
 
 class ChildHandle(HasOutput[Any]):
@@ -96,7 +98,7 @@ class ChildHandle(HasOutput[Any]):
         if (error := self.exception(timeout)) is not None:
             raise error
         assert self._call.outcome is not None
-        return self._decode(msgspec.json.decode(self._call.outcome.result or b""))
+        return self._decode(self._workflow.load(self._call.outcome.result or b""))
 
     def __await__(self) -> Generator[Any, None, Any]:
         try:
@@ -206,11 +208,30 @@ class Body:
     def advance(self) -> None:
         """Deliver the next event, and do whatever it takes to get one."""
         self.check_active()
+        with self._outside_body():
+            while not self.replay.advance():
+                self.driver.work()
+
+    def load(self, stored: bytes, decode: Callable[[bytes], Any] = msgspec.json.decode) -> Any:
+        """Return the JSON data of a result or signal in the journal."""
+        if not find_blobs(stored):
+            return decode(stored)
+        with self._outside_body():
+            try:
+                return self.driver.values.load(stored, decode)
+            except ConversionError as error:  # Every replay sees this error, so the function may handle it.
+                invalid = error
+            except ValueLostError:
+                self.driver.check_active()
+                raise
+        raise invalid
+
+    @contextlib.contextmanager
+    def _outside_body(self) -> Iterator[None]:
         loop, self.is_in_body = asyncio._get_running_loop(), False
         asyncio._set_running_loop(None)  # A step may use asyncio itself.
         try:
-            while not self.replay.advance():
-                self.driver.work()
+            yield
         except DivergenceError as error:
             self.diverge(error)
         # The function must not handle an error that its journal does not have.
@@ -376,7 +397,7 @@ class Body:
         self.check_active()
         while unread := self.replay.signals[signal.name]:
             try:
-                return [signal.decode(unread[0][1])]
+                return [signal.decode(unread[0][1], self.load)]
             except (ConversionError, msgspec.DecodeError, RecursionError) as error:
                 self.replay.take_signal(signal.name, problem := str(error).encode(errors="replace").decode())
                 log.warning("Skipped a value of the signal %s: %s", signal.name, problem)

@@ -89,6 +89,7 @@ class Driver:
         self.interventions: list[str] = []
         """Descriptions of the failed compensations that wait for an operator."""
         self.page = JournalPage((), 0, 0, 0.0)
+        self.values = context.open_values()
         self._replay = replay
         self._attempt = attempt
         self._context = context

@@ -9,15 +9,18 @@ import inspect
 import logging
 import sys
 import traceback
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 import msgspec
 
+from quorate.conversion.blobs import BlobId
 from quorate.conversion.converter import split_arguments
+from quorate.conversion.plain import decode_exact
 from quorate.errors import TaskFailedError
 from quorate.node.handlers.context import Context, reset_current, set_current
 from quorate.node.handlers.effects import DEFAULT_STAGING
+from quorate.node.handlers.values import DetachedFiles
 from quorate.node.workers.arguments import encode_result
 from quorate.node.workers.errors import flatten_group, skip_own_frames, to_task_error
 from quorate.node.workers.interruption import call_interruptibly
@@ -68,9 +71,12 @@ class _DryDriver(Driver):
         self.work()
 
 
-def check_replay(handler: Handler, attempt: Attempt, entries: Iterable[JournalEntry]) -> str:
+def check_replay(
+    handler: Handler, attempt: Attempt, entries: Iterable[JournalEntry], blobs: Mapping[BlobId, bytes] | None = None
+) -> str:
     """Replay a journal without running or writing anything. Return how the code diverges, or "" if it does not."""
     context = Context(attempt, DEFAULT_STAGING)
+    context.blob_files = DetachedFiles(blobs or {})
     replay = Replay(attempt.task, compare_arguments=handler.compare_arguments)
     replay.load(entries)
     if not replay.seed:
@@ -190,11 +196,21 @@ def _conclude(
         driver.finish([body.replay.describe_failure(())])
         return AcceptCancel()
     if exception is not None and (restart := find_restart(exception)):
+        limit = context.args_max_bytes
+        args, size = context.open_values().dump(decode_exact(restart.arguments), limit, is_arguments=True)
+        if size > limit:
+            return _fail(
+                body,
+                context,
+                TaskError("BadArguments", f"the arguments of the restart have {size:,} bytes; the limit is {limit:,}"),
+            )
         driver.finish()
-        return Restart(driver.status, restart.arguments)
+        return Restart(driver.status, args)
     if error is not None:
         return _fail(body, context, error, exception)
-    if isinstance(result := encode_result(value, body.handler, result_max_bytes or 1 << 32), TaskError):
+    if isinstance(
+        result := encode_result(value, body.handler, context.open_values(), result_max_bytes or 1 << 32), TaskError
+    ):
         return _fail(body, context, result)
     driver.finish()
     return Succeeded(result, ran_ms=context.elapsed_ms)

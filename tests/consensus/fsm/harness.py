@@ -6,6 +6,7 @@ import msgspec
 from xxhash import xxh3_64_intdigest, xxh3_128_intdigest
 
 from quorate.consensus.fsm import ApplyResult, SnapshotRestore, StateMachine
+from quorate.consensus.fsm.records.blobs import BlobIndex
 from quorate.consensus.fsm.records.core import Tombstone
 from quorate.consensus.fsm.records.sorted_index import SortedIndex
 from quorate.consensus.fsm.store.tables import AnyTable, Tables
@@ -216,7 +217,8 @@ def dump_lock_index(machine: StateMachine) -> Any:
 
 def dump_index(index: object) -> dict[str, Any]:
     """Return the attributes of an in-memory lookup index as plain values that can be compared with `==`."""
-    return {name: list(value) if isinstance(value, SortedIndex) else value for name, value in vars(index).items()}
+    values = {name: value for name, value in vars(index).items() if not isinstance(value, BlobIndex)}
+    return {name: list(value) if isinstance(value, SortedIndex) else value for name, value in values.items()}
 
 
 def hash_of(table: AnyTable, record: msgspec.Struct) -> int:
@@ -286,6 +288,7 @@ def check_invariants(machine: StateMachine) -> None:
     assert dump_index(rebuilt._store.idempotency_index) == dump_index(machine._store.idempotency_index)
     assert dump_lock_index(rebuilt) == dump_lock_index(machine)
     assert dump_index(restored.barrier_index) == dump_index(store.barrier_index)
+    assert dump_index(restored.blob_index) == dump_index(store.blob_index)
     assert dump_index(restored.vote_index) == dump_index(store.vote_index)
     assert dump_index(restored.conflict_index) == dump_index(store.conflict_index)
     assert dump_index(restored.retained_journals) == dump_index(store.retained_journals)

@@ -20,6 +20,7 @@ from quorate.consensus.replica.settings import PeerSettings
 from quorate.consensus.storage.snapshot import snapshot_index
 from quorate.consensus.storage.wal_recovery import CorruptWalError, Entry, ForeignWalError
 from quorate.netsim.scenario.violation import Violation
+from quorate.netsim.world.blobs import SimBlobFiles, SimBlobs
 from quorate.netsim.world.clock import SeededEntropy, TimeSource, VirtualClock
 from quorate.netsim.world.history import SimHistory
 from quorate.scheduling.model.task import Attempt, TaskId
@@ -182,6 +183,7 @@ def open_peer(files: Files, settings: PeerSettings) -> tuple[Peer, StaticDisk, S
         disk=disk,
         work=null_ports,
         history=SimHistory(lambda *_later: None),
+        blobs=SimBlobs(SimBlobFiles(), lambda _call: None),
     )
     peer = Peer(settings, ports)
     return peer, disk, peer.open()

@@ -27,6 +27,7 @@ from quorate.consensus.replica.settings import PeerSettings
 from quorate.consensus.replica.ticker import Ticker
 from quorate.netsim.runner.loader import parse_scenario
 from quorate.netsim.runner.play import play, run_until_tombstones_deleted
+from quorate.netsim.world.blobs import SimBlobs
 from quorate.netsim.world.network import NetworkPort
 from quorate.netsim.world.world import World
 from quorate.scheduling.model.task import Attempt, AttemptOutcome, NewTask, Succeeded, Task, TaskId
@@ -187,6 +188,7 @@ def attempts_of_a(log: LogHarness, work: RecordingWorkers) -> tuple[AttemptManag
         disk=world.hosts["a"].disk,
         work=work,
         history=world.hosts["a"].history,
+        blobs=SimBlobs(world.hosts["a"].blobs, lambda _call: None),
     )
     peer = FakePeer(log.machine, settings, ports)
     replica = cast(Replica, peer)

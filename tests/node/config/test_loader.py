@@ -48,7 +48,7 @@ def problems_of(directory: Path, text: str | bytes, peer_id: str | None = None) 
 def test_minimal_file_uses_documented_defaults(tmp_path: Path) -> None:
     config = load(write_config(tmp_path, VALID), "b")
     assert config.warnings == ()
-    assert config.limits.args_bytes == config.limits.result_bytes == 256 * 1024
+    assert config.limits.args_bytes == config.limits.result_bytes == 64 * 1024 * 1024
     assert config.limits.request_bytes == 4 * 1024 * 1024
     assert config.limits.request_tasks == 10_000
     assert config.limits.poison_limit == 5
@@ -242,14 +242,6 @@ def test_bracketed_ipv6_address_is_accepted(tmp_path: Path) -> None:
             "placement.weights",
             "all placement weights are 0",
             "remove",
-        ),
-        (
-            "cluster: shop",
-            "cluster: shop\nlimits:\n  args_bytes: 5000000",
-            3,
-            "limits.args_bytes",
-            "got 5,000,000, expected at most request_bytes",
-            "raise `request_bytes`",
         ),
         (
             "cluster: shop",

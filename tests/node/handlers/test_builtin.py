@@ -8,13 +8,14 @@ from typing import Any, ClassVar
 
 import pytest
 
+from quorate.netsim.world.blobs import SimBlobFiles
 from quorate.node.handlers.builtin import builtin_handlers
 from quorate.node.handlers.context import Context
 from quorate.node.handlers.effects import StagingSettings
 from quorate.node.handlers.registry import HandlerRegistry
 from quorate.node.workers.invocation import invoke_handler
 from quorate.scheduling.model.configs import MODE_BY_HANDLER
-from quorate.scheduling.model.task import AttemptOutcome, Failed, Returned
+from quorate.scheduling.model.task import AttemptOutcome, Failed, Returned, Succeeded
 from tests.node.workers.harness import error_type, make_attempt, pool_harness, value_of
 
 
@@ -98,7 +99,13 @@ def test_shell_reports_output_and_exit_code() -> None:
 
 
 def test_shell_keeps_tail_of_long_output() -> None:
-    result = value_of(run(builtin_registry(with_shell=True), "builtin.shell", {"command": "seq 1 100000"}))
+    attempt = make_attempt("builtin.shell", {"command": "seq 1 100000"})
+    context, handler = Context(attempt, StagingSettings()), builtin_registry(with_shell=True).get("builtin.shell")
+    context.blob_files = SimBlobFiles()
+    assert handler is not None
+    outcome = invoke_handler(handler, attempt, context, 256 * 1024)
+    assert isinstance(outcome, Succeeded)
+    result = context.open_values().load(outcome.result)
     assert len(result["stdout"]) == 64 * 1024
     assert result["stdout"].endswith("100000\n")
 

@@ -10,6 +10,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from quorate.conversion.blobs import VALUE_MAX_BYTES
 from quorate.node.handlers import context as handlers_context
 from quorate.node.handlers.context import Context, NoContextError, current
 from quorate.node.handlers.effects import STAGED_MAX_BYTES, InvalidEffectError, StagingSettings
@@ -154,7 +155,7 @@ def test_submit_rejects_invalid_option(context: Context, options: dict[str, Any]
 
 
 def test_submit_rejects_invalid_arguments(context: Context) -> None:
-    for value in (object(), "x" * 256 * 1024, "\ud800"):
+    for value in (object(), "x" * VALUE_MAX_BYTES, "\ud800"):
         with pytest.raises(InvalidEffectError) as caught:
             context.submit("t.show", value=value)
         assert caught.value.field == "args"
@@ -164,13 +165,19 @@ def test_submit_rejects_invalid_arguments(context: Context) -> None:
 
 
 def test_total_size_of_tasks_submitted_by_handler_is_limited(context: Context) -> None:
-    value = "x" * 200_000
-    fit = STAGED_MAX_BYTES // 200_050
-    for _ in range(fit):
-        context.submit("t.show", value=value)
+    def submit_many() -> None:
+        for _ in range(STAGED_MAX_BYTES // 900):
+            context.submit("t.show", value="x" * 900)
+
     with pytest.raises(InvalidEffectError, match="in total"):
-        context.submit("t.show", value=value)
-    assert len(context.staged) == fit
+        submit_many()
+    assert len(context.staged) > STAGED_MAX_BYTES // 1_100
+
+
+def test_arguments_just_below_the_threshold_move_to_blobs_as_the_buffer_fills(context: Context) -> None:
+    for _ in range(200):
+        context.submit("t.show", value="x" * 60_000)
+    assert sum(len(task.args) for task in context.staged) < STAGED_MAX_BYTES
 
 
 def test_context_logger_adds_details_of_the_attempt_to_log_records(context: Context) -> None:

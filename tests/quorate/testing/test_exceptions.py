@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 import quorate
+from quorate.conversion.blobs import VALUE_MAX_BYTES
 from quorate.testing import Cluster
 
 RETRY_ONCE = quorate.Retry(max=1, schedule=(1,), on=["ConnectionError", "OSError:ENOSPC"])
@@ -108,13 +109,13 @@ def test_instruction_of_another_task_is_an_ordinary_error(cluster: Cluster) -> N
 
 
 @pytest.mark.parametrize(
-    "result", ["x" * 300_000, float("nan"), object(), "\ud800", [1]], ids=lambda value: type(value).__name__
+    "result", ["oversized", float("nan"), object(), "\ud800", [1]], ids=lambda value: type(value).__name__
 )
 def test_result_that_cannot_be_stored_is_not_retried(cluster: Cluster, result: Any) -> None:
     @quorate.task("t.statement", retry=quorate.Retry(max=3, schedule=(0.1,)))
     def statement() -> str | float:
         cluster.effect("mailed")
-        return result  # type: ignore[no-any-return]
+        return "x" * VALUE_MAX_BYTES if result == "oversized" else result
 
     cluster.register(statement)
     error = cluster.submit(statement).exception()

@@ -193,9 +193,8 @@ def test_progress_is_visible_while_tasks_keep_ending(cluster: Cluster, work: Wor
 
 
 @pytest.mark.usefixtures("work", "batches")
-def test_oversized_reduce_fails_with_advice_and_works_with_combine() -> None:
-    with pytest.raises(quorate.TaskFailedError, match="`combine`"):
-        patterns.map_reduce([100_000] * 6, pad, count).submit().result()
+def test_large_results_are_reduced_with_and_without_combine() -> None:
+    assert patterns.map_reduce([100_000] * 6, pad, count).submit().result() == 600_000
     assert patterns.map_reduce([100_000] * 6, pad, total, combine=count, chunk=2).submit().result() == 600_000
 
 

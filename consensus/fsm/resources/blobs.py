@@ -1,0 +1,153 @@
+"""Register blobs, enforce their limits, and delete them when nothing refers to them.
+
+Invariants:
+- A command that refers to an unregistered blob is rejected, so the log orders every use against the deletion.
+- A blob is deleted only at the end of a log entry, so a reference can move from one record to another.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Iterable
+from typing import Any
+
+from quorate.consensus.fsm.codec import read_command
+from quorate.consensus.fsm.records.blobs import BlobRecord
+from quorate.consensus.fsm.store.retention import expired_end_seq, release_history_blobs
+from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.protocol import commands
+from quorate.consensus.protocol.commands import AddBlobs, Applied, Done, Refused, ReportBlobs, reject
+from quorate.conversion.blobs import BlobId, find_blobs, namespace_of, size_of
+from quorate.scheduling.model.effects import Checkpoint
+from quorate.scheduling.model.journal import Ended, Restart
+from quorate.scheduling.model.task import NewTask, all_arguments
+
+UPLOAD_MS = 600_000
+"""How long an upload waits for a command that refers to it."""
+_PARTS: dict[type, Callable[[Any], Iterable[object]]] = {
+    NewTask: lambda task: [all_arguments(task)],
+    Checkpoint: lambda checkpoint: [checkpoint.state],
+    Ended: lambda ended: [ended.result],
+    Restart: lambda restart: [restart.args],
+    commands.AppendJournal: lambda append: [*append.records, append.tasks, *append.effects],
+    commands.CommitResults: lambda commit: [result for _, _, result in commit.results],
+    commands.Finish: lambda finish: finish.ops,
+    commands.FinishedDependency: lambda found: [found.result],
+    commands.OfflineResult: lambda result: [result.new, *result.ops],
+    commands.Reconcile: lambda reconcile: reconcile.results,
+    commands.RetryTask: lambda retry: [retry.record, *retry.found],
+    commands.SaveCheckpoint: lambda save: [save.checkpoint],
+    commands.SendSignal: lambda signal: [signal.value],
+    commands.SetResult: lambda outcome: [outcome.result],
+    commands.SetSchedule: lambda schedule: [schedule.spec.task],
+    commands.StageTasks: lambda stage: [*stage.tasks, *stage.found],
+    commands.Submit: lambda submit: [*submit.tasks, *submit.found],
+}
+"""Lists the stored values of each type that can have any, or the parts that contain them."""
+
+
+def blobs_in(*parts: object) -> list[BlobId]:
+    """Return the blobs to which the values in commands, or in their parts, refer."""
+    found: list[BlobId] = []
+    for each in parts:
+        part = read_command(each.command) if isinstance(each, commands.IdempotentCommand) else each
+        if isinstance(part, bytes):
+            found += find_blobs(part)
+        elif type(part) in _PARTS:
+            found += blobs_in(*_PARTS[type(part)](part))
+    return found
+
+
+def check_registered(store: Store, blobs: Iterable[BlobId]) -> Refused | None:
+    unknown = next((blob for blob in blobs if blob not in store.blobs.records), None)
+    return None if unknown is None else reject("unknown_blob", blob=unknown)
+
+
+def check_capacity(store: Store, namespace: str, size_bytes: int) -> Refused | None:
+    """Return a rejection if that many more bytes would exceed the cluster's limit or the namespace's quota."""
+    index, settings = store.blob_index, store.namespaces.records.get(namespace)
+    if settings is not None and 0 < settings.blob_bytes < index.size_in(namespace) + size_bytes:
+        used, limit = index.size_in(namespace), settings.blob_bytes
+        return reject("quota.blobs", field="namespace", namespace=namespace, size=size_bytes, used=used, limit=limit)
+    if index.size_bytes + size_bytes > store.bounds.blob_bytes:
+        return reject("blobs_full", size=size_bytes, limit=store.bounds.blob_bytes)
+    return None
+
+
+def add(store: Store, command: AddBlobs) -> Applied:
+    sizes: Counter[str] = Counter()
+    for blob in set(command.blobs) - store.blobs.records.keys():
+        sizes[namespace_of(blob)] += size_of(blob)
+    for namespace, size_bytes in [*sorted(sizes.items()), ("", sizes.total())]:
+        if size_bytes and (rejection := check_capacity(store, namespace, size_bytes)):
+            return rejection
+    for blob in command.blobs:
+        if blob not in store.blobs.records:
+            store.blobs.put(blob, BlobRecord(blob, store.now.index))
+            store.blob_index.add(store.blobs.records[blob])
+        _count_upload(store, store.blobs.records[blob], 1)
+    return report(store, ReportBlobs(command.peer, command.disk, dict.fromkeys(command.blobs, True)))
+
+
+def use_uploads(store: Store, blobs: Iterable[BlobId]) -> None:
+    """End one upload for each reference of an applied command, so that only references keep the blob from now on."""
+    for record in map(store.blobs.records.__getitem__, blobs):
+        if record.uploads:
+            _count_upload(store, record, -1)
+
+
+def _count_upload(store: Store, record: BlobRecord, change: int) -> None:
+    store.blobs.touch(record.id)
+    store.blob_index.remove(record)
+    if change > 0:
+        record.uploads *= record.until_elapsed > store.now.elapsed  # Expired uploads no longer count.
+        record.until_elapsed = store.now.elapsed + UPLOAD_MS
+    record.uploads += change
+    if not record.uploads:
+        record.until_elapsed = 0
+    store.blob_index.add(record)
+
+
+def report(store: Store, command: ReportBlobs) -> Applied:
+    for blob, is_held in command.held.items():
+        if (record := store.blobs.records.get(blob)) is not None:
+            store.blobs.touch(blob)
+            store.changed_blobs.append(blob)
+            record.holders.pop(command.peer, None)
+            if is_held:
+                record.holders[command.peer] = command.disk
+    return Done()
+
+
+def delete_one(store: Store) -> bool:
+    """Delete one blob to which nothing refers. Return False if none is due."""
+    head = store.blob_index.unreferenced.head
+    if not head or head[0][0] > store.now.elapsed:
+        return False
+    store.changed_blobs.append(head[0][1])
+    store.blob_index.remove(store.blobs.drop(head[0][1]))
+    return True
+
+
+def next_release(store: Store, queue: list[int]) -> int:
+    """Return the cluster monotonic time at which the oldest finished task with blobs is deleted from the history."""
+    row, clocks = store.history_blobs.records[queue[0]], store.now.adjustments
+    if row.end_seq <= expired_end_seq(store) or _is_history_too_large(store):
+        return 0
+    return max(
+        0, row.ended_age + store.bounds.history_ms + clocks.revoked_ms + clocks.unconfirmed_ms - clocks.downtime_ms
+    )
+
+
+def _is_history_too_large(store: Store) -> bool:
+    """Return whether the oldest finished tasks must expire, so that their blobs leave room for new tasks."""
+    return len(store.history_blobs.records) > 1 and store.blob_index.history_bytes > store.bounds.blob_bytes // 2
+
+
+def release_one(store: Store) -> bool:
+    """Release the blobs of one task that has left the history. Return False if none has."""
+    head = store.blob_index.history.head
+    if not head or next_release(store, head) > store.now.elapsed:
+        return False
+    if _is_history_too_large(store):
+        store.now.history.floor = max(store.now.history.floor, head[0])
+    release_history_blobs(store, head[0])
+    return True

@@ -1,0 +1,180 @@
+"""Blobs as files in the data directory. The peer and its workers use the same directory.
+
+Invariants:
+- A file directly in the directory was complete and flushed before it got its name.
+- New blobs wait in `inbox`, so the peer's deletion of a blob never removes a newer write of the same content.
+"""
+
+import asyncio
+import contextlib
+import errno
+import os
+import re
+import shutil
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from pathlib import Path
+from typing import IO, TypeVar
+
+from quorate.conversion.blobs import BLOB_PATTERN, BlobHash, BlobId, is_intact, size_of
+from quorate.node.system.private_files import create_private_directory, open_private
+from quorate.platforms import flush_directory, flush_file
+
+DIRECTORY_NAME = "blobs"
+READ_BYTES = 256 * 1024
+THREADS = 4
+ABANDONED_S = 600.0
+"""The age at which a file in the inbox is deleted, unless a running attempt may have written it."""
+
+T = TypeVar("T")
+
+
+class BlobDirectory:
+    """Implements `BlobFiles`. A write fails if it would leave less than `floor_bytes` free on the disk."""
+
+    def __init__(self, path: Path, floor_bytes: int = 0) -> None:
+        self.path, self._inbox = path, path / "inbox"
+        self._floor_bytes = floor_bytes
+
+    def prepare(self) -> None:
+        """Create the directory, and delete what an earlier process has left in the inbox."""
+        create_private_directory(self.path)
+        create_private_directory(self._inbox)
+        flush_directory(self.path.parent)
+        self.clear_inbox(0)
+
+    def clear_inbox(self, age_s: float) -> None:
+        for path in self._inbox.iterdir():
+            with contextlib.suppress(FileNotFoundError):
+                if not age_s or path.stat().st_mtime < time.time() - age_s:
+                    path.unlink()
+
+    def require_space(self, size_bytes: int) -> None:
+        if shutil.disk_usage(self.path).free - size_bytes < self._floor_bytes:
+            raise OSError(errno.ENOSPC, "the data disk has no room for a large value; free some space")
+
+    def names(self) -> list[BlobId]:
+        return sorted(path.name for path in self.path.iterdir() if re.fullmatch(BLOB_PATTERN, path.name))
+
+    def create(self, namespace: str) -> "_Writer":
+        return _Writer(self._inbox, namespace, self.require_space)
+
+    def write(self, namespace: str, data: bytes) -> BlobId:
+        writer = self.create(namespace)
+        try:
+            writer.write(data)
+            return writer.finish()
+        except BaseException:
+            writer.abort()
+            raise
+
+    def read(self, blob: BlobId, offset: int = 0, size: int = -1) -> bytes:
+        # The peer can move the file out of the inbox between two attempts to open it.
+        for directory in (self.path, self._inbox, self.path):
+            with contextlib.suppress(FileNotFoundError), (directory / blob).open("rb") as file:
+                file.seek(offset)
+                return file.read(size)
+        raise FileNotFoundError(errno.ENOENT, "this peer has no copy of the large value", blob)
+
+    def verify(self, blob: BlobId) -> bool:
+        try:
+            with (self.path / blob).open("rb") as file:
+                return _is_intact(blob, file)
+        except OSError as error:
+            if error.errno in (errno.ENOENT, errno.EIO):
+                return False
+            raise
+
+    def adopt(self, blob: BlobId) -> bool:
+        # Another writer can replace the file in the inbox at any time, with one that is not flushed.
+        claimed = self._inbox / f"{blob}.adopted"
+        try:
+            (self._inbox / blob).rename(claimed)
+        except FileNotFoundError:
+            return False
+        with claimed.open("r+b") as file:
+            self._publish(blob, file, claimed)
+        return True
+
+    def receive(self, blob: BlobId, offset: int, data: bytes) -> bool:
+        path = self._inbox / f"{blob}.partial"
+        self.require_space(size_of(blob) - offset)
+        with open(path, "r+b" if offset else "w+b", opener=open_private) as file:
+            file.seek(offset)
+            file.write(data)
+            if offset + len(data) < size_of(blob):
+                return True
+            file.seek(0)
+            if not _is_intact(blob, file):
+                path.unlink()
+                return False
+            self._publish(blob, file, path)
+        return True
+
+    def _publish(self, blob: BlobId, file: IO[bytes], path: Path) -> None:
+        flush_file(file.fileno())
+        path.replace(self.path / blob)
+        flush_directory(self.path)
+
+    def remove(self, blob: BlobId) -> None:
+        (self.path / blob).unlink(missing_ok=True)
+
+    def discard(self, blob: BlobId) -> None:
+        (self._inbox / blob).unlink(missing_ok=True)
+
+
+def _is_intact(blob: BlobId, file: IO[bytes]) -> bool:
+    return is_intact(blob, iter(partial(file.read, READ_BYTES), b""))
+
+
+class _Writer:
+    def __init__(self, inbox: Path, namespace: str, require_space: Callable[[int], None]) -> None:
+        self._path = inbox / f"{os.urandom(16).hex()}.partial"
+        self._file = open(self._path, "xb", opener=open_private)  # noqa: SIM115 - `finish` or `abort` closes it
+        self._hash = BlobHash(namespace)
+        self._require_space = require_space
+
+    def write(self, chunk: bytes) -> None:
+        self._require_space(len(chunk))
+        self._hash.update(chunk)
+        self._file.write(chunk)
+
+    def finish(self) -> BlobId:
+        self._file.close()
+        return self._path.replace(self._path.with_name(self._hash.blob)).name
+
+    def abort(self) -> None:
+        self._path.unlink(missing_ok=True)
+        with contextlib.suppress(OSError):
+            self._file.close()
+
+
+class ThreadedBlobs:
+    """Implements `BlobPort` with a thread pool. `wake` schedules a step of the peer."""
+
+    def __init__(self, files: BlobDirectory, loop: asyncio.AbstractEventLoop, wake: Callable[[], None]) -> None:
+        self.files = files
+        self._loop, self._wake = loop, wake
+        self._threads = ThreadPoolExecutor(THREADS, "quorate-blobs")
+        self._is_closed = False
+
+    def run(self, job: Callable[[], T], done: Callable[[T | OSError], object]) -> None:
+        def deliver(result: T | OSError) -> None:
+            if not self._is_closed:
+                self._wake()
+                done(result)
+
+        def work() -> None:
+            try:
+                self._loop.call_soon_threadsafe(deliver, job())
+            except OSError as error:
+                self._loop.call_soon_threadsafe(deliver, error)
+
+        if not self._is_closed:
+            self._threads.submit(work)
+
+    def close(self) -> None:
+        self._is_closed = True
+        self._threads.shutdown(wait=False, cancel_futures=True)

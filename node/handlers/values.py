@@ -1,0 +1,117 @@
+"""Read and write the stored form of an attempt's values, whose large parts are blobs.
+
+Invariants:
+- A worker uses the peer's files directly, and verifies each one that it reads. It asks the peer for a missing or
+  corrupt blob.
+- A value that a handler produces refers only to the blobs that were written for it.
+"""
+
+import contextlib
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, Protocol
+
+import msgspec
+
+from quorate.consensus.protocol.commands import Done
+from quorate.consensus.protocol.handler_rpc import FetchBlob, RpcResponse
+from quorate.conversion import blobs
+from quorate.conversion.blobs import BlobId
+from quorate.conversion.plain import ConversionError, encode_json
+from quorate.errors import QuorateError
+from quorate.node.handlers.rpc import OperationFailedError, OperationTimeoutError, to_error
+
+FETCH_TRIES = 30
+"""The number of requests for a blob, each of which waits up to `RPC_TIMEOUT_S` for a peer that has it."""
+
+
+class ValueLostError(QuorateError):
+    """A large value cannot be read, because no reachable peer has an intact copy."""
+
+    is_final = False
+    """Whether the unreachable peers have no copy either."""
+
+
+class ValueFiles(Protocol):
+    def read(self, blob: BlobId, offset: int = 0, size: int = -1) -> bytes: ...
+
+    def write(self, namespace: str, data: bytes) -> BlobId: ...
+
+
+class DetachedFiles:
+    """Stands in for the files of a peer in a context that has none. It discards what is written."""
+
+    def __init__(self, contents: Mapping[BlobId, bytes]) -> None:
+        self._contents = contents
+
+    def read(self, blob: BlobId, offset: int = 0, size: int = -1) -> bytes:  # noqa: ARG002
+        if blob not in self._contents:
+            raise ValueLostError(f"cannot read the large value {blob}: the context is not attached to a peer")
+        return self._contents[blob]
+
+    def write(self, namespace: str, data: bytes) -> BlobId:
+        return blobs.identify(namespace, data)
+
+
+NO_FILES = DetachedFiles({})
+
+
+class ValueStore:
+    """The values of one attempt. `find_stop_reason` returns why the attempt must stop waiting, or ""."""
+
+    def __init__(
+        self,
+        files: ValueFiles,
+        namespace: str,
+        call_peer: Callable[[FetchBlob], RpcResponse],
+        find_stop_reason: Callable[[], str],
+    ) -> None:
+        self.files = files
+        self._namespace = namespace
+        self._call_peer, self._find_stop_reason = call_peer, find_stop_reason
+        self._latest = ("", b"")
+        """The blob that was read last. The results of many dependencies can share it."""
+
+    def load(self, stored: bytes, decode: Callable[[bytes], Any] = msgspec.json.decode) -> Any:
+        """Return the JSON data of a stored value, or raise `ValueLostError`."""
+        return blobs.unpack(stored, self._read, decode) if blobs.REFERENCE_MARKER in stored else decode(stored)
+
+    def _read(self, blob: BlobId) -> bytes:
+        if self._latest[0] == blob:
+            return self._latest[1]
+        error = OperationFailedError("unreadable", "this worker cannot read the peer's copy")
+        for _ in range(FETCH_TRIES):
+            with contextlib.suppress(OSError):
+                if blobs.is_intact(blob, [data := self.files.read(blob)]):
+                    self._latest = blob, data
+                    return data
+            if not isinstance(response := self._call_peer(FetchBlob(blob)), Done):
+                error = to_error(response)
+                if not isinstance(error, OperationTimeoutError) or self._find_stop_reason():
+                    break
+        lost = ValueLostError(f"cannot read a value of {blobs.size_of(blob):,} bytes: {error}")
+        lost.is_final = error.reason == "blob_lost"
+        raise lost
+
+    def prefetch(self, values: Iterable[bytes]) -> None:
+        """Wait for the blobs that the peer lacks, so that `load` does not block an event loop for as long."""
+        for blob in {blob for stored in values for blob in blobs.find_blobs(stored)}:
+            try:
+                self.files.read(blob, 0, 0)
+            except OSError:
+                self._call_peer(FetchBlob(blob))
+
+    def dump(self, data: Any, max_bytes: int, *, is_arguments: bool = False) -> tuple[bytes, int]:
+        """Return the stored form of JSON data and its size. If that exceeds `max_bytes`, it must be discarded."""
+        written: dict[BlobId, int] = {}
+
+        def write(content: bytes) -> BlobId:
+            files = self.files if sum(written.values()) + len(content) <= max_bytes else NO_FILES
+            written[blob := files.write(self._namespace, content)] = len(content)
+            return blob
+
+        stored = encode_json(blobs.pack(data, write, is_arguments=is_arguments))
+        if blobs.REFERENCE_MARKER not in stored:
+            return stored, len(stored)
+        if len(stored) > blobs.STORED_MAX_BYTES or not written.keys() >= set(blobs.find_blobs(stored)):
+            raise ConversionError("it contains a reference to a large value, or has too many large parts")
+        return stored, blobs.value_size(stored)
