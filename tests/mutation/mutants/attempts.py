@@ -278,7 +278,7 @@ def reuse_read_request_ids(patch: Patcher) -> None:
 
 def report_zero_staleness(patch: Patcher) -> None:
     """Make a replica report that its data is zero seconds old, however stale the data is."""
-    patch.setattr(RaftView, "leader_contact", property(lambda self: self.clock.monotonic()))
+    patch.setattr(RaftView, "current_at", property(lambda self: self.clock.monotonic()))
 
 
 def read_with_a_gap_in_history(patch: Patcher) -> None:
