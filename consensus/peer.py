@@ -287,7 +287,6 @@ class Peer:
     def stop(self, deadline: float, reply: Reply) -> None:
         """Stop claiming tasks and close the session, which requeues the attempts that this peer still holds."""
         self.replica.stopping = True
-        self.execution.attempts.flush_results()
         self.execution.proctor.close(deadline, reply)
 
     # --- client requests

@@ -4,8 +4,8 @@ Invariants:
 
 - A handler starts only after its claim is applied locally, and only while this peer is sure that its session has not
   expired. A claim that another peer made on this peer's behalf also needs a confirmation (see `delegation.py`).
-- Each handler outcome is proposed with the attempt's fencing token, in a `Finish` command or as part of a
-  `CommitResults` command. The state machine decides whether the token is still current.
+- Each handler outcome is proposed with the attempt's fencing token, in a `Finish` command. The state machine decides
+  whether the token is still current.
 - Each stopping attempt of this process in the replicated state is reported as stopped once no handler runs for it.
 - A worker slot counts as free as soon as the attempt has ended, so that its outcome and the next claim can share one
   log entry. The outcome is always proposed before that claim.
@@ -27,7 +27,6 @@ from quorate.consensus.fsm.records.sort_keys import sort_priority
 from quorate.consensus.protocol.commands import (
     Claim,
     Command,
-    CommitResults,
     Done,
     Finish,
     FinishOp,
@@ -47,7 +46,6 @@ from quorate.consensus.replica.batch import ENTRY_WORK
 from quorate.consensus.replica.lookup import look_up_submission
 from quorate.consensus.replica.proposer import Reply
 from quorate.consensus.replica.replica import Replica
-from quorate.conversion.blobs import REFERENCE_MARKER, find_blobs
 from quorate.scheduling.model.hlc import clock_offset_ms
 from quorate.scheduling.model.journal import Restart, WorkflowOutcome
 from quorate.scheduling.model.options import OnPartition
@@ -151,9 +149,6 @@ BLOB_REJECTIONS = frozenset({"unknown_blob", "blob_lost", "blobs_full", "quota"}
 CLAIM_DEADLINE_S = 5.0
 MAX_STOPPING = 1_000
 """A peer claims no tasks while this many of its handlers have not stopped, which bounds the replicated records."""
-MAX_BATCHED_RESULTS = 256
-MAX_BATCHED_RESULT_BYTES = 1_024
-"""A larger result gets a `Finish` command of its own, so that a `CommitResults` command stays small."""
 
 ProposeFunction = Callable[[Command, float, Reply], None]
 
@@ -225,8 +220,6 @@ class AttemptManager:
         """The fencing tokens in the uncommitted reports that a handler has stopped."""
         self._finishing: set[tuple[TaskId, int]] = set()
         """Attempts that have finished locally and whose outcome is not yet committed."""
-        self._results: list[tuple[TaskId, int, bytes]] = []
-        """The results that arrived since the last step and will be proposed together."""
         self.busy = True
         """Whether `step` must be called even if no task is ready, for example to resend a `Finish` command."""
         self._finish_retries: list[Callable[[], None]] = []
@@ -256,8 +249,6 @@ class AttemptManager:
         return min(local, granted) - self.planner.claiming
 
     def step(self, now: float) -> None:
-        if self._results:
-            self.flush_results()
         if self.delegated.due != NEVER:
             self.delegated.step(now)
         if self._finish_retries:
@@ -389,7 +380,6 @@ class AttemptManager:
         overtake the submission. Other claims use reserved queue space, so that a flood of submissions cannot block
         them.
         """
-        self.flush_results()  # The claim may need the slots that these results free.
         self._hit("claim.propose")
         machine = self._replica.machine
         is_async = {handler: machine.is_async(handler, peer) for handler in {handler for _, _, handler in claims}}
@@ -521,14 +511,6 @@ class AttemptManager:
             self._finishing.add((task, fence))
         elif isinstance(result, Succeeded) and result.staged:
             self._finish_with_staged(task, fence, result)
-        elif (
-            isinstance(result, Succeeded)
-            and not result.effects
-            and len(result.result) <= MAX_BATCHED_RESULT_BYTES
-            and not (REFERENCE_MARKER in result.result and find_blobs(result.result))
-        ):
-            self._add_result(task, fence, result.result)
-            self._claim_successors(task)
         elif isinstance(result, Restart):
             self._finish(task, fence, (result,), partial(self._fail_if_too_large, task, fence))
         else:
@@ -537,29 +519,6 @@ class AttemptManager:
                 self._claim_successors(task)
         if self._replica.machine.stopping and self._is_stopping(task, fence):
             self._report_if_stopped(task, fence)
-
-    def _add_result(self, task: TaskId, fence: int, result: bytes) -> None:
-        self._hit("work.finish")
-        self._finishing.add((task, fence))
-        self._results.append((task, fence, result))
-        self.busy = True
-        if len(self._results) >= MAX_BATCHED_RESULTS:
-            self.flush_results()
-
-    def flush_results(self) -> None:
-        """Propose the collected results now. Call this before proposing a command that must follow them."""
-        if self._results:
-            results, self._results = self._results, []
-            self._commit_results(CommitResults(tuple(results)))
-
-    def _commit_results(self, command: CommitResults) -> None:
-        def on_outcome(outcome: Outcome, _index: int) -> None:
-            if _must_resend(outcome):
-                self._retry_finish(partial(self._commit_results, command))
-            else:
-                self._finishing.difference_update([(task, fence) for task, fence, _ in command.results])
-
-        self._replica.propose_reserved(command, self._replica.now() + FINISH_DEADLINE_S, on_outcome)
 
     def _finish_with_staged(self, task: TaskId, fence: int, result: Succeeded) -> None:
         """Propose the completion of an attempt whose handler submitted new tasks.

@@ -48,7 +48,6 @@ LEVELS: Mapping[int, FeatureLevel] = {
             commands.WithdrawClaim,
             commands.ReportStop,
             commands.Finish,
-            commands.CommitResults,
             commands.MakeReady,
             commands.Cancel,
             commands.RetryTask,

@@ -19,7 +19,6 @@ from quorate.consensus.protocol.commands import (
     AppendJournal,
     Claim,
     Command,
-    CommitResults,
     Finish,
     StageTasks,
     Submit,
@@ -45,8 +44,6 @@ def count_work(command: Command) -> int:
         return sum([len(op.tasks) if type(op) is StageTasks else 1 for op in command.ops]) + 1
     if type(command) is AppendJournal and command.tasks is not None:
         return len(command.tasks.tasks) + 1
-    if type(command) is CommitResults:
-        return len(command.results) or 1
     return 1
 
 

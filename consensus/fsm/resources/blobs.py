@@ -28,7 +28,6 @@ _PARTS: dict[type, Callable[[Any], Iterable[object]]] = {
     Ended: lambda ended: [ended.result],
     Restart: lambda restart: [restart.args],
     commands.AppendJournal: lambda append: [*append.records, append.tasks, *append.effects],
-    commands.CommitResults: lambda commit: [result for _, _, result in commit.results],
     commands.Finish: lambda finish: finish.ops,
     commands.FinishedDependency: lambda found: [found.result],
     commands.OfflineResult: lambda result: [result.new, *result.ops],

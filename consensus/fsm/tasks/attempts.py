@@ -13,7 +13,6 @@ from quorate.consensus.fsm.tasks.fence_check import check_fence
 from quorate.consensus.protocol.commands import (
     Applied,
     Cancel,
-    CommitResults,
     Done,
     Finish,
     MakeReady,
@@ -74,18 +73,6 @@ def _finish_workflow_attempt(store: Store, task: Task, outcome: WorkflowOutcome)
         failures.fail_task(store, task, record.cancellation_error, "", "deadline", has_stopped=True)
     else:
         transitions.cancel(store, task, (record and record.cancellation) or "", has_stopped=True)
-
-
-def commit_results(store: Store, command: CommitResults) -> Applied:
-    """Commit the result of each attempt whose fencing token is still current."""
-    for task_id, fence, result in command.results:
-        task = check_fence(store, task_id, fence)
-        if isinstance(task, Refused):
-            continue
-        if store.lock_index.by_lease:
-            release_attempt_locks(store, attempt_lease(task))
-        failures.succeed(store, task, result)
-    return DONE
 
 
 def _finish_staged(store: Store, task: Task, outcome: OutcomeOp, staged: list[effects.Operation]) -> Applied:

@@ -69,7 +69,6 @@ from quorate.consensus.protocol.commands.tasks import (
     MAX_PURGE,
     Cancel,
     Claim,
-    CommitResults,
     Finish,
     FinishedDependency,
     FinishOp,
@@ -92,7 +91,7 @@ from quorate.consensus.protocol.commands.workflows import AppendJournal, SendSig
 
 Command = (
     OpenSession | UpdateSession | CloseSession | Submit | Claim | WithdrawClaim | Finish | MakeReady | Cancel
-    | RetryTask | CommitResults | ReportStop | SetLimits | RaiseLevel
+    | RetryTask | ReportStop | SetLimits | RaiseLevel
     | SetSchedule | DeleteSchedule | PauseSchedule | ResumeSchedule | FireSchedule | TriggerSchedule
     | ExpireDeclarations | AppendJournal | SendSignal | AddBlobs | ReportBlobs
     | PurgeTasks | ChangeValue | SaveCheckpoint | RejectCheckpoint | RestoreCheckpoint

@@ -167,15 +167,6 @@ class ReportStop(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fi
     has_stopped: bool
 
 
-class CommitResults(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="results"):
-    """End several attempts that succeeded without effects, each given as (task ID, fencing token, JSON result).
-
-    Each is applied like a separate `Finish` with only `SetResult`. An attempt that is no longer current is skipped.
-    """
-
-    results: tuple[tuple[TaskId, FencingToken, bytes], ...]
-
-
 class MakeReady(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="ready"):
     """Allow a task that was submitted on hold to run, optionally with a new earliest start time (Unix ms)."""
 

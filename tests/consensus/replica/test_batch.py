@@ -1,6 +1,5 @@
 """Tests for the size limits and fairness of the buffer in which the leader batches operations into log entries."""
 
-from collections.abc import Callable
 
 import pytest
 
@@ -12,7 +11,7 @@ from quorate.consensus.leader.pacing import (
     BulkPacer,
     CommitDelay,
 )
-from quorate.consensus.protocol.commands import Claim, Command, CommitResults
+from quorate.consensus.protocol.commands import Claim, Command
 from quorate.consensus.replica.batch import ENTRY_BYTES, ENTRY_WORK, OpBatch, QueuedOp, count_work
 from tests.consensus.fsm.harness import id_of
 
@@ -96,17 +95,10 @@ def claim_of(tasks: int) -> Command:
     return Claim("a", 1, tuple((id_of(number), 0) for number in range(tasks)))
 
 
-def results_of(tasks: int) -> Command:
-    return CommitResults(tuple((id_of(number), 1, b"1") for number in range(tasks)))
-
-
-@pytest.mark.parametrize("command_of", [claim_of, results_of])
 @pytest.mark.parametrize(("tasks", "is_delayed"), [(MAX_DELAYED_WORK, True), (MAX_DELAYED_WORK + 1, False)])
-def test_one_operation_for_many_tasks_is_not_delayed(
-    command_of: Callable[[int], Command], tasks: int, is_delayed: bool
-) -> None:
+def test_one_operation_for_many_tasks_is_not_delayed(tasks: int, is_delayed: bool) -> None:
     batch = OpBatch()
-    assert batch.add_reserved(QueuedOp("a", 1, b"operation", count_work(command_of(tasks))))
+    assert batch.add_reserved(QueuedOp("a", 1, b"operation", count_work(claim_of(tasks))))
     assert (
         delay_under_load().should_wait(len(batch.waiting), len(batch.reserved.ops), batch.reserved.work, 1.0)
         is is_delayed

@@ -19,7 +19,7 @@ from quorate.consensus.fsm.tasks import (
     submit,
     transitions,
 )
-from quorate.consensus.protocol.commands import Applied, Cancel, Claim, CommitResults, Done, Finish, Refused, SetResult
+from quorate.consensus.protocol.commands import Applied, Cancel, Claim, Finish, Refused
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.raft.core.state import RaftState
 from quorate.consensus.raft.read_index import IndexReply, ReadIndexTracker
@@ -52,13 +52,7 @@ def skip_fence_check(patch: Patcher) -> None:
         task = store.tasks.records.get(command.task)
         return finish(store, replace(command, fence=task.fence) if task is not None else command)
 
-    def commit_any(store: Store, command: CommitResults) -> Applied:
-        for task, fence, result in command.results:
-            finish_any(store, Finish(task, fence, (SetResult(result),)))
-        return Done()
-
     patch.setitem(dispatch.APPLY, Finish, finish_any)
-    patch.setitem(dispatch.APPLY, CommitResults, commit_any)
 
 
 def quarantine_on_first_peer_failure(patch: Patcher) -> None:

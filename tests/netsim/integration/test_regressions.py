@@ -6,14 +6,12 @@ from typing import cast
 
 import pytest
 
-from quorate.consensus.execution.attempts import MAX_BATCHED_RESULT_BYTES, AttemptManager
+from quorate.consensus.execution.attempts import AttemptManager
 from quorate.consensus.execution.load import LoadMeter
 from quorate.consensus.execution.plugins import TaskAnnotator
 from quorate.consensus.execution.proctor import Proctor
 from quorate.consensus.fsm import StateMachine
-from quorate.consensus.fsm.codec import read_command
-from quorate.consensus.protocol.codec import decode_op
-from quorate.consensus.protocol.commands import CommitResults, Done, Finish, PeerDescriptor, PurgeTasks, SetResult
+from quorate.consensus.protocol.commands import Done, PeerDescriptor, PurgeTasks
 from quorate.consensus.protocol.events import Event, TaskEvent
 from quorate.consensus.protocol.levels import NEWEST
 from quorate.consensus.protocol.lineage import Lineage
@@ -224,23 +222,6 @@ def test_peer_resends_task_result_when_its_raft_proposal_times_out() -> None:
     assert len(peer.proposer) == 0
     attempts.step(peer.now())
     assert len(peer.proposer) == 1
-
-
-def test_small_results_of_one_step_share_an_operation() -> None:
-    log = LogHarness()
-    log.open()
-    log.submit(new(1), new(2), new(3))
-    fences = {id_of(number): log.claim(number) for number in (1, 2, 3)}
-    attempts, peer = attempts_of_a(log, RecordingWorkers())
-    attempts.resync(log.machine)
-    large = b"1" * (MAX_BATCHED_RESULT_BYTES + 1)
-    for (task, fence), result in zip(fences.items(), (b"1", large, b"3"), strict=True):
-        attempts.on_work_done(task, fence, Succeeded(result))
-    attempts.step(peer.now())
-    assert [read_command(decode_op(op.data).command) for op in peer.proposer.pending.values()] == [
-        Finish(id_of(2), 2, (SetResult(large),)),
-        CommitResults(((id_of(1), 1, b"1"), (id_of(3), 3, b"3"))),
-    ]
 
 
 def _starts(event: Event, task: TaskId) -> bool:

@@ -8,7 +8,6 @@ import pytest
 from quorate.consensus.protocol.commands import (
     Cancel,
     Claim,
-    CommitResults,
     Done,
     Finish,
     FinishOp,
@@ -98,17 +97,6 @@ def test_committing_result_finishes_task_and_adds_it_to_task_history() -> None:
     assert (row.state, row.result, row.attempt, row.fence, row.peer, row.end_seq) == ("succeeded", b"42", 1, 1, "a", 1)
     assert log.machine.tombstones[id_of(1)].record == row
     assert not log.machine.tasks
-    check_invariants(log.machine)
-
-
-def test_commit_results_skips_stale_attempts_and_commits_the_others() -> None:
-    log = running()
-    log.submit(new(2), new(3))
-    second, third = log.claim(2), log.claim(3)
-    results = [(1, 1, b"1"), (1, 1, b"9"), (2, second + 1, b"2"), (4, 1, b"4"), (3, third, b"3")]
-    log.done(CommitResults(tuple((id_of(number), fence, result) for number, fence, result in results)))
-    assert [(row.id, row.result) for row in log.changes[-1].ended] == [(id_of(1), b"1"), (id_of(3), b"3")]
-    assert log.task(2).state == "running"
     check_invariants(log.machine)
 
 

@@ -8,7 +8,6 @@ from quorate.consensus.protocol.commands import (
     Claim,
     CloseSession,
     Command,
-    CommitResults,
     Finish,
     FinishedDependency,
     MakeReady,
@@ -227,7 +226,7 @@ class Traffic:
         )
         return tuple([(task.id, task.started_attempts + (self.rng.random() < 0.1)) for task in ready])
 
-    def finish(self) -> Finish | CommitResults:
+    def finish(self) -> Finish:
         rng = self.rng
         running = self.running()
         if not running:
@@ -247,8 +246,6 @@ class Traffic:
             )
         )
         fence = task.fence - (rng.random() < 0.1)
-        if outcome == (SetResult(b'{"n":1}'),) and task.seq % 2:
-            return CommitResults(((task.id, fence, b'{"n":1}'), (task.id, fence, b'"duplicate"')))
         return Finish(task.id, fence, outcome)
 
     def running(self) -> list[Task]:
