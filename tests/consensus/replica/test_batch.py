@@ -1,6 +1,5 @@
 """Tests for the size limits and fairness of the buffer in which the leader batches operations into log entries."""
 
-
 import pytest
 
 from quorate.consensus.leader.pacing import (

@@ -211,7 +211,7 @@ _ALL = (
     Mutant(handlers.forget_suspects, "", ("attempt_lost_with_its_worker",)),
     Mutant(handlers.start_attempt_twice, "", (), (("plain", 0),)),
     Mutant(handlers.skip_handler_cancellation, "", (), (("long-work", 0),)),
-    Mutant(handlers.forget_stopping_attempts, "", (), (("long-work", 0),)),
+    Mutant(handlers.forget_stopping_attempts, "", ("cancelled_handlers_stop_slowly",), (("long-work", 0),)),
     Mutant(handlers.skip_session_loss_signal, "", (), (("transfer", 0),)),
     Mutant(handlers.disable_attempt_timeout, "", ("handler_hangs_past_timeout",)),
     Mutant(handlers.expire_result_with_dependents, "", ("dependent_outlives_result_retention",)),

@@ -4,8 +4,10 @@ from msgspec import json
 from msgspec.structs import replace
 
 from quorate.consensus.fsm.tasks.tombstones import TOMBSTONE_MS
+from quorate.consensus.protocol.commands import Cancel
 from quorate.netsim.world.workers import HandlerBehavior
-from quorate.scheduling.model.task import State
+from quorate.scheduling.model.options import Throttle
+from quorate.scheduling.model.task import State, TaskOptions
 from tests.mutation.scenarios.harness import ScenarioCluster, require
 
 NEVER = (600.0, 601.0)
@@ -22,6 +24,22 @@ def handler_hangs_past_timeout() -> None:
     cluster.run_until(lambda: cluster.ended_everywhere(task.id), 20.0, "the attempt times out")
     found = cluster.find(leader, task.id)
     require(found is not None and found.state is State.FAILED, "attempt_timeout", "the timed-out task did not fail")
+    cluster.finish()
+
+
+def cancelled_handlers_stop_slowly() -> None:
+    """Cancel tasks that share a throttle. The next one must not start while the previous handler still runs."""
+    cluster = ScenarioCluster(91)
+    leader = cluster.leader()
+    peer, options = cluster.peer(leader), TaskOptions(throttle=Throttle("shared", running=1))
+    for each in cluster.ids:
+        cluster.workers(each).run_s = NEVER
+    tasks = [replace(cluster.new_task(leader), options=options) for _ in range(4)]
+    cluster.submit(leader, tasks)
+    for task in tasks:
+        cluster.run(2.0)
+        peer.propose(Cancel(task.id, ""), peer.now() + 5.0, lambda _outcome, _index: None)
+        cluster.world.wake(leader)
     cluster.finish()
 
 
