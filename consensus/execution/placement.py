@@ -12,16 +12,14 @@ from msgspec.structs import replace
 
 from quorate.consensus.fsm import PeerEligibility, TaskExplanation
 from quorate.consensus.fsm.records.core import PeerSession
-from quorate.consensus.fsm.records.rollouts import RolloutRecord
-from quorate.consensus.fsm.store.capacity import is_suitable
-from quorate.consensus.fsm.store.slots import SlotUsage
+from quorate.consensus.fsm.records.resources import RolloutRecord
+from quorate.consensus.fsm.store.capacity import SlotUsage, is_suitable
 from quorate.scheduling.model.rollout import select_variant
 from quorate.scheduling.model.task import State, Task
-from quorate.scheduling.placement.affinity import by_affinity
 from quorate.scheduling.placement.candidate import Candidate, PeerLoad, PlacementRequest
 from quorate.scheduling.placement.resources import free_resources
 from quorate.scheduling.placement.score import Score, score_candidates
-from quorate.scheduling.placement.strategies import SPREAD, PlacementPolicy
+from quorate.scheduling.placement.strategies import SPREAD, PlacementPolicy, by_affinity
 
 NEARBY_RTT_MS = 10
 """The longest round trip to the leader at which a peer counts as nearby."""

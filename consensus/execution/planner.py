@@ -20,14 +20,12 @@ import msgspec
 from quorate.consensus.execution.placement import is_distant, is_spread, placement_policy_for, rank_peers
 from quorate.consensus.fsm import PeerSession, StateMachine
 from quorate.consensus.fsm.records.sort_keys import order_key, sort_priority
-from quorate.consensus.fsm.store.slots import SlotUsage
+from quorate.consensus.fsm.store.capacity import SlotUsage
 from quorate.consensus.protocol.commands import PeerDescriptor
 from quorate.consensus.protocol.ports import ISOLATED_TASK, PeerId
 from quorate.scheduling.model.task import NewTask, State, Task, TaskId
-from quorate.scheduling.placement.affinity import by_affinity
-from quorate.scheduling.placement.balance import load_bound
 from quorate.scheduling.placement.candidate import PeerLoad
-from quorate.scheduling.placement.strategies import SPREAD, PlacementPolicy
+from quorate.scheduling.placement.strategies import SPREAD, PlacementPolicy, by_affinity, load_bound
 from quorate.scheduling.policy.priority import PROMOTION_AGE_MS
 
 MAX_URGENT = 64

@@ -10,8 +10,8 @@ included in snapshots. Indexes are not; they are rebuilt on restore.
 from quorate.consensus.fsm.machine import ApplyResult, SnapshotRestore, StateMachine
 from quorate.consensus.fsm.queries.explain import PeerEligibility, TaskExplanation
 from quorate.consensus.fsm.queries.tasks import LAST_SEQ, SeqRange, TaskFilter, TaskSelection
-from quorate.consensus.fsm.records.breakers import Breaker
 from quorate.consensus.fsm.records.core import PeerSession, Tombstone
+from quorate.consensus.fsm.records.resources import Breaker
 from quorate.consensus.fsm.snapshot import CorruptStateError, IncrementalSnapshot
 from quorate.consensus.fsm.store.retention import payload_bytes
 

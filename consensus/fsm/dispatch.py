@@ -9,7 +9,7 @@ from typing import Any
 from quorate.consensus.fsm.codec import read_command
 from quorate.consensus.fsm.coordination import barriers, locks, votes
 from quorate.consensus.fsm.idempotency import apply_once
-from quorate.consensus.fsm.reconciliation.manual_resolution import resolve
+from quorate.consensus.fsm.reconciliation.conflict_policies import resolve
 from quorate.consensus.fsm.reconciliation.upload import reconcile
 from quorate.consensus.fsm.resources import blobs, breakers, configs, join_tokens, kv, rollouts, shards
 from quorate.consensus.fsm.resources.namespaces import set_namespace
@@ -21,7 +21,6 @@ from quorate.consensus.fsm.tasks import (
     attempts,
     checkpoints,
     claims,
-    declared_schedules,
     journal_appends,
     leases,
     schedules,
@@ -29,7 +28,7 @@ from quorate.consensus.fsm.tasks import (
     workflows,
 )
 from quorate.consensus.fsm.tasks.actions import purge, set_priority
-from quorate.consensus.fsm.tasks.stopping import report_stop
+from quorate.consensus.fsm.tasks.leases import report_stop
 from quorate.consensus.protocol.commands import (
     Acquire,
     ActivateShard,
@@ -69,7 +68,7 @@ from quorate.consensus.protocol.commands import (
     WithdrawClaim,
     reject,
 )
-from quorate.consensus.protocol.commands.namespaces import Pause, Resume, SetNamespace, SetPriority
+from quorate.consensus.protocol.commands.resources import Pause, Resume, SetNamespace, SetPriority
 from quorate.conversion.blobs import REFERENCE_MARKER
 
 MALFORMED = reject("malformed")
@@ -130,13 +129,13 @@ def _namespaces_created_in(command: Command) -> tuple[str, ...]:
 
 def _activate_shard(store: Store, command: ActivateShard) -> Applied:
     result = shards.activate(store, command)
-    declared_schedules.declare_withheld(store)
+    schedules.declare_withheld(store)
     return result
 
 
 def _record_owners(store: Store, command: RecordOwners) -> Applied:
     result = shards.record_owners(store, command)
-    declared_schedules.declare_withheld(store)
+    schedules.declare_withheld(store)
     return result
 
 
@@ -168,7 +167,7 @@ APPLY: dict[type, Callable[[Store, Any], Applied]] = {
     RaiseLevel: raise_level,
     IdempotentCommand: _apply_idempotent,
     **schedules.APPLY,
-    ExpireDeclarations: declared_schedules.expire,
+    ExpireDeclarations: schedules.expire,
     ResetBreaker: breakers.reset,
     ChangeValue: kv.change,
     SaveCheckpoint: checkpoints.save,

@@ -28,8 +28,8 @@ from quorate.consensus.fsm.resources import blobs
 from quorate.consensus.fsm.resources.breakers import advance_one_breaker
 from quorate.consensus.fsm.resources.kv import expire_one as expire_one_value
 from quorate.consensus.fsm.store import journals
+from quorate.consensus.fsm.store.indexes import due_seq
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.fsm.store.timers import due_seq
 from quorate.consensus.fsm.tasks.checkpoint_retention import expire_one_checkpoint
 from quorate.consensus.fsm.tasks.deadlines import enforce_one_deadline, enforce_one_total_timeout, expire_one_task
 from quorate.consensus.fsm.tasks.dependencies import notify_one

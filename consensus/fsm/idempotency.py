@@ -17,7 +17,7 @@ from quorate.consensus.fsm.codec import read_command
 from quorate.consensus.fsm.records.core import IdempotencyRecord
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.protocol.commands import Applied, Done, RetryTask, reject
-from quorate.consensus.protocol.commands.idempotency import IdempotentCommand, principal_of
+from quorate.consensus.protocol.commands.entry import IdempotentCommand, principal_of
 from quorate.scheduling.model.task import NewTask, TaskId
 
 RETENTION_MS = 3_600_000
@@ -83,7 +83,7 @@ def _store_result(store: Store, key: str, digest: bytes, result: Done, principal
         key, store.now.idempotency_seq, store.now.elapsed + RETENTION_MS, digest, result, principal
     )
     store.idempotency.put(key, record)
-    store.attach_idempotency_record(record)
+    store.idempotency_index.add(record)
 
 
 def expire_one(store: Store) -> bool:

@@ -24,36 +24,35 @@ from quorate.consensus.fsm.queries.explain import (
     explain_task,
     peer_eligibility,
 )
-from quorate.consensus.fsm.queries.queues import QueueQueries
-from quorate.consensus.fsm.queries.reconciliation import ReconciliationQueries
 from quorate.consensus.fsm.queries.routing import ArgumentRouter
-from quorate.consensus.fsm.queries.schedules import ScheduleQueries
-from quorate.consensus.fsm.queries.shards import ShardQueries
-from quorate.consensus.fsm.queries.tasks import TaskFilter, TaskSelection
+from quorate.consensus.fsm.queries.tasks import QueueQueries, TaskFilter, TaskSelection
 from quorate.consensus.fsm.queries.workflows import WorkflowQueries
-from quorate.consensus.fsm.reconciliation.conflicts import record_ended_tasks
-from quorate.consensus.fsm.records.breakers import Breaker
-from quorate.consensus.fsm.records.breakers import Key as BreakerKey
-from quorate.consensus.fsm.records.core import HandlerRecord, PeerSession, StoppingAttempt, Tombstone
-from quorate.consensus.fsm.records.join_tokens import JoinTokenRecord
-from quorate.consensus.fsm.records.namespaces import NamespaceRecord, PauseRecord
-from quorate.consensus.fsm.records.peer_failures import PeerFailure
-from quorate.consensus.fsm.records.rollouts import RolloutRecord
+from quorate.consensus.fsm.reconciliation.conflicts import ReconciliationQueries, record_ended_tasks
+from quorate.consensus.fsm.records.core import (
+    HandlerRecord,
+    JoinTokenRecord,
+    PeerFailure,
+    PeerSession,
+    StoppingAttempt,
+    Tombstone,
+)
+from quorate.consensus.fsm.records.resources import Breaker, NamespaceRecord, PauseRecord, RolloutRecord
+from quorate.consensus.fsm.records.resources import Key as BreakerKey
 from quorate.consensus.fsm.records.sort_keys import SEQ_MASK, SortedInts
 from quorate.consensus.fsm.recovery import start_recovered_cluster
 from quorate.consensus.fsm.resources import blobs, breakers, join_tokens
 from quorate.consensus.fsm.resources.priority import expected_ms
 from quorate.consensus.fsm.resources.priority_recompute import recompute_priorities
+from quorate.consensus.fsm.resources.shards import ShardQueries
 from quorate.consensus.fsm.snapshot import LOAD_ERRORS, CorruptStateError, IncrementalSnapshot, StoreLoader
-from quorate.consensus.fsm.store import slots
-from quorate.consensus.fsm.store.purged import Span, is_purged, purged_spans
-from quorate.consensus.fsm.store.retention import expired_end_seq
-from quorate.consensus.fsm.store.slots import SlotUsage
+from quorate.consensus.fsm.store import capacity
+from quorate.consensus.fsm.store.capacity import SlotUsage
+from quorate.consensus.fsm.store.retention import Span, expired_end_seq, is_purged, purged_spans
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import leases
 from quorate.consensus.fsm.tasks.eligibility import class_blocking_reason, count_by_blocking_reason
-from quorate.consensus.fsm.tasks.poison import record_peer_activity
-from quorate.consensus.fsm.tasks.schedules import reset_next_occurrences
+from quorate.consensus.fsm.tasks.leases import record_peer_activity
+from quorate.consensus.fsm.tasks.schedules import ScheduleQueries, reset_next_occurrences
 from quorate.consensus.protocol.commands import Applied, Limits, Op, Refused
 from quorate.consensus.protocol.commands.entry import ClockAdjustments
 from quorate.consensus.protocol.events import Event
@@ -357,11 +356,11 @@ class StateMachine:
 
     def is_async(self, handler: str, peer: str) -> bool:
         """Return whether attempts of a handler use a peer's async slots."""
-        return slots.is_async(self._store, handler, peer)
+        return capacity.is_async(self._store, handler, peer)
 
     def slot_usage(self, session: PeerSession, for_async: bool) -> SlotUsage:
         """Return a peer's slots for async handlers or for sync handlers."""
-        return slots.slot_usage(self._store, session, for_async)
+        return capacity.slot_usage(self._store, session, for_async)
 
     def reserving_peer(self, task: Task, elapsed: int = 0) -> str:
         """Return the peer that keeps resources free for a task that has waited too long for them, or "".

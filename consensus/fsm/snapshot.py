@@ -22,17 +22,19 @@ from msgspec.inspect import multi_type_info
 from quorate.consensus.fsm.coordination.barriers import restore_arrival
 from quorate.consensus.fsm.coordination.wait_queues import restore_ticket
 from quorate.consensus.fsm.reconciliation.conflicts import restore_conflict
-from quorate.consensus.fsm.records.barriers import BarrierArrival, BarrierGeneration
 from quorate.consensus.fsm.records.blobs import BlobRecord, HistoryBlobs
-from quorate.consensus.fsm.records.breakers import Breaker
-from quorate.consensus.fsm.records.checkpoints import TaskCheckpoints
 from quorate.consensus.fsm.records.conflicts import ConflictRecord, ReconciliationRecord
-from quorate.consensus.fsm.records.core import IdempotencyRecord, StoppingAttempt, Tombstone
-from quorate.consensus.fsm.records.kv import KvRecord
-from quorate.consensus.fsm.records.locks import LockTicket, Primitive
-from quorate.consensus.fsm.records.peer_failures import PeerFailure
+from quorate.consensus.fsm.records.coordination import (
+    BarrierArrival,
+    BarrierGeneration,
+    LockTicket,
+    Primitive,
+    VoteRecord,
+)
+from quorate.consensus.fsm.records.core import IdempotencyRecord, PeerFailure, StoppingAttempt, Tombstone
+from quorate.consensus.fsm.records.kv import KvRecord, TaskCheckpoints
+from quorate.consensus.fsm.records.resources import Breaker
 from quorate.consensus.fsm.records.schedules import ScheduleRecord
-from quorate.consensus.fsm.records.votes import VoteRecord
 from quorate.consensus.fsm.records.workflows import AbandonedChildren, JournalChunk, WorkflowRecord
 from quorate.consensus.fsm.resources.kv import index_value
 from quorate.consensus.fsm.store.store import Store
@@ -237,7 +239,7 @@ _INDEXERS: dict[type, Callable[[Store, Any], None]] = {
     TaskCheckpoints: lambda store, record: store.checkpoint_index.add(record),
     Primitive: lambda store, record: store.lock_index.add_primitive(record),
     LockTicket: restore_ticket,
-    IdempotencyRecord: Store.attach_idempotency_record,
+    IdempotencyRecord: lambda store, record: store.idempotency_index.add(record),
     BarrierGeneration: lambda store, record: store.barrier_index.add(record),
     BarrierArrival: restore_arrival,
     VoteRecord: Store.attach_vote,

@@ -23,8 +23,8 @@ from collections.abc import Iterable, Mapping
 from heapq import heapify, heappop, heappush, heapreplace
 from math import ceil
 
+from quorate.consensus.fsm.records.coordination import ClientSession
 from quorate.consensus.fsm.records.core import PeerSession
-from quorate.consensus.fsm.records.locks import ClientSession
 from quorate.consensus.protocol.commands.entry import MAX_EXPIRED_CLIENTS, Expiry, SessionRef, Silence
 from quorate.consensus.protocol.messages import Keepalive, KeepaliveReply
 from quorate.consensus.protocol.ports import PeerId

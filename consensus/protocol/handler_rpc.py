@@ -16,7 +16,7 @@ from quorate.consensus.protocol.commands import (
     Unknown,
     Withdraw,
 )
-from quorate.consensus.protocol.commands.blobs import BlobName
+from quorate.consensus.protocol.commands.resources import BlobName
 from quorate.scheduling.model.configs import TaskConfigRecord
 from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.journal import JournalPage

@@ -30,8 +30,8 @@ from quorate.consensus.protocol.bounds import (
     StateHash,
     Term,
 )
-from quorate.consensus.protocol.commands.blobs import BlobName
 from quorate.consensus.protocol.commands.coordination import MAX_KEEPALIVES, SessionId
+from quorate.consensus.protocol.commands.resources import BlobName
 from quorate.consensus.protocol.lineage import Lineage
 from quorate.consensus.protocol.members import ConfChange, ConfChangeRejection
 from quorate.consensus.protocol.revocations import RevocationChange

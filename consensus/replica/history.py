@@ -16,7 +16,7 @@ from math import inf
 import msgspec
 
 from quorate.consensus.fsm import StateMachine
-from quorate.consensus.fsm.store.purged import spans_of
+from quorate.consensus.fsm.store.retention import spans_of
 from quorate.consensus.protocol.messages import HistoryReply, HistoryRequest, Message
 from quorate.consensus.protocol.ports import HistoryPort, PeerId, Ports
 from quorate.consensus.raft import Raft

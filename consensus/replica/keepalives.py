@@ -11,7 +11,7 @@ from itertools import count, islice, takewhile
 from typing import Literal
 
 from quorate.consensus.fsm import StateMachine
-from quorate.consensus.fsm.records.locks import ClientSession
+from quorate.consensus.fsm.records.coordination import ClientSession
 from quorate.consensus.protocol.messages import MAX_RENEWALS, Keepalive, KeepaliveReply, Message
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.raft import Raft

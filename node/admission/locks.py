@@ -6,7 +6,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from quorate.api.locks import AcquireRequest, CampaignRequest, LockRequest, RingRequest, SemaphoreRequest
-from quorate.consensus.fsm.records.locks import Address, Party
+from quorate.consensus.fsm.records.coordination import Address, Party
 from quorate.consensus.protocol.commands import Acquire
 from quorate.consensus.protocol.commands.coordination import DATA_BYTES_MAX, EXCLUSIVE, MEMBERS_MAX, UNLIMITED
 from quorate.node.admission.decode import MAX_DEPTH, check_depth, decode

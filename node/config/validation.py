@@ -8,7 +8,7 @@ import re
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from quorate.consensus.protocol.commands.sessions import MAX_LABELS
+from quorate.consensus.protocol.commands.cluster import MAX_LABELS
 from quorate.consensus.protocol.members import MAX_VOTERS
 from quorate.node.config.model import Address, ClusterConfig
 from quorate.node.config.source import ConfigProblem

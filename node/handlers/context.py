@@ -46,12 +46,11 @@ from quorate.node.handlers.signals import CancellationSignal, Deadline, SignalNo
 from quorate.node.handlers.values import NO_FILES, ValueFiles, ValueStore
 from quorate.node.system.clock import BOOT_CLOCK, THREAD_CLOCK
 from quorate.node.system.logs import get_structured_logger
-from quorate.scheduling.model.barrier import BarrierStyle, OnDeath
 from quorate.scheduling.model.effects import Effect
 from quorate.scheduling.model.handler import Arguments, Handler
 from quorate.scheduling.model.hlc import to_datetime, wall_ms_of
 from quorate.scheduling.model.hooks import Hooks
-from quorate.scheduling.model.limits import PrimitiveKind
+from quorate.scheduling.model.limits import BarrierStyle, OnDeath, PrimitiveKind
 from quorate.scheduling.model.task import Attempt, NewTask, TaskError, TaskId, decode_timeline
 from quorate.scheduling.model.tracing import TRACEPARENT_PATTERN, trace_log_fields
 

@@ -15,7 +15,7 @@ from quorate.api.endpoint import ANY_PERMISSION, Endpoint, Permission
 from quorate.api.shards import FORWARDED_HEADER, PRINCIPAL_HEADER, SHARD_HEADER
 from quorate.api.types import MAX_WAIT_S, PATTERN_END
 from quorate.consensus.protocol.commands import Command, IdempotentCommand
-from quorate.consensus.protocol.commands.idempotency import scope_key
+from quorate.consensus.protocol.commands.entry import scope_key
 from quorate.node.admission.errors import ProblemError, invalid_field, too_large
 from quorate.node.http.connection import HttpConnection
 from quorate.node.http.overload import RequestPermit

@@ -9,7 +9,7 @@ from msgspec import Meta
 from quorate.api.endpoint import WAIT_HEADERS, Endpoint, RetrySafety
 from quorate.api.parameters import ListingQuery, NamespaceQuery, NamespaceReadQuery
 from quorate.api.types import Owner, SessionId, ShortText
-from quorate.scheduling.model.barrier import (
+from quorate.scheduling.model.limits import (
     MAX_BARRIER_TIMEOUT_MS,
     MAX_RETENTION_MS,
     PARTIES_MAX,

@@ -12,7 +12,7 @@ from typing import Annotated
 
 import msgspec
 
-from quorate.scheduling.model.barrier import (
+from quorate.scheduling.model.limits import (
     BarrierStyle,
     BarrierTimeoutMs,
     OnDeath,

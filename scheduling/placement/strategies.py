@@ -3,18 +3,63 @@
 Invariant: a strategy is a pure function of replicated state, and it only orders candidates. Peers can safely use
 different strategies, because a claim is a compare-and-set. The number of satisfied `prefer` constraints takes
 precedence over the strategy's order.
+
+Rank peers for a task by rendezvous hashing (Thaler and Ravishankar, 1998).
+
+Invariant: all peers compute the same ranking from the task ID and replicated state, without communicating. When a peer
+joins or leaves, only its share of the tasks moves. The ranking is only a preference: the first peer whose claim is
+committed runs the task.
+
+Even out the load of the peers for the `spread` strategy.
+
+This is consistent hashing with bounded loads (Mirrokni, Thorup and Zadimoghaddam, 2018). A task goes to the first peer
+in its hash order whose load is below a common bound. Most tasks therefore keep their peer when the state changes a
+little, so peers that plan at slightly different log positions still agree.
+
+Invariant: the load of a peer is its number of attempts divided by its number of workers.
 """
 
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
+from heapq import heapify, heapreplace
 from typing import Final
 
 import msgspec
+from xxhash import xxh3_64_intdigest
 
-from quorate.scheduling.placement.affinity import affinity
+from quorate.scheduling.model.task import TaskId
 from quorate.scheduling.placement.candidate import Candidate, PlacementRequest
 from quorate.scheduling.placement.constraints import REGION
 from quorate.scheduling.placement.score import Weights, preferences_met, score_candidates
+
+
+def affinity(task: TaskId, peer: str) -> int:
+    """Return the pseudo-random rendezvous weight of a peer for a task."""
+    return xxh3_64_intdigest(f"{task}/{peer}".encode())
+
+
+def by_affinity(task: TaskId, peers: Iterable[str]) -> tuple[str, ...]:
+    """Sort peers by descending affinity for the task."""
+    return tuple(sorted(peers, key=partial(affinity, task), reverse=True))
+
+
+def load_bound(peers: Iterable[tuple[int, int]], tasks: int) -> float:
+    """Return the highest load at which a peer still gets a task, if each task goes to the least loaded peer.
+
+    Args:
+        peers: The number of attempts and the number of workers of each peer.
+        tasks: The number of tasks to distribute.
+    """
+    heap = [(running / workers, running, workers) for running, workers in peers if workers > 0]
+    if not heap:
+        return 0.0
+    heapify(heap)
+    for _ in range(tasks - 1):
+        _, running, workers = heap[0]
+        heapreplace(heap, ((running + 1) / workers, running + 1, workers))
+    return heap[0][0]
+
 
 SPREAD: Final = "spread"
 GEOGRAPHIC: Final = "geographic"

@@ -16,14 +16,19 @@ from typing import Any
 import msgspec
 
 from quorate.consensus.fsm.coordination.wait_queues import drop_session_if_drained, is_alive, is_orphaned
-from quorate.consensus.fsm.records.barriers import BarrierArrival, BarrierGeneration, GenerationState
-from quorate.consensus.fsm.records.locks import MAX_PER_ATTEMPT, Address
+from quorate.consensus.fsm.records.coordination import (
+    MAX_PER_ATTEMPT,
+    Address,
+    BarrierArrival,
+    BarrierGeneration,
+    GenerationState,
+)
 from quorate.consensus.fsm.store.ownership import check_owned
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.protocol.commands import Applied, Done, Refused, reject
-from quorate.consensus.protocol.commands.barriers import Arrive, Depart, ResolveBarrier
+from quorate.consensus.protocol.commands.coordination import Arrive, Depart, ResolveBarrier
 from quorate.consensus.protocol.events import BarrierEvent
-from quorate.scheduling.model.barrier import MAX_BARRIER_TIMEOUT_MS
+from quorate.scheduling.model.limits import MAX_BARRIER_TIMEOUT_MS
 
 MAX_GENERATIONS = 200_000
 MAX_ARRIVALS = 1_000_000

@@ -30,7 +30,7 @@ from quorate.consensus.fsm.coordination.wait_queues import (
     remove_ticket,
     set_lock_delay,
 )
-from quorate.consensus.fsm.records.locks import MAX_PER_ATTEMPT, Address, ForcedRelease, LockTicket
+from quorate.consensus.fsm.records.coordination import MAX_PER_ATTEMPT, Address, ForcedRelease, LockTicket
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.protocol.commands import Applied, Done, Refused, reject
 from quorate.consensus.protocol.commands.coordination import (

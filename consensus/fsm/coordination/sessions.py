@@ -11,7 +11,7 @@ Invariants:
 
 from quorate.consensus.fsm.coordination.barriers import remove_party
 from quorate.consensus.fsm.coordination.wait_queues import remove_ticket
-from quorate.consensus.fsm.records.locks import ClientSession, SessionState
+from quorate.consensus.fsm.records.coordination import ClientSession, SessionState
 from quorate.consensus.fsm.store.ownership import is_replaced
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.protocol.commands import Applied, Done, reject

@@ -9,10 +9,10 @@ Invariants:
 from collections.abc import Callable
 from typing import Any
 
-from quorate.consensus.fsm.records.votes import OPEN, VoteRecord
+from quorate.consensus.fsm.records.coordination import OPEN, VoteRecord
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.protocol.commands import Applied, Done, Refused, reject
-from quorate.consensus.protocol.commands.votes import CastVote, CloseVote, OpenVote
+from quorate.consensus.protocol.commands.coordination import CastVote, CloseVote, OpenVote
 from quorate.consensus.protocol.events import BarrierEvent
 from quorate.scheduling.policy.votes import VoteDecision, decide_vote, default_quorum
 

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from quorate.consensus.fsm.records.locks import Address, ForcedRelease, LockTicket, Party, Primitive, WaitQueue
+from quorate.consensus.fsm.records.coordination import Address, ForcedRelease, LockTicket, Party, Primitive, WaitQueue
 from quorate.consensus.fsm.store.quotes import quoted
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.protocol.events import LockEvent

@@ -4,10 +4,16 @@ from collections.abc import Iterator, Mapping
 from itertools import islice
 
 from quorate.consensus.fsm.coordination import locks, sessions, wait_queues
-from quorate.consensus.fsm.records.barriers import BarrierArrival, BarrierGeneration
-from quorate.consensus.fsm.records.locks import Address, ClientSession, LockTicket, Primitive
+from quorate.consensus.fsm.records.coordination import (
+    Address,
+    BarrierArrival,
+    BarrierGeneration,
+    ClientSession,
+    LockTicket,
+    Primitive,
+    VoteRecord,
+)
 from quorate.consensus.fsm.records.sorted_index import UniqueSortedIndex
-from quorate.consensus.fsm.records.votes import VoteRecord
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.protocol.commands.coordination import Acquire
 

@@ -6,14 +6,18 @@ Invariant: an explanation runs the checks that are applied when a peer claims th
 import msgspec
 
 from quorate.consensus.fsm.queries.routing import ArgumentRouter
-from quorate.consensus.fsm.records.breakers import Breaker
 from quorate.consensus.fsm.records.core import PeerSession
-from quorate.consensus.fsm.records.namespaces import PauseRecord, ThrottleState
+from quorate.consensus.fsm.records.resources import Breaker, PauseRecord, ThrottleState
 from quorate.consensus.fsm.records.sort_keys import order_key, priority_offset_of
 from quorate.consensus.fsm.resources import pauses
 from quorate.consensus.fsm.resources.priority import expected_ms
-from quorate.consensus.fsm.store.capacity import NO_FREE_PEER, NO_SUITABLE_PEER, has_capacity, is_suitable
-from quorate.consensus.fsm.store.slots import slot_usage_for
+from quorate.consensus.fsm.store.capacity import (
+    NO_FREE_PEER,
+    NO_SUITABLE_PEER,
+    has_capacity,
+    is_suitable,
+    slot_usage_for,
+)
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.throttles import key_of
 from quorate.consensus.fsm.store.versions import has_version, version_for, versions_of

@@ -12,12 +12,11 @@ from collections.abc import Collection, Iterable
 from quorate.consensus.fsm.queries.routing import ArgumentRouter
 from quorate.consensus.fsm.records.core import PeerSession
 from quorate.consensus.fsm.records.sort_keys import SEQ_MASK, SortedInts
-from quorate.consensus.fsm.store.capacity import NO_FREE_PEER
-from quorate.consensus.fsm.store.slots import slot_usage_for
+from quorate.consensus.fsm.store.capacity import NO_FREE_PEER, slot_usage_for
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks.eligibility import class_blocking_reason
 from quorate.scheduling.model.task import Task
-from quorate.scheduling.placement.affinity import by_affinity
+from quorate.scheduling.placement.strategies import by_affinity
 
 STARVATION_MS = 10_000
 """How long a ready task waits for resources before a peer starts to keep resources free for it."""

@@ -10,18 +10,129 @@ Invariants:
 - A merged result replaces only the outcome from which it was computed. If that outcome has changed, the merge runs
   again.
 - The cluster's outcome stays in effect until the policy or an operator decides otherwise.
+
+Tasks that resolve a conflict after a network partition, by merging both results or undoing one run.
+
+Invariant: these are ordinary tasks with retries. The conflicting results that they receive as arguments are retained
+until they finish. If such a task fails permanently, an operator must resolve the conflict.
+
+Manual resolution of the result conflicts that a network partition caused.
+
+Invariant: a resolved conflict cannot be changed. An operator also cannot resolve a conflict while a task that merges
+its results, or undoes the minority side's run, is unfinished.
 """
 
-from quorate.consensus.fsm.reconciliation import adoption, conflicts, resolution_tasks
+from msgspec.structs import replace
+
+from quorate.consensus.fsm.reconciliation import adoption, conflicts
 from quorate.consensus.fsm.records.conflicts import ConflictRecord, ConflictSide, Outcome
 from quorate.consensus.fsm.records.core import unpack_task
-from quorate.consensus.fsm.store.purged import is_purged
 from quorate.consensus.fsm.store.quotes import summarize
+from quorate.consensus.fsm.store.retention import is_purged
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.protocol.commands import Refused, SetResult, reject
+from quorate.consensus.fsm.tasks.submit import SubmissionPlan, apply_submission, restore_tombstone
+from quorate.consensus.protocol.commands import (
+    Applied,
+    Done,
+    FinishedDependency,
+    Refused,
+    ResolveConflict,
+    SetResult,
+    reject,
+)
 from quorate.consensus.protocol.commands.reconciliation import OfflineResult
+from quorate.scheduling.model import ulid
 from quorate.scheduling.model.options import OnConflict
-from quorate.scheduling.model.task import TERMINAL_STATES, State, Task
+from quorate.scheduling.model.shards import derive_tag
+from quorate.scheduling.model.task import TERMINAL_STATES, NewTask, Retry, State, Task, TaskId, lineage_below
+
+MERGE_RETRIES = 20
+ID_ENTROPY = 1 << 79
+"""Combined with a counter to fill the random bits of a task ID, because the state machine must be deterministic."""
+
+
+def merge(store: Store, conflict: ConflictRecord, task: Task | None) -> None:
+    """Submit a task that merges two conflicting results.
+
+    Its handler receives the majority's result as the keyword argument `cluster` and the minority's result as `island`.
+    """
+    options = conflict.options
+    if task is None or options is None or not options.merge:
+        conflicts.set_phase(store, conflict, "needs_intervention", detail="the task was purged or has no merge handler")
+        return
+    results = _store_result(store, task.result), _store_result(store, conflict.island.result)
+    args = b'{"cluster":{"$result":"%s"},"island":{"$result":"%s"}}' % tuple(
+        [result_id.encode() for result_id in results]
+    )
+    new = NewTask(
+        _new_id(store),
+        options.merge,
+        args,
+        namespace=task.namespace,
+        queue=task.queue,
+        priority=task.priority,
+        after=results,
+        timeout_ms=task.timeout_ms,
+        retry=Retry(max=MERGE_RETRIES),
+        labels=task.labels,
+        trace=task.trace,
+        principal=conflict.principal,
+    )
+    _submit(store, new, task)
+    conflicts.set_phase(store, conflict, "merging", new.id)
+    conflict.merge_base = task.end_seq
+
+
+def compensate(store: Store, conflict: ConflictRecord, task: Task | None) -> None:
+    """Submit the compensation task that undoes what a task did in a minority partition.
+
+    A `$result` reference to the original task in the compensation's arguments resolves to the minority side's result.
+    """
+    offline_result, spec = conflict.offline_result, None if conflict.options is None else conflict.options.compensation
+    if offline_result is None or spec is None:
+        conflicts.set_phase(store, conflict, "needs_intervention", detail="the task has no compensation")
+        return
+    result = _store_result(store, conflict.island.result)
+    new = NewTask(
+        _new_id(store),
+        spec.handler,
+        spec.args.replace(offline_result.task.encode(), result.encode()),  # All task IDs have the same length.
+        namespace=conflict.namespace,
+        queue=spec.queue,
+        after=(result,),
+        run_after_failure=True,
+        timeout_ms=spec.timeout_ms,
+        retry=Retry(max=spec.retries),
+        trace="" if offline_result.new is None else offline_result.new.trace,
+        principal=conflict.principal,
+    )
+    # If a key was reused, the cluster's task is not the one that is being undone.
+    _submit(store, new, None if conflict.cause == "key_reused" else task)
+    conflicts.set_phase(store, conflict, "compensating", new.id)
+
+
+def _store_result(store: Store, result: bytes | None) -> TaskId:
+    """Store `result` under a placeholder task ID, and return that ID.
+
+    A merge or compensation task lists the ID as a dependency in order to receive the result as an argument.
+    """
+    name = _new_id(store)
+    restore_tombstone(store, FinishedDependency(name, State.FAILED if result is None else State.SUCCEEDED, result))
+    return name
+
+
+def _new_id(store: Store) -> TaskId:
+    store.now.reconciled += 1
+    numbered = ulid.make(store.wall_ms, ID_ENTROPY | store.now.reconciled)
+    task = ulid.derive(numbered, 0, store.now.id_key) if store.now.id_key else numbered
+    shard = store.shard.records.get("")
+    return task if shard is None or shard.name == shard.default else ulid.with_tag(task, derive_tag(shard.name))
+
+
+def _submit(store: Store, new: NewTask, parent: Task | None) -> None:
+    plan = SubmissionPlan(ids=[new.id], new={new.id: new}, after={new.id: new.after})
+    apply_submission(store, plan, None if parent is None else lineage_below(parent))
+
 
 AMBIGUOUS_ERRORS = frozenset({"TimeoutError", "TotalTimeout", "StagedRefused", "ProcessDied"})
 """Errors that interrupt a handler from outside, so that it is unknown which of its side effects occurred."""
@@ -42,7 +153,7 @@ def decide(store: Store, conflict: ConflictRecord) -> None:
             store, conflict, "needs_intervention", detail="the conflict policy requires manual resolution"
         )
     elif rule == "compensate":
-        resolution_tasks.compensate(store, conflict, current_task(store, conflict))
+        compensate(store, conflict, current_task(store, conflict))
     elif cluster is None or conflict.cause == "key_reused" or island.state is FAILED or _has_majority(store, conflict):
         conflicts.settle(store, conflict, "cluster")
     elif cluster.state is FAILED:
@@ -67,7 +178,7 @@ def _compare(store: Store, conflict: ConflictRecord, rule: OnConflict, cluster: 
     elif cluster.state is CANCELLED:
         conflicts.settle(store, conflict, "cluster", "cannot merge because the task was cancelled")
     else:
-        resolution_tasks.merge(store, conflict, current_task(store, conflict))
+        merge(store, conflict, current_task(store, conflict))
 
 
 def _has_majority(store: Store, conflict: ConflictRecord) -> bool:
@@ -189,3 +300,53 @@ def _commit_merged(store: Store, conflict: ConflictRecord, merged: Task) -> None
         decide(store, conflict)
     else:
         conflicts.set_phase(store, conflict, "waiting", conflict.task)
+
+
+OUTCOMES = {"cluster": "cluster", "island": "island", "merge": "merged", "compensate": "compensated"}
+"""Maps the resolution that an operator requests to the outcome that is recorded for the conflict."""
+
+
+def resolve(store: Store, command: ResolveConflict) -> Applied:
+    conflict = store.conflicts.records.get(command.conflict)
+    if conflict is None:
+        return reject("not_found.conflict", conflict=command.conflict)
+    if conflict.phase == "settled":
+        if conflict.outcome == OUTCOMES[command.resolution]:
+            return _result_of(conflict)
+        return reject("already_settled", field="keep", conflict=conflict.number, outcome=conflict.outcome)
+    if conflict.phase in ("merging", "compensating"):
+        return reject("in_progress", task=conflict.awaits)
+    rejection = _check_resolution(store, conflict, command)
+    if rejection is not None:
+        return replace(rejection, field="keep")
+    store.conflicts.touch(conflict.number)
+    conflict.by = command.principal
+    match command.resolution:
+        case "cluster":
+            conflicts.settle(store, conflict, "cluster")
+        case "island":
+            accept_island_result(store, conflict)
+        case "merge":
+            merge(store, conflict, current_task(store, conflict))
+        case "compensate":
+            compensate(store, conflict, current_task(store, conflict))
+    return _result_of(conflict)
+
+
+def _check_resolution(store: Store, conflict: ConflictRecord, command: ResolveConflict) -> Refused | None:
+    options, offline_result = conflict.options, conflict.offline_result
+    if command.resolution == "island":
+        return None if offline_result is None else check_replaceable(store, conflict, offline_result)
+    if command.resolution == "compensate" and (options is None or options.compensation is None):
+        return reject("impossible.no_compensation")
+    if command.resolution == "merge":
+        if options is None or not options.merge:
+            return reject("impossible.no_merge_handler")
+        task = current_task(store, conflict)
+        if task is None or task.state is not State.SUCCEEDED or conflict.island.state is not State.SUCCEEDED:
+            return reject("impossible.merge")
+    return None
+
+
+def _result_of(conflict: ConflictRecord) -> Done:
+    return Done([conflict.phase, conflict.outcome])

@@ -4,24 +4,123 @@ Invariant: every conflict is recorded with both sides, its policy and its outcom
 Settled conflicts expire with history retention, oldest first, or earlier if there are too many.
 """
 
+from collections.abc import Iterator
+
+import msgspec
+
 from quorate.consensus.fsm.reconciliation import episodes
-from quorate.consensus.fsm.reconciliation.lookup import TaskMatch
 from quorate.consensus.fsm.records.conflicts import (
     NO_TASK,
+    Cause,
     ConflictRecord,
     ConflictSide,
+    EpisodeKey,
     Outcome,
     Phase,
     ReconciliationRecord,
 )
 from quorate.consensus.fsm.resources.priority import attempt_end_stamp
+from quorate.consensus.fsm.store.retention import is_purged
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.tables import encode
+from quorate.consensus.fsm.tasks.deadlines import DEADLINE
 from quorate.consensus.fsm.tasks.failures import is_in_failure_handler
+from quorate.consensus.fsm.tasks.submit import is_plausible, unpack_untrusted
 from quorate.consensus.protocol.commands import SetError, SetResult
 from quorate.consensus.protocol.commands.reconciliation import OfflineResult
 from quorate.scheduling.model.options import PartitionOptions
 from quorate.scheduling.model.task import TERMINAL_STATES, State, Task, TaskId
+
+
+class TaskMatch(msgspec.Struct, frozen=True):
+    task: Task | None
+    """The task to which the minority partition's result belongs, or None if the cluster has no such task."""
+    cause: Cause | None = None
+    """Why the minority partition's result conflicts with the task, or None if it does not."""
+    is_duplicate: bool = False
+    """Whether the cluster has already recorded the uploaded attempt as the task's outcome."""
+
+
+def match_task(store: Store, offline_result: OfflineResult) -> TaskMatch:
+    task = _task_of(store, offline_result)
+    if task is None:
+        # Some tombstones hold only a result for dependents, without the task record.
+        is_new = offline_result.new is not None and offline_result.task not in store.tombstones.records
+        return TaskMatch(None, None if is_new else "gone")
+    if offline_result.new is not None and task.id != offline_result.task and task.digest != offline_result.new.digest:
+        return TaskMatch(task, "key_reused")
+    if task.state in TERMINAL_STATES:
+        return TaskMatch(task, _cause_of(task), _is_end_of(task, offline_result))
+    if task.state is State.RUNNING:
+        return TaskMatch(task, None if task.fence == offline_result.fence else "running")
+    return TaskMatch(task, "ended" if is_in_failure_handler(task) else None)
+
+
+def is_in_state(store: Store, offline_result: OfflineResult) -> bool:
+    """Return whether the task of an uploaded result is still in the replicated state.
+
+    If it is not, the uploading peer has to search its history of ended tasks.
+    """
+    task = id_of(store, offline_result)
+    if task is None:
+        return False
+    tombstone = store.tombstones.records.get(task)
+    return tombstone is None or bool(tombstone.packed)
+
+
+def id_of(store: Store, offline_result: OfflineResult) -> TaskId | None:
+    """Return the ID of the unfinished or recently ended task to which an uploaded result belongs, or None.
+
+    The task is looked up by ID first, and then by idempotency key.
+    """
+    if offline_result.task in store.tasks.records or offline_result.task in store.tombstones.records:
+        return offline_result.task
+    new = offline_result.new
+    return store.keys.get((new.namespace, new.key)) if new is not None and new.key else None
+
+
+def _task_of(store: Store, offline_result: OfflineResult) -> Task | None:
+    task = id_of(store, offline_result)
+    if task is not None:
+        tombstone = store.tombstones.records.get(task)
+        record = store.tasks.records[task] if tombstone is None else tombstone.record
+        if record is not None:
+            return record
+    return _from_history(store, offline_result)
+
+
+def _from_history(store: Store, offline_result: OfflineResult) -> Task | None:
+    """Decode the ended task that a peer found in its task history and uploaded along with a result.
+
+    Return None if the record is invalid, has been purged or belongs to another task.
+    """
+    task = unpack_untrusted(offline_result.record) if offline_result.record else None
+    if (
+        task is None
+        or task.state not in TERMINAL_STATES
+        or not is_plausible(store, task)
+        or is_purged(store, task.end_seq)
+    ):
+        return None
+    new = offline_result.new
+    is_same_key = new is not None and bool(new.key) and (task.namespace, task.key) == (new.namespace, new.key)
+    return task if task.id == offline_result.task or is_same_key else None
+
+
+def _cause_of(task: Task) -> Cause:
+    if task.state is not State.CANCELLED:
+        return "ended"
+    return "deadline" if task.reason == DEADLINE else "cancelled"
+
+
+def _is_end_of(task: Task, offline_result: OfflineResult) -> bool:
+    runtime = task.runtime
+    if runtime is not None and runtime.island_stamp:
+        return runtime.island_stamp == max(1, offline_result.ended_stamp) and task.peer == offline_result.peer
+    has_failed = any(isinstance(op, SetError) for op in offline_result.ops)
+    expected = State.FAILED if has_failed else State.SUCCEEDED
+    return bool(offline_result.fence) and task.fence == offline_result.fence and task.state is expected
+
 
 CONFLICTS_MAX = 10_000
 CONFLICT_BYTES_MAX = 64 << 20
@@ -166,3 +265,51 @@ def _island_side(offline_result: OfflineResult) -> ConflictSide:
         if isinstance(op, SetError):
             return ConflictSide(State.FAILED, *attempt_fields, None, op.error)
     return ConflictSide(State.FAILED, *attempt_fields)
+
+
+class ReconciliationQueries:
+    def __init__(self, store: Store) -> None:
+        self._store = store
+
+    def episode(self, key: EpisodeKey) -> ReconciliationRecord | None:
+        return self._store.reconciliations.records.get(key)
+
+    def latest_partition_ms(self, peer: str) -> int:
+        """Return the start time of the latest network partition that a peer has reported, or 0 if there is none."""
+        return max(
+            (started_ms for owner, started_ms in self._store.reconciliations.records if owner == peer), default=0
+        )
+
+    def conflict(self, number: int) -> ConflictRecord | None:
+        return self._store.conflicts.records.get(number)
+
+    def episode_by_number(self, number: int) -> ReconciliationRecord | None:
+        found = next(iter(self._store.conflict_index.episodes.irange((number, ("", 0)), None, (True, False))), None)
+        return self._store.reconciliations.records[found[1]] if found is not None and found[0] == number else None
+
+    def episodes(self, below: int | None = None) -> list[ReconciliationRecord]:
+        """Return the records of past network partitions, newest first.
+
+        For pagination, `below` restricts the list to records with a lower sequence number.
+        """
+        end = None if below is None else (below, ("", 0))
+        found = self._store.conflict_index.episodes.irange(None, end, (True, False), reverse=True)
+        return [self._store.reconciliations.records[key] for _, key in found]
+
+    def conflicts(self, below: int | None = None) -> list[ConflictRecord]:
+        """Return the result conflicts that network partitions caused, newest first.
+
+        For pagination, `below` restricts the list to conflicts with a lower sequence number.
+        """
+        found = self._store.conflict_index.numbers.irange(None, below, (True, False), reverse=True)
+        return [self._store.conflicts.records[number] for number in found]
+
+    def open_conflicts(self) -> Iterator[ConflictRecord]:
+        """Iterate over the unresolved conflicts, oldest first."""
+        records = self._store.conflicts.records
+        return (records[number] for number in self._store.conflict_index.open.irange(None, None))
+
+    @property
+    def open_count(self) -> int:
+        """Number of unresolved conflicts."""
+        return len(self._store.conflict_index.open)

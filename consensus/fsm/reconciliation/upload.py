@@ -11,7 +11,7 @@ Invariants:
 from quorate.consensus.fsm.reconciliation import conflicts, episodes
 from quorate.consensus.fsm.reconciliation.adoption import admit, adopt, has_stale_submission, outcome_of
 from quorate.consensus.fsm.reconciliation.conflict_policies import decide
-from quorate.consensus.fsm.reconciliation.lookup import is_in_state, match_task
+from quorate.consensus.fsm.reconciliation.conflicts import is_in_state, match_task
 from quorate.consensus.fsm.records.conflicts import ReconciliationRecord
 from quorate.consensus.fsm.resources import namespaces
 from quorate.consensus.fsm.store.ownership import check_owned

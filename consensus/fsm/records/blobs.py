@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 import msgspec
 
 from quorate.consensus.fsm.records.sorted_index import UniqueSortedIndex
-from quorate.consensus.protocol.commands.blobs import BlobName
+from quorate.consensus.protocol.commands.resources import BlobName
 from quorate.conversion.blobs import BlobId, find_blobs, namespace_of, size_of
 from quorate.scheduling.model.types import Count, Instant
 

@@ -5,10 +5,12 @@ belongs in an index. Field order is the storage format, so only append fields.
 """
 
 from enum import IntEnum
+from typing import Literal
 
 import msgspec
 
 from quorate.consensus.protocol.commands import Applied, Done, PeerDescriptor, Slots
+from quorate.consensus.protocol.commands.cluster import ShardGroup
 from quorate.consensus.protocol.commands.entry import NO_ADJUSTMENTS, ClockAdjustments
 from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.journal import Ended
@@ -87,7 +89,7 @@ class PeerSession(msgspec.Struct, array_like=True):
 
 
 class StoppingAttempt(msgspec.Struct, array_like=True):
-    """An attempt that is no longer current, but whose handler may still be running. See `tasks/stopping.py`."""
+    """An attempt that is no longer current, but whose handler may still be running. See `tasks/leases.py`."""
 
     task: TaskId
     fence: FencingToken
@@ -226,3 +228,82 @@ class PurgedBlock(msgspec.Struct, array_like=True, gc=False):
 
 
 unpack_task = msgspec.msgpack.Decoder(Task).decode
+
+
+PeerFailureKind = Literal["silent", "restarted"]
+"""How a peer failure was detected.
+
+- `silent`: the peer's session expired, because the peer crashed, hung or was cut off by a network partition.
+- `restarted`: the peer restarted before its session expired, which aborted its running attempts.
+"""
+FailoverPlan = Literal["none", "elsewhere", "await"]
+"""What happens to the tasks that a failed peer was running.
+
+- `none`: no tasks need to run again.
+- `elsewhere`: other peers can run them.
+- `await`: some tasks must wait until a peer with their handler is available.
+"""
+
+
+class PeerFailure(msgspec.Struct, array_like=True):
+    """A report on a peer failure: which tasks it interrupted and how far they have recovered.
+
+    Times and estimates are 0 while they are unknown.
+    """
+
+    number: Count
+    peer: str
+    incarnation: Count
+    kind: PeerFailureKind
+    stamp: HlcTimestamp
+    at_elapsed: Instant
+    correlated: bool
+    """Whether the peer probably failed together with another peer."""
+    lost: Count
+    """Number of attempts that the peer was running."""
+    quarantined: Count
+    """Number of the peer's running tasks that were put on hold because they may have crashed it."""
+    dependents: Count
+    """Number of unfinished tasks that depend on the tasks that the failed peer was running."""
+    unserved: list[str]
+    """Sorted names of the handlers that the interrupted tasks need and that no remaining peer provides."""
+    plan: FailoverPlan
+    expected_ms: Ms
+    """Estimate, made at the time of failure, of how long it takes until all lost tasks run again."""
+    open: list[TaskId]
+    """Sorted IDs of the tasks that the failure interrupted and that are still waiting to run again."""
+    recovered_elapsed: Instant = 0
+    returned_elapsed: Instant = 0
+    """Cluster monotonic time (ms) at which the peer opened a new session."""
+
+
+class JoinTokenRecord(msgspec.Struct, frozen=True, array_like=True):
+    name: str
+    secret: bytes
+    """SHA-256 digest of the token's secret."""
+    uses: Count
+    """Total number of peers that may join with this token."""
+    until_age: Count
+    """The age of the cluster (ms) at which the token expires, so that a clock correction cannot extend it."""
+    role: Literal["voter", "nonvoter"]
+    by: str
+    joined: dict[str, bytes] = {}
+    """For each peer that joined with this token, the SHA-256 digest of that peer's own secret."""
+
+
+class ShardRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    name: str
+    default: str
+    """The name of the default shard."""
+    group: ShardGroup
+    """This Raft group."""
+    is_active: bool
+    """False while a new default shard has not yet seen that the other shards accept it as the default."""
+    recovery_ms: int = 0
+    """The time of the latest recovery or restore after which this shard has read the other shards' records."""
+    revision: Count = 0
+    """Increases whenever the owner of a namespace changes, so that peers can cache what they derive from the owners."""
+    groups: dict[str, ShardGroup] = {}
+    """The group that serves each shard. This shard is listed once another shard has named it, or after a recovery."""
+    is_replaced: bool = False
+    """Whether `groups` names another group for this shard. This group then serves nothing."""

@@ -10,8 +10,8 @@ Invariants:
   failure on any peer, outcomes are counted on all peers.
 """
 
-from quorate.consensus.fsm.records.breakers import Breaker, BreakerKind, BreakerState
 from quorate.consensus.fsm.records.core import PeerSession
+from quorate.consensus.fsm.records.resources import Breaker, BreakerKind, BreakerState
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.protocol.commands import Applied, Done, ResetBreaker, reject
 from quorate.consensus.protocol.events import BreakerEvent

@@ -9,7 +9,7 @@ from typing import Any
 
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.protocol.commands import Applied, Done, Refused, reject
-from quorate.consensus.protocol.commands.configs import DeleteConfig, PutConfig
+from quorate.consensus.protocol.commands.resources import DeleteConfig, PutConfig
 from quorate.scheduling.model.configs import CONFIGS_MAX, NAME_CHARS_MAX, TaskConfigRecord
 from quorate.scheduling.model.task import NewTask
 

@@ -12,10 +12,10 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from quorate.consensus.fsm.records.join_tokens import JoinTokenRecord
+from quorate.consensus.fsm.records.core import JoinTokenRecord
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.protocol.commands import Applied, CreateJoinToken, Done, Join, RevokeJoinToken, reject
-from quorate.consensus.protocol.commands.join_tokens import DIGEST_BYTES
+from quorate.consensus.protocol.commands.cluster import DIGEST_BYTES
 
 MAX_TOKENS = 256
 RETENTION_MS = 24 * 3_600_000

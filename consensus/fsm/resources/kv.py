@@ -195,8 +195,3 @@ def _check_limits(store: Store, changes: KvChanges) -> Refused | None:
 def _emit(store: Store, kind: str, value: KvRecord) -> None:
     payload = value.value if kind == "put" and len(value.value) <= MAX_EVENT_BYTES else b""
     store.events.append(ValueEvent(kind, value.namespace, value.key, value.version, payload, store.now.stamp))
-
-
-def select(store: Store, namespace: str, prefix: str, after: str, limit: int) -> list[KvRecord]:
-    """Return up to `limit` entries whose keys start with `prefix` and sort after `after`."""
-    return [store.values.records[namespace, key] for key in store.value_index.select(namespace, prefix, after, limit)]

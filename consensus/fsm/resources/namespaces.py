@@ -9,10 +9,10 @@ from collections import Counter
 from collections.abc import Iterable
 
 from quorate.consensus.fsm.records.core import PeerSession
-from quorate.consensus.fsm.records.namespaces import NamespaceRecord
+from quorate.consensus.fsm.records.resources import NamespaceRecord
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.protocol.commands import Applied, Done, Refused, reject
-from quorate.consensus.protocol.commands.namespaces import MAX_NAMESPACES, SetNamespace
+from quorate.consensus.protocol.commands.resources import MAX_NAMESPACES, SetNamespace
 from quorate.scheduling.model.limits import MAX_QUEUE_WEIGHTS
 from quorate.scheduling.model.task import NewTask, Task
 

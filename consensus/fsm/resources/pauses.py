@@ -5,11 +5,11 @@ pause lasts until it is explicitly resumed.
 """
 
 from quorate.consensus.fsm.records.core import PeerSession
-from quorate.consensus.fsm.records.namespaces import PauseRecord
+from quorate.consensus.fsm.records.resources import PauseRecord
 from quorate.consensus.fsm.store.capacity import is_suitable
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.protocol.commands import Applied, Done, reject
-from quorate.consensus.protocol.commands.namespaces import MAX_PAUSES, Pause, Resume
+from quorate.consensus.protocol.commands.resources import MAX_PAUSES, Pause, Resume
 from quorate.scheduling.model.task import Task
 
 TEXT_CHARS = 500

@@ -13,7 +13,7 @@ from heapq import heapify, heappop, heappush
 
 import msgspec
 
-from quorate.consensus.fsm.records.namespaces import RunTime
+from quorate.consensus.fsm.records.resources import RunTime
 from quorate.consensus.fsm.records.sort_keys import effective_priority, oldest_below, sort_priority
 from quorate.consensus.fsm.store.store import Store
 from quorate.scheduling.model.hlc import wall_ms_of

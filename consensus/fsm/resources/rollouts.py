@@ -12,12 +12,12 @@ Invariants:
 from collections.abc import Callable
 from typing import Any, Literal
 
-from quorate.consensus.fsm.records.rollouts import MAX_HISTORY, RolloutRecord, RolloutStep, VariantStats
+from quorate.consensus.fsm.records.resources import MAX_HISTORY, RolloutRecord, RolloutStep, VariantStats
 from quorate.consensus.fsm.resources.priority import attempt_duration_ms
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.versions import pinned_version, version_for
 from quorate.consensus.protocol.commands import Applied, Done, Refused, reject
-from quorate.consensus.protocol.commands.rollouts import MAX_ROLLOUTS, DeleteRollout, FinishRollout, SetRollout
+from quorate.consensus.protocol.commands.resources import MAX_ROLLOUTS, DeleteRollout, FinishRollout, SetRollout
 from quorate.consensus.protocol.events import RolloutEvent
 from quorate.scheduling.model.breaker import record_outcomes, should_trip, window_totals
 from quorate.scheduling.model.rollout import in_scope, select_variant

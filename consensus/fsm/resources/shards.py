@@ -11,14 +11,14 @@ Invariants:
   recovery or restore. That group issues higher fencing tokens. A group that learns of its replacement serves nothing.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
 from msgspec.structs import replace
 
-from quorate.consensus.fsm.records.shards import ShardRecord
+from quorate.consensus.fsm.records.core import ShardRecord
 from quorate.consensus.fsm.recovery import FALLBACK_JUMP, TOKENS_PER_MS, token_floor
 from quorate.consensus.fsm.store.ownership import check_owned
-from quorate.consensus.fsm.store.purged import is_purged, is_retained
+from quorate.consensus.fsm.store.retention import is_purged, is_retained
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.protocol.bounds import TOKEN_CEILING
 from quorate.consensus.protocol.commands import (
@@ -27,12 +27,13 @@ from quorate.consensus.protocol.commands import (
     Done,
     OwnerRecord,
     RecordOwners,
+    Refused,
     ShardGroup,
     ShardIdentity,
     TransferNamespace,
     reject,
 )
-from quorate.consensus.protocol.commands.shards import MAX_EPOCH, MAX_GROUPS, MAX_OWNER_RECORDS
+from quorate.consensus.protocol.commands.cluster import MAX_EPOCH, MAX_GROUPS, MAX_OWNER_RECORDS
 
 MAX_INHERITED_TOKEN = TOKEN_CEILING - (1 << 46)
 """The highest token that a shard takes over from another. It leaves enough tokens for the shard's own use."""
@@ -145,3 +146,23 @@ def _put_owner(store: Store, record: OwnerRecord) -> None:
 def _epoch_of(store: Store, namespace: str) -> int:
     record = store.owners.records.get(namespace)
     return 0 if record is None else record.epoch
+
+
+class ShardQueries:
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        self.owners: Mapping[str, OwnerRecord] = store.owners.records
+        """The latest known transfer of each namespace."""
+
+    @property
+    def local(self) -> ShardRecord | None:
+        """The shard that this Raft group is, or None if the cluster is not sharded."""
+        return self._store.shard.records.get("")
+
+    def check_owned(self, namespace: str) -> Refused | None:
+        """Return a rejection if this shard may not serve the namespace."""
+        return check_owned(self._store, (namespace,))
+
+    def find_data(self, namespace: str) -> str:
+        """Return a kind of data that the namespace holds, or "". This does not search the task history."""
+        return find_data(self._store, namespace)

@@ -2,58 +2,27 @@
 
 Invariant: a peer is never granted a task that exceeds its free resources. A peer that reduces its capacity keeps its
 running attempts. Usage is derived from the running and stopping attempts and never stored.
+
+Count the slots of each peer separately for sync and async handlers, which have separate concurrency limits.
+
+Invariant: the counts are derived from the running attempts and only guide placement. A claim is checked against the
+peer's total number of slots, and the peer enforces the two limits itself.
 """
 
-from collections.abc import Iterable, Mapping
-from types import MappingProxyType
-from typing import TYPE_CHECKING, Final
+from collections.abc import Iterable
+from typing import Final, NamedTuple
 
+from quorate.consensus.fsm.records.core import PeerSession
+from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.versions import has_version
 from quorate.scheduling.model.task import Task
 from quorate.scheduling.placement.constraints import satisfies_all
 from quorate.scheduling.placement.resources import fits
 
-if TYPE_CHECKING:
-    from quorate.consensus.fsm.records.core import PeerSession
-    from quorate.consensus.fsm.store.store import Store
-
 NO_SUITABLE_PEER: Final = "no_suitable_peer"
 """No live peer provides the handler, satisfies the constraints and has enough total capacity."""
 NO_FREE_PEER: Final = "no_free_peer"
 """Suitable peers exist, but other tasks are using the required resources."""
-
-NOTHING: Final[Mapping[str, int]] = MappingProxyType({})
-
-
-class ResourceUsage:
-    """The resources and slots that running attempts use on each peer."""
-
-    def __init__(self) -> None:
-        self._by_peer: dict[str, dict[str, int]] = {}
-        self.attempts: dict[tuple[str, str], int] = {}
-        """The number of running attempts by (peer, handler)."""
-
-    def count_attempt(self, task: Task, change: int) -> None:
-        """Add `change` to the number of attempts of the task's handler on the task's peer."""
-        key = (task.peer, task.handler if task.runtime is None else task.current_handler)
-        count = self.attempts[key] = self.attempts.get(key, 0) + change
-        if not count:
-            del self.attempts[key]
-
-    def on_peer(self, peer: str) -> Mapping[str, int]:
-        return self._by_peer.get(peer, NOTHING)
-
-    def count_resources(self, peer: str, requires: Mapping[str, int], change: int) -> None:
-        """Allocate the resources of an attempt if `change` is 1, or release them if it is -1."""
-        if not requires:
-            return
-        held = self._by_peer.setdefault(peer, {})
-        for name, amount in requires.items():
-            held[name] = held.get(name, 0) + change * amount
-            if not held[name]:
-                del held[name]
-        if not held:
-            del self._by_peer[peer]
 
 
 def has_requirements(task: Task) -> bool:
@@ -61,7 +30,7 @@ def has_requirements(task: Task) -> bool:
     return task.options is not None and bool(task.options.requires or task.options.where)
 
 
-def is_suitable(session: "PeerSession", task: Task) -> bool:
+def is_suitable(session: PeerSession, task: Task) -> bool:
     """Return whether a peer satisfies the task's constraints and would have enough resources for it when idle.
 
     This does not check whether the peer has the task's handler.
@@ -73,7 +42,7 @@ def is_suitable(session: "PeerSession", task: Task) -> bool:
     return fits(options.requires, info.resources) and satisfies_all(session.peer, info, options.where)
 
 
-def has_capacity(store: "Store", session: "PeerSession", task: Task) -> bool:
+def has_capacity(store: Store, session: PeerSession, task: Task) -> bool:
     """Return whether a peer currently has enough free resources for the task."""
     options = task.options
     if options is None or not options.requires:
@@ -82,7 +51,7 @@ def has_capacity(store: "Store", session: "PeerSession", task: Task) -> bool:
     return all(total.get(name, 0) - held.get(name, 0) >= amount for name, amount in options.requires.items())
 
 
-def blocking_reason(store: "Store", task: Task, session: "PeerSession | None") -> str:
+def blocking_reason(store: Store, task: Task, session: PeerSession | None) -> str:
     """Return why placement constraints or resources keep a task from starting on a peer, or "" if they do not.
 
     If `session` is None, return a reason only if no peer can start the task.
@@ -96,7 +65,7 @@ def blocking_reason(store: "Store", task: Task, session: "PeerSession | None") -
     return "" if has_capacity(store, session, task) else NO_FREE_PEER
 
 
-def _cluster_blocking_reason(store: "Store", task: Task, sessions: "Iterable[PeerSession]") -> str:
+def _cluster_blocking_reason(store: Store, task: Task, sessions: Iterable[PeerSession]) -> str:
     handler = task.current_handler
     suitable = [
         session
@@ -106,3 +75,44 @@ def _cluster_blocking_reason(store: "Store", task: Task, sessions: "Iterable[Pee
     if not suitable:
         return NO_SUITABLE_PEER
     return "" if any(has_capacity(store, session, task) for session in suitable) else NO_FREE_PEER
+
+
+class SlotUsage(NamedTuple):
+    """The slots of one peer for either sync or async handlers."""
+
+    running: int
+    free: int
+    """The number of further attempts that the peer can hold, including those that it would prefetch."""
+    workers: int
+    """The number of attempts that the peer can execute at the same time."""
+
+    @property
+    def total(self) -> int:
+        return max(0, self.running + self.free)
+
+
+def is_async(store: Store, handler: str, peer: str) -> bool:
+    """Return whether attempts of a handler use a peer's async slots. With process isolation, they do not."""
+    record = store.handlers.records.get(handler)
+    declaration = None if record is None else record.declaration_on(peer)
+    return declaration is not None and declaration.is_async and declaration.isolation != "process"
+
+
+def slot_usage(store: Store, session: PeerSession, for_async: bool) -> SlotUsage:
+    """Return a peer's slots for async handlers or for sync handlers.
+
+    If the peer advertises no separate async limit, both kinds share all of its slots.
+    """
+    info, running, limit = session.info, session.running, session.slots
+    if info.async_slots:
+        attempts = store.resource_usage.attempts.items()
+        running_async = sum([n for (peer, name), n in attempts if peer == session.peer and is_async(store, name, peer)])
+        async_limit = min(info.async_slots, limit)
+        running, limit = (running_async, async_limit) if for_async else (running - running_async, limit - async_limit)
+    workers = min(info.threads, limit) if info.threads and not for_async else limit
+    return SlotUsage(running, min(limit - running, session.slots - session.running), workers)
+
+
+def slot_usage_for(store: Store, session: PeerSession, handler: str) -> SlotUsage:
+    """Return the slots of a peer that attempts of `handler` use."""
+    return slot_usage(store, session, is_async(store, handler, session.peer))

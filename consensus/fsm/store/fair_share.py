@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterable, Iterator
 from heapq import heappop, heappush, heapreplace
 from typing import Generic, Protocol, TypeVar
 
-from quorate.consensus.fsm.records.namespaces import ShareKey, VirtualTime
+from quorate.consensus.fsm.records.resources import ShareKey, VirtualTime
 from quorate.consensus.fsm.records.sorted_index import SortedIndex
 from quorate.consensus.fsm.store.tables import StateTable
 

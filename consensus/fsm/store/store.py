@@ -13,27 +13,27 @@ from typing import Any
 
 import msgspec
 
-from quorate.consensus.fsm.records.barriers import BarrierIndex
 from quorate.consensus.fsm.records.blobs import BlobIndex
-from quorate.consensus.fsm.records.breakers import BreakerIndex
-from quorate.consensus.fsm.records.checkpoints import CheckpointIndex
 from quorate.consensus.fsm.records.conflicts import ConflictIndex
-from quorate.consensus.fsm.records.core import IdempotencyRecord, NotifyState, StateCounters, StoppingAttempt, Tombstone
-from quorate.consensus.fsm.records.kv import KvIndex
-from quorate.consensus.fsm.records.locks import LockIndex, LockTicket
-from quorate.consensus.fsm.records.peer_failures import PeerFailure
+from quorate.consensus.fsm.records.coordination import BarrierIndex, LockIndex, LockTicket, VoteIndex, VoteRecord
+from quorate.consensus.fsm.records.core import (
+    NotifyState,
+    PeerFailure,
+    StateCounters,
+    StoppingAttempt,
+    Tombstone,
+)
+from quorate.consensus.fsm.records.kv import CheckpointIndex, KvIndex
+from quorate.consensus.fsm.records.resources import BreakerIndex
 from quorate.consensus.fsm.records.schedules import ScheduleIndex, ScheduleRecord
 from quorate.consensus.fsm.records.sort_keys import SortedInts
 from quorate.consensus.fsm.records.sorted_index import SortedIndex, UniqueSortedIndex
-from quorate.consensus.fsm.records.votes import VoteIndex, VoteRecord
 from quorate.consensus.fsm.records.workflows import RetainedJournals, WorkflowRecord
-from quorate.consensus.fsm.store.capacity import ResourceUsage
-from quorate.consensus.fsm.store.idempotency_index import IdempotencyIndex
+from quorate.consensus.fsm.store.indexes import IdempotencyIndex, ResourceUsage, TaskTimers
 from quorate.consensus.fsm.store.ready_queue import ReadyQueue
 from quorate.consensus.fsm.store.tables import Tables
 from quorate.consensus.fsm.store.task_records import TaskLookup
 from quorate.consensus.fsm.store.throttles import ThrottleIndex, key_of
-from quorate.consensus.fsm.store.timers import TaskTimers
 from quorate.consensus.protocol.commands import Limits
 from quorate.consensus.protocol.events import Event
 from quorate.consensus.protocol.levels import OLDEST
@@ -468,9 +468,6 @@ class Store(Tables):
         self.tombstone_bytes -= tombstone.payload_bytes
         if tombstone.key:
             del self.keys[tombstone.namespace, tombstone.key]
-
-    def attach_idempotency_record(self, record: IdempotencyRecord) -> None:
-        self.idempotency_index.add(record)
 
     def sort_queues(self) -> None:
         """Sort the FIFO queues after a restore, which loads records in arbitrary order."""

@@ -11,45 +11,50 @@ from typing import Any, Generic, TypeVar
 import msgspec
 from xxhash import xxh3_64_intdigest, xxh3_128_intdigest
 
-from quorate.consensus.fsm.records.barriers import BarrierArrival, BarrierGeneration
 from quorate.consensus.fsm.records.blobs import BlobRecord, HistoryBlobs
-from quorate.consensus.fsm.records.breakers import Breaker
-from quorate.consensus.fsm.records.breakers import Key as BreakerKey
-from quorate.consensus.fsm.records.checkpoints import TaskCheckpoints
 from quorate.consensus.fsm.records.conflicts import ConflictRecord, EpisodeKey, ReconciliationRecord
+from quorate.consensus.fsm.records.coordination import (
+    Address,
+    BarrierArrival,
+    BarrierGeneration,
+    ClientSession,
+    LockTicket,
+    Primitive,
+    VoteRecord,
+)
 from quorate.consensus.fsm.records.core import (
     HandlerRecord,
     IdempotencyRecord,
+    JoinTokenRecord,
+    PeerFailure,
     PeerLoss,
     PeerSession,
     ProposalResults,
     ProposerRecord,
     PurgedBlock,
+    ShardRecord,
     StateCounters,
     StoppingAttempt,
     Tombstone,
     unpack_task,
 )
-from quorate.consensus.fsm.records.join_tokens import JoinTokenRecord
-from quorate.consensus.fsm.records.kv import KvRecord, ValueKey
-from quorate.consensus.fsm.records.locks import Address, ClientSession, LockTicket, Primitive
-from quorate.consensus.fsm.records.namespaces import (
+from quorate.consensus.fsm.records.kv import KvRecord, TaskCheckpoints, ValueKey
+from quorate.consensus.fsm.records.resources import (
+    Breaker,
     NamespaceRecord,
     PauseRecord,
+    RolloutRecord,
     RunTime,
     ShareKey,
     ThrottleKey,
     ThrottleState,
     VirtualTime,
 )
-from quorate.consensus.fsm.records.peer_failures import PeerFailure
-from quorate.consensus.fsm.records.rollouts import RolloutRecord
+from quorate.consensus.fsm.records.resources import Key as BreakerKey
 from quorate.consensus.fsm.records.schedules import Address as ScheduleAddress
 from quorate.consensus.fsm.records.schedules import ScheduleRecord
-from quorate.consensus.fsm.records.shards import ShardRecord
-from quorate.consensus.fsm.records.votes import VoteRecord
 from quorate.consensus.fsm.records.workflows import AbandonedChildren, JournalChunk, WorkflowRecord
-from quorate.consensus.fsm.store.key_index import KeyIndex
+from quorate.consensus.fsm.store.indexes import KeyIndex
 from quorate.consensus.fsm.store.task_records import TaskRecords
 from quorate.consensus.protocol import levels
 from quorate.consensus.protocol.commands import Limits, OwnerRecord

@@ -14,7 +14,7 @@ from collections.abc import Collection, Iterator, MutableMapping
 from typing import Any, Protocol
 
 from quorate.consensus.fsm.records.core import unpack_task
-from quorate.consensus.fsm.records.id_index import IdIndex
+from quorate.consensus.fsm.records.sorted_index import IdIndex
 from quorate.scheduling.model.task import Task, TaskId
 
 MAX_CACHED = 2_000

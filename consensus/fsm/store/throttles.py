@@ -12,7 +12,7 @@ Invariants:
 
 from collections.abc import Sequence
 
-from quorate.consensus.fsm.records.namespaces import ThrottleKey, ThrottleState
+from quorate.consensus.fsm.records.resources import ThrottleKey, ThrottleState
 from quorate.consensus.fsm.records.sort_keys import SortedInts, order_key, seq_in
 from quorate.consensus.fsm.records.sorted_index import SortedIndex
 from quorate.consensus.fsm.store.ready_queue import ReadyQueue

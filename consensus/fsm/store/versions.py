@@ -8,17 +8,14 @@ The ready queue does not separate tasks by version, so it is scanned for tasks t
 
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import islice
-from typing import TYPE_CHECKING
 
+from quorate.consensus.fsm.records.core import PeerSession
+from quorate.consensus.fsm.records.resources import RolloutRecord
 from quorate.consensus.fsm.records.sort_keys import SEQ_MASK, SortedInts
+from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.protocol.commands import PeerDescriptor
 from quorate.scheduling.model.rollout import FIRST_VERSION, active_variants, in_scope, select_variant
 from quorate.scheduling.model.task import Task
-
-if TYPE_CHECKING:
-    from quorate.consensus.fsm.records.core import PeerSession
-    from quorate.consensus.fsm.records.rollouts import RolloutRecord
-    from quorate.consensus.fsm.store.store import Store
-    from quorate.consensus.protocol.commands import PeerDescriptor
 
 SCAN_LIMIT = 500
 """Limits the search for ready tasks for which a peer has the right code.
@@ -27,13 +24,13 @@ SCAN_LIMIT = 500
 """
 
 
-def pinned_version(store: "Store", task: Task) -> str:
+def pinned_version(store: Store, task: Task) -> str:
     """Return the version with which a workflow began its journal, or "" for any other task."""
     record = store.workflows.records.get(task.id)
     return "" if record is None or record.until_elapsed else record.version
 
 
-def version_for(store: "Store", task: Task, peer: str) -> str:
+def version_for(store: Store, task: Task, peer: str) -> str:
     """Return the handler version that the task must use on a peer, or "" if any version is acceptable."""
     if pinned := pinned_version(store, task):
         return pinned
@@ -41,12 +38,12 @@ def version_for(store: "Store", task: Task, peer: str) -> str:
     return "" if rollout is None or rollout.kind != "handler" else select_variant(rollout, task, peer)
 
 
-def versions_of(info: "PeerDescriptor", handler: str) -> tuple[str, ...]:
+def versions_of(info: PeerDescriptor, handler: str) -> tuple[str, ...]:
     """Return the versions of a handler that a peer provides."""
     return info.versions.get(handler, (FIRST_VERSION,))
 
 
-def has_version(store: "Store", session: "PeerSession", task: Task) -> bool:
+def has_version(store: Store, session: PeerSession, task: Task) -> bool:
     """Return whether a peer has the required version. This does not check that the peer has the handler."""
     if not store.rollouts.records and task.id not in store.workflows.records:
         return True
@@ -54,7 +51,7 @@ def has_version(store: "Store", session: "PeerSession", task: Task) -> bool:
     return not version or version in versions_of(session.info, task.current_handler)
 
 
-def allowed_versions(store: "Store", task: Task, session: "PeerSession") -> list[str]:
+def allowed_versions(store: Store, task: Task, session: PeerSession) -> list[str]:
     """Return the peer's versions of a handler that a rollout in progress gives to tasks of the same namespace."""
     rollout = store.rollouts.records.get(task.current_handler)
     if rollout is None or rollout.kind != "handler" or rollout.state != "in_progress" or pinned_version(store, task):
@@ -64,7 +61,7 @@ def allowed_versions(store: "Store", task: Task, session: "PeerSession") -> list
     return [version for version in versions if version in versions_of(session.info, rollout.name)]
 
 
-def missing_versions(rollout: "RolloutRecord", sessions: "Mapping[str, PeerSession]") -> list[str]:
+def missing_versions(rollout: RolloutRecord, sessions: Mapping[str, PeerSession]) -> list[str]:
     """Return the handler versions that a rollout needs but that none of the peers it applies to provides."""
     if rollout.kind != "handler":
         return []
@@ -79,7 +76,7 @@ def missing_versions(rollout: "RolloutRecord", sessions: "Mapping[str, PeerSessi
     return [version for version in active_variants(rollout) if version not in available]
 
 
-def runnable_keys(store: "Store", session: "PeerSession", keys: SortedInts) -> Iterable[int]:
+def runnable_keys(store: Store, session: PeerSession, keys: SortedInts) -> Iterable[int]:
     """Filter the sort keys of ready tasks, keeping the tasks whose required handler version the peer provides."""
     by_seq = store.by_seq
     handler = by_seq[keys.head[0] & SEQ_MASK].current_handler
@@ -90,7 +87,7 @@ def runnable_keys(store: "Store", session: "PeerSession", keys: SortedInts) -> I
     return (key for key in sample_keys(store, keys) if has_version(store, session, by_seq[key & SEQ_MASK]))
 
 
-def sample_keys(store: "Store", keys: SortedInts) -> Iterator[int]:
+def sample_keys(store: Store, keys: SortedInts) -> Iterator[int]:
     """Yield a bounded sample of the ready tasks in order: the front of the queue, a batch from the middle, and the end.
 
     Tasks that a peer cannot run accumulate at the front, and new tasks arrive at the end. The middle batch starts at a

@@ -9,14 +9,14 @@ from msgspec.structs import replace
 from quorate.consensus.fsm.records.core import NotifyState
 from quorate.consensus.fsm.resources.priority import propagate_urgency, update_boost
 from quorate.consensus.fsm.store import journals
-from quorate.consensus.fsm.store.purged import is_purged, is_retained, mark_purged
+from quorate.consensus.fsm.store.retention import is_purged, is_retained, mark_purged
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import checkpoint_retention
 from quorate.consensus.fsm.tasks.submit import STALE_LOOKUP
 from quorate.consensus.fsm.tasks.tombstones import drop
 from quorate.consensus.fsm.tasks.transitions import record_event
 from quorate.consensus.protocol.commands import Applied, Done, PurgeTasks, reject
-from quorate.consensus.protocol.commands.namespaces import SetPriority
+from quorate.consensus.protocol.commands.resources import SetPriority
 from quorate.scheduling.model.options import TaskOptions
 from quorate.scheduling.model.task import State, TaskId
 

@@ -4,12 +4,12 @@ Invariant: only the holder of the current fencing token can finish an attempt, s
 """
 
 from quorate.consensus.fsm.coordination.sessions import release_attempt_locks
-from quorate.consensus.fsm.records.locks import attempt_lease
+from quorate.consensus.fsm.records.coordination import attempt_lease
 from quorate.consensus.fsm.store import journals
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import effects, failures, transitions, workflows
 from quorate.consensus.fsm.tasks.deadlines import restart_total_timeout
-from quorate.consensus.fsm.tasks.fence_check import check_fence
+from quorate.consensus.fsm.tasks.transitions import check_fence
 from quorate.consensus.protocol.commands import (
     Applied,
     Cancel,

@@ -4,7 +4,7 @@ Invariant: a failed task keeps its checkpoints for the history retention period.
 checkpoint committed with its result. A cancelled task keeps none.
 """
 
-from quorate.consensus.fsm.records.checkpoints import TaskCheckpoints
+from quorate.consensus.fsm.records.kv import TaskCheckpoints
 from quorate.consensus.fsm.store.store import Store
 from quorate.scheduling.model.effects import SavedCheckpoint
 from quorate.scheduling.model.task import State, TaskId

@@ -7,11 +7,10 @@ Invariants:
 - When storage is full, checkpoints of ended tasks are evicted first, oldest first.
 """
 
-from quorate.consensus.fsm.records.checkpoints import TaskCheckpoints
+from quorate.consensus.fsm.records.kv import TaskCheckpoints
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks.checkpoint_retention import drop
-from quorate.consensus.fsm.tasks.fence_check import check_fence
-from quorate.consensus.fsm.tasks.transitions import DETAIL_CHARS, record_event
+from quorate.consensus.fsm.tasks.transitions import DETAIL_CHARS, check_fence, record_event
 from quorate.consensus.protocol.commands import (
     Applied,
     Done,

@@ -14,7 +14,7 @@ from quorate.consensus.fsm.tasks.deadlines import has_expired
 from quorate.consensus.fsm.tasks.dependencies import notify_early
 from quorate.consensus.fsm.tasks.eligibility import blocking_reason, class_blocking_reason
 from quorate.consensus.fsm.tasks.failures import is_in_failure_handler
-from quorate.consensus.fsm.tasks.fence_check import check_fence
+from quorate.consensus.fsm.tasks.transitions import check_fence
 from quorate.consensus.protocol.commands import (
     Applied,
     Claim,

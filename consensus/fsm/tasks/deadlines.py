@@ -4,11 +4,11 @@ Invariant: housekeeping handles one task per step and continues in the next log 
 retry does not reset a deadline, so a deadline in the past applies again immediately.
 """
 
+from quorate.consensus.fsm.store.indexes import due_seq
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.fsm.store.timers import due_seq
 from quorate.consensus.fsm.tasks import transitions, workflows
 from quorate.consensus.fsm.tasks.failures import decision_for, fail_task, is_in_failure_handler
-from quorate.consensus.fsm.tasks.recovery_plans import add_cancellation
+from quorate.consensus.fsm.tasks.peer_failures import add_cancellation
 from quorate.scheduling.model.task import State, Task, TaskError, TaskRuntime
 from quorate.scheduling.model.types import MAX_MS
 

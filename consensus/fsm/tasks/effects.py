@@ -13,7 +13,7 @@ import msgspec
 
 from quorate.consensus.fsm.coordination.barriers import arrive, validate_arrival
 from quorate.consensus.fsm.coordination.wait_queues import find_holder, remove_ticket
-from quorate.consensus.fsm.records.locks import LockTicket, attempt_lease
+from quorate.consensus.fsm.records.coordination import LockTicket, attempt_lease
 from quorate.consensus.fsm.resources import kv
 from quorate.consensus.fsm.store.quotes import summarize
 from quorate.consensus.fsm.store.store import Store

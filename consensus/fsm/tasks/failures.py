@@ -14,7 +14,7 @@ from quorate.consensus.fsm.resources import breakers, rollouts
 from quorate.consensus.fsm.store import journals
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import transitions, workflows
-from quorate.consensus.fsm.tasks.recovery_plans import add_plan, close_plan
+from quorate.consensus.fsm.tasks.peer_failures import add_plan, close_plan
 from quorate.consensus.protocol.commands import PlannedRecovery, Requeue, SnoozeAttempt
 from quorate.scheduling.model.outcomes import SNOOZES_MAX
 from quorate.scheduling.model.task import Task, TaskError, TaskRuntime

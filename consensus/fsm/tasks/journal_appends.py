@@ -7,13 +7,13 @@ Invariants:
 
 from msgspec.structs import replace
 
-from quorate.consensus.fsm.records.locks import attempt_lease
+from quorate.consensus.fsm.records.coordination import attempt_lease
 from quorate.consensus.fsm.records.workflows import WorkflowRecord
 from quorate.consensus.fsm.store import journals
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import effects, submit, transitions, workflows
 from quorate.consensus.fsm.tasks.failures import is_in_failure_handler
-from quorate.consensus.fsm.tasks.fence_check import check_fence
+from quorate.consensus.fsm.tasks.transitions import check_fence
 from quorate.consensus.protocol.commands import (
     AppendJournal,
     Applied,

@@ -4,20 +4,45 @@ Invariants:
 - The leader decides when a session expires (`leader/leases.py`). Keepalives do not change the replicated state.
 - When a session ends, its attempts are requeued in the same log entry. A peer's number of attempts is limited so that
   this work always fits in one log entry.
+
+The end of stopping attempts, whose handlers may still be running although the cluster has revoked them.
+
+A cancellation or a timeout changes the task at once, but only the attempt's peer knows when the handler has stopped.
+`transitions.keep_until_stopped` creates the record, and `report_stop` removes it.
+
+Invariants:
+- A stopping attempt keeps its locks and resources, and counts against its throttle and its namespace's quota.
+- Neither its task nor another task with the same unique key can start.
+- It ends when its peer reports that the handler has stopped, or with the peer's session.
+
+Detection of poison tasks, which crash the peers that run them.
+
+When a peer fails, each task that it was running is blamed. A task that is blamed `poison_limit` times is put on hold.
+
+Invariant: tasks are not blamed when several peers fail together, as in a power loss. Two peers count as failing
+together if the log contains no operation from the second peer between the two failures. The blame for the first failure
+is then withdrawn. An idle peer proposes `UpdateSession` after another peer's failure to show that it has survived.
+
+The rule uses log order instead of a time window, because detection times vary: a restart is noticed within a second,
+but a session takes five seconds to expire. A task that crashes two peers in turn is still blamed twice, because the
+second peer's claim of the task appears in the log between the failures.
 """
 
 from typing import NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
 from quorate.consensus.fsm.coordination.sessions import expire as expire_clients
-from quorate.consensus.fsm.records.core import HandlerRecord, PeerSession
+from quorate.consensus.fsm.coordination.sessions import release_attempt_locks
+from quorate.consensus.fsm.records.core import HandlerRecord, PeerLoss, PeerSession, StoppingAttempt
 from quorate.consensus.fsm.resources import shards
+from quorate.consensus.fsm.resources.rollouts import record_outcome
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.fsm.tasks import declared_schedules, stopping
+from quorate.consensus.fsm.tasks import schedules
+from quorate.consensus.fsm.tasks.failures import recover_lost_attempt
 from quorate.consensus.fsm.tasks.peer_failures import assess, record_return
-from quorate.consensus.fsm.tasks.poison import record_peer_loss
-from quorate.consensus.fsm.tasks.transitions import requeue
+from quorate.consensus.fsm.tasks.transitions import amend_ended, end_call, record_event, requeue
 from quorate.consensus.protocol.commands import (
     Applied,
     CloseSession,
@@ -25,12 +50,137 @@ from quorate.consensus.protocol.commands import (
     OpenSession,
     PeerDescriptor,
     Refused,
+    ReportStop,
     UpdateSession,
     reject,
 )
 from quorate.consensus.protocol.commands.entry import Expiry
 from quorate.consensus.protocol.events import SessionEvent
-from quorate.scheduling.model.task import Task
+from quorate.scheduling.model.task import State, Task, TaskError, TaskId, attempt_owner_id
+
+
+def report_stop(store: Store, command: ReportStop) -> Applied:
+    attempt = store.stopping.records.get(command.task)
+    if attempt is None or attempt.fence != command.fence:
+        return reject("stale_fence", field="fence", fence=command.fence, task=command.task)
+    if attempt.needs_stack:
+        store.stopping.touch(attempt.task)
+        attempt.needs_stack = False
+        if command.stack:
+            _record_stack(store, attempt, command.stack)
+    if command.has_stopped:
+        release_attempt_locks(store, attempt_owner_id(attempt.task, attempt.fence))
+        _end(store, attempt)
+    return Done()
+
+
+def _record_stack(store: Store, attempt: StoppingAttempt, stack: str) -> None:
+    task = store.tasks.records.get(attempt.task)
+    if task is not None:
+        if task.error is not None and not task.error.traceback:
+            store.tasks.touch(task.id)
+            task.error = replace(task.error, traceback=stack)
+        return
+    tombstone = store.tombstones.records.get(attempt.task)
+    if tombstone is None or (task := tombstone.record) is None or task.fence != attempt.fence:
+        return
+    if task.state is State.CANCELLED:
+        task.error = TaskError("Cancelled", task.reason or "the task was cancelled", traceback=stack)
+    elif task.error is not None:
+        task.error = replace(task.error, traceback=stack)
+    amend_ended(store, task, tombstone)
+
+
+def end_all_on(store: Store, peer: str) -> None:
+    """End the stopping attempts of a peer whose session has ended."""
+    for task in sorted(store.stopping.records):
+        if store.stopping.records[task].peer == peer:
+            _end(store, store.stopping.records[task])
+
+
+def _end(store: Store, attempt: StoppingAttempt) -> None:
+    store.stopping.drop(attempt.task)
+    store.count_stopping(attempt, -1)
+    store.orphan(attempt_owner_id(attempt.task, attempt.fence))
+    if attempt.call is not None:
+        end_call(store, *attempt.call)
+
+
+HELD = State.HELD
+READY = State.READY
+
+
+def record_peer_loss(store: Store, session: PeerSession, lost: list[Task]) -> bool:
+    """Recover the attempts of a peer whose session ended unexpectedly.
+
+    Return whether the peer probably failed together with another peer.
+    """
+    detail = f"peer {session.peer} was lost"
+    if _correlate_with_earlier_losses(store, session.peer):
+        for task in lost:
+            recover_lost_attempt(store, task, "peer_lost", f"{detail} together with other peers")
+        return True
+    for task in lost:
+        store.tasks.touch(task.id)
+        task.peer_failures += 1
+        if store.rollouts.records:
+            record_outcome(store, task, "lost")
+        recover_lost_attempt(
+            store, task, "poison" if task.peer_failures >= store.bounds.poison_limit else "peer_lost", detail
+        )
+    awaited = sorted([peer for peer in store.sessions.records if peer != session.peer])
+    if awaited:
+        loss = PeerLoss(session.peer, session.incarnation, [task.id for task in lost], awaited)
+        store.peer_losses.put(session.peer, loss)
+    return False
+
+
+def record_peer_activity(store: Store, peer: str, incarnation: int) -> None:
+    """Record that a peer is alive, which shows that it did not fail together with the peers that failed earlier."""
+    session = store.sessions.records.get(peer)
+    if session is None or session.incarnation != incarnation:
+        return
+    for name in sorted(store.peer_losses.records):
+        _stop_awaiting(store, store.peer_losses.records[name], peer)
+
+
+def _correlate_with_earlier_losses(store: Store, peer: str) -> bool:
+    """Stop blaming tasks for earlier peer failures that probably had the same cause as the failure of `peer`.
+
+    These are the failures after which `peer` showed no activity. Return whether there were any.
+    """
+    shared = [name for name in sorted(store.peer_losses.records) if peer in store.peer_losses.records[name].awaited]
+    for name in shared:
+        loss = store.peer_losses.records[name]
+        store.peer_losses.touch(name)
+        counted, loss.counted = loss.counted, []
+        for task in counted:
+            _uncount_loss(store, task)
+        _stop_awaiting(store, loss, peer)
+    return bool(shared)
+
+
+def _stop_awaiting(store: Store, loss: PeerLoss, peer: str) -> None:
+    if peer not in loss.awaited:
+        return
+    store.peer_losses.touch(loss.peer)
+    loss.awaited.remove(peer)
+    if not loss.awaited:
+        store.peer_losses.drop(loss.peer)
+
+
+def _uncount_loss(store: Store, task_id: TaskId) -> None:
+    task = store.tasks.records.get(task_id)
+    if task is None or not task.peer_failures:
+        return
+    store.tasks.touch(task_id)
+    task.peer_failures -= 1
+    if task.state is HELD and task.reason == "quarantined" and task.peer_failures < store.bounds.poison_limit:
+        store.leave(task)
+        task.state, task.reason = READY, ""
+        store.enter(task)
+        record_event(store, task, "unquarantined", "several peers were lost together")
+
 
 MAX_SESSIONS = 1_000
 MAX_HANDLERS = 10_000
@@ -47,13 +197,13 @@ def open_session(store: Store, command: OpenSession) -> Applied:
     new_handlers = [name for name in dict.fromkeys(command.info.handlers) if name not in store.handlers.records]
     if len(store.handlers.records) + len(new_handlers) > MAX_HANDLERS:
         return reject("too_many_handlers", field="handlers", limit=MAX_HANDLERS)
-    if (rejection := declared_schedules.check_capacity(store, command.info.schedules)) is not None:
+    if (rejection := schedules.check_capacity(store, command.info.schedules)) is not None:
         return rejection
     store.changed_peers.append(command.peer)
     store.now.id_key = store.now.id_key or command.id_key
     if command.shard is not None:
         shards.identify(store, command.shard)
-    declared_schedules.declare(store, command.peer, command.info.schedules)
+    schedules.declare(store, command.peer, command.info.schedules)
     for name in new_handlers:
         store.handlers.put(name, HandlerRecord(name))
     if session is not None:
@@ -107,7 +257,7 @@ def _forget_declarations(store: Store, session: PeerSession) -> None:
 
 def _drop_session(store: Store, session: PeerSession) -> None:
     _forget_declarations(store, session)
-    stopping.end_all_on(store, session.peer)
+    end_all_on(store, session.peer)
     store.sessions.drop(session.peer)
     store.changed_peers.append(session.peer)
 

@@ -5,24 +5,27 @@ Two transitions are implemented elsewhere. `poison` requeues a task that was wro
 
 Invariant: each transition is allowed by `scheduling.model.lifecycle`, appends one event to the task's timeline and
 emits one `TaskEvent`.
+
+The fencing token check for commands sent on behalf of an attempt.
+
+Invariant: an attempt can commit an outcome, save a checkpoint or take a work item only while it is the task's running
+attempt. After a cancellation, timeout or lease expiry, its commands are rejected with `stale_fence`.
 """
 
 import msgspec
 
+from quorate.consensus.fsm.records.coordination import attempt_lease
 from quorate.consensus.fsm.records.core import NotifyState, StoppingAttempt, Tombstone
-from quorate.consensus.fsm.records.locks import attempt_lease
 from quorate.consensus.fsm.records.workflows import AbandonedChildren, WorkflowRecord
 from quorate.consensus.fsm.resources.breakers import end_probe, start_probe
 from quorate.consensus.fsm.resources.priority import find_overtaken, promote, record_run_time, update_boost
 from quorate.consensus.fsm.resources.rollouts import assign_variants
 from quorate.consensus.fsm.store import journals
-from quorate.consensus.fsm.store.purged import is_retained, mark_purged
-from quorate.consensus.fsm.store.retention import add_to_history, payload_bytes
+from quorate.consensus.fsm.store.retention import add_to_history, is_retained, mark_purged, payload_bytes
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.tables import encode
 from quorate.consensus.fsm.tasks.checkpoint_retention import describe_resume_point, start_retention
-from quorate.consensus.fsm.tasks.peer_failures import record_recovery
-from quorate.consensus.fsm.tasks.recovery_plans import close_plan
+from quorate.consensus.fsm.tasks.peer_failures import close_plan, record_recovery
 from quorate.consensus.fsm.tasks.tombstones import TOMBSTONE_MS, drop_if_unused
 from quorate.consensus.protocol.commands import Refused, reject
 from quorate.consensus.protocol.events import TaskEvent
@@ -466,3 +469,14 @@ def _without_oldest(timeline: bytes) -> bytes:
     except msgspec.MsgspecError:
         return b""
     return timeline[len(bytes(events[0])) :]
+
+
+RUNNING = State.RUNNING
+
+
+def check_fence(store: Store, task_id: TaskId, fence: int) -> Task | Refused:
+    """Return the task if `fence` is the token of its running attempt, and otherwise a rejection."""
+    task = store.tasks.records.get(task_id)
+    if task is None or task.state is not RUNNING or task.fence != fence:
+        return reject("stale_fence", field="fence", fence=fence, task=task_id)
+    return task

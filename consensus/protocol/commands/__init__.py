@@ -12,26 +12,44 @@ Invariants:
 
 # ruff: noqa: F401
 
-from quorate.consensus.protocol.commands.barriers import Arrive, Depart, ResolveBarrier
-from quorate.consensus.protocol.commands.blobs import AddBlobs, ReportBlobs
-from quorate.consensus.protocol.commands.breakers import ResetBreaker
-from quorate.consensus.protocol.commands.cluster import Limit, Limits, RaiseLevel, SetLimits
-from quorate.consensus.protocol.commands.configs import DeleteConfig, PutConfig
+from quorate.consensus.protocol.commands.cluster import (
+    MAX_SLOTS,
+    ActivateShard,
+    CloseSession,
+    CreateJoinToken,
+    Join,
+    Limit,
+    Limits,
+    OpenSession,
+    OwnerRecord,
+    PeerDescriptor,
+    RaiseLevel,
+    RecordOwners,
+    RevokeJoinToken,
+    SetLimits,
+    ShardGroup,
+    ShardIdentity,
+    Slots,
+    TransferNamespace,
+    UpdateSession,
+)
 from quorate.consensus.protocol.commands.coordination import (
     Acquire,
+    Arrive,
+    CastVote,
     CloseClientSession,
+    CloseVote,
+    Depart,
     ForceRelease,
     OpenClientSession,
+    OpenVote,
     Proclaim,
     Release,
     RenewClientSessions,
+    ResolveBarrier,
     Withdraw,
 )
-from quorate.consensus.protocol.commands.entry import LogEntry, Op
-from quorate.consensus.protocol.commands.idempotency import IdempotentCommand
-from quorate.consensus.protocol.commands.join_tokens import CreateJoinToken, Join, RevokeJoinToken
-from quorate.consensus.protocol.commands.kv import ChangeValue, RejectCheckpoint, RestoreCheckpoint, SaveCheckpoint
-from quorate.consensus.protocol.commands.namespaces import Pause, Resume, SetNamespace, SetPriority
+from quorate.consensus.protocol.commands.entry import IdempotentCommand, LogEntry, Op
 from quorate.consensus.protocol.commands.outcomes import Applied, Done, Outcome, Refused, Unknown, reject
 from quorate.consensus.protocol.commands.reconciliation import (
     OfflineResult,
@@ -39,7 +57,24 @@ from quorate.consensus.protocol.commands.reconciliation import (
     Reconcile,
     ResolveConflict,
 )
-from quorate.consensus.protocol.commands.rollouts import DeleteRollout, FinishRollout, SetRollout
+from quorate.consensus.protocol.commands.resources import (
+    AddBlobs,
+    ChangeValue,
+    DeleteConfig,
+    DeleteRollout,
+    FinishRollout,
+    Pause,
+    PutConfig,
+    RejectCheckpoint,
+    ReportBlobs,
+    ResetBreaker,
+    RestoreCheckpoint,
+    Resume,
+    SaveCheckpoint,
+    SetNamespace,
+    SetPriority,
+    SetRollout,
+)
 from quorate.consensus.protocol.commands.schedules import (
     DeleteSchedule,
     ExpireDeclarations,
@@ -48,22 +83,6 @@ from quorate.consensus.protocol.commands.schedules import (
     ResumeSchedule,
     SetSchedule,
     TriggerSchedule,
-)
-from quorate.consensus.protocol.commands.sessions import (
-    MAX_SLOTS,
-    CloseSession,
-    OpenSession,
-    PeerDescriptor,
-    Slots,
-    UpdateSession,
-)
-from quorate.consensus.protocol.commands.shards import (
-    ActivateShard,
-    OwnerRecord,
-    RecordOwners,
-    ShardGroup,
-    ShardIdentity,
-    TransferNamespace,
 )
 from quorate.consensus.protocol.commands.tasks import (
     MAX_PURGE,
@@ -86,7 +105,6 @@ from quorate.consensus.protocol.commands.tasks import (
     Submit,
     WithdrawClaim,
 )
-from quorate.consensus.protocol.commands.votes import CastVote, CloseVote, OpenVote
 from quorate.consensus.protocol.commands.workflows import AppendJournal, SendSignal
 
 Command = (

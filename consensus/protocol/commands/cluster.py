@@ -1,10 +1,26 @@
-"""Commands for cluster-wide settings: the feature level and resource limits."""
+"""Commands for the cluster itself: its feature level, limits, shards, peer sessions and join tokens.
 
-from typing import Annotated
+Commands for join tokens, which admit peers that are not in the cluster file.
+
+Invariant: the log contains only hashes of the token's secret and of the joining peer's secret.
+"""
+
+from typing import Annotated, Literal
 
 import msgspec
 
+from quorate.consensus.protocol.bounds import Identifier
+from quorate.consensus.protocol.commands.coordination import Text
+from quorate.scheduling.cron.schedule import DeclaredSchedule
 from quorate.scheduling.model.breaker import DEFAULT_PEER_RULE, BreakerRule
+from quorate.scheduling.model.declaration import Declaration
+from quorate.scheduling.model.options import Amount
+from quorate.scheduling.model.schedules import MAX_DECLARED
+from quorate.scheduling.model.shards import MAX_ASSIGNED_NAMESPACES, MAX_SHARDS
+from quorate.scheduling.model.task import Count, Instant, Ms
+from quorate.scheduling.model.types import FencingToken, KvVersion
+from quorate.scheduling.model.ulid import KEY_BYTES
+from quorate.scheduling.placement.resources import MAX_RESOURCES
 
 
 class RaiseLevel(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="level"):
@@ -58,3 +74,205 @@ class Limits(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
 
 class SetLimits(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="set_limits"):
     limits: Limits
+
+
+MAX_EPOCH = 1 << 32
+MAX_OWNER_RECORDS = 2 * MAX_ASSIGNED_NAMESPACES
+"""A namespace keeps its record after it has returned to the default shard, so there can be more records than names."""
+MAX_GROUPS = 4 * MAX_SHARDS
+"""A shard keeps its record after it has been removed from the cluster file."""
+
+ShardName = Annotated[str, msgspec.Meta(pattern=r"^[a-z0-9][a-z0-9-]{0,30}\Z")]
+NamespaceName = Annotated[str, msgspec.Meta(pattern=r"^[A-Za-z0-9][A-Za-z0-9._-]{0,62}\Z")]
+
+
+class ShardIdentity(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    """The shard that a Raft group is, and the default shard of its cluster. Neither can change."""
+
+    name: ShardName
+    default: ShardName
+    group_id: Identifier
+    """The root of the group's lineage, which distinguishes it from other groups with the same shard name."""
+
+
+class ShardGroup(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
+    """The Raft group that serves a shard. Only a group of a higher generation replaces it."""
+
+    shard: ShardName
+    id: Identifier
+    generation: Instant = 0
+    """0 for a group that was never recovered or restored, and otherwise at least the Unix time (ms) of that event."""
+
+    def replaces(self, known: "ShardGroup | None") -> bool:
+        return known is None or self.generation > known.generation
+
+
+class OwnerRecord(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
+    """The latest known transfer of a namespace. A namespace without a record belongs to the default shard."""
+
+    namespace: NamespaceName
+    owner: ShardName
+    epoch: Annotated[int, msgspec.Meta(ge=1, le=MAX_EPOCH)]
+    """The number of times that the namespace has been transferred."""
+    transferred_ms: Instant = 0
+    """The Unix time of the transfer."""
+    fence: FencingToken = 0
+    """The last fencing token of the previous owner. The new owner continues above it."""
+    version: KvVersion = 0
+    """The last key-value version of the previous owner."""
+
+
+class ActivateShard(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="shard_activate"):
+    """Let a new default shard or a recovered shard serve, after the proposer has read the other shards' records."""
+
+    recovery_ms: Instant = 0
+    """The time of the shard's latest recovery or restore, or 0. A new value makes this group replace all known ones."""
+
+
+class TransferNamespace(
+    msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="namespace_transfer"
+):
+    """Give up an empty namespace in favor of another shard."""
+
+    namespace: NamespaceName
+    to: ShardName
+    lookup_index: Count
+    """The log index at which the proposer found no task of the namespace in its history."""
+
+
+class RecordOwners(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="owners"):
+    """Copy records that another shard has committed. Those that are not newer than this shard's own are ignored."""
+
+    owners: Annotated[tuple[OwnerRecord, ...], msgspec.Meta(max_length=MAX_OWNER_RECORDS)]
+    groups: Annotated[tuple[ShardGroup, ...], msgspec.Meta(max_length=MAX_GROUPS)] = ()
+
+
+MAX_SLOTS = 12_000
+"""The maximum number of attempts per peer.
+
+If the peer fails, one log entry must requeue all of them. This is comparable to applying the largest submission.
+"""
+
+MAX_LABELS = 64
+MAX_STRATEGIES = 100
+MAX_VERSIONS = 16
+"""The maximum number of versions of one handler on one peer."""
+
+Name = Annotated[str, msgspec.Meta(min_length=1, max_length=64)]
+LabelText = Annotated[str, msgspec.Meta(max_length=256)]
+HandlerName = Annotated[str, msgspec.Meta(min_length=1, max_length=128)]
+Versions = Annotated[tuple[Name, ...], msgspec.Meta(min_length=1, max_length=MAX_VERSIONS)]
+Slots = Annotated[int, msgspec.Meta(ge=0, le=MAX_SLOTS)]
+
+
+class PeerDescriptor(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    """The address, handlers and capacity that a peer advertises when it opens its session."""
+
+    http: str
+    """The URL of the peer's HTTP API, or "" if it has none."""
+    slots: Slots
+    """The number of attempts that the peer can hold: its workers plus prefetched tasks."""
+    handlers: tuple[str, ...]
+    region: str = ""
+    capabilities: tuple[str, ...] = ()
+    version: str = ""
+    declared: Annotated[tuple[Declaration, ...], msgspec.Meta(max_length=10_000)] = ()
+    """The default task options that the peer's handlers declare. The cluster keeps them after the session ends."""
+    resources: Annotated[dict[Name, Amount], msgspec.Meta(max_length=MAX_RESOURCES)] = {}
+    """The peer's capacity for each resource, multiplied by 1,000. For example, two CPUs are stored as 2000."""
+    labels: Annotated[dict[Name, LabelText], msgspec.Meta(max_length=MAX_LABELS)] = {}
+    cost: Amount = 0
+    """The relative cost of running a task on this peer, in thousandths."""
+    strategies: Annotated[tuple[Name, ...], msgspec.Meta(max_length=MAX_STRATEGIES)] = ()
+    """The placement strategy plugins installed on the peer."""
+    schedules: Annotated[tuple[DeclaredSchedule, ...], msgspec.Meta(max_length=MAX_DECLARED)] = ()
+    """All schedules that the peer's code declares. `Peer.describe` moves them here from `declared`."""
+    versions: Annotated[dict[HandlerName, Versions], msgspec.Meta(max_length=10_000)] = {}
+    """The available versions of each handler that has a non-default version."""
+    threads: Slots = 0
+    """The number of sync attempts that the peer can execute at once, or 0 if it prefetches none."""
+    async_slots: Slots = 0
+    """How many of the peer's slots are for async handlers only, or 0 if all handlers share the slots."""
+
+
+class OpenSession(
+    msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, forbid_unknown_fields=True, tag="open"
+):
+    """Open a peer's session, or update the handlers and capacity that it advertises.
+
+    If the peer has restarted, the tasks that it was running before the restart are requeued.
+    """
+
+    peer: str
+    incarnation: Count
+    ttl_ms: Ms
+    info: PeerDescriptor
+    id_key: Annotated[bytes, msgspec.Meta(max_length=KEY_BYTES)] = b""
+    """The secret from which IDs are derived. It is ignored if the cluster already has one."""
+    shard: ShardIdentity | None = None
+    """The shard that the peer's cluster file assigns it to. It is ignored if the Raft group already is a shard."""
+
+
+class UpdateSession(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="update"):
+    """Set a peer's number of slots and record that the peer is responsive. This does not renew the session."""
+
+    peer: str
+    incarnation: Count
+    slots: Slots
+
+
+class CloseSession(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="close"):
+    """Close a peer's session gracefully. Its attempts are requeued without counting as a peer failure."""
+
+    peer: str
+    incarnation: Count
+
+
+DIGEST_BYTES = 32
+MAX_USES = 64
+MAX_TOKEN_TTL_MS = 30 * 24 * 3_600_000
+
+JoinTokenName = Annotated[str, msgspec.Meta(pattern=r"^[a-z0-9]{6,31}\Z")]
+Digest = Annotated[bytes, msgspec.Meta(min_length=DIGEST_BYTES, max_length=DIGEST_BYTES)]
+"""The SHA-256 hash of a random 256-bit secret."""
+PeerName = Annotated[str, msgspec.Meta(pattern=r"^[a-z0-9][a-z0-9-]{0,30}\Z")]
+
+
+class CreateJoinToken(
+    msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="create_join_token"
+):
+    """Create a token that admits up to `uses` peers in the given role for `ttl_ms`.
+
+    Result: the expiry time in Unix milliseconds. The command is rejected if the name is in use or too many tokens
+    exist.
+    """
+
+    name: JoinTokenName
+    secret: Digest
+    uses: Annotated[int, msgspec.Meta(ge=1, le=MAX_USES)]
+    ttl_ms: Annotated[int, msgspec.Meta(ge=1, le=MAX_TOKEN_TTL_MS)]
+    role: Literal["voter", "nonvoter"]
+    principal: Text = ""
+
+
+class RevokeJoinToken(
+    msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="revoke_join_token"
+):
+    """Revoke a join token, including joins in progress. If `peer` is set, revoke it only for that peer."""
+
+    name: JoinTokenName
+    peer: Annotated[str, msgspec.Meta(pattern=r"^([a-z0-9][a-z0-9-]{0,30})?\Z")] = ""
+
+
+class Join(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="join"):
+    """Redeem a join token for the peer ID `peer`. `joiner` is the hash of the joining peer's own secret.
+
+    Result: the assigned ID and role. The same joiner always gets the same result, even after the token has expired, so
+    an interrupted join can resume. The command is rejected if the token is unknown, expired or used up, or if the ID is
+    in use.
+    """
+
+    name: JoinTokenName
+    secret: Digest
+    joiner: Digest
+    peer: PeerName

@@ -1,12 +1,27 @@
-"""Commands for client sessions, locks, semaphores, elections and group membership."""
+"""Commands for client sessions, locks, barriers and votes."""
 
-from typing import Annotated
+from typing import Annotated, Literal
 
 import msgspec
 
-from quorate.scheduling.model.limits import MAX_LOCK_NAMES, MAX_TTL_MS, MIN_TTL_MS, PrimitiveKind
+from quorate.scheduling.model.limits import (
+    DEFAULT_RETENTION_MS,
+    MAX_LOCK_NAMES,
+    MAX_TTL_MS,
+    MAX_VOTER_WEIGHT,
+    MAX_VOTERS,
+    MIN_TTL_MS,
+    BarrierStyle,
+    BarrierTimeoutMs,
+    OnDeath,
+    Parties,
+    Party,
+    PrimitiveKind,
+    RetentionMs,
+)
 from quorate.scheduling.model.task import Ms, Priority
 from quorate.scheduling.model.types import FencingToken
+from quorate.scheduling.policy.votes import Choice, VoteRule
 
 DATA_BYTES_MAX = 4_096
 MAX_KEEPALIVES = 1_000
@@ -147,3 +162,101 @@ class ForceRelease(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_
     reason: Text
     principal: Text
     is_immediate: bool = False
+
+
+OptionalLeaseId = Annotated[str, msgspec.Meta(max_length=64)]
+"""The lease that a barrier arrival is tied to, or "" if the arrival should count even after its client dies."""
+
+
+class Arrive(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="arrive"):
+    """Record that `party` has arrived at a barrier.
+
+    The first arrival sets the parameters of the barrier's current generation (round), and later arrivals must match
+    them. `key` is an idempotency key. Result: the generation's number, state and detail.
+    """
+
+    namespace: Text
+    name: Name
+    party: Party
+    key: Key
+    lease: OptionalLeaseId
+    parties: Parties
+    timeout_ms: BarrierTimeoutMs
+    """The time within which all parties must arrive. The shortest timeout of any party applies."""
+    on_death: OnDeath = "break"
+    style: BarrierStyle = "cyclic"
+    retention_ms: RetentionMs = DEFAULT_RETENTION_MS
+    principal: Text = ""
+
+
+class Depart(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="depart"):
+    """Record that the participant `party` is ready to leave a double barrier, which synchronizes entry and exit.
+
+    A participant that departs while it is still waiting to enter is treated as failed. `key` is an idempotency key.
+    Result: the number, state and detail message of the barrier's current round.
+    """
+
+    namespace: Text
+    name: Name
+    party: Party
+    key: Key
+    timeout_ms: BarrierTimeoutMs
+
+
+class ResolveBarrier(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="resolve_barrier"):
+    """Force a barrier to release its waiters, either successfully or with an error.
+
+    If a single-use barrier has already released its waiters, this command instead resets it for reuse.
+    """
+
+    namespace: Text
+    name: Name
+    outcome: Literal["passed", "broken"]
+    reason: Text
+    principal: Text
+
+
+class Voter(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
+    """A participant in a vote. If `may_veto` is set, its "no" rejects the proposal."""
+
+    name: Party
+    weight: Annotated[int, msgspec.Meta(ge=1, le=MAX_VOTER_WEIGHT)] = 1
+    may_veto: bool = False
+
+
+class OpenVote(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="open_vote"):
+    """Open a vote on a proposed value. Repeating the command returns the existing vote.
+
+    Result: the vote's ID number, its state and a detail message.
+    """
+
+    namespace: Text
+    name: Name
+    value: Data
+    """The proposed value, as JSON."""
+    voters: Annotated[tuple[Voter, ...], msgspec.Meta(min_length=1, max_length=MAX_VOTERS)]
+    rule: VoteRule
+    quorum: Annotated[int, msgspec.Meta(ge=0, le=MAX_VOTERS * MAX_VOTER_WEIGHT)]
+    """The total voter weight that must take part, including abstentions. 0 selects the voting rule's default."""
+    timeout_ms: BarrierTimeoutMs
+    """The time after which the vote is decided by the ballots cast so far."""
+    retention_ms: RetentionMs = DEFAULT_RETENTION_MS
+    principal: Text = ""
+
+
+class CastVote(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="cast"):
+    """Cast one voter's ballot. An identical repeat has no effect. The result is as in `OpenVote`."""
+
+    namespace: Text
+    name: Name
+    voter: Party
+    choice: Choice
+    principal: Text = ""
+
+
+class CloseVote(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="close_vote"):
+    """Decide a vote now, without the missing ballots. The result is as in `OpenVote`."""
+
+    namespace: Text
+    name: Name
+    principal: Text = ""

@@ -16,7 +16,7 @@ from quorate.consensus.protocol.commands import (
     OpenVote,
     Refused,
 )
-from quorate.consensus.protocol.commands.votes import Voter
+from quorate.consensus.protocol.commands.coordination import Voter
 from quorate.consensus.replica.waiters import WaitResult
 from quorate.netsim.checkers.core.client_record import (
     CoordinationRecord,

@@ -24,7 +24,7 @@ from quorate.api.join_tokens import (
     JoinTokenRequest,
     NewJoinTokenInfo,
 )
-from quorate.consensus.fsm.records.join_tokens import JoinTokenRecord
+from quorate.consensus.fsm.records.core import JoinTokenRecord
 from quorate.consensus.protocol.commands import CreateJoinToken, Join, RevokeJoinToken
 from quorate.consensus.protocol.members import ConfChange
 from quorate.node.admin.join_bundle import JoinBundleIssuer, JoinRejectedError

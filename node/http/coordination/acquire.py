@@ -12,7 +12,7 @@ from typing import Final
 from quorate.api import locks as api
 from quorate.api.locks import AcquireRequest, GrantInfo
 from quorate.api.types import MAX_WAIT_S
-from quorate.consensus.fsm.records.locks import Address, LockTicket
+from quorate.consensus.fsm.records.coordination import Address, LockTicket
 from quorate.consensus.protocol.commands import Acquire, Done, OpenClientSession, Outcome, Refused
 from quorate.consensus.replica.waiters import WaitResult
 from quorate.node.admission.errors import ProblemError, invalid_field, problem_from_outcome

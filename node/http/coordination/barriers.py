@@ -19,8 +19,7 @@ from quorate.api.barriers import (
 )
 from quorate.api.parameters import ListingQuery
 from quorate.api.types import MAX_WAIT_S
-from quorate.consensus.fsm.records.barriers import BarrierArrival, BarrierGeneration
-from quorate.consensus.fsm.records.locks import Address
+from quorate.consensus.fsm.records.coordination import Address, BarrierArrival, BarrierGeneration
 from quorate.consensus.protocol.commands import Arrive, Depart, ResolveBarrier
 from quorate.node.admission.errors import ProblemError
 from quorate.node.http.coordination.owners import authorize_session, parse_address, select_page

@@ -18,7 +18,7 @@ import msgspec
 from quorate.api.locks import OwnerRequest
 from quorate.api.parameters import DEFAULT_NAMESPACE, ListingQuery
 from quorate.api.types import PrimitiveName
-from quorate.consensus.fsm.records.locks import Address
+from quorate.consensus.fsm.records.coordination import Address
 from quorate.node.admission.errors import ProblemError, invalid_field, no_quorum
 from quorate.node.http.parameters import (
     decode_address_cursor,

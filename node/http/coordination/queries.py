@@ -7,7 +7,7 @@ import msgspec
 from quorate.api import locks as api
 from quorate.api.locks import BreakInfo, HolderInfo, PrimitiveInfo, PrimitiveListInfo
 from quorate.consensus.fsm.queries.coordination import CoordinationQueries
-from quorate.consensus.fsm.records.locks import Address, LockTicket
+from quorate.consensus.fsm.records.coordination import Address, LockTicket
 from quorate.consensus.protocol.commands.coordination import MEMBERS_MAX, UNLIMITED
 from quorate.node.http.coordination.owners import parse_address, select_page
 from quorate.node.http.request import HttpRequest

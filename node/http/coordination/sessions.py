@@ -10,7 +10,7 @@ from typing import Final
 
 from quorate.api import sessions as api
 from quorate.api.sessions import AcquisitionInfo, SessionDetailInfo, SessionInfo, SessionRequest
-from quorate.consensus.fsm.records.locks import ClientSession, LockTicket
+from quorate.consensus.fsm.records.coordination import ClientSession, LockTicket
 from quorate.consensus.protocol.commands import CloseClientSession, OpenClientSession, Unknown
 from quorate.node.admission.errors import ProblemError, problem_from_outcome
 from quorate.node.http.coordination.owners import authorize_session, derive_session_id, no_session

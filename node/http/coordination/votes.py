@@ -12,9 +12,9 @@ import msgspec
 from quorate.api import votes as api
 from quorate.api.parameters import PrefixQuery
 from quorate.api.votes import BallotRequest, ProposalRequest, VoteInfo, VoteListInfo, VoteQuery
-from quorate.consensus.fsm.records.votes import OPEN, VoteRecord
+from quorate.consensus.fsm.records.coordination import OPEN, VoteRecord
 from quorate.consensus.protocol.commands import CastVote, CloseVote, Command, OpenVote
-from quorate.consensus.protocol.commands.votes import Voter
+from quorate.consensus.protocol.commands.coordination import Voter
 from quorate.node.admission.errors import ProblemError, invalid_field
 from quorate.node.admission.locks import encode_value
 from quorate.node.http.coordination.owners import parse_address

@@ -18,7 +18,7 @@ from quorate.api.overview import (
 )
 from quorate.api.parameters import NamespaceFilterQuery
 from quorate.consensus.fsm import SeqRange, TaskFilter
-from quorate.consensus.fsm.records.peer_failures import PeerFailure
+from quorate.consensus.fsm.records.core import PeerFailure
 from quorate.node.history.failures import FailureGroup, FailureQuery, FailureSummary, group_failures
 from quorate.node.http.monitoring.problems import find_problems
 from quorate.node.http.ports import HistoryList

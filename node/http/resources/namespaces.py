@@ -9,8 +9,8 @@ from quorate.api import namespaces as api
 from quorate.api.namespaces import NamespaceInfo, NamespaceListInfo, NamespaceRequest, QueueInfo, QueueListInfo
 from quorate.api.parameters import FilteredPageQuery, PageQuery
 from quorate.consensus.fsm import StateMachine
-from quorate.consensus.fsm.queries.queues import QueueAddress
-from quorate.consensus.fsm.records.namespaces import NamespaceRecord
+from quorate.consensus.fsm.queries.tasks import QueueAddress
+from quorate.consensus.fsm.records.resources import NamespaceRecord
 from quorate.consensus.protocol.commands import SetNamespace
 from quorate.node.admission.errors import invalid_field
 from quorate.node.http.parameters import decode_address_cursor, encode_address_cursor

@@ -24,7 +24,7 @@ from quorate.api.pauses import (
 )
 from quorate.api.types import HandlerName, Identifier
 from quorate.consensus.fsm import Breaker
-from quorate.consensus.fsm.records.namespaces import PauseRecord
+from quorate.consensus.fsm.records.resources import PauseRecord
 from quorate.consensus.protocol.commands import Done, Pause, ResetBreaker, Resume
 from quorate.node.admission.errors import invalid_field, problem_from_outcome
 from quorate.node.http.request import HttpRequest

@@ -23,7 +23,7 @@ from quorate.api.reconciliation import (
     ReconciliationQuery,
     ResolveRequest,
 )
-from quorate.consensus.fsm.queries.reconciliation import ReconciliationQueries
+from quorate.consensus.fsm.reconciliation.conflicts import ReconciliationQueries
 from quorate.consensus.fsm.records.conflicts import ConflictRecord, ConflictSide, ReconciliationRecord
 from quorate.consensus.protocol.commands import ResolveConflict
 from quorate.consensus.protocol.rejections import expand_message

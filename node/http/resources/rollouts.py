@@ -17,7 +17,7 @@ from quorate.api.rollouts import (
     RolloutRequest,
     VariantInfo,
 )
-from quorate.consensus.fsm.records.rollouts import RolloutRecord, VariantStats
+from quorate.consensus.fsm.records.resources import RolloutRecord, VariantStats
 from quorate.consensus.fsm.store.versions import missing_versions
 from quorate.consensus.protocol.commands import DeleteRollout, FinishRollout, SetRollout
 from quorate.node.admission.errors import ProblemError, invalid_field

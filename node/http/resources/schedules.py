@@ -22,8 +22,8 @@ from quorate.api.schedules import (
     TriggerInfo,
     TriggerRequest,
 )
-from quorate.consensus.fsm.queries.schedules import ScheduleQueries
 from quorate.consensus.fsm.records.schedules import ScheduleRecord
+from quorate.consensus.fsm.tasks.schedules import ScheduleQueries
 from quorate.consensus.protocol.commands import (
     DeleteSchedule,
     PauseSchedule,

@@ -24,7 +24,7 @@ import structlog
 from quorate.api import shards as api
 from quorate.api.shards import GROUP_HEADER, OwnerInfo, OwnershipInfo, ShardGroupInfo
 from quorate.consensus.fsm import SeqRange, TaskFilter
-from quorate.consensus.fsm.records.shards import ShardRecord
+from quorate.consensus.fsm.records.core import ShardRecord
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import ActivateShard, OwnerRecord, RecordOwners, ShardGroup, TransferNamespace
 from quorate.consensus.status import ReadinessCheck

@@ -22,7 +22,7 @@ from quorate.client.sessions.specs import (
     sort_names,
 )
 from quorate.conversion.durations import Duration, to_seconds
-from quorate.scheduling.model.barrier import BarrierStyle, OnDeath
+from quorate.scheduling.model.limits import BarrierStyle, OnDeath
 
 LockT = TypeVar("LockT")
 ElectionT = TypeVar("ElectionT")

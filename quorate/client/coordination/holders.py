@@ -15,7 +15,7 @@ from quorate.client.protocol.sse import LAST_EVENT_OF_ENTRY, Event
 from quorate.client.sessions.specs import LockSpec
 from quorate.client.transport.http import HttpTransport
 from quorate.scheduling.model.task import TaskId
-from quorate.scheduling.placement.affinity import affinity
+from quorate.scheduling.placement.strategies import affinity
 
 T = TypeVar("T")
 Holders = tuple[HolderInfo, ...]

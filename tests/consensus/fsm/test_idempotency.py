@@ -6,7 +6,7 @@ import pytest
 from quorate.consensus.fsm import idempotency
 from quorate.consensus.fsm.idempotency import RETENTION_MS
 from quorate.consensus.protocol.commands import ChangeValue, IdempotentCommand, Refused, RetryTask
-from quorate.consensus.protocol.commands.idempotency import scope_key
+from quorate.consensus.protocol.commands.entry import scope_key
 from quorate.scheduling.model.effects import PutValue
 from tests.consensus.fsm.harness import LogHarness, check_invariants, id_of, new
 

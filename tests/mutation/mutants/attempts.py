@@ -7,18 +7,9 @@ from msgspec.structs import replace
 from quorate.consensus.execution.attempts import AttemptManager
 from quorate.consensus.execution.proctor import Proctor
 from quorate.consensus.fsm import StateMachine, dispatch
+from quorate.consensus.fsm.store.indexes import TaskTimers
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.fsm.store.timers import TaskTimers
-from quorate.consensus.fsm.tasks import (
-    attempts,
-    claims,
-    dependencies,
-    effects,
-    failures,
-    poison,
-    submit,
-    transitions,
-)
+from quorate.consensus.fsm.tasks import attempts, claims, dependencies, effects, failures, leases, submit, transitions
 from quorate.consensus.protocol.commands import Applied, Cancel, Claim, Finish, Refused
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.raft.core.state import RaftState
@@ -58,7 +49,7 @@ def skip_fence_check(patch: Patcher) -> None:
 def quarantine_on_first_peer_failure(patch: Patcher) -> None:
     """Quarantine a task as a suspected cause of crashes the first time that a peer fails while running it."""
     patch.setattr(
-        poison,
+        leases,
         "recover_lost_attempt",
         lambda store, task, _failure, detail: failures.recover_lost_attempt(store, task, "poison", detail),
     )

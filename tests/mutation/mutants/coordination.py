@@ -6,8 +6,7 @@ import msgspec
 
 from quorate.consensus.fsm import housekeeping, idempotency
 from quorate.consensus.fsm.coordination import barriers, locks, sessions, votes, wait_queues
-from quorate.consensus.fsm.records.barriers import BarrierArrival, BarrierGeneration
-from quorate.consensus.fsm.records.locks import Address, LockTicket, Primitive
+from quorate.consensus.fsm.records.coordination import Address, BarrierArrival, BarrierGeneration, LockTicket, Primitive
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.intake import keepalive
 from quorate.consensus.protocol.commands import Applied, Refused, Release

@@ -9,8 +9,8 @@ from quorate.consensus.execution.plugins import RecoveryPlanner
 from quorate.consensus.execution.proctor import Proctor
 from quorate.consensus.fsm import StateMachine
 from quorate.consensus.fsm.records.core import Tombstone
+from quorate.consensus.fsm.store.indexes import TaskTimers
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.fsm.store.timers import TaskTimers
 from quorate.consensus.fsm.tasks import failures, tombstones, transitions
 from quorate.consensus.protocol.commands import PlannedRecovery
 from quorate.consensus.protocol.events import Event

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from quorate.consensus.fsm.reconciliation import conflict_policies, conflicts, lookup, upload
+from quorate.consensus.fsm.reconciliation import conflict_policies, conflicts, upload
 from tests.mutation.patch import Patcher
 
 
@@ -11,7 +11,7 @@ def drop_conflicting_offline_result(patch: Patcher) -> None:
     original = upload._reconcile_one
 
     def mutated(store: Any, episode: Any, result: Any) -> str:
-        match = lookup.match_task(store, result)
+        match = conflicts.match_task(store, result)
         return "conflict" if match.cause is not None and not match.is_duplicate else original(store, episode, result)
 
     patch.setattr(upload, "_reconcile_one", mutated)
@@ -40,7 +40,7 @@ def merge_without_version_check(patch: Patcher) -> None:
 
 def skip_offline_result_dedup(patch: Patcher) -> None:
     """Process a result from a minority partition again each time its upload is repeated."""
-    original, original_match = upload._reconcile_one, lookup.match_task
+    original, original_match = upload._reconcile_one, conflicts.match_task
 
     def mutated(store: Any, episode: Any, result: Any) -> str:
         outcome: str = original(store, episode, result)
@@ -49,7 +49,7 @@ def skip_offline_result_dedup(patch: Patcher) -> None:
 
     def as_if_new(store: Any, result: Any) -> Any:
         match = original_match(store, result)
-        return lookup.TaskMatch(match.task, match.cause)
+        return conflicts.TaskMatch(match.task, match.cause)
 
     patch.setattr(upload, "_reconcile_one", mutated)
     patch.setattr(upload, "match_task", as_if_new)

@@ -11,10 +11,9 @@ from quorate.consensus.fsm import dispatch, housekeeping
 from quorate.consensus.fsm.records import sort_keys
 from quorate.consensus.fsm.resources import breakers, configs, namespaces, pauses, rollouts
 from quorate.consensus.fsm.store import capacity, fair_share, throttles, versions
-from quorate.consensus.fsm.store.capacity import ResourceUsage
+from quorate.consensus.fsm.store.indexes import ResourceUsage, TaskTimers, due_seq
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.throttles import ThrottleIndex
-from quorate.consensus.fsm.store.timers import TaskTimers, due_seq
 from quorate.consensus.fsm.tasks import (
     claims,
     deadlines,

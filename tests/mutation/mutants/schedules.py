@@ -3,7 +3,7 @@
 from quorate.consensus.fsm import dispatch
 from quorate.consensus.fsm.records.schedules import ScheduleRecord, ScheduleSource
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.fsm.tasks import declared_schedules, schedules
+from quorate.consensus.fsm.tasks import schedules
 from quorate.consensus.protocol.commands import Applied, FireSchedule
 from quorate.scheduling.cron.schedule import ScheduleSpec
 from tests.mutation.mutants.replication import always
@@ -30,14 +30,14 @@ def apply_declaration_on_every_restart(patch: Patcher) -> None:
 
     def mutated(store: Store, schedule: ScheduleRecord, peer: str, spec: ScheduleSpec) -> None:
         others = [source for source in schedule.sources if source.peer != peer]
-        declared_schedules._set_sources(store, schedule, [*others, ScheduleSource(peer, spec, store.now.index)])
+        schedules._set_sources(store, schedule, [*others, ScheduleSource(peer, spec, store.now.index)])
 
-    patch.setattr(declared_schedules, "_put_source", mutated)
+    patch.setattr(schedules, "_put_source", mutated)
 
 
 def recreate_schedule_on_restart(patch: Patcher) -> None:
     """Discard a declared schedule's pause and next run whenever a peer advertises it."""
-    put_source = declared_schedules._put_source
+    put_source = schedules._put_source
 
     def mutated(store: Store, schedule: ScheduleRecord, peer: str, spec: ScheduleSpec) -> None:
         store.schedules.touch(schedule.address)
@@ -46,9 +46,9 @@ def recreate_schedule_on_restart(patch: Patcher) -> None:
         store.attach_schedule(schedule)
         put_source(store, schedule, peer, spec)
 
-    patch.setattr(declared_schedules, "_put_source", mutated)
+    patch.setattr(schedules, "_put_source", mutated)
 
 
 def keep_undeclared_schedule(patch: Patcher) -> None:
     """Keep a peer's declaration after its code has stopped declaring the schedule."""
-    patch.setattr(declared_schedules, "_withdraw", always(None))
+    patch.setattr(schedules, "_withdraw", always(None))

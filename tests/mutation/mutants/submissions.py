@@ -3,7 +3,7 @@
 from msgspec.structs import replace
 
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.fsm.tasks import debounce, submit
+from quorate.consensus.fsm.tasks import submit
 from quorate.scheduling.model.task import Lineage, NewTask, Task, TaskId
 from tests.mutation.mutants.replication import always
 from tests.mutation.patch import Patcher
@@ -28,26 +28,26 @@ def keep_first_debounced_arguments(patch: Patcher) -> None:
     """Postpone a debounced task without replacing its arguments."""
 
     def mutated(store: Store, task: Task, new: NewTask, deadline_ms: int) -> None:
-        debounce.replace_submission(store, task, replace(new, args=task.args), deadline_ms)
+        submit.replace_submission(store, task, replace(new, args=task.args), deadline_ms)
 
     patch.setattr(submit, "replace_submission", mutated)
 
 
 def debounce_into_started_task(patch: Patcher) -> None:
     """Return a debounced task that has already started, which loses the new arguments."""
-    patch.setattr(submit, "is_outdated", lambda _store, _new, task: not debounce.is_replaceable(task))
+    patch.setattr(submit, "is_outdated", lambda _store, _new, task: not submit.is_replaceable(task))
 
 
 def ignore_debounce_limit(patch: Patcher) -> None:
     """Count `debounce_max` from the latest submission instead of the first."""
-    postpone = debounce.postpone
+    postpone = submit.postpone
 
     def mutated(store: Store, task: Task, waited_ms: int) -> None:
         assert task.runtime is not None
         task.runtime.debounce_limit_age = 0
         postpone(store, task, waited_ms)
 
-    patch.setattr(debounce, "postpone", mutated)
+    patch.setattr(submit, "postpone", mutated)
 
 
 def ignore_delay(patch: Patcher) -> None:

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from quorate.scheduling.model import ulid
 from quorate.scheduling.model.task import TaskId
-from quorate.scheduling.placement.affinity import affinity, by_affinity
+from quorate.scheduling.placement.strategies import affinity, by_affinity
 
 PEERS = st.lists(st.sampled_from("abcdefg"), min_size=1, unique=True)
 TASKS = [ulid.make(n, n * 977) for n in range(3_000)]

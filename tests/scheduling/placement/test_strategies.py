@@ -10,10 +10,9 @@ from hypothesis import strategies as st
 
 from quorate.scheduling.model import ulid
 from quorate.scheduling.model.options import Constraint
-from quorate.scheduling.placement.affinity import by_affinity
 from quorate.scheduling.placement.candidate import Candidate, PeerLoad, PlacementRequest
 from quorate.scheduling.placement.score import Weights, score_candidates
-from quorate.scheduling.placement.strategies import BUILT_IN, PlacementPolicy, region_similarity
+from quorate.scheduling.placement.strategies import BUILT_IN, PlacementPolicy, by_affinity, region_similarity
 
 LOADS = st.builds(
     PeerLoad, cpu=st.integers(0, 1000), failed=st.integers(0, 1000), mean_ms=st.sampled_from([0, 10, 200])

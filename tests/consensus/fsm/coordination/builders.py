@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from quorate.consensus.fsm.records.locks import LockTicket
+from quorate.consensus.fsm.records.coordination import LockTicket
 from quorate.consensus.protocol.commands import Acquire, Applied, CloseClientSession, Done, OpenClientSession, Release
 from tests.consensus.fsm.harness import LogHarness
 

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from quorate.consensus.fsm.records.locks import attempt_lease
+from quorate.consensus.fsm.records.coordination import attempt_lease
 from quorate.consensus.protocol.commands import (
     Arrive,
     Depart,

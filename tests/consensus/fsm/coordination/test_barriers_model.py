@@ -4,7 +4,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from quorate.consensus.protocol.commands import Arrive, Depart, Done
-from quorate.scheduling.model.barrier import BarrierStyle, OnDeath
+from quorate.scheduling.model.limits import BarrierStyle, OnDeath
 from tests.consensus.fsm.coordination.builders import begin, end
 from tests.consensus.fsm.harness import LogHarness, check_invariants
 

@@ -6,7 +6,7 @@ import pytest
 from msgspec.msgpack import encode
 
 from quorate.consensus.fsm.coordination import wait_queues
-from quorate.consensus.fsm.records.locks import attempt_lease
+from quorate.consensus.fsm.records.coordination import attempt_lease
 from quorate.consensus.protocol.commands import (
     Claim,
     Finish,

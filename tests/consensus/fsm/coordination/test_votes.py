@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorate.consensus.protocol.commands import CastVote, CloseVote, OpenVote
-from quorate.consensus.protocol.commands.votes import Voter
+from quorate.consensus.protocol.commands.coordination import Voter
 from quorate.scheduling.policy.votes import Choice, Tally, VoteRule, decide_vote, default_quorum
 from tests.consensus.fsm.harness import LogHarness, check_invariants
 

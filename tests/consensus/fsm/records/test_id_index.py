@@ -4,15 +4,15 @@ from random import Random
 
 import pytest
 
-from quorate.consensus.fsm.records import id_index
-from quorate.consensus.fsm.records.id_index import IdIndex
+from quorate.consensus.fsm.records import sorted_index
+from quorate.consensus.fsm.records.sorted_index import IdIndex
 from quorate.scheduling.model.task import TaskId
 
 
 @pytest.mark.parametrize("seed", range(10))
 def test_id_index_matches_dict(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(id_index, "MAX_CHUNK_SIZE", 6)
-    monkeypatch.setattr(id_index, "MIN_CHUNK_SIZE", 2)
+    monkeypatch.setattr(sorted_index, "MAX_CHUNK_SIZE", 6)
+    monkeypatch.setattr(sorted_index, "MIN_CHUNK_SIZE", 2)
     random = Random(seed)
     index = IdIndex()
     model: dict[int, TaskId] = {}

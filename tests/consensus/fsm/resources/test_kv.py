@@ -94,8 +94,8 @@ def test_kv_store_matches_reference_model(batches: list[list[Change]]) -> None:
             applied = log.done(Finish(id_of(number), log.claim(number), (*batch, SetResult(b"1")))) == []
         assert applied == model.change(batch), batch
         assert stored(log) == model.values
-    assert log.machine.kv.value_count == len(model.values)
-    assert log.machine.kv.value_bytes == Model._size(model.values)
+    assert len(log.machine._store.values.records) == len(model.values)
+    assert log.machine.kv_bytes == Model._size(model.values)
     check_invariants(log.machine)
 
 

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from quorate.consensus.fsm.records.rollouts import MAX_HISTORY
+from quorate.consensus.fsm.records.resources import MAX_HISTORY
 from quorate.consensus.fsm.store import versions
 from quorate.consensus.protocol.commands import (
     Claim,

@@ -5,8 +5,8 @@ import pytest
 
 from quorate.consensus.protocol import commands as c
 from quorate.consensus.protocol.bounds import TOKEN_CEILING
-from quorate.consensus.protocol.commands.shards import MAX_EPOCH
-from quorate.consensus.protocol.commands.votes import Voter
+from quorate.consensus.protocol.commands.cluster import MAX_EPOCH
+from quorate.consensus.protocol.commands.coordination import Voter
 from quorate.scheduling.cron.schedule import DeclaredSchedule, ScheduleSpec
 from quorate.scheduling.model.effects import PutValue, StagedArrival
 from quorate.scheduling.model.task import NewTask, TaskId

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from quorate.consensus.fsm import SnapshotRestore, StateMachine
-from quorate.consensus.fsm.store import key_index, tables, task_records
+from quorate.consensus.fsm.store import indexes, tables, task_records
 from quorate.scheduling.model.options import Throttle
 from quorate.scheduling.model.task import NewTask, Retry, TaskOptions
 from tests.consensus.fsm.harness import START_MS, LogHarness, check_invariants, copy_of, id_of, new
@@ -116,7 +116,7 @@ def test_reading_all_tasks_unpacks_a_bounded_number(monkeypatch: pytest.MonkeyPa
 
 @pytest.mark.usefixtures("_always_pack")
 def test_idempotency_keys_with_equal_hashes_stay_distinct(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(key_index, "hash", lambda _: 7, raising=False)
+    monkeypatch.setattr(indexes, "hash", lambda _: 7, raising=False)
     log = LogHarness()
     for number in (1, 2, 3):
         assert log.submit(new(number, key=f"k{number}")) == [id_of(number)]

@@ -141,7 +141,7 @@ def test_checkpoints_of_failed_task_are_deleted_after_history_retention_period()
     assert resume_candidates(log) == [1]
     log.wait(2_000)
     assert log.machine.kv.checkpoints(id_of(1)) is None
-    assert log.machine.kv.checkpoint_bytes == 0
+    assert log.machine.checkpoint_bytes == 0
     check_invariants(log.machine)
 
 

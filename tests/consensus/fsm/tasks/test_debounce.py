@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from quorate.consensus.protocol.commands import Claim, Limits, RetryTask, SetLimits, Submit, WithdrawClaim
-from quorate.consensus.protocol.commands.namespaces import SetNamespace
+from quorate.consensus.protocol.commands.resources import SetNamespace
 from quorate.scheduling.model.options import HandlerCall, Throttle
 from quorate.scheduling.model.task import NewTask, Retry, TaskOptions
 from tests.consensus.fsm.harness import LogHarness, check_invariants, copy_of, id_of, new

@@ -4,7 +4,7 @@ import msgspec
 import pytest
 
 from quorate.consensus.fsm.records.schedules import ScheduleRecord
-from quorate.consensus.fsm.tasks import declared_schedules
+from quorate.consensus.fsm.tasks import schedules
 from quorate.consensus.protocol.commands import (
     CloseSession,
     DeleteSchedule,
@@ -165,7 +165,7 @@ def test_declaration_takes_over_a_schedule_that_a_client_created() -> None:
 
 
 def test_only_declared_schedules_count_towards_the_limit_of_a_session(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(declared_schedules, "MAX_SCHEDULES", 1)
+    monkeypatch.setattr(schedules, "MAX_SCHEDULES", 1)
     log = Deploys()
     log.done(SetSchedule("default", "other", definition(5).spec, NEXT_MS))
     log.start("ab", definition(1))

@@ -1,6 +1,6 @@
 """Tests for peer failure reports."""
 
-from quorate.consensus.fsm.records.peer_failures import PeerFailure
+from quorate.consensus.fsm.records.core import PeerFailure
 from quorate.consensus.fsm.tasks.peer_failures import MAX_RECORDS, REASSIGN_MS
 from quorate.consensus.protocol.commands import CloseSession, OpenSession, PeerDescriptor
 from quorate.consensus.protocol.events import PeerFailureEvent

@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorate.consensus.fsm.records.core import PURGED_BLOCK_SIZE
-from quorate.consensus.fsm.store.purged import spans_of
+from quorate.consensus.fsm.store.retention import spans_of
 from quorate.consensus.protocol.commands import Cancel, Done, Limits, PurgeTasks, RetryTask, SetLimits
 from quorate.scheduling.model.task import TaskId
 from tests.consensus.fsm.harness import LogHarness, check_invariants, copy_of, encode, id_of, new

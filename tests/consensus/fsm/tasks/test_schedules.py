@@ -23,7 +23,7 @@ from quorate.consensus.protocol.commands import (
     SetSchedule,
     TriggerSchedule,
 )
-from quorate.consensus.protocol.commands.configs import PutConfig
+from quorate.consensus.protocol.commands.resources import PutConfig
 from quorate.consensus.protocol.events import OccurrenceEvent, TaskEvent
 from quorate.scheduling.cron.schedule import ScheduleSpec
 from quorate.scheduling.model.configs import TaskConfig

@@ -11,7 +11,7 @@ from quorate.consensus.protocol.commands import (
     OpenVote,
     ResolveBarrier,
 )
-from quorate.consensus.protocol.commands.votes import Voter
+from quorate.consensus.protocol.commands.coordination import Voter
 from quorate.scheduling.policy.votes import VoteRule
 
 BARRIERS = ("gate", "hall", "dock")

@@ -5,7 +5,7 @@ from random import Random
 import msgspec
 
 from quorate.consensus.fsm import StateMachine
-from quorate.consensus.fsm.records.locks import LockTicket, attempt_lease
+from quorate.consensus.fsm.records.coordination import LockTicket, attempt_lease
 from quorate.consensus.protocol.commands import (
     Acquire,
     ChangeValue,

@@ -7,7 +7,7 @@ from urllib.parse import quote
 
 import pytest
 
-from quorate.consensus.fsm.records.breakers import Breaker
+from quorate.consensus.fsm.records.resources import Breaker
 from quorate.consensus.protocol.commands import Acquire
 from quorate.node.http.dashboard.pages import locks, queues, schedules
 from quorate.node.http.settings import HttpSettings

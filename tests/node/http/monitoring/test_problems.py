@@ -6,7 +6,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from quorate.consensus.fsm.records.breakers import Breaker
+from quorate.consensus.fsm.records.resources import Breaker
 from quorate.consensus.status import ReadinessCheck
 from quorate.node.http import HttpSettings
 from quorate.node.http.monitoring.monitor import RECENT_S

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from quorate.consensus.fsm.records.breakers import Breaker
+from quorate.consensus.fsm.records.resources import Breaker
 from quorate.consensus.protocol.commands import (
     Cancel,
     Claim,

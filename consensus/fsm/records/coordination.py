@@ -1,9 +1,16 @@
-"""Records for locks and client sessions, and the lock index.
+"""Records and indexes of locks, client sessions, barriers and votes.
+
+Records for locks and client sessions, and the lock index.
 
 A primitive is a lock, semaphore, election or token ring. A ticket represents one of its holders or waiters.
 
 Invariant: code that changes a ticket or primitive removes it from `LockIndex` first and adds it again afterwards. The
 index is not stored. Field order is the storage format, so only append fields.
+
+Barrier records, and their index.
+
+Invariant: the outcome is stored in the record of the generation (one round of the barrier) and not in each arrival, so
+one log entry ends a generation for all parties at once. Field order is the storage format, so only append fields.
 """
 
 from bisect import bisect_left, insort
@@ -14,8 +21,10 @@ from typing import Literal, TypeVar
 import msgspec
 
 from quorate.consensus.fsm.records.sorted_index import UniqueSortedIndex
+from quorate.consensus.protocol.commands.coordination import Voter
 from quorate.scheduling.model.task import Count, HlcTimestamp, Instant, Ms, Task, attempt_owner_id
 from quorate.scheduling.model.types import FencingToken
+from quorate.scheduling.policy.votes import Choice, Tally, VoteRule
 
 MAX_PER_ATTEMPT = 16
 """Maximum number of lock requests and barrier arrivals per attempt.
@@ -273,3 +282,175 @@ def _remove_number(lists: dict[K, list[int]], key: K, number: int) -> None:
     del numbers[bisect_left(numbers, number)]
     if not numbers:
         del lists[key]
+
+
+GenerationState = Literal["open", "passed", "broken", "timed_out", "cleared"]
+
+
+class BarrierGeneration(msgspec.Struct, array_like=True, gc=False):
+    """One use of a barrier. A cyclic barrier has a new record for each generation."""
+
+    number: Count
+    """Unique, increasing ID of this barrier generation (round), from the counter that also numbers lock requests."""
+    namespace: str
+    name: str
+    parties: Count
+    on_death: str
+    style: str
+    retention_ms: Ms
+    until: Instant
+    """Cluster monotonic time (ms) at which this round of the barrier times out or, once it has ended, is deleted.
+
+    0 means that no timer is set, which is the case between entering and leaving a double barrier.
+    """
+    since: HlcTimestamp
+    present: Count = 0
+    lost: Count = 0
+    """Number of parties that are no longer awaited because their lease ended."""
+    state: GenerationState = "open"
+    detail: str = ""
+    entry_generation: Count = 0
+    """For the exit phase of a double barrier, the generation number of the matching entry phase. Otherwise 0."""
+    exit_generation: Count = 0
+    """For the entry phase of a double barrier, the generation number of the matching exit phase."""
+
+    @property
+    def address(self) -> Address:
+        return "barrier", self.namespace, self.name
+
+    @property
+    def is_complete(self) -> bool:
+        return self.present + self.lost >= self.parties
+
+    @property
+    def is_current(self) -> bool:
+        """Whether a participant that arrives at the barrier now would join this generation (round)."""
+        return self.state == "open" or (self.state == "passed" and self.style == "once")
+
+
+class BarrierArrival(msgspec.Struct, array_like=True, gc=False):
+    """A participant's arrival at a barrier. Only the latest arrival of each participant is stored."""
+
+    number: Count
+    namespace: str
+    name: str
+    party: str
+    keys: list[str]
+    """Idempotency keys of the party's recent arrivals, ending with this one."""
+    lease: str
+    generation: Count
+    since: HlcTimestamp
+    principal: str
+    is_lost: bool = False
+    """Whether the participant's lease has ended. The barrier no longer waits for it, but it may rejoin."""
+
+    @property
+    def address(self) -> Address:
+        return "barrier", self.namespace, self.name
+
+
+class BarrierIndex:
+    """In-memory index of barrier generations and arrivals, rebuilt on restore."""
+
+    def __init__(self) -> None:
+        self.current: dict[Address, int] = {}
+        """Maps each barrier to the ID of its current generation (round)."""
+        self.addresses: UniqueSortedIndex[Address] = UniqueSortedIndex()
+        self.parties: dict[tuple[Address, str], int] = {}
+        """Maps (barrier, participant name) to the ID of that participant's arrival record."""
+        self.members: dict[int, dict[int, None]] = {}
+        """Maps each barrier generation (round) to the IDs of its arrival records, in ascending order."""
+        self.count_by_lease: Counter[str] = Counter()
+        """Number of barrier arrivals that belong to each client session or task attempt."""
+        self.timers: UniqueSortedIndex[tuple[int, int]] = UniqueSortedIndex()
+        """(timeout or deletion time, generation number) for each generation."""
+
+    def add(self, generation: BarrierGeneration) -> None:
+        """Add a new or changed barrier generation (round) to the index."""
+        if generation.is_current:
+            self.current[generation.address] = generation.number
+            self.addresses.add(generation.address)
+        if generation.until:
+            self.timers.add((generation.until, generation.number))
+
+    def remove(self, generation: BarrierGeneration) -> None:
+        """Remove a generation from the index. Call this before changing the record."""
+        if generation.is_current:
+            del self.current[generation.address]
+            self.addresses.discard(generation.address)
+        self.timers.discard((generation.until, generation.number))
+
+    def attach(self, arrival: BarrierArrival) -> None:
+        self.parties[arrival.address, arrival.party] = arrival.number
+        self.members.setdefault(arrival.generation, {})[arrival.number] = None
+
+    def detach(self, arrival: BarrierArrival) -> None:
+        del self.parties[arrival.address, arrival.party]
+        members = self.members[arrival.generation]
+        del members[arrival.number]
+        if not members:
+            del self.members[arrival.generation]
+
+
+OPEN = "open"
+
+
+class VoteRecord(msgspec.Struct, array_like=True, gc=False):
+    number: Count
+    namespace: str
+    name: str
+    value: bytes
+    voters: tuple[Voter, ...]
+    rule: VoteRule
+    quorum: Count
+    retention_ms: Ms
+    until: Instant
+    """Cluster monotonic time (ms) of the timeout while the vote is open, and of its deletion afterwards."""
+    since: HlcTimestamp
+    principal: str
+    cast: dict[str, Choice] = {}
+    """Choices by voter name."""
+    state: str = OPEN
+    """`open`, or a `VoteDecision`."""
+    detail: str = ""
+
+    @property
+    def address(self) -> Address:
+        return "vote", self.namespace, self.name
+
+    @property
+    def size(self) -> int:
+        return len(self.value) + sum([len(voter.name) for voter in self.voters])
+
+    @property
+    def tally(self) -> Tally:
+        """The current vote counts, weighted if the rule is `weighted`."""
+        weights: Counter[str] = Counter()
+        for voter in self.voters:
+            weights[self.cast.get(voter.name, "")] += self.weight_of(voter)
+        is_veto_missing = any(voter.may_veto and voter.name not in self.cast for voter in self.voters)
+        return Tally(weights["yes"], weights["no"], weights["abstain"], weights.total(), is_veto_missing)
+
+    def weight_of(self, voter: Voter) -> int:
+        return voter.weight if self.rule == "weighted" else 1
+
+
+class VoteIndex:
+    """In-memory index of votes, rebuilt on restore."""
+
+    def __init__(self) -> None:
+        self.by_address: dict[Address, int] = {}
+        self.addresses: UniqueSortedIndex[Address] = UniqueSortedIndex()
+        self.timers: UniqueSortedIndex[tuple[int, int]] = UniqueSortedIndex()
+        """(timeout or deletion time, vote number) for each vote."""
+
+    def add(self, vote: VoteRecord) -> None:
+        self.by_address[vote.address] = vote.number
+        self.addresses.add(vote.address)
+        self.timers.add((vote.until, vote.number))
+
+    def remove(self, vote: VoteRecord) -> None:
+        """Remove a vote from the index. Call this before changing the record."""
+        del self.by_address[vote.address]
+        self.addresses.discard(vote.address)
+        self.timers.discard((vote.until, vote.number))
