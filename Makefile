@@ -1,7 +1,7 @@
 # Every target runs from .venv, and first installs the packages that it needs there.
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
-.PHONY: help venv upgrade check test test-slow docs docs-serve bench bench-rivals demo explore shops up soak fuzz mutants mutate-raft stock formats clean
+.PHONY: help venv upgrade check test test-fast test-slow docs docs-serve bench bench-rivals demo explore shops up soak fuzz mutants mutate-raft stock formats clean
 
 BIN := .venv/bin
 RIVALS := build/rivals
@@ -37,11 +37,14 @@ check: $(TEST_ENV) ## run lint, type checks and import contracts
 	@$(BIN)/ruff format --check --quiet .
 	@$(BIN)/lint-imports --no-logo & layers=$$!; $(BIN)/mypy --no-error-summary; types=$$?; wait $$layers && exit $$types
 
-test: check ## run the checks and the fast tests (JOBS=... sets the number of processes)
-	@$(TESTS) -m "not slow and not soak"
+test: $(TEST_ENV) ## run the checks and the fast tests side by side (JOBS=... sets the number of processes)
+	@$(MAKE) --no-print-directory -j2 check test-fast
 
-test-slow: venv ## run the remaining seeds, mutants, multi-process tests and runbooks
-	@$(TESTS) -m "slow and not soak"
+test-fast: $(TEST_ENV)
+	@$(TESTS) -m "not slow and not soak" --hypothesis-profile=quick
+
+test-slow: venv ## run the remaining seeds and examples, mutants, multi-process tests and runbooks
+	@$(TESTS) -m "slow and not soak or hypothesis and not soak"
 
 docs: venv ## build the documentation site into build/site; warnings are errors
 	@$(MKDOCS) build

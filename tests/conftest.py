@@ -4,9 +4,11 @@ Property tests use a fixed seed, except in `make soak`. Tests run in parallel, b
 serially, so that clusters do not compete for CPU.
 """
 
+import gc
 import resource
 import signal
 import sys
+from collections.abc import Generator
 from importlib.util import find_spec
 from pathlib import Path
 
@@ -37,6 +39,7 @@ settings.register_profile(
     print_blob=True,
     suppress_health_check=[HealthCheck.too_slow],
 )
+settings.register_profile("quick", settings.get_profile("repeatable"), max_examples=20)
 settings.load_profile("repeatable")
 
 # Keep the logs of in-process peers off stdout. pytest replaces `sys.stderr` for each test.
@@ -62,6 +65,18 @@ def _list_uncollectable(config: pytest.Config) -> list[Path]:
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
     return (collection_path in NEEDS_PACKAGE and collection_path in _list_uncollectable(config)) or None
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Keep the garbage collector away from the imported tests, which are millions of long-lived objects."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.set_threshold(10_000)  # With the default, young collections take a tenth of the time.
+        gc.enable()
 
 
 def pytest_report_header(config: pytest.Config) -> list[str]:

@@ -315,7 +315,6 @@ def _verdict(chart: Chart) -> str:
 
 
 def _summary(chart: Chart) -> str:
-    """Summarize the chart in one sentence."""
     leaderships = sum(span.kind == "leader" for span in chart.spans)
     return (
         f"{len(chart.peers)} peers, {leaderships} leader terms, {len(chart.faults)} faults, "

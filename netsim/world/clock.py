@@ -132,5 +132,4 @@ class SeededEntropy:
         return low + (high - low) * self.random()
 
     def with_probability(self, p: float) -> bool:
-        """Return True with probability `p`."""
         return self.random() < p

@@ -77,6 +77,7 @@ INVALID: dict[str, tuple[str, type, dict[str, Any]]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", INVALID)
 def test_invalid_frame_is_rejected_and_cluster_keeps_serving(case: str) -> None:
     role, kind, changes = INVALID[case]

@@ -14,6 +14,8 @@ from quorate.netsim.checkers import attempts, deadlines
 from quorate.netsim.workload.clients import PERMANENT_REJECTIONS
 from quorate.netsim.workload.coordination.requester import TRANSIENT_REJECTIONS
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[2]
 MATCHED_FIELDS = {"kind", "phase", "outcome", "reason", "detail", "state", "primitive", "rule", "mode"}
 

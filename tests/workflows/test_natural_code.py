@@ -286,6 +286,7 @@ def test_restart_keeps_the_id_and_the_unread_signals(cluster: Cluster) -> None:
     assert handle.result() == [True, False, True]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("program", range(6))
 def test_random_asyncio_program_has_one_trace(cluster: Cluster, program: int) -> None:  # noqa: C901
     traces: list[list[Any]] = []

@@ -75,7 +75,6 @@ class ActiveFault:
 
 
 def trace_fields(fault: Fault, number: int) -> dict[str, str | int | float]:
-    """Return the fields that describe a fault in the trace."""
     fields: dict[str, str | int | float] = {"n": number, "do": fault.do}
     if fault.on:
         fields["on"] = ", ".join(fault.on)

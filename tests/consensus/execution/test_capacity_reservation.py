@@ -11,6 +11,7 @@ from quorate.scheduling.model.options import Constraint, TaskOptions
 from quorate.scheduling.model.task import NewTask, TaskId
 from tests.consensus.execution.support import make_planner
 from tests.consensus.fsm.harness import TTL_MS, LogHarness, id_of, new
+from tests.properties import examples
 
 PATIENCE_MS = 50
 STEP_MS = 100
@@ -55,7 +56,7 @@ class Cluster:
         return granted
 
 
-@settings(max_examples=20, deadline=None, phases=(Phase.explicit, Phase.generate))
+@settings(max_examples=examples(20), deadline=None, phases=(Phase.explicit, Phase.generate))
 @given(seed=st.integers(0, 1 << 32), peers=st.integers(1, 3))
 def test_task_with_large_resource_needs_starts_within_bounded_time(seed: int, peers: int) -> None:
     rng = Random(seed)

@@ -90,6 +90,7 @@ def test_random_commands_cover_all_task_transitions_and_main_rejection_reasons()
     assert reasons >= {"version_mismatch", "unknown_checkpoint", "checksum"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_random_commands_produce_each_task_outcome_frequently(seed: int) -> None:
     outcomes = Counter(event.kind for change in traffic(seed).log.changes for event in change.events)
@@ -99,6 +100,7 @@ def test_random_commands_produce_each_task_outcome_frequently(seed: int) -> None
     assert outcomes["retrying"] + outcomes["requeued"] >= 15, outcomes
 
 
+@pytest.mark.slow
 def test_random_commands_cover_every_reason_why_a_task_cannot_start() -> None:
     waited: Counter[str] = Counter()
     for seed in range(10):
@@ -128,6 +130,7 @@ def fingerprint() -> str:
     return digest.hexdigest()
 
 
+@pytest.mark.slow
 def test_state_is_independent_of_python_hash_seed() -> None:
     fingerprints = set()
     for hash_seed in ("0", "1", "4711"):

@@ -15,6 +15,7 @@ from tests.consensus.fsm.harness import TTL_MS, LogHarness, id_of, new
 BUDGET = 1_000
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["retries", "starts", "attempts", "tombstones"])
 def test_cleanup_work_per_log_entry_is_bounded(kind: str) -> None:
     log = LogHarness()

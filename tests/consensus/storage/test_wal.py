@@ -135,6 +135,7 @@ def power_loss_states(fixture: WalFixture) -> Iterator[tuple[int, LabDisk]]:
         yield seed, disk
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [5, 100, 700, 3_000])
 def test_recovery_drops_only_the_torn_write(size: int) -> None:
     fixture = WalFixture().append(2, 20)

@@ -61,6 +61,7 @@ def run(cluster: LiveCluster, *words: str) -> int:
     return main(["--endpoints", f"127.0.0.1:{cluster.http_port['b']}", *words])
 
 
+@pytest.mark.slow
 def test_cli_applies_placement_options_and_explains_why_peers_are_unsuitable(
     cluster: LiveCluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -79,6 +80,7 @@ def test_cli_applies_placement_options_and_explains_why_peers_are_unsuitable(
     assert "licences 1: the peer has 0" in capsys.readouterr().out
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "message"),
     [

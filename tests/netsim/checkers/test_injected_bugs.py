@@ -537,6 +537,7 @@ def test_raft_profile_detects_bug_with_the_expected_checker(checker: str, monkey
     assert next((violation.check for violation in violations if violation is not None), None) == checker
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("checker", DIRECTED)
 def test_scripted_scenario_with_injected_bug_fails_the_expected_checker(checker: str) -> None:
     assert catch(DIRECTED[checker]).check == checker

@@ -71,6 +71,7 @@ def test_crashes_keep_flushed_data_and_corruption_is_detected() -> None:
         assert counts.repaired == trials // 50
 
 
+@pytest.mark.slow
 def test_recorded_disk_operations_include_wal_rotation_truncation_and_snapshots(recording: DiskRecorder) -> None:
     operations = [op for _, batch in recording.recorded_batches() for op in batch.ops]
     kinds = {type(op).__name__ for op in operations}
@@ -203,6 +204,7 @@ def test_peer_recovers_from_power_loss_during_first_start() -> None:
             verify_startup(files, SETTINGS, recover_state(files, SETTINGS), {})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("length", [0, 100, 512, 900, 4_000])
 def test_truncated_newest_wal_segment_is_rejected(recording: DiskRecorder, length: int) -> None:
     """If recovery treated the shortened file as a write interrupted by a crash, it would drop acknowledged entries."""
@@ -212,6 +214,7 @@ def test_truncated_newest_wal_segment_is_rejected(recording: DiskRecorder, lengt
         recover_state({**files, name: files[name][:length]}, SETTINGS)
 
 
+@pytest.mark.slow
 def test_missing_newest_wal_segment_is_rejected(recording: DiskRecorder) -> None:
     files = flushed_files(recording)
     gone = newest_segment(files)
@@ -219,6 +222,7 @@ def test_missing_newest_wal_segment_is_rejected(recording: DiskRecorder) -> None
         recover_state({name: data for name, data in files.items() if name != gone}, SETTINGS)
 
 
+@pytest.mark.slow
 def test_truncated_identity_file_is_rejected(recording: DiskRecorder) -> None:
     """Truncate the file to every possible length. A checksum alone would accept a file with an empty payload."""
     files = flushed_files(recording)
@@ -247,6 +251,7 @@ def _has_snapshot(instance: DiskRecorder) -> bool:
 # --- the real disk
 
 
+@pytest.mark.slow
 def test_disk_operations_produce_identical_files_on_real_and_simulated_disks(
     recording: DiskRecorder, tmp_path: Path
 ) -> None:
@@ -276,6 +281,7 @@ async def _recover_from_disk(directory: Path, settings: PeerSettings) -> tuple[l
         disk.close()
 
 
+@pytest.mark.slow
 def test_recovery_after_crash_is_identical_on_real_and_simulated_files(recording: DiskRecorder, tmp_path: Path) -> None:
     rng = SeededEntropy("real files")
     batches = recording.recorded_batches()

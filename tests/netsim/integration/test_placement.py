@@ -3,6 +3,8 @@
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
+import pytest
+
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import PeerDescriptor
 from quorate.consensus.protocol.events import TaskEvent
@@ -148,6 +150,7 @@ def test_replicas_stay_identical_when_peers_have_different_placement_plugins() -
     assert len({peer.machine.state_hash for peer in peers(world)}) == 1
 
 
+@pytest.mark.slow
 def test_large_task_is_not_starved_by_small_tasks() -> None:
     world = cluster()
     for peer_id in world.ids:

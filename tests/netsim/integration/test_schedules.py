@@ -112,6 +112,7 @@ def test_each_scheduled_run_fires_once_despite_leader_crashes(seed: int) -> None
     assert seen == list(range(seen[0], seen[-1] + 1, 10_000)), "an occurrence was lost"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("jump_ms", [45_000, -45_000])
 def test_each_scheduled_run_fires_once_despite_clock_jumps(jump_ms: int) -> None:
     """First the leader's wall clock jumps, and then all wall clocks jump together."""
@@ -130,6 +131,7 @@ def test_each_scheduled_run_fires_once_despite_clock_jumps(jump_ms: int) -> None
     assert seen == list(range(seen[0], seen[-1] + 1, 10_000)), "an occurrence was lost"
 
 
+@pytest.mark.slow
 def test_each_scheduled_run_fires_once_despite_cluster_restart() -> None:
     world = cluster(seed=32)
     create_schedule(world, "every 10s")

@@ -85,6 +85,7 @@ def disable_idle_checks(patch: Patcher) -> None:
     patch.setattr(Peer, "step", full_step)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("profile", ["islands", "members", "versions"])
 def test_skipping_idle_peer_components_does_not_change_simulation_trace(
     profile: str, monkeypatch: pytest.MonkeyPatch
@@ -94,6 +95,7 @@ def test_skipping_idle_peer_components_does_not_change_simulation_trace(
     assert digest_of(profile) == before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["history_backfill", "frozen_worker_returns", "offline_execution"])
 def test_skipping_idle_peer_components_does_not_change_trace_of_long_outages(
     name: str, monkeypatch: pytest.MonkeyPatch

@@ -144,5 +144,6 @@ def test_deliberately_broken_checker_disagrees_with_brute_force(name: str, monke
     assert first_disagreement() is not None
 
 
+@pytest.mark.slow
 def test_unmodified_checker_agrees_with_brute_force() -> None:
     assert first_disagreement() is None

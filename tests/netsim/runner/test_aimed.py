@@ -52,6 +52,7 @@ def test_scenario_that_could_not_work_as_written_is_rejected(scenario: Scenario,
     assert [problem.field for problem in find_problems(scenario)] == [field]
 
 
+@pytest.mark.slow
 def test_raft_profile_repeats_exactly() -> None:
     first, second = ([play(generate_scenario(seed, RAFT)).report for seed in range(5)] for _ in range(2))
     assert first == second

@@ -61,6 +61,7 @@ def test_simulation_trace_is_independent_of_python_version(python: str) -> None:
     assert done.stdout.strip() == run(7, SHORT).digest
 
 
+@pytest.mark.slow
 def test_trace_hash_is_the_same_whether_or_not_events_are_stored() -> None:
     quiet = play(generate_scenario(3, SHORT)).report.digest
     trace = Trace(keep=True, messages=True)
@@ -71,6 +72,7 @@ def test_trace_hash_is_the_same_whether_or_not_events_are_stored() -> None:
     assert all(event.at <= other.at for event, other in pairwise(trace.events))
 
 
+@pytest.mark.slow
 def test_replacing_random_workload_with_the_requests_it_generates_does_not_change_the_run() -> None:
     scenario = generate_scenario(4, SHORT)
     assert expand_load(scenario) == expand_load(scenario)

@@ -31,6 +31,8 @@ ESSENTIAL = {
     "versions",
 }
 """The simulation profiles that run the most seeds, because each targets a distinct failure mode."""
+FAST = {"kill-anywhere", "members", "power", "raft"}
+"""The profiles whose first seed runs in `make test`."""
 SEEDS = {profile: 20 if profile in ESSENTIAL else 5 for profile in sorted(PROFILES)} | {"raft": 100}
 
 
@@ -48,7 +50,7 @@ def run_seed(profile: str, seed: int) -> JobResult:
 @pytest.mark.parametrize(
     ("profile", "seed"),
     [
-        profile_param(profile, seed, slow=seed > 0 or profile not in ESSENTIAL)
+        profile_param(profile, seed, slow=seed > 0 or profile not in FAST)
         for profile in SEEDS
         for seed in range(SEEDS[profile])
     ],
@@ -89,6 +91,7 @@ def test_packing_waiting_tasks_does_not_change_a_run(profile: str, monkeypatch: 
     assert unpacked
 
 
+@pytest.mark.slow
 def test_same_seed_gives_same_trace_hash_in_another_process() -> None:
     (elsewhere,) = campaign.run([CampaignJob("all-faults", 1)], processes=2)
     assert run(1, PROFILES["all-faults"]).digest == elsewhere.digest

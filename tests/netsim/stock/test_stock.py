@@ -10,6 +10,8 @@ from quorate.netsim.runner.profiles import PROFILES
 from quorate.netsim.runner.swarm import generate_scenario
 from tests.netsim.stock.run import compare, run_stock
 
+pytestmark = pytest.mark.slow
+
 KNOWN = (("plain", 7), ("pipelining", 14), ("compaction", 1))
 SEARCHED = 30
 

@@ -189,6 +189,7 @@ def test_cluster_survives_lost_duplicated_and_reordered_frames() -> None:
     assert outcome.report.accepted > 0
 
 
+@pytest.mark.slow
 def test_delaying_each_event_loop_iteration_makes_peers_handle_more_input_per_iteration() -> None:
     def steps(step_delay_s: float) -> int:
         scenario = Scenario(seed=3, seconds=4.0, load=Load(rate=30.0), conditions=Conditions(step_delay_s=step_delay_s))

@@ -84,6 +84,7 @@ def unfinished_check(monkeypatch: pytest.MonkeyPatch) -> None:
 ENDLESS = "WITH RECURSIVE loop(n) AS (VALUES (1) UNION ALL SELECT n FROM loop) SELECT count(*) FROM loop"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("damage", [change_entry, drop_entry, erase])
 @pytest.mark.parametrize("tree", TREES)
 async def test_damaged_index_is_rebuilt_without_other_peers(harness: HistoryHarness, tree: str, damage: Damage) -> None:

@@ -340,6 +340,7 @@ async def test_many_sibling_values_in_args_do_not_count_towards_nesting_limit(si
     assert status == 201
 
 
+@pytest.mark.slow
 async def test_corrupted_request_body_always_gets_4xx(site: Site) -> None:
     good = json.dumps(
         {"handler": "shop.ship", "args": {"a": [1, {"$result": "x"}]}, "after": ["x"], "labels": {"a": "b"}}

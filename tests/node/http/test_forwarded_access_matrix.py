@@ -149,6 +149,7 @@ async def probe(
         yield probe
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", FORWARDED)
 async def test_forwarded_request_needs_the_same_permission(probe: ForwardingProbe, name: str) -> None:
     await check_endpoint(probe, name)

@@ -19,5 +19,4 @@ def test_state_that_was_frozen_at_startup_is_freed_once_it_is_replaced() -> None
         collect_replaced_state()
         assert store() is None
     finally:
-        gc.unfreeze()
         gc.set_threshold(*thresholds)

@@ -21,6 +21,7 @@ def read_cleanup(harness: PoolHarness) -> list[str]:
     return (harness.directory / "cleanup").read_text().split()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("handler", "activity"),
     [

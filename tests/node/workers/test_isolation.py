@@ -126,6 +126,7 @@ async def test_handler_in_child_process_is_notified_of_lease_loss() -> None:
         assert outcome == Returned("lost") or value_of(outcome) == "lost"
 
 
+@pytest.mark.slow
 async def test_child_that_ignores_cancellation_is_killed() -> None:
     async with pool_harness() as harness:
         attempt = harness.start("t.hog_isolated")

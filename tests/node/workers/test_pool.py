@@ -253,6 +253,7 @@ async def test_drain_finishes_running_attempts_and_requeues_the_rest(open_pool: 
         assert await harness.run("t.add", {"a": 1}) == Returned("draining")
 
 
+@pytest.mark.slow
 async def test_drain_requeues_handlers_that_do_not_finish_in_time(open_pool: OpenPool) -> None:
     async with open_pool() as harness:
         attempts = [harness.start_gated(), harness.start("t.wait"), harness.start("t.async_wait")]

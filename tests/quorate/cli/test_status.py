@@ -10,6 +10,7 @@ from quorate.cli import main
 from tests.live.processes import LiveCluster
 
 
+@pytest.mark.slow
 def test_status_works_before_the_first_election(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     with quorate.Peer(LiveCluster(tmp_path).file, "a", []) as peer:
         assert main(["status", "--endpoints", peer.url, "-o", "json"]) == 0
@@ -17,6 +18,7 @@ def test_status_works_before_the_first_election(tmp_path: Path, capsys: pytest.C
     assert (status["leader"], status["stale_s"]) == (None, None)
 
 
+@pytest.mark.slow
 def test_status_shows_that_a_peer_is_not_ready(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     with quorate.Peer(LiveCluster(tmp_path).file, "a", []) as peer:
         assert main(["status", "--endpoints", peer.url]) == 0

@@ -25,6 +25,7 @@ from quorate.node.handlers.values import NO_FILES, ValueStore
 from quorate.node.workers.arguments import encode_result, prepare_arguments
 from quorate.scheduling.model.declaration import Declaration, Signature, declare, find_mismatch
 from quorate.scheduling.model.task import Attempt, TaskError
+from tests.properties import examples
 from tests.quorate.conversion import models as m
 
 Task = quorate.TaskFunction[..., Any]
@@ -271,7 +272,7 @@ SIGNATURES = [declare(task.handler).signature for task in TASKS]
 
 
 @pytest.mark.filterwarnings("ignore:overflow encountered")
-@settings(max_examples=60)
+@settings(max_examples=examples(60))
 @given(DATA)
 def test_peer_never_rejects_what_the_worker_accepts(data: Any) -> None:
     args = msgspec.json.encode([data])

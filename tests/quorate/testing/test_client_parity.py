@@ -357,6 +357,7 @@ def public_operations() -> Iterator[tuple[type, str, Any]]:
                 yield cls, name, member
 
 
+@pytest.mark.slow
 def test_scenarios_call_every_client_operation(monkeypatch: pytest.MonkeyPatch) -> None:
     missing: set[str] = set()
 

@@ -111,6 +111,7 @@ def test_delay_keeps_its_length_across_a_lasting_jump(site: Cluster, by_s: float
     assert site.options(key="once").submit(now).id == first.id
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("by_s", JUMPS)
 def test_schedule_continues_after_a_brief_jump(site: Cluster, by_s: float) -> None:
     site.schedules.set("poll", "every 2s", tick)
@@ -124,6 +125,7 @@ def test_schedule_continues_after_a_brief_jump(site: Cluster, by_s: float) -> No
     assert (nightly.fired, nightly.missed, nightly.next) == (0, 0, START + timedelta(hours=23.5))
 
 
+@pytest.mark.slow
 def test_schedule_follows_a_correction_and_repeats_no_occurrence(site: Cluster) -> None:
     site.schedules.set("poll", "every 1m", tick)
     site.run(10 * 60)
@@ -178,6 +180,7 @@ def test_boot_in_1970_keeps_the_cluster_time_and_is_a_health_problem(site: Clust
     assert not is_clock_reported(site)
 
 
+@pytest.mark.slow
 def test_schedule_continues_after_a_reboot_if_the_clock_has_never_been_set() -> None:
     with Cluster(start=datetime(2000, 1, 1, tzinfo=UTC)) as site:
         site.schedules.set("poll", "every 1m", "builtin.noop")

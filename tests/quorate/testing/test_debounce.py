@@ -14,6 +14,7 @@ def index(version: int) -> int:
     return version
 
 
+@pytest.mark.slow
 def test_steady_submissions_run_at_the_limit_and_after_the_last_one(cluster: Cluster) -> None:
     cluster.register(index)
     client = cluster.options(unique_key="product-7", debounce=5, debounce_max=timedelta(minutes=1))

@@ -312,6 +312,7 @@ def skewed_follower(cluster: Cluster, seconds: float) -> None:
     assert cluster.options(not_before=due).submit(clock).result() == about(due.timestamp())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("wait", "longest_s"), SCENARIOS, ids=[wait.__name__ for wait, _ in SCENARIOS])
 def test_long_timer_fires_on_time_and_costs_at_most_three_times_a_short_one(wait: Scenario, longest_s: float) -> None:
     steps = []
@@ -348,6 +349,7 @@ def _occurrences(cluster: Cluster, rule: str, days: int, zone: str = "UTC") -> l
     return fired
 
 
+@pytest.mark.slow
 @pytest.mark.quorate(start=datetime(2030, 3, 15, tzinfo=UTC))
 def test_daily_schedule_fires_once_a_day_across_daylight_saving(cluster: Cluster) -> None:
     first = datetime(2030, 3, 15, 9, tzinfo=ZoneInfo("Europe/Berlin"))

@@ -97,6 +97,7 @@ def test_empty_input_succeeds() -> None:
     assert [percent(handle) for handle in handles] == [100] * 6
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("work", "batches")
 def test_items_and_results_have_their_annotated_types() -> None:
     items = [Money(Decimal(n) / 10) for n in range(6)]
@@ -147,6 +148,7 @@ def test_tolerance_applies_to_the_whole_input_and_keeps_positions(work: Work) ->
         pool.submit().result()
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("batches")
 @pytest.mark.parametrize(("broken", "health"), [(set(), "healthy"), ({0}, "degraded"), ({0, 9}, "failing")])
 def test_progress_has_a_health_verdict(work: Work, broken: set[int], health: str) -> None:
@@ -171,6 +173,7 @@ def test_failure_starts_nothing_new_and_cancels_siblings_only_on_request(
     assert sorted(task.state for task in cluster.tasks(parent=handle.id)) == sorted(["failed", state])
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("batches")
 @pytest.mark.parametrize("settings", [{}, {"max_parallel": 2}])
 def test_retry_repeats_only_the_failed_tasks(cluster: Cluster, work: Work, settings: patterns.Settings) -> None:

@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from quorate.scheduling.cron import calendar
 from quorate.scheduling.cron.calendar import DstAnomaly, parse_rule
 from quorate.scheduling.model import hlc
+from tests.properties import examples
 from tests.steps import steps_of
 
 CHANGES = {
@@ -93,7 +94,7 @@ RULES = st.tuples(
 
 
 @pytest.mark.slow
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=examples(150), deadline=None)
 @given(
     RULES, st.sampled_from([(name, at) for name, moments in CHANGES.items() for at in moments]), st.integers(-30, 20)
 )

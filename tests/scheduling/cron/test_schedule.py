@@ -17,6 +17,7 @@ from quorate.scheduling.cron.schedule import (
 )
 from quorate.scheduling.model.schedules import CatchUp
 from quorate.scheduling.model.task import NewTask, TaskId
+from tests.properties import examples
 
 TASK = NewTask(TaskId(""), "h", b"{}")
 START_MS = 1_700_000_000_000
@@ -40,7 +41,7 @@ def model(occurrences: list[int], catch_up: CatchUp, window_ms: int, now_ms: int
     return (within + on_time)[-1:]
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=examples(200), deadline=None)
 @given(
     st.sampled_from(["every 7m", "every 90s", "*/20 * * * *", "30 2 * * *", "every 3h", "every 13s"]),
     st.sampled_from(["none", "last", "all"]),

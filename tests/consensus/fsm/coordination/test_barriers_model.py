@@ -7,6 +7,7 @@ from quorate.consensus.protocol.commands import Arrive, Depart, Done
 from quorate.scheduling.model.limits import BarrierStyle, OnDeath
 from tests.consensus.fsm.coordination.builders import begin, end
 from tests.consensus.fsm.harness import LogHarness, check_invariants
+from tests.properties import examples
 
 NAMES = "abcd"
 PARTIES = 3
@@ -116,7 +117,7 @@ steps = st.one_of(
 )
 
 
-@settings(max_examples=150)
+@settings(max_examples=examples(150))
 @given(
     st.sampled_from(["break", "shrink"]), st.sampled_from(["cyclic", "once", "double"]), st.lists(steps, max_size=40)
 )

@@ -6,6 +6,7 @@ from hypothesis import strategies as st
 from quorate.consensus.protocol.commands import CloseClientSession, Done, Refused
 from tests.consensus.fsm.coordination.builders import acquire_command, begin, held, release, waiting
 from tests.consensus.fsm.harness import LogHarness, check_invariants
+from tests.properties import examples
 
 SESSIONS, NAMES = "abcd", "xyz"
 
@@ -71,7 +72,7 @@ steps = st.one_of(
 )
 
 
-@settings(max_examples=150)
+@settings(max_examples=examples(150))
 @given(st.lists(steps, max_size=40))
 def test_locks_match_reference_model(actions: list[tuple[str, str, str, bool]]) -> None:
     log, model = LogHarness(), Model()

@@ -29,6 +29,7 @@ from quorate.scheduling.model.task import Task, TaskError, TaskId, TaskOptions
 from quorate.scheduling.policy.graph import fill_results
 from tests.consensus.fsm.harness import LogHarness, check_invariants, id_of
 from tests.consensus.fsm.reconciliation.builders import FAILED, episode, offline_result, outbox_task, upload, with_rule
+from tests.properties import examples
 
 ISLAND, CLUSTER = b'"island"', b'"cluster"'
 UNDO = Compensation("compensate", b'{"of":{"$result":"%s","or":null}}' % id_of(1).encode(), retries=0)
@@ -268,7 +269,7 @@ def test_upload_of_minority_partition_results_pauses_when_too_many_conflicts_are
 SIDES = st.lists(st.tuples(st.sampled_from("abcd"), st.integers(1, 5), st.booleans()), min_size=2, max_size=3)
 
 
-@settings(max_examples=40, deadline=None)
+@settings(max_examples=examples(40), deadline=None)
 @given(
     SIDES,
     st.sampled_from(["keep_majority", "keep_first", "keep_latest", "merge"]),

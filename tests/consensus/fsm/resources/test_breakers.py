@@ -24,6 +24,7 @@ from quorate.scheduling.model.breaker import WINDOW_BUCKETS, BreakerRule
 from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.task import TaskError
 from tests.consensus.fsm.harness import LogHarness, check_invariants, id_of, new
+from tests.properties import examples
 
 RULE = BreakerRule(failures=3, percent=50, window_ms=1_000, open_ms=500, probes=2)
 FOR_EVER_MS = 1 << 40
@@ -288,7 +289,7 @@ class PeerBreakerComparison(RuleBasedStateMachine):
 
 
 TestPeerBreakersMatchModel = PeerBreakerComparison.TestCase
-TestPeerBreakersMatchModel.settings = settings(stateful_step_count=15, max_examples=40)
+TestPeerBreakersMatchModel.settings = settings(stateful_step_count=15, max_examples=examples(40))
 
 
 def test_peer_with_open_circuit_breaker_gets_no_tasks_except_trial_runs() -> None:

@@ -18,6 +18,7 @@ from quorate.consensus.protocol.commands import (
 )
 from quorate.scheduling.model.effects import COUNTER_MAX, DeleteValue, IncrementValue, PutValue
 from tests.consensus.fsm.harness import LogHarness, check_invariants, content, copy_of, id_of, new
+from tests.properties import examples
 
 LIMITS = Limits(kv_value_bytes=8, kv_keys=3, kv_total_bytes=40)
 
@@ -80,7 +81,7 @@ def stored(log: LogHarness) -> dict[tuple[str, str], tuple[bytes, int]]:
     return {(value.namespace, value.key): (value.value, value.version) for value in records}
 
 
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=examples(150), deadline=None)
 @given(st.lists(changes, max_size=12))
 def test_kv_store_matches_reference_model(batches: list[list[Change]]) -> None:
     log, model = LogHarness(), Model()
@@ -99,7 +100,7 @@ def test_kv_store_matches_reference_model(batches: list[list[Change]]) -> None:
     check_invariants(log.machine)
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=examples(60), deadline=None)
 @given(st.sets(st.text("ab.", min_size=1, max_size=3)), st.text("ab.", max_size=2), st.text("ab.", max_size=2))
 def test_list_returns_sorted_keys_by_prefix_and_cursor(found: set[str], prefix: str, after: str) -> None:
     log = LogHarness()

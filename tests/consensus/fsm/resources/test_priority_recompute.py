@@ -16,6 +16,7 @@ from quorate.consensus.protocol.commands import Cancel, SetPriority
 from quorate.scheduling.model.task import Task
 from tests.consensus.fsm.harness import LogHarness, check_invariants, id_of, new
 from tests.consensus.fsm.store.test_ready_queue import head, open_peer
+from tests.properties import examples
 
 WHICH = st.integers(0, 5)
 """Selects an unfinished task by its position, counting back from the most recently submitted task."""
@@ -31,7 +32,7 @@ def expected_priority(number: int, own: dict[int, int], after: dict[int, list[in
 
 
 @given(STEPS)
-@of_hypothesis(max_examples=60)
+@of_hypothesis(max_examples=examples(60))
 def test_task_inherits_highest_priority_among_its_unfinished_dependents(steps: list[Any]) -> None:
     log, own, after = LogHarness(), dict[int, int](), dict[int, list[int]]()
     open_peer(log)

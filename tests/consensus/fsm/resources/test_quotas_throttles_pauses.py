@@ -23,6 +23,7 @@ from quorate.consensus.protocol.commands import (
 )
 from quorate.scheduling.model.options import TaskOptions, Throttle
 from tests.consensus.fsm.harness import LogHarness, check_invariants, copy_of, id_of, new
+from tests.properties import examples
 
 THROTTLES = (
     None,
@@ -67,7 +68,7 @@ class NaiveThrottles:
         return (not limits.running or running < limits.running) and (not limits.starts or len(recent) < limits.starts)
 
 
-@of_hypothesis(deadline=None, max_examples=300)
+@of_hypothesis(deadline=None, max_examples=examples(300))
 @given(STEPS)
 def test_throttles_match_reference_model(steps: list[Any]) -> None:
     log, naive = opened(), NaiveThrottles()

@@ -16,6 +16,7 @@ from quorate.consensus.protocol.commands import Claim, OpenSession, Pause, PeerD
 from quorate.scheduling.model.options import TaskOptions, Throttle
 from quorate.scheduling.model.task import Retry, Task, TaskId
 from tests.consensus.fsm.harness import LogHarness, check_invariants, copy_of, id_of, new
+from tests.properties import examples
 
 SPACES = "abc"
 QUEUES = "pq"
@@ -86,7 +87,7 @@ STEPS = st.lists(st.one_of(ADD, ADD, ADD, TAKE, TAKE, RESTORE), min_size=10, max
 
 
 @pytest.mark.slow
-@of_hypothesis(deadline=None, max_examples=300)
+@of_hypothesis(deadline=None, max_examples=examples(300))
 @given(STEPS, st.dictionaries(st.sampled_from(["a", "b", "a/p", "c/q"]), st.integers(1, 5)))
 def test_fair_share_matches_reference_model(steps: list[Any], weights: dict[str, int]) -> None:
     log = LogHarness()

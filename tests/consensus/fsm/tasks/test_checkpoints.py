@@ -17,6 +17,7 @@ from quorate.consensus.protocol.commands import (
 from quorate.scheduling.model.effects import Checkpoint, checksum_of
 from quorate.scheduling.model.task import Retry
 from tests.consensus.fsm.harness import LogHarness, check_invariants, copy_of, id_of, new
+from tests.properties import examples
 
 
 def checkpoint(n: int, size: int = 0) -> Checkpoint:
@@ -214,7 +215,7 @@ class Model:
         return [n for n in reversed(self.saved) if n not in self.rejected and (not self.chosen or n <= self.chosen)]
 
 
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=examples(150), deadline=None)
 @given(st.lists(st.sampled_from(["save", "save", "next", "choose", "reject", "copy"]), max_size=25), st.data())
 def test_checkpoints_match_reference_model(steps: list[str], data: st.DataObject) -> None:
     log, model = running(), Model()

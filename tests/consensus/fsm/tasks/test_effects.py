@@ -23,6 +23,7 @@ from quorate.consensus.protocol.commands import (
 from quorate.scheduling.model.effects import Checkpoint, CustomEvent, DeleteValue, PutValue, StagedArrival, checksum_of
 from quorate.scheduling.model.task import TaskError
 from tests.consensus.fsm.harness import LogHarness, check_invariants, content, id_of, new
+from tests.properties import examples
 
 
 def checkpoint(state: bytes = b"[1]") -> Checkpoint:
@@ -118,7 +119,7 @@ def test_attempt_fails_without_changing_data_if_a_staged_side_effect_is_invalid(
     check_invariants(log.machine)
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=examples(200), deadline=None)
 @given(
     st.permutations(GOOD).flatmap(lambda order: st.integers(0, len(GOOD)).map(lambda many: order[:many])),
     st.sampled_from(sorted(BAD)),
