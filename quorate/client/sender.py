@@ -77,11 +77,14 @@ class Sender:
         self._transport = transport
         self._backend = transport.backend
         self._lanes: dict[tuple[str, Mode], _Lane] = {}
+        self._shared_until = 0.0
+        """The callers of a batch tend to return together, so until this time the first of them does not go alone."""
 
     async def submit(self, submission: Submission, mode: Mode) -> None:
         """Return once the cluster has accepted a task, or raise its error. In the mode `run`, also poll for it once."""
         lane, now = self._find_lane(submission, mode), self._backend.now()
-        if not (lane.queue or lane.is_busy(now)) or self._backend.is_closed or not self._backend.can_delegate():
+        is_alone = now >= self._shared_until and not lane.queue and not lane.is_busy(now)
+        if is_alone or self._backend.is_closed or not self._backend.can_delegate():
             lane.unacknowledged.add(submission)
             lane.held_until = now + HOLD_S
             try:
@@ -129,6 +132,8 @@ class Sender:
 
     def _acknowledge(self, lane: _Lane, batch: Sequence[Submission]) -> None:
         lane.unacknowledged.difference_update(batch)
+        if len(batch) > 1 and not lane.is_ordered:
+            self._shared_until = self._backend.now() + HOLD_S
         if lane.has_flusher:
             lane.acknowledged.set()
         elif not lane.unacknowledged and self._lanes.get(lane.key) is lane:
