@@ -116,6 +116,7 @@ def test_shared_and_pipelined_submissions_create_each_task_once_when_the_leader_
         ThreadPoolExecutor(16) as threads,
     ):
         leader = eventually(cluster.leader, 30.0, "a leader")
+        assert leader is not None
         calls = [threads.submit(client.run, "builtin.echo", n) for n in range(600)]
         calls[200].result()
         with quorate.pipeline():
