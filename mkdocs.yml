@@ -60,6 +60,7 @@ nav:
           - guide/workers.md
       - More about tasks:
           - guide/types.md
+          - guide/large-values.md
           - guide/timeouts.md
           - guide/unique-tasks.md
           - guide/priorities.md

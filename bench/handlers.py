@@ -35,6 +35,11 @@ def total(numbers: list[int]) -> int:
     return sum(numbers)
 
 
+@quorate.task("bench.size")
+def size(content: bytes) -> int:
+    return len(content)
+
+
 @quorate.step
 def increment(number: int) -> int:
     return number + 1

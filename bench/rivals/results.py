@@ -38,6 +38,7 @@ ROWS = {
     "threads": Row("16 threads of `run`", "tasks/s", "higher", Target(2.5, "celery"), Target(5, "celery")),
     "cpu": Row("CPU-bound tasks", "tasks/s", "higher", Target(0.8, "celery"), Target(1.0, "celery")),
     "arguments": Row("50 KB arguments", "tasks/s", "higher", Target(0.8, "celery"), Target(1.0, "celery")),
+    "large": Row("5 MB arguments", "tasks/s", "higher", Target(1.0, "celery")),
     "chain": Row("Chain of 100 tasks", "s", "lower", Target(0.6, "celery"), Target(0.4, "celery")),
     "bulk": Row("Bulk submission", "tasks/s", "higher", Target(7, "dramatiq"), Target(15, "dramatiq")),
     "workflow": Row("One workflow of ten steps", "ms", "lower", Target(1, "dbos"), Target(0.6, "dbos"), ENGINES),

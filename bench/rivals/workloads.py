@@ -36,6 +36,8 @@ CHAIN_LENGTH = 100
 CPU_TASKS = 300
 ARGUMENT_TASKS = 400
 ARGUMENT_BYTES = 50_000
+LARGE_TASKS = 40
+LARGE_BYTES = 5_000_000
 REPEATS = 3
 REPEAT_S = 1.5
 """A workload is not repeated once it has run for this long."""
@@ -71,6 +73,7 @@ class Workloads:
             "chain": self._chain_s,
             "cpu": self._cpu_per_s,
             "arguments": self._arguments_per_s,
+            "large": self._large_per_s,
         }
         values |= {row: workload() for row, workload in workloads.items() if row in rows}
         if self._system.run_workflows is not None:
@@ -153,6 +156,17 @@ class Workloads:
         count = ARGUMENT_TASKS // self._divisor
         argument = os.urandom(ARGUMENT_BYTES // 2).hex()
         return count / _time_s(lambda: self._run_loop(self._system.noop, count, argument), [1] * count)
+
+    def _large_per_s(self) -> float:
+        """Pass text, which every system accepts. The arguments differ, because Quorate stores equal ones only once."""
+        text, system = os.urandom(LARGE_BYTES // 2).hex(), self._system
+        arguments = [f"{number}{text}" for number in range(LARGE_TASKS // self._divisor)]
+
+        def run() -> list[object]:
+            handles = [system.submit(system.noop, argument) for argument in arguments]
+            return [system.result(handle) for handle in handles]
+
+        return len(arguments) / _time_s(run, [1] * len(arguments))
 
     def _run_loop(self, task: Any, count: int, argument: object = None) -> list[object]:
         """Submit tasks one at a time, and then fetch their results one at a time."""

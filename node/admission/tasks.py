@@ -429,7 +429,7 @@ def _encode_args(
     if _count_brackets(encoded) > MAX_DEPTH:
         check_depth(args, MAX_DEPTH, field)
     if TAG_BYTES in encoded:
-        _check_tags(args, field)
+        check_argument_tags(args, field)
     if RESULT_BYTES in encoded:
         args = _resolve_result_refs(args, field, after, refs)
         encoded = _encode(args)
@@ -443,7 +443,7 @@ def encode_signal(value: Any, limit_bytes: int, namespace: str = "", write_blob:
     check_depth(value, MAX_DEPTH, "value")
     encoded = _encode(value)
     if TAG_BYTES in encoded:
-        _check_tags({"value": value}, "")
+        check_argument_tags({"value": value}, "")
     return _store_value(value, encoded, "value", limit_bytes, namespace, write_blob)
 
 
@@ -466,7 +466,7 @@ def _store_value(
     return encoded
 
 
-def _check_tags(args: Any, field: str) -> None:
+def check_argument_tags(args: Any, field: str) -> None:
     if needs_blobs(args):
         return
     for step, value in args.items() if isinstance(args, dict) else enumerate(args):

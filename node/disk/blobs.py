@@ -36,7 +36,7 @@ class BlobDirectory:
 
     def __init__(self, path: Path, floor_bytes: int = 0) -> None:
         self.path, self._inbox = path, path / "inbox"
-        self._floor_bytes = floor_bytes
+        self.floor_bytes = floor_bytes
 
     def prepare(self) -> None:
         """Create the directory, and delete what an earlier process has left in the inbox."""
@@ -52,7 +52,7 @@ class BlobDirectory:
                     path.unlink()
 
     def require_space(self, size_bytes: int) -> None:
-        if shutil.disk_usage(self.path).free - size_bytes < self._floor_bytes:
+        if shutil.disk_usage(self.path).free - size_bytes < self.floor_bytes:
             raise OSError(errno.ENOSPC, "the data disk has no room for a large value; free some space")
 
     def names(self) -> list[BlobId]:

@@ -67,7 +67,7 @@ class PeerGateway:
     async def flush(self, timeout_s: float) -> None:
         """Wait until everything that this peer has written so far is on its own disk."""
         raft = self._peer.raft
-        await self._await_done(lambda _, reply: raft.write_durably([], lambda: reply(Done(), 0)), timeout_s)
+        await self.await_done(lambda _, reply: raft.write_durably([], lambda: reply(Done(), 0)), timeout_s)
 
     def wake(self) -> None:
         """Schedule a call to `Peer.step()`, so that the peer processes its new input."""
@@ -75,11 +75,11 @@ class PeerGateway:
 
     async def propose(self, command: Command, timeout_s: float) -> int:
         """Propose a command and return the log index at which it was applied."""
-        return (await self._await_done(partial(self._peer.propose, command), timeout_s))[1]
+        return (await self.await_done(partial(self._peer.propose, command), timeout_s))[1]
 
     async def commit(self, command: Command, timeout_s: float) -> Done:
         """Propose a command and return its successful outcome."""
-        return (await self._await_done(partial(self._peer.propose, command), timeout_s))[0]
+        return (await self.await_done(partial(self._peer.propose, command), timeout_s))[0]
 
     async def try_propose(self, command: Command, timeout_s: float) -> Outcome:
         """Propose a command and return its outcome, even if it was rejected."""
@@ -124,14 +124,14 @@ class PeerGateway:
 
     async def renew_session(self, session: str, timeout_s: float) -> int:
         """Renew a client session and return the log index."""
-        return (await self._await_done(partial(self._peer.intake.keepalives.renew, session), timeout_s))[1]
+        return (await self.await_done(partial(self._peer.intake.keepalives.renew, session), timeout_s))[1]
 
     async def change_config(self, change: ConfChange | RevocationChange, timeout_s: float) -> tuple[list[str], int]:
         """Commit a membership change or revocation.
 
         Return the members that have not stored a removal or revocation yet, and the log index.
         """
-        outcome, index = await self._await_done(partial(self._peer.admin.membership.change, change), timeout_s)
+        outcome, index = await self.await_done(partial(self._peer.admin.membership.change, change), timeout_s)
         return outcome.value, index
 
     async def revoke(self, entries: Sequence[Revocation], timeout_s: float) -> tuple[list[str], int]:
@@ -159,14 +159,14 @@ class PeerGateway:
             await self.propose(command, timeout_s)
 
     async def retry(self, task: TaskId, timeout_s: float, key: str = "") -> int:
-        return (await self._await_done(partial(self._peer.retry, task, key=key), timeout_s))[1]
+        return (await self.await_done(partial(self._peer.retry, task, key=key), timeout_s))[1]
 
     async def transfer_leadership(self, to: str, timeout_s: float) -> tuple[str, int]:
         """Transfer leadership to the peer `to`, or to the healthiest voter if `to` is empty.
 
         Return the new leader and the log index.
         """
-        outcome, index = await self._await_done(partial(self._peer.leadership.transfers.request, to), timeout_s)
+        outcome, index = await self.await_done(partial(self._peer.leadership.transfers.request, to), timeout_s)
         return outcome.value[0], index
 
     async def raise_level(self, to: int, timeout_s: float) -> tuple[int, int]:
@@ -174,7 +174,7 @@ class PeerGateway:
 
         Return the new feature level and the log index.
         """
-        outcome, index = await self._await_done(partial(self._peer.admin.upgrades.raise_level, to), timeout_s)
+        outcome, index = await self.await_done(partial(self._peer.admin.upgrades.raise_level, to), timeout_s)
         return int(outcome.value[0]), index
 
     async def open_backup(self, timeout_s: float) -> BackupStream | None:
@@ -212,7 +212,7 @@ class PeerGateway:
                 raise ProblemError(503, "starting", detail, retry_after_s=1)
             await asyncio.sleep(REPLAY_POLL_S)
 
-    async def _await_done(self, start: Callable[[float, Reply], None], timeout_s: float) -> tuple[Done, int]:
+    async def await_done(self, start: Callable[[float, Reply], None], timeout_s: float) -> tuple[Done, int]:
         """Call `start` with a deadline and a callback. Return its outcome and log index, or raise `ProblemError`."""
         outcome, index = await self._await_outcome(partial(start, self._peer.now() + timeout_s), timeout_s)
         if not isinstance(outcome, Done):

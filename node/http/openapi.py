@@ -9,9 +9,9 @@ from typing import Any, Final
 import msgspec
 from aiohttp import web
 
+from quorate.api import blobs, join_tokens
 from quorate.api import cluster as api
-from quorate.api import join_tokens
-from quorate.api.endpoint import ANY_PERMISSION, JSON, NDJSON, SSE, Endpoint, ResponseVariant, RetrySafety
+from quorate.api.endpoint import ANY_PERMISSION, BINARY, JSON, NDJSON, SSE, Endpoint, ResponseVariant, RetrySafety
 from quorate.api.events import EventId, GapInfo
 from quorate.api.reconciliation import OutboxEntryInfo
 from quorate.api.types import (
@@ -52,6 +52,12 @@ _HEADERS: Final[dict[str, dict[str, Any]]] = {
         "description": (
             "Request timeout in seconds. Defaults to 10 plus the time that the request asks to wait for completion."
         ),
+    },
+    "Quorate-Blobs": {
+        "type": "string",
+        "enum": ["include", "link"],
+        "default": "include",
+        "description": "Whether the response includes a large result, or gives the size and path of its blobs.",
     },
     "Quorate-Shard": {
         "type": "string",
@@ -115,6 +121,7 @@ _ERRORS: Final = {
     404: "A resource that the request refers to does not exist",
     408: "The request did not arrive in time",
     409: "The request conflicts with the current state",
+    410: "No peer has a copy of the value any more",
     412: "The `If-Match` or `If-None-Match` condition is false",
     413: "The request exceeds a size limit",
     415: "The media type, charset or encoding of the body is not supported",
@@ -179,8 +186,8 @@ def _describe_properties(schema: dict[str, Any]) -> None:
     """Move the `Attributes` section of a struct's docstring to the descriptions of its properties."""
     schema["description"], attributes = _parse_attributes(schema.get("description", ""))
     for name, text in attributes.items():
-        renamed = name == "kind" and name not in schema["properties"]
-        schema["properties"]["type" if renamed else name]["description"] = text
+        names = (name, "type", "$quorate") if name == "kind" else (name,)  # These are the JSON names of `kind`.
+        schema["properties"][next(filter(schema["properties"].__contains__, names))]["description"] = text
 
 
 def _parse_attributes(docstring: str) -> tuple[str, dict[str, str]]:
@@ -195,7 +202,7 @@ def _variants(endpoint: Endpoint[Any]) -> list[ResponseVariant]:
     variants = [ResponseVariant(endpoint.status, endpoint.content_type, "Success", types), *endpoint.variants]
     if endpoint.may_be_pending:
         variants.append(ResponseVariant(202, JSON, "Still waiting; repeat the request to continue waiting", types))
-    if endpoint.has_parameter("accept"):
+    if endpoint.has_parameter("accept") and endpoint.requests:
         description = "With `accept=local` and no quorum: the tasks are stored only in this peer's outbox"
         variants.append(ResponseVariant(202, JSON, description, (OutboxEntryInfo,)))
     return variants
@@ -212,6 +219,8 @@ def _error_statuses(endpoint: Endpoint[Any]) -> set[int]:
         statuses |= {404, 409, 413, 504}
     if endpoint.requests or endpoint.accepts_any_json:
         statuses |= {413, 415, 417}
+    if endpoint is blobs.DOWNLOAD:
+        statuses |= {410, 504}
     if "If-Match" in endpoint.headers:
         statuses.add(412)
     if "Idempotency-Key" in endpoint.headers:
@@ -299,6 +308,8 @@ def _operation(endpoint: Endpoint[Any]) -> dict[str, Any]:
     }
     if endpoint.requests or endpoint.accepts_any_json:
         content = {JSON: {"schema": _schema(endpoint.requests)}}
+        if endpoint.accepts_binary:
+            content[BINARY] = {"schema": {"type": "string", "format": "binary", "minLength": 1}}
         if endpoint.accepts_stream:
             content[NDJSON] = {"schema": _schema(endpoint.requests[:1])}
         operation["requestBody"] = {"required": endpoint.body_required, "content": content}

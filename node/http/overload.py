@@ -275,7 +275,7 @@ class RequestPermit:
 
     def reserve_body(self, total_bytes: int) -> None:
         """Account for the part of the body received so far. A declared length reserves nothing."""
-        if total_bytes > SMALL_BODY_BYTES:
+        if total_bytes > max(SMALL_BODY_BYTES, self._body_bytes):
             self._control.reserve_body(total_bytes - self._body_bytes)
             self._body_bytes = total_bytes
 

@@ -11,11 +11,13 @@ import msgspec
 from aiohttp import web
 from aiohttp.web_request import BaseRequest
 
+from quorate.api.blobs import LINKS_HEADER
 from quorate.api.endpoint import ANY_PERMISSION, Endpoint, Permission
 from quorate.api.shards import FORWARDED_HEADER, PRINCIPAL_HEADER, SHARD_HEADER
 from quorate.api.types import MAX_WAIT_S, PATTERN_END
 from quorate.consensus.protocol.commands import Command, IdempotentCommand
 from quorate.consensus.protocol.commands.entry import scope_key
+from quorate.conversion.uploads import PendingBlobs
 from quorate.node.admission.errors import ProblemError, invalid_field, too_large
 from quorate.node.http.connection import HttpConnection
 from quorate.node.http.overload import RequestPermit
@@ -28,6 +30,9 @@ MIN_TIMEOUT_S: Final = 0.01
 MAX_TIMEOUT_S: Final = MAX_WAIT_S + 60.0
 MAX_QUERY_FIELDS: Final = 32
 STREAMED_BODY_BYTES: Final = 1024 * 1024
+TRANSFER_BYTES: Final = 1024 * 1024
+MIN_BODY_BYTES_PER_S: Final = 10_000
+"""The slowest accepted upload of a large value."""
 
 _KEY: Final = re.compile(r"^[\x21-\x7e](?:[\x20-\x7e]{0,198}[\x21-\x7e])?" + PATTERN_END)
 _QUOTED: Final = re.compile(r'^"((?:[^"\\]|\\["\\])*)"$')
@@ -60,6 +65,7 @@ class HttpRequest:
         status: The status of the response, if the handler returns a struct.
         index: The log index that this response reports. By default, it is the index when the handler returns.
         response_headers: Further headers of this response.
+        blobs: The large values that admission has taken from the body and that are not written yet.
     """
 
     caller: Caller
@@ -83,7 +89,10 @@ class HttpRequest:
         self.index: int | None = None
         self.response_headers: dict[str, str] = {}
         self._permission = endpoint.permission
+        self.blobs = PendingBlobs()
         self._body: bytes | None = None
+        self._unread: list[bytes] = []
+        """The start of a body that has turned out to exceed the request limit."""
         self._settings = settings
         self._limits = settings.limits
 
@@ -200,6 +209,12 @@ class HttpRequest:
             )
         return key
 
+    def wants_links(self) -> bool:
+        """Return whether the response should refer to a large result instead of including it."""
+        if (mode := self.headers.get(LINKS_HEADER, "include")) not in ("include", "link"):
+            raise invalid_field(LINKS_HEADER, f"got {mode[:20]!r}, expected `include` or `link`")
+        return mode == "link"
+
     def trace(self) -> str:
         """Return the `traceparent` header. An invalid value is ignored, as W3C Trace Context requires."""
         text = self.headers.get("traceparent")
@@ -269,14 +284,33 @@ class HttpRequest:
 
     @property
     def has_large_unread_body(self) -> bool:
-        return self._body is None and (self.raw.content_length or 0) > STREAMED_BODY_BYTES
+        """Whether the body is large or of unknown size, and has not been read."""
+        length = self.raw.content_length
+        return self._body is None and (self.raw.body_exists if length is None else length > STREAMED_BODY_BYTES)
 
     async def stream_body(self) -> AsyncIterator[bytes]:
-        """Yield the body as it arrives, without keeping it. Whoever receives it must limit its size and duration."""
-        await self.send_continue()
-        while chunk := await self.next_chunk():
-            yield chunk
+        """Yield the body as it arrives, without keeping it. Whoever receives it must limit its size."""
         self.mark_established()
+        if not self._unread:
+            await self.send_continue()
+        while self._unread:
+            yield self._unread.pop(0)
+        now = asyncio.get_running_loop().time
+        deadline = now() + self._limits.body_s
+        while chunk := await self.next_chunk():
+            deadline += len(chunk) / MIN_BODY_BYTES_PER_S
+            if now() > deadline:
+                detail = f"the request body arrives at less than {MIN_BODY_BYTES_PER_S:,} bytes per second"
+                raise ProblemError(408, "request_timeout", detail)
+            yield chunk
+
+    def reserve_transfer(self) -> None:
+        """Count the buffers for a large value against the peer's limit on request bodies."""
+        self.permit.reserve_body(min(TRANSFER_BYTES, self._limits.request_bytes))
+
+    def replace_body(self, body: bytes) -> None:
+        self.permit.reserve_body(len(body))
+        self._body = body
 
     async def _read_body(self) -> bytes:
         content = self.raw.content
@@ -284,6 +318,7 @@ class HttpRequest:
         if content.is_eof():
             data = content.read_nowait(-1)
             if len(data) > limit:
+                self._unread = [data]
                 raise _body_too_large(limit)
             self.permit.reserve_body(len(data))
             self.mark_established()
@@ -296,6 +331,7 @@ class HttpRequest:
                 while chunk := await self.next_chunk():
                     size += len(chunk)
                     if size > limit:
+                        self._unread = [*chunks, chunk]
                         raise _body_too_large(limit)
                     self.permit.reserve_body(size)
                     chunks.append(chunk)

@@ -12,7 +12,19 @@ from quorate.node.http.monitoring import routes as monitoring
 from quorate.node.http.resources import configs, kv, namespaces, pauses, reconciliation, rollouts, schedules
 from quorate.node.http.route import ROUTES, Route
 from quorate.node.http.shards import status as shards
-from quorate.node.http.tasks import actions, bulk, checkpoints, get, logs, outbox, search, submit, wait, workflows
+from quorate.node.http.tasks import (
+    actions,
+    blobs,
+    bulk,
+    checkpoints,
+    get,
+    logs,
+    outbox,
+    search,
+    submit,
+    wait,
+    workflows,
+)
 
 
 class Router:

@@ -11,12 +11,19 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
+from quorate.conversion.uploads import add_links
+
 WireTime: TypeAlias = Any
 """An RFC 3339 string, or None, for a response field that clients decode as `datetime`."""
 OMITTED: Final[Any] = msgspec.UNSET
 """Leaves a field out of the JSON, so that the client uses the field's default."""
 NULL: Final[Any] = msgspec.Raw(b"null")
 encode: Final = msgspec.json.Encoder().encode
+
+
+def render_value(stored: bytes) -> msgspec.Raw:
+    """Return stored arguments or a stored result, in which each blob has its size and a download link."""
+    return msgspec.Raw(add_links(stored))
 
 
 @lru_cache(maxsize=4096)

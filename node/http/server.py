@@ -35,6 +35,7 @@ from quorate.node.admission.errors import ProblemError, forbidden, invalid_field
 from quorate.node.history.database import CorruptHistoryError
 from quorate.node.http import audit
 from quorate.node.http.authentication import ANONYMOUS, Authenticator
+from quorate.node.http.blob_gateway import BlobGateway
 from quorate.node.http.cluster.metrics import PeerCollector, RequestMetrics
 from quorate.node.http.cluster.task_metrics import OccurrenceMetrics, TaskMetrics
 from quorate.node.http.connection import HttpConnection
@@ -111,13 +112,16 @@ def create_server(  # noqa: PLR0913 - one parameter for each dependency
     shutdown = ShutdownSignal()
     admission = AdmissionControl(settings.limits, loop, peer.now)
     gateway = PeerGateway(peer, wake, loop)
+    blobs = BlobGateway(peer, gateway, loop)
 
     def is_trusted_peer(presented: Mapping[str, object]) -> bool:
         found = identify_certificate(presented)
         revocations = peer.raft.config.revocations
         return found is not None and found.role == "peer" and not is_certificate_revoked(revocations, found)
 
-    shards = Sharding(peer, settings.shards, gateway, history, is_trusted_peer, requires_auth=settings.requires_auth)
+    shards = Sharding(
+        peer, settings.shards, gateway, blobs, history, is_trusted_peer, requires_auth=settings.requires_auth
+    )
     service = HttpService(
         peer=peer,
         settings=settings,
@@ -125,6 +129,7 @@ def create_server(  # noqa: PLR0913 - one parameter for each dependency
         failures=failures or partial(list_and_group_failures, history),
         monitor=Monitor(peer, admission, host_status),
         gateway=gateway,
+        blobs=blobs,
         waiters=WaiterPool(peer, settings.limits.waiters, shutdown, loop),
         responses=ResponseBuilder(
             peer.id, lambda: peer.islands.island.members, lambda: peer.admin.membership.version, shards.response_headers
@@ -201,6 +206,7 @@ class HttpServer:
         self._loop.call_later(timeout_s / 2, self._service.shards.client.abort)
         await self._server.shutdown(max(timeout_s, MIN_SHUTDOWN_TIMEOUT_S))
         await self._service.shards.stop()
+        self._service.blobs.close()
         if self._dashboard is not None:
             self._dashboard.close()
 

@@ -1,7 +1,7 @@
 """The dependencies and state that all request handlers share."""
 
 import asyncio
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
@@ -16,6 +16,7 @@ from quorate.consensus.peer import Peer
 from quorate.consensus.status import ReadinessCheck
 from quorate.node.admission.defaults import TaskDefaults
 from quorate.node.admission.errors import ProblemError, no_such_task, problem_from_outcome
+from quorate.node.http.blob_gateway import BlobGateway
 from quorate.node.http.event_info import EventFrames
 from quorate.node.http.gateway import PeerGateway, ShutdownSignal, WaiterPool
 from quorate.node.http.overload import AdmissionControl
@@ -26,7 +27,7 @@ from quorate.node.http.serialization import OMITTED, encode
 from quorate.node.http.settings import HttpSettings
 from quorate.node.http.task_info import render_task
 from quorate.node.task_logs.exchange import TelemetryExchange
-from quorate.scheduling.model.declaration import Declaration
+from quorate.scheduling.model.declaration import Declaration, Signature
 from quorate.scheduling.model.task import Retry, Task, TaskId
 
 if TYPE_CHECKING:  # These packages also contain handlers, which receive the service.
@@ -46,6 +47,7 @@ class HttpService:
     failures: SummarizeFailures
     monitor: "Monitor"
     gateway: PeerGateway
+    blobs: BlobGateway
     waiters: WaiterPool
     responses: ResponseBuilder
     registry: CollectorRegistry
@@ -79,6 +81,10 @@ class HttpService:
         local = self.settings.handlers.get(handler)
         record = self.peer.machine.handlers.get(handler)
         return local if local is not None or record is None else record.declared
+
+    def find_signatures(self, handler: str) -> Iterable[Signature | None]:
+        """Return the signatures that peers declare for a handler. A task's arguments must fit one of them."""
+        return self.peer.machine.router.signatures(handler, self.settings.handlers.get(handler))
 
     def _namespace_retry(self, name: str) -> Retry | None:
         record = self.peer.machine.namespaces.get(name)

@@ -23,7 +23,14 @@ from quorate.api.tasks import (
 )
 from quorate.consensus.fsm import StateMachine
 from quorate.consensus.protocol.rejections import expand_message
-from quorate.node.http.serialization import NULL, OMITTED, format_hlc, format_optional_hlc, format_optional_time
+from quorate.node.http.serialization import (
+    NULL,
+    OMITTED,
+    format_hlc,
+    format_optional_hlc,
+    format_optional_time,
+    render_value,
+)
 from quorate.node.security.authorization import Caller
 from quorate.scheduling.model.lifecycle import EVENT_DESCRIPTIONS
 from quorate.scheduling.model.options import RecoveryPlan, TaskRuntime
@@ -73,7 +80,7 @@ def render_task(task: Task, machine: StateMachine, caller: Caller) -> TaskInfo:
         task.state,
         current_reason(task, machine),
         task.handler,
-        msgspec.Raw(task.args),
+        render_value(task.args),
         task.namespace,
         task.queue,
         task.priority,
@@ -88,7 +95,7 @@ def render_task(task: Task, machine: StateMachine, caller: Caller) -> TaskInfo:
         task.attempt,
         task.fence,
         task.peer or None,
-        NULL if task.result is None else msgspec.Raw(task.result),
+        NULL if task.result is None else render_value(task.result),
         render_error(task.error),
         format_hlc(task.submitted_stamp),
         format_optional_hlc(task.started_stamp),
@@ -142,11 +149,11 @@ def _add_failure_handler(info: TaskInfo, task: Task) -> None:
     call = task.options.on_failure if task.options is not None else None
     if call is None:
         return
-    info.on_failure = HandlerCallInfo(call.handler, msgspec.Raw(call.args))
+    info.on_failure = HandlerCallInfo(call.handler, render_value(call.args))
     info.phase, info.failure_result, info.failure_error = "main", None, None
     if (runtime := task.runtime) is not None:
         info.phase = "failure" if runtime.failing else "main"
-        info.failure_result = None if runtime.handled is None else msgspec.Raw(runtime.handled)
+        info.failure_result = None if runtime.handled is None else render_value(runtime.handled)
         info.failure_error = render_error(runtime.handling_error)
 
 

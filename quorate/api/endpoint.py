@@ -13,6 +13,7 @@ from quorate.api.parameters import PATH_PARAMETERS, Query
 from quorate.errors import InvalidResponseError, OutcomeUnknownError, QuorateError
 
 JSON: Final = "application/json"
+BINARY: Final = "application/octet-stream"
 NDJSON: Final = "application/x-ndjson"
 SSE: Final = "text/event-stream"
 PROBLEM_TYPE_PREFIX: Final = "urn:quorate:problem:"
@@ -81,6 +82,7 @@ class Endpoint(Generic[ResponseT]):
         requests: Accepted types of the request body.
         body_required: Whether the request must have a body. `PUT` and a required field imply this.
         accepts_any_json: Whether the body is an arbitrary JSON value instead of one of the request types.
+        accepts_binary: Whether the body may also be arbitrary bytes.
         accepts_stream: Whether the body may also be NDJSON, with one value of the first request type per line.
         status: Status code of a successful response. It is 204 for a write without a response type.
         content_type: Media type of a successful response.
@@ -109,6 +111,7 @@ class Endpoint(Generic[ResponseT]):
     requests: tuple[type[msgspec.Struct], ...] = ()
     body_required: bool = False
     accepts_any_json: bool = False
+    accepts_binary: bool = False
     accepts_stream: bool = False
     status: int = 200
     content_type: str = JSON

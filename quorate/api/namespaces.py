@@ -20,6 +20,7 @@ MAX_SUBMIT_RATE: Final = 1_000_000
 
 Weight = Annotated[int, Meta(ge=1, le=MAX_WEIGHT, description=f"an integer from 1 to {MAX_WEIGHT:,}")]
 Quota = Annotated[int, Meta(ge=1, le=MAX_QUOTA, description=f"from 1 to {MAX_QUOTA:,}; null for no limit")]
+ByteQuota = Annotated[int, Meta(ge=1, le=2**48, description="a positive number of bytes; null for no limit")]
 Rate = Annotated[int, Meta(ge=1, le=MAX_SUBMIT_RATE, description=f"from 1 to {MAX_SUBMIT_RATE:,}; null for no limit")]
 
 
@@ -32,6 +33,7 @@ class NamespaceRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         running: Maximum number of concurrent attempts.
         rate: Maximum submissions per second.
         burst: Maximum submissions in one burst. Defaults to `rate`.
+        blob_bytes: Maximum total size of the large arguments, results, signals and checkpoints.
         closed: Whether to reject new submissions. Existing tasks continue.
         queues: Fair-share weights of the namespace's queues.
         retry: Retry policy for tasks whose handler declares none.
@@ -42,6 +44,7 @@ class NamespaceRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     running: Quota | None = None
     rate: Rate | None = None
     burst: Rate | None = None
+    blob_bytes: ByteQuota | None = None
     closed: bool = False
     queues: Annotated[
         dict[Identifier, Weight],
@@ -60,11 +63,13 @@ class NamespaceInfo(msgspec.Struct):
         running: Maximum number of concurrent attempts. Null if unlimited.
         rate: Maximum submissions per second. Null if unlimited.
         burst: Maximum submissions in one burst.
+        blob_bytes: Maximum total size of the large values. Null if unlimited.
         closed: Whether new submissions are rejected. Existing tasks continue.
         queues: Fair-share weights of the namespace's queues.
         retry: Retry policy for tasks whose handler declares none.
         live_now: Current number of unfinished tasks.
         running_now: Current number of running attempts.
+        blob_bytes_now: Current total size of the large values.
     """
 
     name: str
@@ -73,11 +78,13 @@ class NamespaceInfo(msgspec.Struct):
     running: int | None
     rate: int | None
     burst: int | None
+    blob_bytes: int | None
     closed: bool
     queues: dict[str, int]
     retry: RetryInfo | None
     live_now: int
     running_now: int
+    blob_bytes_now: int
 
 
 class NamespaceListInfo(MergedListInfo):

@@ -19,6 +19,7 @@ from quorate.api.types import (
     SessionId,
     UlidString,
 )
+from quorate.conversion.blobs import BLOB_PATTERN
 from quorate.scheduling.model.effects import KEY_DESCRIPTION, KEY_PATTERN
 from quorate.scheduling.model.journal import SIGNAL_NAME_PATTERN
 
@@ -33,9 +34,12 @@ SignalName = Annotated[
     str, Meta(pattern=f"^{SIGNAL_NAME_PATTERN}{PATTERN_END}", description="1 to 128 letters, digits or `_.:-`")
 ]
 
+BlobId = Annotated[str, Meta(pattern=f"^{BLOB_PATTERN}{PATTERN_END}", description="the ID of a blob")]
+
 PATH_PARAMETERS: Final[dict[str, tuple[Any, str]]] = {
     "tasks/{id}": (UlidString, "Task ID."),
     "signals/{name}": (SignalName, "Signal name."),
+    "blobs/{id}": (BlobId, "Blob ID."),
     "sessions/{id}": (SessionId, "Session ID."),
     "namespaces/{name}": (Identifier, "Namespace name."),
     "schedules/{name}": (Identifier, "Schedule name."),

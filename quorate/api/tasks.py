@@ -7,6 +7,7 @@ from typing import Annotated, Any, Final, Literal
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
+from quorate.api.blobs import LINKS_HEADER
 from quorate.api.endpoint import NDJSON, TIMEOUT_HEADERS, WAIT_HEADERS, Endpoint, ResponseVariant, RetrySafety
 from quorate.api.parameters import FilteredPageQuery, Query, ReadQuery
 from quorate.api.shards import MergedListInfo
@@ -808,7 +809,7 @@ SUBMIT: Final = Endpoint(
     status=201,
     other_responses=(TaskBatchInfo,),
     query=SubmitQuery,
-    headers=("Idempotency-Key", "traceparent", *WAIT_HEADERS),
+    headers=("Idempotency-Key", "traceparent", LINKS_HEADER, *WAIT_HEADERS),
     namespaced=True,
 )
 LIST: Final = Endpoint(
@@ -835,7 +836,7 @@ GET: Final = Endpoint(
     TaskInfo,
     permission="read",
     query=TaskQuery,
-    headers=WAIT_HEADERS,
+    headers=(LINKS_HEADER, *WAIT_HEADERS),
     namespaced=True,
 )
 EXISTS: Final = Endpoint(

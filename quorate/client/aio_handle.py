@@ -8,6 +8,7 @@ from quorate.api import tasks as tasks_api
 from quorate.api.explain import PLACEMENT, PlacementInfo
 from quorate.api.tasks import TaskInfo
 from quorate.client.base import HandleBase
+from quorate.client.blobs import load_result
 from quorate.client.core import ClientCore, FutureListener
 from quorate.client.protocol.filters import Consistency
 from quorate.client.protocol.responses import task_error, task_result
@@ -38,7 +39,7 @@ class AsyncHandle(HandleBase[R]):
 
     async def result(self, timeout: Duration | None = None) -> R:  # noqa: ASYNC109  # as in concurrent.futures
         """Wait for the task to finish and return its result. See `Handle.result`."""
-        return cast(R, task_result(await self._wait(to_seconds(timeout)), self._converter))
+        return cast(R, task_result(await self._load_result(await self._wait(to_seconds(timeout))), self._converter))
 
     async def exception(self, timeout: Duration | None = None) -> TaskFailedError | TaskCancelledError | None:  # noqa: ASYNC109
         """Wait for the task to finish and return its error instead of raising it. See `Handle.exception`."""
@@ -103,6 +104,9 @@ class AsyncHandle(HandleBase[R]):
             if not limit.expired():
                 raise
             raise TimeoutError(f"task {self._id or self.key} did not finish within {timeout} s") from None
+
+    async def _load_result(self, info: TaskInfo) -> TaskInfo:
+        return await load_result(self._core.transport, info)
 
     async def _wait_directly(self) -> None:
         info = await self._core.wait_directly(self.id, None, is_own=bool(self.key))

@@ -17,6 +17,7 @@ from typing import Any
 from quorate.api import tasks as tasks_api
 from quorate.api.tasks import TaskBatchInfo, TaskInfo
 from quorate.api.workflows import SIGNAL
+from quorate.client.blobs import send_with_blobs
 from quorate.client.instrumentation import PROCESS_MIDDLEWARE
 from quorate.client.protocol.messages import format_seconds, namespace_of
 from quorate.client.protocol.settings import ConnectionSettings
@@ -29,9 +30,11 @@ from quorate.client.transport.backend import Backend
 from quorate.client.transport.deadlocks import DeadlockGuard
 from quorate.client.transport.http import LONG_POLL_S, HttpTransport
 from quorate.client.transport.waiter import MAX_STREAMS, CompletionListener, TaskWaiter, WaitOutcome
-from quorate.conversion.plain import require_plain
+from quorate.conversion.blobs import INLINE_BYTES
+from quorate.conversion.plain import encode_json, require_plain
 from quorate.conversion.untyped import encode_untyped
-from quorate.errors import OutcomeUnknownError, QuorateError
+from quorate.conversion.uploads import PendingBlobs
+from quorate.errors import OutcomeUnknownError, QuorateError, RequestRejectedError
 from quorate.platforms import register_at_fork
 from quorate.scheduling.model.hooks import Hook, apply_submit_middleware
 from quorate.scheduling.model.shards import tag_of
@@ -49,11 +52,16 @@ AnyFuture = Future[TaskInfo] | asyncio.Future[TaskInfo]
 class PreparedTasks:
     """Task requests that are ready to send: each has an idempotency key and is already encoded as JSON."""
 
-    __slots__ = ("bodies", "tasks")
+    __slots__ = ("blobs", "bodies", "tasks")
 
     def __init__(self, tasks: Iterable[Mapping[str, Any]], backend: Backend) -> None:
         self.tasks = [ensure_key(task, backend.new_key) for task in tasks]
-        self.bodies = encode_tasks(self.tasks)
+        self.blobs = PendingBlobs()
+        self.bodies = encode_tasks(self.tasks, self.blobs)
+
+    def to_submission(self) -> Submission:
+        """Return the submission of a single task."""
+        return Submission(self.tasks[0], self.bodies[0], blobs=self.blobs)
 
 
 class ClientCore:
@@ -125,11 +133,14 @@ class ClientCore:
 
     async def submit(self, prepared: PreparedTasks, *, is_atomic: bool) -> list[str]:
         """Submit tasks and return their IDs in order. An atomic batch that is too large is streamed instead."""
-        count = len(prepared.bodies)
-        if count == 1 and is_atomic:
-            submission = Submission(prepared.tasks[0], prepared.bodies[0])
+        if len(prepared.bodies) == 1 and is_atomic:
+            submission = prepared.to_submission()
             await self.sender.submit(submission, "submit")
             return [submission.id]
+        return await send_with_blobs(self.transport, prepared.blobs, partial(self._submit_many, prepared, is_atomic))
+
+    async def _submit_many(self, prepared: PreparedTasks, is_atomic: bool) -> list[str]:
+        count = len(prepared.bodies)
         body = b'{"tasks":[' + b",".join(prepared.bodies) + b"]}" if is_atomic and 0 < count <= MAX_BATCH_SIZE else b""
         if not 0 < len(body) <= MAX_BATCH_BYTES:
             return await self._submit_stream(prepared)
@@ -180,7 +191,7 @@ class ClientCore:
     async def submit_and_poll(self, prepared: PreparedTasks) -> Submission:
         """Submit one task, and wait for it for the duration of one long poll in the same HTTP request."""
         await self.deadlock_guard.check()
-        submission = Submission(prepared.tasks[0], prepared.bodies[0])
+        submission = prepared.to_submission()
         await self.sender.submit(submission, "run")
         return submission
 
@@ -209,7 +220,12 @@ class ClientCore:
             name, data = signal, require_plain("value", value, encode_untyped, "pass a `quorate.Signal` of its type")
         else:
             name, data = signal.name, signal.encode(value)
-        return await self.transport.call(SIGNAL, (task, name), body={"value": data}, key=key or self.backend.new_key())
+        body, blobs = {"value": data}, PendingBlobs()
+        if len(encode_json(data)) > INLINE_BYTES:
+            with suppress(RequestRejectedError):  # A caller that may not read the task sends the value inline.
+                body = blobs.pack_request(body, (await self.transport.call(tasks_api.GET, task)).namespace)
+        send = partial(self.transport.call, SIGNAL, (task, name), body=body, key=key or self.backend.new_key())
+        return await send_with_blobs(self.transport, blobs, send)
 
     async def wait(self, task: str, consistency: str | None = None) -> TaskInfo:
         """Wait indefinitely for one task to finish."""

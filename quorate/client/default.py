@@ -22,6 +22,7 @@ from typing import Any, TypedDict, TypeVar, Unpack, cast
 from quorate.api.explain import PlacementInfo
 from quorate.api.tasks import TaskInfo
 from quorate.client.aio_handle import AsyncHandle
+from quorate.client.blobs import has_blobs
 from quorate.client.handle import Handle
 from quorate.client.pipelining import find_pipeline
 from quorate.client.protocol.filters import Consistency
@@ -244,6 +245,10 @@ class ThreadedHandle(AsyncHandle[T]):
         if self._handle._runner.is_simulated:
             return self._handle._wait(timeout)
         return _check_handler(await super()._wait(timeout), self._converter)
+
+    async def _load_result(self, info: TaskInfo) -> TaskInfo:
+        runner = self._handle._runner
+        return await _call_in_thread(runner, lambda: runner.load_result(info)) if has_blobs(info.result) else info
 
     async def _wait_directly(self) -> None:
         """Do nothing, because a poll of its own would need a thread."""

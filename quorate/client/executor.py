@@ -18,7 +18,6 @@ from quorate.client.handle import Handle, watch_all
 from quorate.client.protocol.responses import task_error, task_result
 from quorate.client.protocol.tasks import RequestFactory, TaskOptions, TypedHandler, build_task_request
 from quorate.conversion.durations import Duration, to_seconds
-from quorate.conversion.plain import ConversionError
 from quorate.errors import ConflictError, QuorateError
 from quorate.scheduling.model.task import State
 
@@ -105,9 +104,9 @@ class TaskFuture(Future[R]):
                 self.set_exception(error)
                 return
             try:
-                self.set_result(task_result(info, self.handle._converter))
-            except ConversionError as mismatch:
-                self.set_exception(mismatch)
+                self.set_result(task_result(self.handle._runner.load_result(info), self.handle._converter))
+            except QuorateError as failure:  # The result has another type, or it cannot be downloaded.
+                self.set_exception(failure)
 
     def _leave_pending(self) -> None:
         """Mark the future as running, or tell `wait` and `as_completed` that it is cancelled."""

@@ -14,6 +14,7 @@ from typing import Any, TypeVar, cast
 from quorate.api.explain import PlacementInfo
 from quorate.api.tasks import TaskInfo
 from quorate.client.base import HandleBase
+from quorate.client.blobs import has_blobs
 from quorate.client.core import ClientCore, FutureListener
 from quorate.client.pipelining import PendingTask
 from quorate.client.protocol.filters import Consistency
@@ -65,7 +66,7 @@ class Handle(HandleBase[R]):
             TaskCancelledError: The task was cancelled.
             TimeoutError: The task did not finish in time.
         """
-        return cast(R, task_result(self._wait(to_seconds(timeout)), self._converter))
+        return cast(R, task_result(self._runner.load_result(self._wait(to_seconds(timeout))), self._converter))
 
     def exception(self, timeout: Duration | None = None) -> TaskFailedError | TaskCancelledError | None:
         """Wait for the task to finish and return its error instead of raising it.
@@ -91,7 +92,7 @@ class Handle(HandleBase[R]):
         return self.info().state
 
     def info(self, consistency: Consistency = "linearizable") -> TaskInfo:
-        """Return the current details of the task.
+        """Return the current details of the task, in which large arguments and results are links.
 
         Args:
             consistency: "linearizable", or "stale" to read one peer's local state without quorum.
@@ -141,7 +142,9 @@ class Handle(HandleBase[R]):
 
     def __await__(self) -> Generator[Any, None, R]:
         """Wait for the result without blocking the event loop, as an async workflow does with `await f.submit()`."""
-        yield from asyncio.shield(asyncio.wrap_future(self.future())).__await__()
+        info = yield from asyncio.shield(asyncio.wrap_future(self.future())).__await__()
+        if has_blobs(info.result) and not self._runner.is_simulated:
+            return (yield from asyncio.to_thread(self.result).__await__())
         return self.result()
 
     def _wait_for_id(self, pending: PendingTask) -> None:

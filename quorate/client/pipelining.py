@@ -137,10 +137,10 @@ class Pipeline:
         prepared = context.run(middleware.__enter__)
         if len(self._siblings) >= HANDLES_PER_POLL:
             self._siblings = []
-        submission = Submission(prepared.tasks[0], prepared.bodies[0])
+        submission = prepared.to_submission()
         task = PendingTask(prepared.tasks[0], submission, run, middleware, context, self._siblings, os.getpid())
         self._pending.append(task)
-        self._pending_bytes += len(submission.body)
+        self._pending_bytes += submission.size_bytes
         return task
 
     def _is_full(self) -> bool:
@@ -162,7 +162,7 @@ class Pipeline:
 
     def _finish(self, error: Exception | None) -> None:
         task = self._pending.popleft()
-        self._pending_bytes -= len(task.submission.body)
+        self._pending_bytes -= task.submission.size_bytes
         try:
             task.context.run(task.middleware.__exit__, type(error) if error else None, error, None)
         except Exception as raised:  # noqa: BLE001 - the end of the block reports it
@@ -171,7 +171,7 @@ class Pipeline:
             self._failures.append((task.request, error))
             self._is_stopped |= not is_permanent(error) or len(self._failures) >= MAX_FAILURES
         if task.submission.id:  # The caller may keep the handle, which must not keep the arguments.
-            task.request, task.submission.body = {}, b""
+            task.request, task.submission.body, task.submission.blobs = {}, b"", {}
 
     def _close(self, error: BaseException | None) -> None:
         ACTIVE.reset(self._token)

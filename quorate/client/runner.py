@@ -8,6 +8,8 @@ from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from typing import Any, Generic, TypeVar
 
+from quorate.api.tasks import TaskInfo
+from quorate.client.blobs import has_blobs, load_result
 from quorate.client.core import ClientCore
 from quorate.client.sessions.specs import thread_owner
 from quorate.client.transport.blocking_backend import BlockingBackend
@@ -77,6 +79,10 @@ class BlockingRunner:
                 core.watch(task, listener)
 
         self.run(watch)
+
+    def load_result(self, info: TaskInfo) -> TaskInfo:
+        """Return a task whose result has the content of its blobs."""
+        return self.run(lambda core: load_result(core.transport, info)) if has_blobs(info.result) else info
 
     def prepare_future(self, future: Future[Any]) -> None:
         """Do nothing. The runner of a simulated cluster makes a new future wait in virtual time."""

@@ -18,6 +18,7 @@ from functools import partial
 from typing import Literal
 
 from quorate.api import tasks as tasks_api
+from quorate.client.blobs import send_with_blobs
 from quorate.client.submissions import Batch, Submission, build_submission, is_permanent
 from quorate.client.transport.backend import Backend
 from quorate.client.transport.http import LONG_POLL_S, HttpTransport
@@ -54,11 +55,11 @@ class _Lane:
         return len(self.unacknowledged) >= MAX_UNACKNOWLEDGED
 
     def take_batch(self) -> list[Submission]:
-        """Remove the next tasks from the queue. A task with a `ref` goes alone, so that no other can refer to it."""
+        """Remove the next tasks from the queue."""
         queue = self.queue
         batch = [queue.popleft()]
         size_bytes = len(batch[0].body) + 1
-        while queue and len(batch) < MAX_BATCH_TASKS and not (batch[0].has_ref or queue[0].has_ref):
+        while queue and len(batch) < MAX_BATCH_TASKS and not (_goes_alone(batch[0]) or _goes_alone(queue[0])):
             size_bytes += len(queue[0].body) + 1
             if size_bytes > tasks_api.SHORT_STREAM_BYTES:
                 break
@@ -68,6 +69,11 @@ class _Lane:
     def fail_queue(self, reason: str) -> None:
         while self.queue:
             self.queue.popleft().settle(ConnectError(f"the task was not sent, because {reason}"))
+
+
+def _goes_alone(submission: Submission) -> bool:
+    """Return whether a task has a `ref`, to which no other task may refer, or blobs to upload first."""
+    return submission.has_ref or bool(submission.blobs)
 
 
 class Sender:
@@ -82,6 +88,9 @@ class Sender:
 
     async def submit(self, submission: Submission, mode: Mode) -> None:
         """Return once the cluster has accepted a task, or raise its error. In the mode `run`, also poll for it once."""
+        if submission.blobs:  # An upload can take long, and must not delay other calls.
+            await self._send_alone(submission, LONG_POLL_S if mode == "run" else 0.0)
+            return
         lane, now = self._find_lane(submission, mode), self._backend.now()
         is_alone = now >= self._shared_until and not lane.queue and not lane.is_busy(now)
         if is_alone or self._backend.is_closed or not self._backend.can_delegate():
@@ -187,6 +196,7 @@ class Sender:
             submission.settle()
 
     async def _send_alone(self, submission: Submission, wait_s: float) -> None:
-        response = await self._transport.send(build_submission(submission.body, submission.namespace, wait_s))
+        send = partial(self._transport.send, build_submission(submission.body, submission.namespace, wait_s))
+        response = await (send_with_blobs(self._transport, submission.blobs, send) if submission.blobs else send())
         submission.info = tasks_api.SUBMIT.decode(response.body)
         submission.id = submission.info.id

@@ -14,10 +14,11 @@ from quorate.api import tasks as tasks_api
 from quorate.api.endpoint import JSON, NDJSON
 from quorate.api.tasks import AcceptedLineInfo, RejectedLineInfo, TaskInfo
 from quorate.client.protocol.failover import MAX_BACKOFF_S, MIN_ATTEMPT_S, TRANSIENT_STATUSES, UNKNOWN_STATUSES
-from quorate.client.protocol.messages import ClientRequest, ClientResponse, namespace_of
+from quorate.client.protocol.messages import ClientRequest, ClientResponse, measure_transfer, namespace_of
 from quorate.client.protocol.responses import decode_submit_line, decode_wait_line, line_error
 from quorate.client.transport.backend import Signal
 from quorate.client.transport.http import REOPEN_PAUSE_S, HttpTransport
+from quorate.conversion.blobs import BlobId
 from quorate.errors import OutcomeUnknownError, RequestRejectedError
 
 
@@ -26,6 +27,7 @@ class Submission:
 
     Attributes:
         position: The task's index in the caller's input, if the caller submits several tasks.
+        blobs: The large arguments to upload first. Such a task does not share its request.
         id: Task ID. It is empty until the cluster has accepted the task.
         info: The task, if the response included it.
         error: Why the task was not accepted. Until the submission is settled, this is the latest temporary rejection.
@@ -34,8 +36,11 @@ class Submission:
         settled: Set when the outcome is final, if a caller is waiting.
     """
 
-    def __init__(self, request: Mapping[str, Any], body: bytes, position: int | None = None) -> None:
+    def __init__(
+        self, request: Mapping[str, Any], body: bytes, position: int | None = None, blobs: Mapping[BlobId, bytes] = {}
+    ) -> None:
         self.body = body
+        self.blobs = blobs
         self.namespace = namespace_of(request)
         self.has_ref = "ref" in request
         self.position = position
@@ -62,6 +67,10 @@ class Submission:
             self.settled.set()
 
     @property
+    def size_bytes(self) -> int:
+        return len(self.body) + sum(map(len, self.blobs.values()))
+
+    @property
     def ended(self) -> TaskInfo | None:
         """The task, if the response shows that it has finished."""
         return self.info if self.info is not None and self.info.has_ended else None
@@ -82,7 +91,15 @@ def build_submission(body: bytes, namespace: str, wait_s: float, content_type: s
     """Build a submission that also waits up to `wait_s` for its tasks to finish."""
     submit, headers = tasks_api.SUBMIT, {"Prefer": f"wait={wait_s:g}"} if wait_s else {}
     return ClientRequest(
-        submit.method, submit.path, submit.retry, {}, body, content_type, headers, wait_s, 0, namespace
+        submit.method,
+        submit.path,
+        submit.retry,
+        body=body,
+        content_type=content_type,
+        headers=headers,
+        wait_s=wait_s,
+        namespace=namespace,
+        transfer_bytes=measure_transfer(body),
     )
 
 

@@ -106,7 +106,7 @@ class Submitter:
         with runner.core.prepare([request]) as prepared:
             submission = runner.run(lambda core: core.submit_and_poll(prepared))
         ended = submission.ended or runner.run(lambda core: core.wait(submission.id))
-        return task_result(ended, find_converter(request))
+        return task_result(runner.load_result(ended), find_converter(request))
 
     @overload
     def map(self, handler: TypedHandler[[T], Coroutine[Any, Any, R]], items: Iterable[T], /) -> Iterator[R]: ...

@@ -172,10 +172,10 @@ def test_types(client: quorate.Client) -> None:
 
 
 @row("Large messages")
-def test_size_limit(client: quorate.Client) -> None:
-    assert len(app.echo.submit("x" * 250 * 1024).result(WAIT_S)) == 250 * 1024
+def test_large_message(client: quorate.Client) -> None:
+    assert app.echo.submit(b"x" * 5_000_000).result(WAIT_S) == b"x" * 5_000_000
     with pytest.raises(quorate.RequestRejectedError, match="args"):
-        app.echo.submit("x" * 256 * 1024)
+        app.echo.submit(bytes(65 * 1024 * 1024))
 
 
 @row("`bind=True`, `self.request`", "`get_task_logger`")

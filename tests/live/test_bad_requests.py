@@ -16,6 +16,8 @@ pytestmark = pytest.mark.slow
 TASKS = "/v1/tasks"
 UNKNOWN_ID = "01ARZ3NDEKTSV4RRFFQ69G5FAV"
 
+HUGE_BLOB = f"{48 * '0'}-{65 << 20}-default"
+
 
 class InvalidRequest(NamedTuple):
     name: str
@@ -54,11 +56,13 @@ INVALID_REQUESTS = [
     InvalidRequest("an unknown dependency", task_body(after=[UNKNOWN_ID]), 400, "after"),
     InvalidRequest("a deadline without zone", task_body(deadline="2030-01-01T00:00:00"), 400, "deadline"),
     InvalidRequest("a float overflow", b'{"handler": "builtin.noop", "timeout": 1e999}', 400, "timeout"),
-    InvalidRequest("too large arguments", task_body(args={"x": "y" * 300_000}), 413, "args"),
+    InvalidRequest("too large arguments", task_body(args=[{"$quorate": "blob", "id": HUGE_BLOB}]), 413, "args"),
     InvalidRequest(
         "10,001 tasks", json.dumps({"tasks": [{"handler": "builtin.noop"}] * 10_001}).encode(), 413, "tasks"
     ),
-    InvalidRequest("5 MiB", b'{"handler": "builtin.echo", "args": {"x": "' + b"y" * 5 * 1024 * 1024 + b'"}}', 413, ""),
+    InvalidRequest(
+        "5 MiB", b'{"handler": "builtin.echo", "labels": {"x": "' + b"y" * 5 * 1024 * 1024 + b'"}}', 413, ""
+    ),
     InvalidRequest(
         "a wrong content type", b"handler=builtin.noop", 415, "Content-Type", "application/x-www-form-urlencoded"
     ),

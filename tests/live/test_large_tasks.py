@@ -12,7 +12,8 @@ from tests.polling import eventually
 pytestmark = pytest.mark.slow
 
 MIB = 1024 * 1024
-DATA = base64.b64encode(os.urandom(150_000)).decode()
+DATA = base64.b64encode(os.urandom(45_000)).decode()
+"""This is just small enough to be written to the log and the history, instead of to a blob."""
 
 
 def run_large_tasks(cluster: LiveCluster, count: int) -> list[str]:
@@ -41,7 +42,7 @@ def disk_bytes(cluster: LiveCluster, *patterns: str) -> int:
 def test_memory_and_log_shrink_after_large_tasks_have_finished(tmp_path: Path) -> None:
     with LiveCluster(tmp_path, "a").running() as cluster:
         idle = resident_bytes(cluster)
-        tasks = run_large_tasks(cluster, 400)
+        tasks = run_large_tasks(cluster, 1_200)
         eventually(lambda: resident_bytes(cluster) <= 3 * idle, 40.0, "the peer has released its memory")
         eventually(
             lambda: disk_bytes(cluster, "wal-*", "snapshot-*") < 100 * MIB, 40.0, "the log and snapshots have shrunk"
@@ -56,13 +57,13 @@ def test_memory_and_log_shrink_after_large_tasks_have_finished(tmp_path: Path) -
 def test_history_drops_its_oldest_tasks_at_the_byte_limit(tmp_path: Path) -> None:
     limit = 16 * MIB
     with LiveCluster(tmp_path, "a", f"limits: {{history_bytes: {limit}}}\n").running() as cluster:
-        tasks = run_large_tasks(cluster, 120)
+        tasks = run_large_tasks(cluster, 400)
         eventually(lambda: cluster.request("a", "GET", f"/v1/tasks/{tasks[0]}")[0] == 404, 40.0, "it has expired")
         eventually(lambda: disk_bytes(cluster, "history.*") < 1.1 * limit, 40.0, "the history has shrunk")
         pages = [cluster.request("a", "GET", "/v1/tasks?limit=1000")[1]]
         while cursor := pages[-1]["cursor"]:
             pages.append(cluster.request("a", "GET", f"/v1/tasks?limit=1000&cursor={cursor}")[1])
         listed = [task["id"] for page in pages for task in page["tasks"]]
-        assert len(set(listed)) == len(listed) == 41
-        assert set(tasks[-20:]) <= set(listed) <= set(tasks[-70:])
+        assert len(set(listed)) == len(listed) > 100
+        assert set(tasks[-65:]) <= set(listed) <= set(tasks[-230:])
         assert f'quorate_state_limit_bytes{{kind="history"}} {limit:.7e}' in read_metrics(cluster)

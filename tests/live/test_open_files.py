@@ -91,7 +91,6 @@ def test_storage_and_workers_get_descriptors_during_a_flood_of_both_ports(single
     meeting, gate = tmp_path / "meeting", tmp_path / "gate"
     meeting.mkdir()
     gate.mkdir()
-    large = {"handler": "builtin.echo", "args": ["x" * 200_000]}
     with ExitStack() as stack:
         # An unfinished request keeps the connection busy, so the flood cannot evict it as idle.
         producer = connect(stack, single)
@@ -101,7 +100,7 @@ def test_storage_and_workers_get_descriptors_during_a_flood_of_both_ports(single
         (gate / "open").touch()
         producer.getresponse().read()
         for _ in range(50):  # This fills several WAL segments and triggers a snapshot.
-            post(producer, large)
+            post(producer, LARGE_TASKS)
         tasks = [{"handler": "files.meet", "args": [str(meeting), WORKERS]}] * WORKERS
         ended = json.loads(post(producer, {"tasks": tasks}))["tasks"]
         assert [(task["state"], task["attempt"]) for task in ended] == [("succeeded", 1)] * WORKERS
@@ -145,7 +144,8 @@ signal.signal(signal.SIGRTMIN, exhaust)
 signal.signal(signal.SIGRTMIN + 1, release)
 """
 """Plays an application that embeds the peer and leaks descriptors."""
-LARGE_TASK = {"handler": "builtin.echo", "args": ["x" * 200_000]}
+LARGE_TASKS = {"tasks": [{"handler": "builtin.echo", "args": ["x" * 50_000]}] * 4}
+"""These arguments are just small enough to be written to the log."""
 
 
 def status_of(connection: http.client.HTTPConnection, path: str, body: object = None, timeout_s: float = 30) -> int:
@@ -164,12 +164,12 @@ def test_peer_keeps_serving_when_its_process_has_no_descriptors_left(tmp_path: P
         cluster.wait_until_ready()
         resource.prlimit(cluster.processes["a"].pid, resource.RLIMIT_NOFILE, (LIMIT, LIMIT))
         producer = connect(stack, cluster)
-        post(producer, LARGE_TASK)
+        post(producer, LARGE_TASKS)
         cluster.signal("a", signal.SIGRTMIN)
         eventually(lambda: "descriptors exhausted" in cluster.log("a"), 30.0)
         assert status_of(producer, "/v1/tasks?state=succeeded") == 200
         for _ in range(50):  # This fills several WAL segments and triggers a snapshot.
-            post(producer, LARGE_TASK)
+            post(producer, LARGE_TASKS)
         producer.request("GET", "/v1/events?queue=none")  # An idle connection would be evicted to make room.
         producer.getresponse()
         with socket.create_connection(("127.0.0.1", cluster.http_port["a"]), 20) as rejected:
@@ -183,14 +183,14 @@ def test_peer_recovers_from_a_limit_at_which_it_can_open_no_file(single: LiveClu
     pid = single.processes["a"].pid
     with ExitStack() as stack:
         producer = connect(stack, single)
-        post(producer, LARGE_TASK)
+        post(producer, LARGE_TASKS)
         resource.prlimit(pid, resource.RLIMIT_NOFILE, (3, LIMIT))
 
         def is_stalled() -> bool:
-            status_of(producer, "/v1/tasks", LARGE_TASK, timeout_s=1)
+            status_of(producer, "/v1/tasks", LARGE_TASKS, timeout_s=1)
             return "disk.waiting_for_descriptor" in single.log("a")
 
         eventually(is_stalled, 60.0, "the WAL needs a new segment")
         assert status_of(producer, "/livez") == 200
         resource.prlimit(pid, resource.RLIMIT_NOFILE, (LIMIT, LIMIT))
-        assert json.loads(post(producer, LARGE_TASK))["state"] == "succeeded"
+        assert json.loads(post(producer, LARGE_TASKS))["state"] == "succeeded"

@@ -39,6 +39,7 @@ BODIES: dict[str, Any] = {
     "restore": {"checkpoint": 1},
     "signal": {"value": True},
     "kv_put": 1,
+    "blob_upload": [1],
     "kv_increment": {"delta": 2},
     "namespace_set": {"weight": 2},
     "pause": {"kind": "handler", "name": "x"},
@@ -53,6 +54,7 @@ BODIES: dict[str, Any] = {
     "leader_transfer": {"to": "a"},
 }
 CREATED_BY = {
+    "/v1/blobs/": "blob_upload",
     "/v1/kv/": "kv_put",
     "/v1/configs/": "config_put",
     "/v1/rollouts/": "rollout_set",

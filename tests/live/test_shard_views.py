@@ -140,7 +140,7 @@ def test_task_list_is_merged_newest_first(cluster: SecureCluster, limit: int) ->
 
 def test_merged_page_respects_the_byte_limit(cluster: SecureCluster) -> None:
     submitted = [hold(cluster, "south", "large") for _ in range(2)]
-    submitted += [hold(cluster, NAMESPACES[at % 3 > 0], "large", args=["x" * 250_000]) for at in range(30)]
+    submitted += [hold(cluster, NAMESPACES[at % 3 > 0], "large", args=["x" * 62_500]) for at in range(120)]
     pages = read_pages(cluster, "/v1/tasks?queue=large")
     assert ids(pages) == submitted[::-1]
     assert max(len(msgspec.json.encode(page["tasks"])) for page in pages) <= HttpLimits().page_bytes

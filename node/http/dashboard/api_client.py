@@ -10,6 +10,7 @@ from aiohttp import web
 from aiohttp.web_request import BaseRequest
 from multidict import CIMultiDict, CIMultiDictProxy
 
+from quorate.api.blobs import DOWNLOAD, LINKS_HEADER
 from quorate.api.endpoint import JSON, Endpoint, PathParameter
 from quorate.api.shards import SHARD_HEADER
 from quorate.node.http.request import BodyWriter, HttpRequest
@@ -33,7 +34,7 @@ class ApiClient:
         self._settings = settings
         self._dispatch = dispatch
         self._raw = raw
-        self._headers = {"Host": raw.headers.get("Host", "")}
+        self._headers = {"Host": raw.headers.get("Host", ""), LINKS_HEADER: "link"}
         if authorization is not None:
             self._headers["Authorization"] = authorization
 
@@ -75,6 +76,12 @@ class ApiClient:
         if isinstance(response, web.Response) and isinstance(response.body, bytes):
             return response.body
         return request.last_line
+
+    async def download(self, blob: str) -> web.StreamResponse:
+        """Send the content of a blob to the visitor."""
+        request = HttpRequest(self._raw, DOWNLOAD, DOWNLOAD.format_path(blob), "", self._settings)
+        request.headers = CIMultiDictProxy(CIMultiDict(self._headers))
+        return await self._dispatch(DOWNLOAD, request)
 
 
 class _PageApiRequest(HttpRequest):

@@ -92,9 +92,13 @@ class Dashboard:
             result = await self._route(raw, name, frame)
         except ProblemError as problem:
             result = View("error.html", {"problem": problem.to_info()}, problem.status)
+        if isinstance(result, web.StreamResponse):
+            return result
         return self._redirect(raw, result) if isinstance(result, Redirect) else await self._render(raw, result, frame)
 
-    async def _route(self, raw: BaseRequest, name: str, frame: dict[str, object]) -> View | Redirect:
+    async def _route(
+        self, raw: BaseRequest, name: str, frame: dict[str, object]
+    ) -> View | Redirect | web.StreamResponse:
         """Run the page's handler. Add the variables that all pages share to `frame` as they become known."""
         method = "GET" if raw.method == "HEAD" else raw.method
         if "/" in name:
@@ -110,7 +114,7 @@ class Dashboard:
             principal = self._authenticator.authenticate(authorization, cast(HttpConnection, raw.protocol))
         except ProblemError:
             self._sessions.close(session_id)
-            if method == "GET" and (method, name) not in HANDLERS:
+            if method == "GET" and (method, name) not in HANDLERS and name != "download":
                 raise _no_such_page(name) from None
             return Redirect("login?" + urlencode({"next": safe_page_url(here)}))
         frame.update(here=here, logged_in=token is not None)
@@ -119,6 +123,8 @@ class Dashboard:
             self._sessions.close(session_id)
             return Redirect("login")
         api = ApiClient(self._dispatch, raw, self._service.settings, authorization)
+        if (raw.method, name) == ("GET", "download"):
+            return await api.download(query.get("id", "-"))
         caller = identify(self._service.settings.principals, principal)
         shards = self._service.shards
         local_api, shard_map = api.for_shard(shards.local), shards.map if shards.enabled else None

@@ -11,6 +11,8 @@ from jinja2 import Environment, PackageLoader, StrictUndefined, pass_context
 from jinja2.runtime import Context
 from markupsafe import Markup
 
+from quorate.conversion.blobs import REFERENCE, find_blobs, size_of
+from quorate.conversion.plain import encode_json
 from quorate.node.http.dashboard.page import safe_page_url
 from quorate.scheduling.model.journal import Hold
 from quorate.scheduling.model.lifecycle import RETRYING, is_skipped
@@ -19,6 +21,7 @@ from quorate.scheduling.model.task import State
 MAX_JSON_CHARS: Final = 20_000
 """The length at which arguments and results are cut off on a page."""
 MAX_PREVIEW_BYTES: Final = 120
+_REFERENCE: Final = re.compile(REFERENCE.pattern + rb"[^{}]*\}")
 _HOLDS: Final = frozenset(get_args(Hold)) - {""}
 _UNITS: Final = ((86_400, "d"), (3600, "h"), (60, "min"), (1, "s"))
 
@@ -67,9 +70,18 @@ def format_json(value: object) -> str:
 
 def format_preview(value: msgspec.Raw) -> str:
     """Return the start of a JSON value, or "" if it is empty. It is not parsed, since it can be large."""
-    data = memoryview(value)
+    data = memoryview(_REFERENCE.sub(lambda found: f"<{format_size(size_of(found[2].decode()))}>".encode(), value))
     text = bytes(data[:MAX_PREVIEW_BYTES]).decode(errors="ignore")
     return "" if text in ("{}", "[]", "null") else text + ("…" if len(data) > MAX_PREVIEW_BYTES else "")
+
+
+def list_blobs(value: object) -> list[tuple[str, str]]:
+    """Return the ID and the formatted size of each blob in a value."""
+    return [(blob, format_size(size_of(blob))) for blob in dict.fromkeys(find_blobs(encode_json(value)))]
+
+
+def format_size(size_bytes: int) -> str:
+    return f"{size_bytes / 1e6:.1f} MB" if size_bytes >= 1_000_000 else f"{size_bytes / 1e3:.0f} kB"
 
 
 def format_wait(text: str) -> str:
@@ -92,6 +104,7 @@ _environment = Environment(
 )
 _environment.filters.update(
     ago=format_relative_time,
+    blobs=list_blobs,
     duration=format_duration,
     json=format_json,
     number=format_count,

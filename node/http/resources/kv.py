@@ -131,8 +131,8 @@ def _normalize_value(body: bytes, limit: int) -> bytes:
     encoded = encode(value)
     if len(encoded) > limit:
         detail = (
-            f"the value is too large: got {len(encoded):,} bytes, expected at most {limit:,}; store the "
-            "data elsewhere and pass a reference"
+            f"the value is too large: got {len(encoded):,} bytes, expected at most {limit:,}; pass large "
+            "data as an argument or a result of a task"
         )
         raise too_large("value", detail)
     return encoded

@@ -58,6 +58,7 @@ async def put_namespace(service: HttpService, request: HttpRequest, body: Namesp
         body.closed,
         body.queues,
         b"" if body.retry is None else msgspec.msgpack.encode(body.retry),
+        body.blob_bytes or 0,
     )
     await service.gateway.propose(command, request.timeout_s())
     return render_namespace(name, service.peer.machine)
@@ -84,11 +85,13 @@ def render_namespace(name: str, machine: StateMachine) -> NamespaceInfo:
         settings.running or None,
         settings.rate or None,
         settings.burst or None,
+        settings.blob_bytes or None,
         settings.closed,
         settings.queues,
         render_retry(msgspec.msgpack.decode(settings.retry, type=Retry)) if settings.retry else None,
         machine.live_in(name),
         machine.running_in(name),
+        machine.blobs.size_in(name),
     )
 
 

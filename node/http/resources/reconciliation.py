@@ -8,8 +8,6 @@ import asyncio
 from collections.abc import Callable
 from typing import Final, TypeVar
 
-import msgspec
-
 from quorate.api import reconciliation as api
 from quorate.api.reconciliation import (
     ConflictInfo,
@@ -31,7 +29,7 @@ from quorate.node.admission.errors import ProblemError
 from quorate.node.http.parameters import decode_number_cursor
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
-from quorate.node.http.serialization import format_hlc, format_optional_hlc, format_time
+from quorate.node.http.serialization import format_hlc, format_optional_hlc, format_time, render_value
 from quorate.node.http.service import HttpService
 from quorate.node.http.task_info import render_error
 from quorate.scheduling.model.hlc import wall_ms_of
@@ -115,7 +113,7 @@ def _render_side(side: ConflictSide) -> ConflictSideInfo:
         attempts=side.attempts,
         started_at=format_optional_hlc(side.began_stamp),
         ended_at=format_optional_hlc(side.ended_stamp),
-        result=msgspec.Raw(side.result or b"null"),
+        result=render_value(side.result or b"null"),
         error=render_error(side.error),
     )
 

@@ -31,15 +31,17 @@ from quorate.consensus.protocol.commands import (
     SetSchedule,
     TriggerSchedule,
 )
+from quorate.node.admission.decode import decode
 from quorate.node.admission.defaults import apply_config, require_config
 from quorate.node.admission.errors import ProblemError, invalid_field
 from quorate.node.admission.tasks import build_task
 from quorate.node.http.parameters import decode_address_cursor, encode_address_cursor
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
-from quorate.node.http.serialization import WireTime, format_hlc, format_optional_time, format_time
+from quorate.node.http.serialization import WireTime, format_hlc, format_optional_time, format_time, render_value
 from quorate.node.http.service import HttpService
 from quorate.node.http.shards.listing import merge_shards
+from quorate.node.http.tasks.large_values import admit_task_blobs, read_large_body
 from quorate.node.http.tasks.submit import submission_context
 from quorate.node.http.tasks.validation import check_handlers, refresh_configs
 from quorate.scheduling.cron import calendar
@@ -63,7 +65,7 @@ def render_schedule(schedule: ScheduleRecord, schedules: ScheduleQueries) -> Sch
         spec.rule,
         spec.zone,
         spec.task.handler,
-        msgspec.Raw(spec.task.args),
+        render_value(spec.task.args),
         spec.task.queue,
         spec.jitter_ms / 1000,
         spec.overlap,
@@ -120,10 +122,9 @@ async def get_schedule(service: HttpService, request: HttpRequest, query: Occurr
 
 
 @route(api.PUT)
-async def put_schedule(
-    service: HttpService, request: HttpRequest, query: NamespaceQuery, body: ScheduleRequest
-) -> ScheduleInfo:
+async def put_schedule(service: HttpService, request: HttpRequest, query: NamespaceQuery) -> ScheduleInfo:
     namespace, name = query.namespace, request.path_param
+    body = decode(await read_large_body(service, request, namespace), ScheduleRequest)
     rule, zone = _parse_rule(body.rule), _load_zone(service, body.zone)
     window_ms = None if body.catch_up_window is None else round(body.catch_up_window * 1000)
     if body.catch_up == "all" and not fits_window(rule, window_ms):
@@ -138,6 +139,7 @@ async def put_schedule(
         apply_config(body.task, record, service.defaults)  # This checks the config's mode.
     template = _build_template(service, request, body, namespace)
     await check_handlers(service, (body.task,), ("task.",), request.timeout_s())
+    await admit_task_blobs(service, request, (template,), "task.")
     first_ms = next_ms(rule, zone, service.peer.scheduling_ms())
     if first_ms is None:
         raise invalid_field("rule", f"the schedule would never run: the rule {body.rule!r} has no future occurrence")

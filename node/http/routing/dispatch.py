@@ -15,10 +15,11 @@ from quorate.api.shards import SHARD_HEADER
 from quorate.node.admission.errors import ProblemError, invalid_field
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import Route
-from quorate.node.http.routing.forwarding import forward
+from quorate.node.http.routing.forwarding import forward, forward_blobs
 from quorate.node.http.routing.subjects import Subjects, find_subjects
 from quorate.node.http.routing.submission import forward_or_store
 from quorate.node.http.service import HttpService
+from quorate.node.http.tasks.large_values import read_large_body
 
 PEER_OPERATIONS: Final = frozenset(
     {"metrics", "openapi", "outbox", "outbox_delete", "outbox_entry", "peers"}
@@ -37,6 +38,10 @@ async def route_to_shard(service: HttpService, route: Route, request: HttpReques
     if request.shard:
         _check_selector(service, request)
     is_stream = endpoint.accepts_stream and request.content_type() == NDJSON
+    if endpoint.name == "blob_upload" and request.query.get("accept") == "local":
+        return await route.handler(service, request)  # The submission that follows passes the blob on.
+    if endpoint.name == "submit" and not is_stream:
+        await read_large_body(service, request)
     subjects = None if is_stream else await find_subjects(endpoint, request)  # A stream is routed line by line.
     allowed = request.caller.permissions.namespaces
     if endpoint.name == "session_open" and allowed is not None and request.shard and "namespace" not in request.query:
@@ -52,6 +57,8 @@ async def route_to_shard(service: HttpService, route: Route, request: HttpReques
         raise _already_forwarded(shards.local, shard)
     if endpoint.name == "submit" and request.query.get("accept") == "local":
         return await forward_or_store(service, endpoint, request, shard)
+    if endpoint.name == "submit":
+        await forward_blobs(service, request, shard)
     return await forward(service, endpoint, request, shard)
 
 

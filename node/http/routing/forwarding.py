@@ -7,19 +7,31 @@ from urllib.parse import quote
 
 from aiohttp import web
 
+from quorate.api.blobs import LINKS_HEADER
 from quorate.api.endpoint import Endpoint
 from quorate.api.shards import FORWARDED_HEADER, SHARD_MAP_HEADER
+from quorate.conversion.blobs import find_blobs, namespace_of, size_of
+from quorate.conversion.uploads import find_documents
+from quorate.node.http.blob_gateway import transfer_s
 from quorate.node.http.overload import CRITICAL_OPERATIONS
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.response import MEMBERS_HEADER
 from quorate.node.http.routing.subjects import find_wait_s
 from quorate.node.http.service import HttpService
+from quorate.node.http.shards.blobs import upload_local_blobs
 from quorate.node.http.shards.client import ShardRequest, ShardStream
 
-REQUEST_HEADERS: Final = ("Content-Encoding", "Content-Type", "Idempotency-Key", "If-Match", "If-None-Match")
+REQUEST_HEADERS: Final = (
+    "Content-Encoding",
+    "Content-Type",
+    "Idempotency-Key",
+    "If-Match",
+    "If-None-Match",
+    LINKS_HEADER,
+)
 LIST_HEADERS: Final = ("Last-Event-ID", "Prefer")
 HOP_HEADERS: Final = frozenset({"connection", "content-length", "date", "transfer-encoding"})
-OPEN_ENDED_OPERATIONS: Final = frozenset({"bulk", "events", "snapshot"})
+OPEN_ENDED_OPERATIONS: Final = frozenset({"blob_download", "bulk", "events", "snapshot"})
 """The operations whose response streams are not limited by the timeout of the request."""
 BUFFERED_BYTES: Final = 1024 * 1024
 """A response of a known length up to this size is read completely before it is relayed."""
@@ -47,7 +59,7 @@ async def build_request(service: HttpService, endpoint: Endpoint[Any], request: 
     headers = {name: value.encode(errors="surrogateescape").decode(errors="replace") for name, value in headers.items()}
     is_streamed = request.has_large_unread_body
     body = b"" if is_streamed else await request.body()
-    if is_streamed:
+    if is_streamed and request.raw.content_length is not None:
         headers["Content-Length"] = str(request.raw.content_length)
     target = f"{request.path}?{request.query_string}" if request.query_string else request.path
     has_deadline = "Quorate-Timeout" in received
@@ -58,11 +70,31 @@ async def build_request(service: HttpService, endpoint: Endpoint[Any], request: 
         headers=headers,
         body=request.stream_body() if is_streamed else body,
         timeout_s=request.clamp_wait_s(request.timeout_s()),
-        wait_s=wait_s + service.settings.limits.body_s if is_streamed else wait_s,
+        wait_s=wait_s + _find_transfer_s(service, endpoint, request, None if is_streamed else body),
         has_deadline=has_deadline,
         is_open_ended=endpoint.name in OPEN_ENDED_OPERATIONS,
         is_critical=endpoint.name in CRITICAL_OPERATIONS,
     )
+
+
+def _find_transfer_s(service: HttpService, endpoint: Endpoint[Any], request: HttpRequest, body: bytes | None) -> float:
+    """Return the time that the other shard may need to replicate, fetch or check the request's large values."""
+    if body is None or endpoint.name == "blob_upload":
+        return transfer_s(request.raw.content_length or service.settings.limits.request_bytes)
+    blobs = [request.path_param] if endpoint.name == "blob_download" else find_documents(body)
+    return transfer_s(min(sum(map(size_of, blobs)), service.settings.limits.args_bytes))
+
+
+async def forward_blobs(service: HttpService, request: HttpRequest, shard: str) -> None:
+    """Upload the blobs of a submission that this peer has received for another shard."""
+    client = service.shards.client
+    blobs = [
+        blob
+        for blob in find_blobs(await request.body())
+        if request.caller.allows("submit", namespace_of(blob))
+        and service.shards.map.shard_of(namespace_of(blob)) == shard
+    ]
+    await upload_local_blobs(service.blobs, client, shard, client.credentials(request), blobs)
 
 
 async def relay(service: HttpService, request: HttpRequest, shard: str, stream: ShardStream) -> web.StreamResponse:

@@ -3,6 +3,7 @@
 This does not validate anything. A request that cannot be parsed here has no subjects, and its handler rejects it.
 """
 
+import re
 from functools import cache
 from typing import Any, Final, NamedTuple
 
@@ -11,6 +12,7 @@ import msgspec
 from quorate.api.endpoint import Endpoint
 from quorate.api.locks import MAX_QUEUE_WAIT_S
 from quorate.api.parameters import DEFAULT_NAMESPACE
+from quorate.conversion.blobs import BLOB_PATTERN, namespace_of
 from quorate.node.http.request import HttpRequest
 from quorate.scheduling.model.ulid import is_task_id
 
@@ -71,6 +73,8 @@ async def find_subjects(endpoint: Endpoint[Any], request: HttpRequest) -> Subjec
         return Subjects(peer=request.path_param)
     if endpoint.path == "/v1/namespaces/{name}":
         return Subjects((request.path_param,))
+    if endpoint.name == "blob_download":
+        return Subjects((namespace_of(request.path_param),)) if re.fullmatch(BLOB_PATTERN, request.path_param) else None
     if endpoint.name == "resume":
         return _paused(query.get("kind", ""), query.get("name", ""))
     if endpoint.name in UNFILTERED_OPERATIONS or query.get("all_namespaces", "false") != "false":

@@ -18,7 +18,7 @@ from quorate.node.admission.decode import count_tasks, decode, is_batch
 from quorate.node.admission.errors import ProblemError, invalid_field, problem_from_outcome
 from quorate.node.admission.tasks import admit_batch, admit_task
 from quorate.node.http.request import HttpRequest
-from quorate.node.http.routing.forwarding import build_request, relay
+from quorate.node.http.routing.forwarding import build_request, forward_blobs, relay
 from quorate.node.http.service import HttpService
 from quorate.node.http.shards.outbox import SEED_HEADER, derive_ids
 from quorate.node.http.tasks.outbox import submit_to_outbox
@@ -51,6 +51,7 @@ async def forward_or_store(
             has_deadline=True,
         )
         try:
+            await forward_blobs(service, request, shard)
             async with client.open(shard, attempt) as stream:
                 return await relay(service, request, shard, stream)
         except ProblemError as problem:

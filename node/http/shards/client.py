@@ -11,7 +11,7 @@ Invariants:
 import asyncio
 from collections import Counter
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterator, Mapping, MutableMapping
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import Final, NamedTuple
@@ -278,6 +278,17 @@ class ShardClient:
         self._pool = self._pool or AsyncPool()
         tls = None if self._settings.tls is None else self._settings.tls()  # A new certificate gets new connections.
         loop = asyncio.get_running_loop()
+
+        async def extend_timeout(chunks: AsyncIterable[bytes]) -> AsyncIterator[bytes]:
+            """Let a streamed body take any time, as long as it makes progress."""
+            async for chunk in chunks:
+                with suppress(RuntimeError):  # The response has already arrived.
+                    timeout.reschedule(loop.time() + STREAM_GRACE_S)
+                yield chunk
+            with suppress(RuntimeError):
+                timeout.reschedule(loop.time() + request.timeout_s + request.wait_s + GRACE_S)
+
+        body = request.body if isinstance(request.body, bytes) else extend_timeout(request.body)
         connect_by = loop.time() + CONNECT_TIMEOUT_S  # aiohttp's limit does not cover resolving the host name.
         timeout = asyncio.timeout_at(connect_by)
 
@@ -296,9 +307,7 @@ class ShardClient:
 
         try:
             async with timeout:
-                return await self._pool.open(
-                    request.method, url + request.target, headers, request.body, tls, before_send
-                )
+                return await self._pool.open(request.method, url + request.target, headers, body, tls, before_send)
         except TimeoutError:
             if timeout.when() == connect_by:
                 raise UnreachableError("connection timed out") from None

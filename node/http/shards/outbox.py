@@ -15,12 +15,17 @@ from typing import Final
 import msgspec
 
 from quorate.api import tasks as api
+from quorate.api.blobs import LINKS_HEADER
 from quorate.api.endpoint import JSON
 from quorate.consensus.islands.outbox import OutboxEntry
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import Done, Refused
+from quorate.conversion.blobs import find_blobs, size_of
+from quorate.conversion.uploads import find_documents
 from quorate.node.admission.errors import ProblemError
+from quorate.node.http.blob_gateway import BlobGateway, transfer_s
 from quorate.node.http.gateway import PeerGateway
+from quorate.node.http.shards.blobs import upload_local_blobs
 from quorate.node.http.shards.client import ShardClient, ShardRequest, ShardResponse
 from quorate.node.http.shards.ownership import Ownership
 from quorate.node.http.shards.supervisor import start_supervised
@@ -51,7 +56,10 @@ def derive_ids(seed: TaskId, tag: str) -> Callable[[], TaskId]:
 
 
 class OutboxDelivery:
-    def __init__(self, peer: Peer, gateway: PeerGateway, ownership: Ownership, client: ShardClient) -> None:
+    def __init__(
+        self, peer: Peer, gateway: PeerGateway, blobs: BlobGateway, ownership: Ownership, client: ShardClient
+    ) -> None:
+        self._blobs = blobs
         self._peer = peer
         self._gateway = gateway
         self._ownership = ownership
@@ -110,7 +118,14 @@ class OutboxDelivery:
         """Send one entry. Raise `ProblemError` if it must be sent again."""
         submission = entry.remote
         assert submission is not None
-        headers = {**self._client.assert_principal(entry.principal), "Content-Type": JSON, SEED_HEADER: submission.seed}
+        credentials = self._client.assert_principal(entry.principal)
+        try:
+            await upload_local_blobs(self._blobs, self._client, shard, credentials, find_blobs(submission.body))
+        except ProblemError as problem:
+            if problem.status in RETRY_STATUSES:
+                raise
+            return Refused(problem.kind, problem.detail)
+        headers = {**credentials, "Content-Type": JSON, SEED_HEADER: submission.seed, LINKS_HEADER: "link"}
         optional = {"Idempotency-Key": _quote(submission.key), "traceparent": entry.tasks[0].trace}
         request = ShardRequest(
             method=api.SUBMIT.method,
@@ -118,6 +133,7 @@ class OutboxDelivery:
             headers=headers | {name: value for name, value in optional.items() if value},
             body=submission.body,
             timeout_s=TIMEOUT_S + len(submission.body) / BYTES_PER_S,
+            wait_s=transfer_s(sum(map(size_of, find_documents(submission.body)))),
             before_send=partial(self._record_sending, entry.number),
         )
         return _to_outcome(await self._client.send(shard, request))

@@ -5,6 +5,7 @@ from typing import Final
 
 from quorate.api.shards import LEADER_HEADER, SHARD_HEADER, SHARD_MAP_HEADER
 from quorate.consensus.peer import Peer
+from quorate.node.http.blob_gateway import BlobGateway
 from quorate.node.http.gateway import PeerGateway
 from quorate.node.http.ports import HistoryList
 from quorate.node.http.settings import ShardSettings
@@ -27,6 +28,7 @@ class Sharding:
         peer: Peer,
         settings: ShardSettings,
         gateway: PeerGateway,
+        blobs: BlobGateway,
         history: HistoryList,
         is_trusted: IsTrusted,
         *,
@@ -37,7 +39,7 @@ class Sharding:
         self.settings = settings
         self.client = ShardClient(settings, peer.id, is_trusted)
         self.ownership = Ownership(peer, settings, gateway, history, self.client)
-        self.outbox = OutboxDelivery(peer, gateway, self.ownership, self.client)
+        self.outbox = OutboxDelivery(peer, gateway, blobs, self.ownership, self.client)
         self.revocations = RevocationExchange(peer, gateway, self.ownership, self.client, requires_auth=requires_auth)
         self.ownership.fetch_revocations = self.revocations.exchange
 

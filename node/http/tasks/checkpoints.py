@@ -1,13 +1,11 @@
 """Handlers that list the checkpoints of a task and select the one from which it resumes."""
 
-import msgspec
-
 from quorate.api import tasks as api
 from quorate.api.tasks import CheckpointInfo, CheckpointListInfo, CheckpointRestoreRequest
 from quorate.consensus.protocol.commands import RestoreCheckpoint
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
-from quorate.node.http.serialization import format_hlc
+from quorate.node.http.serialization import format_hlc, render_value
 from quorate.node.http.service import HttpService
 from quorate.node.http.tasks.actions import authorize_task
 from quorate.scheduling.model.effects import checksum_of
@@ -42,7 +40,7 @@ def _render_checkpoints(service: HttpService, request: HttpRequest) -> Checkpoin
             not checkpoint.rejected and checksum_of(checkpoint.state) == checkpoint.checksum,
             checkpoint.rejected or None,
             checkpoint.number == record.chosen,
-            msgspec.Raw(checkpoint.state) if may_read else None,
+            render_value(checkpoint.state) if may_read else None,
         )
         for checkpoint in reversed(record.saved)
     ]

@@ -15,6 +15,7 @@ from quorate.node.http.route import prepare_read, route
 from quorate.node.http.serialization import encode, format_time
 from quorate.node.http.service import HttpService
 from quorate.node.http.task_info import current_reason, has_ended, render_task, render_timeline
+from quorate.node.http.tasks.blobs import fetch_result, stream_task
 from quorate.node.http.tasks.explain import explain_task
 from quorate.scheduling.model.options import TaskOptions
 from quorate.scheduling.model.task import State, Task
@@ -28,23 +29,31 @@ SCORE_DIGITS = 4
 
 
 @route(api.GET)
-async def get_task(service: HttpService, request: HttpRequest, query: TaskQuery) -> TaskInfo:
+async def get_task(service: HttpService, request: HttpRequest, query: TaskQuery) -> TaskInfo | web.StreamResponse:
+    task = await _read_task(service, request, query)
+    if not await fetch_result(service, request, task):
+        return render_task(task, service.peer.machine, request.caller)
+    return await stream_task(service, request, task, request.index or 0, 200, request.response_headers)
+
+
+async def _read_task(service: HttpService, request: HttpRequest, query: TaskQuery) -> Task:
     wait_s = request.preferred_wait_s() if query.wait is None else query.wait
     if query.consistency == "final":
         started = service.peer.now()
         if task := await _find_succeeded(service, request, min(wait_s, LOCAL_WAIT_S)):
-            return render_task(task, service.peer.machine, request.caller)
+            request.index = service.peer.machine.index
+            return task
         wait_s = max(0.0, wait_s - (service.peer.now() - started))
     await prepare_read(service, request, query.consistency)
     task = service.require_task(request)
     if not wait_s:
-        return render_task(task, service.peer.machine, request.caller)
+        return task
     if not has_ended(task):
         service.waiters.require_capacity(1)
         await service.waiters.wait_for_tasks([task.id], request.clamp_wait_s(wait_s))
     await service.wait_for_stacks([task.id])
     request.index = service.peer.machine.index
-    return service.render_task(request)
+    return service.require_task(request)
 
 
 async def _find_succeeded(service: HttpService, request: HttpRequest, wait_s: float) -> Task | None:

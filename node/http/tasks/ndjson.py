@@ -29,6 +29,7 @@ from quorate.node.http.request import HttpRequest
 from quorate.node.http.serialization import encode
 from quorate.node.http.service import HttpService
 from quorate.node.http.shards.streams import StreamPart, forward_lines
+from quorate.node.http.tasks.large_values import admit_task_blobs, may_have_blobs
 from quorate.node.http.tasks.validation import find_invalid_tasks, refresh_configs, to_problem
 from quorate.node.http.tasks.wait import TaskWaitStream
 from quorate.scheduling.model.task import NewTask, TaskId
@@ -225,7 +226,8 @@ class _SubmitStream:
                 if batch:
                     yield batch
             if len(rest) > MAX_LINE_BYTES:
-                raise too_large("", f"a line of the NDJSON request is longer than {MAX_LINE_BYTES:,} bytes")
+                fix = "submit that task separately, or upload its large arguments with POST /v1/blobs"
+                raise too_large("", f"a line of the NDJSON request is longer than {MAX_LINE_BYTES:,} bytes; {fix}")
             chunk = b"" if self._is_short else await self._request.next_chunk()
         if rest.strip():
             yield [rest]
@@ -274,6 +276,7 @@ class _SubmitStream:
 
     async def _submit(self, lines: Sequence[_InputLine]) -> None:
         await self._reject_invalid_tasks(lines)
+        await self._admit_blobs(lines)
         valid_lines = [line for line in lines if line.task is not None]
         if not valid_lines:
             return
@@ -288,6 +291,15 @@ class _SubmitStream:
 
     async def _submit_alone(self, line: _InputLine) -> None:
         self._record_outcome([line], *await self._try_submit([line]))
+
+    async def _admit_blobs(self, lines: Sequence[_InputLine]) -> None:
+        for line in lines:
+            if line.task is not None and may_have_blobs(self._request, line.task):
+                try:
+                    await admit_task_blobs(self._service, self._request, (line.task,))
+                except ProblemError as problem:
+                    line.task, line.problem = None, problem
+        self._request.blobs.clear()
 
     async def _try_submit(self, lines: Sequence[_InputLine]) -> tuple[Outcome, int]:
         tasks = [line.task for line in lines if line.task is not None]

@@ -7,7 +7,6 @@ only if the caller opted in.
 from collections.abc import Sequence
 from itertools import islice
 
-import msgspec
 from aiohttp import web
 
 from quorate.api import reconciliation as api
@@ -18,7 +17,7 @@ from quorate.node.admission.errors import ProblemError, problem_from_outcome
 from quorate.node.http.parameters import decode_number_cursor
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
-from quorate.node.http.serialization import OMITTED, encode, format_time
+from quorate.node.http.serialization import OMITTED, encode, format_time, render_value
 from quorate.node.http.service import HttpService
 from quorate.node.http.task_info import render_error
 from quorate.scheduling.model.hlc import wall_ms_of
@@ -121,5 +120,5 @@ def _render_offline_result(offline: OfflineResult) -> OfflineResultInfo:
     error = next((op.error for op in offline.ops if isinstance(op, SetError)), None)
     ended_at = format_time(wall_ms_of(offline.ended_stamp))
     return OfflineResultInfo(
-        offline.task, offline.peer, offline.attempts, ended_at, msgspec.Raw(result), render_error(error)
+        offline.task, offline.peer, offline.attempts, ended_at, render_value(result), render_error(error)
     )

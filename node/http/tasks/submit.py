@@ -18,6 +18,8 @@ from quorate.node.http.route import route
 from quorate.node.http.service import HttpService
 from quorate.node.http.shards.outbox import SEED_HEADER, derive_ids
 from quorate.node.http.tasks import outbox
+from quorate.node.http.tasks.blobs import fetch_result, stream_task
+from quorate.node.http.tasks.large_values import admit_task_blobs, read_large_body
 from quorate.node.http.tasks.ndjson import post_stream
 from quorate.node.http.tasks.validation import check_handlers, find_invalid_tasks, refresh_configs
 from quorate.scheduling.model.task import TaskId
@@ -38,6 +40,7 @@ def submission_context(service: HttpService, request: HttpRequest) -> Submission
         region=service.settings.region,
         defaults=service.defaults,
         configs=service.peer.machine.configs,
+        write_blob=request.blobs.add,
     )
 
 
@@ -54,7 +57,8 @@ async def post_tasks(service: HttpService, request: HttpRequest, query: SubmitQu
     timeout_s = request.timeout_s()
     wait_s = request.result_wait_s()
     key = request.idempotency_key()
-    body = await request.json_body()
+    request.wants_links()  # An invalid header must be rejected before the task is submitted.
+    body = await read_large_body(service, request)
     if count_tasks(body) == 1 and is_batch(body) and not decode_batch(service, body):
         return service.responses.json(b'{"tasks":[]}', status=201)
     if not is_local or service.peer.isolated_s <= ISOLATED_S:
@@ -93,6 +97,7 @@ async def _post_single(
         if SEED_HEADER in request.headers:
             task = with_delivery_key(task)
         await check_handlers(service, (task_request,), ("",), timeout_s)
+        await admit_task_blobs(service, request, (task,))
         if wait_s:
             service.waiters.require_capacity(1)
         (task_id,), index = await service.gateway.submit((task,), timeout_s)
@@ -102,7 +107,10 @@ async def _post_single(
     headers["Location"] = f"/v1/tasks/{task_id}"
     if task_id != task.id:
         headers[REPLAYED_HEADER] = "true"
-    info = service.encode_task(service.require_task(request, task_id), request, has_args=False)
+    found = service.require_task(request, task_id)
+    if found.result is not None and await fetch_result(service, request, found):
+        return await stream_task(service, request, found, index, 201, headers)
+    info = service.encode_task(found, request, has_args=False)
     return service.responses.json(info, status=201, index=index, headers=headers)
 
 
@@ -123,6 +131,7 @@ async def _post_to_outbox(
             tasks = [admit_task(task_requests[0], key, context, {}, service.peer.new_id)]
         for position, field, message in find_invalid_tasks(service, task_requests):
             raise invalid_field(f"tasks[{position}].{field}" if batch else field, message)
+        await admit_task_blobs(service, request, tasks, "tasks[{}]." if batch else "")
         return await outbox.submit_to_outbox(service, request, tasks)
 
 
@@ -150,6 +159,7 @@ async def _post_batch(
         if SEED_HEADER in request.headers:
             tasks = list(map(with_delivery_key, tasks))
         await check_handlers(service, task_requests, [f"tasks[{n}]." for n in range(len(tasks))], timeout_s)
+        await admit_task_blobs(service, request, tasks, "tasks[{}].")
         if wait_s:
             service.waiters.require_capacity(len(tasks))
         ids, index = await service.gateway.submit(tasks, timeout_s)

@@ -11,10 +11,10 @@ from typing import Any, Final, NamedTuple
 from quorate.api.tasks import TaskRequest
 from quorate.conversion.blobs import needs_blobs
 from quorate.conversion.schema import Budget
+from quorate.node.admission.documents import check_signatures
 from quorate.node.admission.errors import ProblemError, invalid_field, unknown_handler_message
 from quorate.node.http.service import HttpService
 from quorate.scheduling.model.configs import MODE_BY_HANDLER
-from quorate.scheduling.model.declaration import find_mismatch
 
 BUILTIN_HANDLERS: Final = frozenset({"builtin.echo", "builtin.sleep", "builtin.fail", "builtin.noop", "builtin.http"})
 """Handlers that every peer provides. `builtin.shell` is excluded because it is disabled by default."""
@@ -69,7 +69,7 @@ def _validate_task(service: HttpService, position: int, task: TaskRequest, budge
         if not task.allow_unknown_handler and _is_unknown(service, handler):
             yield InvalidTask(position, f"{prefix}handler", unknown_handler_message(handler))
             return
-        mismatch = _check_signature(service, handler, args, budget)
+        mismatch = check_signatures(handler, service.find_signatures(handler), args, budget)
         if mismatch is not None:
             yield InvalidTask(position, f"{prefix}args{mismatch[0]}", mismatch[1])
             return
@@ -115,23 +115,6 @@ def _unknown_strategy_message(service: HttpService, strategy: str) -> str:
 def _is_unknown(service: HttpService, handler: str) -> bool:
     known = service.peer.machine.handlers
     return not (handler in known or handler in service.settings.handlers or handler in BUILTIN_HANDLERS)
-
-
-def _check_signature(
-    service: HttpService, handler: str, args: Sequence[Any] | Mapping[str, Any], budget: Budget
-) -> tuple[str, str] | None:
-    """Check that some peer's handler accepts a task's arguments. If none does, return the field and a message."""
-    first = None
-    for signature in service.peer.machine.router.signatures(handler, service.settings.handlers.get(handler)):
-        found = None if signature is None else find_mismatch(signature, args, budget)
-        if found is None:
-            return None
-        first = first or found
-    if first is None:
-        return None
-    return (
-        f".{first.argument}" if first.argument[:1] not in ("", "[") else first.argument
-    ), f"{handler}: {first.problem}"
 
 
 async def refresh_configs(service: HttpService, names: Sequence[str | None], timeout_s: float) -> None:

@@ -7,21 +7,29 @@ from quorate.api.parameters import PageQuery
 from quorate.api.tasks import TaskInfo
 from quorate.api.workflows import JournalEntryInfo, JournalInfo, SignalRequest
 from quorate.consensus.protocol.commands import SendSignal
+from quorate.node.admission.decode import decode
+from quorate.node.admission.documents import StoredValue
 from quorate.node.admission.tasks import encode_signal
 from quorate.node.http.parameters import decode_number_cursor
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
-from quorate.node.http.serialization import format_optional_time, format_time
+from quorate.node.http.serialization import format_optional_time, format_time, render_value
 from quorate.node.http.service import HttpService
 from quorate.node.http.task_info import render_error
 from quorate.node.http.tasks.actions import propose_change
+from quorate.node.http.tasks.large_values import admit_blobs, read_large_body
 from quorate.scheduling.model.journal import Called, Ended, JournalEntry, Signalled
 
 
 @route(api.SIGNAL)
-async def send_signal(service: HttpService, request: HttpRequest, body: SignalRequest) -> TaskInfo:
-    name = request.path_params[1]
-    command = SendSignal(request.task_id, name, encode_signal(body.value, service.settings.limits.args_bytes))
+async def send_signal(service: HttpService, request: HttpRequest) -> TaskInfo:
+    if service.peer.find(request.task_id) is None:
+        await service.gateway.read_index(request.timeout_s())
+    namespace = service.require_task(request).namespace
+    body = decode(await read_large_body(service, request, namespace, is_optional=True), SignalRequest)
+    value = encode_signal(body.value, service.settings.limits.args_bytes, namespace, request.blobs.add)
+    await admit_blobs(service, request, [StoredValue("value", value)])
+    command = SendSignal(request.task_id, request.path_params[1], value)
     # The key is scoped to the task, so that the ID of one event can be the key of its signals to many workflows.
     await propose_change(service, request, command, key_scope=request.task_id)
     return service.render_task(request)
@@ -45,10 +53,10 @@ def render_entry(number: int, entry: JournalEntry) -> JournalEntryInfo:
     if isinstance(event, Called):
         fields["due"] = format_optional_time(fields.pop("due_ms"))
     elif isinstance(event, Signalled):
-        fields["value"] = msgspec.Raw(event.value)
+        fields["value"] = render_value(event.value)
     elif isinstance(event, Ended):
         result, retry_ms = fields.pop("result"), fields.pop("retry_ms")
         fields["outcome"] = "failed" if event.error else "cancelled" if result is None else "succeeded"
-        fields["value"], fields["error"] = result and msgspec.Raw(result), render_error(event.error)
+        fields["value"], fields["error"] = result and render_value(result), render_error(event.error)
         fields["retry_s"] = None if retry_ms is None else retry_ms / 1000
     return JournalEntryInfo(number, format_time(entry.at_ms), str(event.__struct_config__.tag), **fields)

@@ -75,7 +75,7 @@ def format_field(name: str, value: object) -> str:
 
 def format_result(result: object) -> str:
     """Format a task's result: a string as text, and any other value as JSON."""
-    result = _remove_tags(result)
+    result = msgspec.to_builtins(_remove_tags(result))  # This turns large `bytes` into base64, like small ones.
     return format_text(result if isinstance(result, str) else msgspec.json.encode(result).decode())
 
 
@@ -92,7 +92,7 @@ def _remove_tags(data: Any) -> Any:
 
 def format_text(text: str) -> str:
     """Remove the control characters from text, except for line breaks and tabs."""
-    return "".join(char if char.isprintable() or char in "\n\t" else " " for char in text)
+    return text.translate({ord(char): " " for char in set(text) if not char.isprintable() and char not in "\n\t"})
 
 
 def format_value(value: object) -> str:

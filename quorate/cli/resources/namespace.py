@@ -46,6 +46,7 @@ def _parse_weights(_ctx: click.Context, _param: click.Parameter, given: tuple[st
 @click.option("--running", type=click.IntRange(1), help="Maximum number of running tasks.")
 @click.option("--rate", type=click.IntRange(1), help="Maximum submissions per second.")
 @click.option("--burst", type=click.IntRange(1), help="Maximum submissions in a burst (default: the rate).")
+@click.option("--blob-bytes", type=click.IntRange(1), help="Maximum total size of large arguments and results.")
 @click.option("--closed", is_flag=True, help="Reject new submissions. Existing tasks continue.")
 @click.option(
     "--queue",

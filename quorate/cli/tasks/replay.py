@@ -19,8 +19,10 @@ from quorate.api.workflows import JournalEntryInfo
 from quorate.cli.common.connection import CliConnection, with_connection
 from quorate.cli.common.errors import CommandError, ExitCode
 from quorate.cli.common.help import examples
+from quorate.client.blobs import load_value
 from quorate.client.sync import Client
-from quorate.conversion.plain import encode_json, parse_exact_number
+from quorate.conversion.blobs import find_blobs
+from quorate.conversion.plain import decode_exact, encode_json, parse_exact_number
 from quorate.errors import NotFoundError
 from quorate.scheduling.model.journal import JournalEntry, JournalEvent
 from quorate.scheduling.model.task import TERMINAL_STATES, Attempt, State, TaskError, TaskId
@@ -101,6 +103,10 @@ def _fetch(client: Client, endpoint: Endpoint[T], task: str, **query: str | int 
     """Read a resource without rounding its numbers, which would change the arguments of the replayed calls."""
     untyped: Endpoint[Any] = replace(endpoint, response=bytes)  # type: ignore[arg-type]
     body = client._runner.run(lambda core: core.transport.call(untyped, task, query=query))
+    if find_blobs(body):
+        body = encode_json(
+            client._runner.run(lambda core: load_value(core.transport, decode_exact(body), decode_exact))
+        )
     return msgspec.json.Decoder(endpoint.response, float_hook=parse_exact_number).decode(body)
 
 

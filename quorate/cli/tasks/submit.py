@@ -12,7 +12,7 @@ from quorate.cli.common.help import examples
 from quorate.cli.common.options import KEY
 from quorate.cli.common.output import to_dict
 from quorate.cli.common.task_options import collect_task_fields, task_options
-from quorate.cli.tasks.wait import WAIT_TIMEOUT, print_results, wait_for_tasks
+from quorate.cli.tasks.wait import BINARY, WAIT_TIMEOUT, print_results
 from quorate.client.protocol.tasks import new_key
 from quorate.conversion.plain import decode_exact
 from quorate.errors import OutcomeUnknownError
@@ -22,6 +22,7 @@ from quorate.errors import OutcomeUnknownError
     epilog=examples(
         "submit builtin.echo hello=world --wait",
         "submit shop.charge order=o-1 cents=999 --key o-1 --retries 3",
+        "submit scans.compress pdf=@scan.pdf --wait --binary > small.pdf",
         "submit --file tasks.ndjson",
     )
 )
@@ -29,6 +30,7 @@ from quorate.errors import OutcomeUnknownError
 @click.argument("args", nargs=-1, metavar="[NAME=VALUE...]")
 @click.option("--wait", is_flag=True, help="Print the result instead of the ID. Exit with code 7 on failure.")
 @WAIT_TIMEOUT
+@BINARY
 @KEY
 @task_options()
 @click.option(
@@ -48,8 +50,10 @@ def submit(
     connection: CliConnection,
     handler: str | None,
     args: tuple[str, ...],
+    *,
     wait: bool,
     wait_timeout: float | None,
+    binary: bool,
     source: BinaryIO | None,
     outbox: bool,
     **fields: Any,
@@ -57,12 +61,15 @@ def submit(
     """Submit a task and print its ID.
 
     Pass the handler's arguments as NAME=VALUE pairs, or as one JSON object or array. A value is parsed as JSON if
-    possible (cents=999) and is otherwise a string (order=o-1). Use --file to submit many tasks.
+    possible (cents=999) and is otherwise a string (order=o-1). A value of the form @PATH is the content of a file,
+    which is parsed if its name ends in .json. Use --file to submit many tasks.
 
     Omitted options default to the handler's @quorate.task settings, then to those of the namespace and the cluster
     file.
     """
     given = collect_task_fields(fields)
+    if binary and (source is not None or not wait):
+        raise click.UsageError("--binary needs HANDLER and --wait.")
     if outbox and (wait or source is not None):
         raise click.UsageError("--outbox cannot be combined with --wait or --file.")
     if source is not None:
@@ -89,7 +96,7 @@ def submit(
             hint = f"Retry the command with --key {given['key']}: the task will be created at most once."
             raise CommandError(str(error), hint, ExitCode.UNKNOWN) from error
         if wait:
-            print_results(connection, wait_for_tasks([handle], wait_timeout))
+            print_results(connection, [handle], wait_timeout, is_binary=binary)
         elif connection.output.is_json:
             connection.output.record(to_dict(handle.info()))
         else:
@@ -103,7 +110,7 @@ def _submit_file(connection: CliConnection, source: BinaryIO, *, wait: bool, tim
     with connection.client() as client:
         handles = client._submit(tasks, is_atomic=False)  # A file may have tasks for several shards.
         if wait:
-            print_results(connection, wait_for_tasks(handles, timeout_s))
+            print_results(connection, handles, timeout_s)
             return
     for handle in handles:
         if connection.output.is_json:

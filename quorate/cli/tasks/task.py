@@ -9,7 +9,7 @@ import click
 
 from quorate.api.explain import ProgressInfo
 from quorate.api.tasks import TaskInfo
-from quorate.cli.common.arguments import parse_value
+from quorate.cli.common.arguments import parse_argument
 from quorate.cli.common.connection import CliConnection, with_connection
 from quorate.cli.common.help import examples
 from quorate.cli.common.options import CONSISTENCY, FILTERS, KEY, LIMIT, REASON, with_options
@@ -17,7 +17,6 @@ from quorate.cli.common.output import format_field, format_value, to_dict
 from quorate.cli.tasks.bulk import bulk
 from quorate.cli.tasks.replay import replay
 from quorate.cli.tasks.wait import wait
-from quorate.conversion.plain import decode_exact
 
 if TYPE_CHECKING:
     pass
@@ -118,7 +117,7 @@ class _JsonSignal(NamedTuple):
     name: str
 
     def encode(self, text: str) -> Any:
-        return parse_value(text, decode_exact)
+        return parse_argument(text)
 
 
 @click.group(commands=[wait, placement, checkpoint, bulk, replay])
@@ -200,7 +199,7 @@ def cancel(connection: CliConnection, task_id: str, reason: str, force: bool) ->
 def signal(connection: CliConnection, task_id: str, name: str, value: str, key: str | None) -> None:
     """Send a signal to a workflow.
 
-    VALUE is parsed as JSON if possible and is otherwise a string. It defaults to null.
+    VALUE is parsed as JSON if possible and is otherwise a string. @PATH sends a file. It defaults to null.
     """
     _print_task(connection, connection.client().signal(task_id, _JsonSignal(name), value, key=key or ""))
 

@@ -3,6 +3,7 @@
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol
 
 import click
@@ -14,6 +15,8 @@ from quorate.cli.common.help import examples
 from quorate.cli.common.output import format_result, format_text, to_dict
 from quorate.client.handle import as_completed
 from quorate.client.protocol.responses import task_error
+from quorate.conversion.formats import parse_formatted
+from quorate.conversion.plain import require_plain
 from quorate.errors import TaskFailedError
 from quorate.scheduling.model.task import State
 
@@ -25,24 +28,30 @@ COLUMNS = ("id", "state", "attempt", "result", "error", "reason")
 WAIT_TIMEOUT = click.option(
     "--wait-timeout", type=click.FloatRange(min=0), metavar="SECONDS", help="Maximum time to wait (default: no limit)."
 )
+BINARY = click.option("--binary", is_flag=True, help="Write a result of type bytes as it is, instead of as base64.")
 
 
-@click.command(epilog=examples("task wait 01JD2X5Q8ZK4M7N9P3R6T1V0WB --wait-timeout 60"))
+@click.command(
+    epilog=examples(
+        "task wait 01JD2X5Q8ZK4M7N9P3R6T1V0WB --wait-timeout 60",
+        "task wait 01JD2X5Q8ZK4M7N9P3R6T1V0WB --binary > out.pdf",
+    )
+)
 @click.argument("tasks", metavar="ID...", nargs=-1, required=True)
 @WAIT_TIMEOUT
+@BINARY
 @with_connection
-def wait(connection: CliConnection, tasks: tuple[str, ...], wait_timeout: float | None) -> None:
+def wait(connection: CliConnection, tasks: tuple[str, ...], wait_timeout: float | None, binary: bool) -> None:
     """Wait for tasks to finish and print their results.
 
     Use - to read IDs from standard input. Exits with code 7 if any task does not succeed.
     """
     ids = dict.fromkeys(name for word in tasks for name in (sys.stdin.read().split() if word == "-" else [word]))
     with connection.client() as client:
-        ended = wait_for_tasks([client.task(task) for task in ids], wait_timeout)
-    print_results(connection, ended)
+        print_results(connection, [client.task(task) for task in ids], wait_timeout, is_binary=binary)
 
 
-def wait_for_tasks(handles: Sequence["Handle[Any]"], timeout_s: float | None) -> list[TaskInfo]:
+def _wait_for_tasks(handles: Sequence["Handle[Any]"], timeout_s: float | None) -> list[TaskInfo]:
     """Return the finished tasks in their original order, or raise `CommandError` on timeout."""
     pending = {handle.id for handle in handles}
     with _progress(len(handles)) as progress:
@@ -61,11 +70,20 @@ def wait_for_tasks(handles: Sequence["Handle[Any]"], timeout_s: float | None) ->
     return [handle.info() for handle in handles]
 
 
-def print_results(connection: CliConnection, ended: Sequence[TaskInfo]) -> None:
-    """Print the result of one task, or a table of several. Then raise an error if any of them did not succeed."""
+def print_results(
+    connection: CliConnection, handles: Sequence["Handle[Any]"], timeout_s: float | None, *, is_binary: bool = False
+) -> None:
+    """Wait for tasks, and print the result of one or a table of several. Then raise an error if any did not succeed."""
+    if is_binary and len(handles) != 1:
+        raise click.UsageError("--binary needs exactly one task.")
+    ended = _wait_for_tasks(handles, timeout_s)
+    if len(ended) == 1:
+        ended = [handles[0]._runner.load_result(ended[0])]
     if len(ended) != 1:
         connection.output.rows(COLUMNS, map(to_dict, ended))
-    elif connection.output.is_json:
+    elif is_binary and ended[0].state is State.SUCCEEDED:
+        click.echo(require_plain("result", ended[0].result, partial(parse_formatted, "bytes")), nl=False)
+    elif connection.output.is_json and not is_binary:
         connection.output.document(to_dict(ended[0]))
     elif ended[0].state is State.SUCCEEDED:
         click.echo(format_result(ended[0].result))

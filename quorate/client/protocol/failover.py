@@ -32,6 +32,7 @@ MIN_UPLOAD_BYTES_PER_S = 1_000_000.0
 MIN_BATCH_BYTES_PER_S = 50_000.0
 MAX_BATCH_S = 10.0
 """A busy cluster needs longer for a large batch, and sending the batch again would only add to its load."""
+MAX_FAILED_TRANSFERS = 5
 INITIAL_BACKOFF_S = 0.05
 MAX_BACKOFF_S = 1.0
 DIRECT_RETRY_S = 5.0
@@ -105,7 +106,7 @@ class Failover:
         # Double the timeout after each failure, because the whole cluster may be slow.
         doubled = min(self._failures.get(endpoint, 0), 16)
         timeout_s = min(PEER_TIMEOUT_S, (self._request.peer_timeout_s or PEER_TIMEOUT_S) * 2**doubled)
-        size_bytes = len(self._request.body)
+        size_bytes = max(0, len(self._request.body) - self._request.transfer_bytes)
         timeout_s += size_bytes / MIN_UPLOAD_BYTES_PER_S
         if size_bytes > MIN_BATCH_BYTES_PER_S:
             timeout_s += min(MAX_BATCH_S, size_bytes / MIN_BATCH_BYTES_PER_S)
@@ -118,6 +119,11 @@ class Failover:
         if self._direct_until is None or now >= self._direct_until:
             direct = [peer for peer in direct if peer not in self._failures]
         return direct or order
+
+    def on_progress(self, duration_s: float) -> None:
+        """Record time spent on a transfer, which extends the deadline unless the transfer keeps failing."""
+        if sum(self._failures.values()) < MAX_FAILED_TRANSFERS:
+            self._deadline += duration_s
 
     def on_unreachable(self, endpoint: str, reason: str, now: float) -> None:
         """Record a failure to connect. The request was definitely not sent."""

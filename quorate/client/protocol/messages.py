@@ -10,9 +10,13 @@ import msgspec
 
 from quorate.api.endpoint import JSON, PROBLEM_TYPE_PREFIX, Endpoint, PathParameter, RetrySafety
 from quorate.client.protocol.filters import DEFAULT_NAMESPACE
+from quorate.conversion.blobs import value_size
+from quorate.conversion.uploads import DOCUMENT_TAG
 from quorate.errors import RequestRejectedError, make_rejection_error
 
 Query = Mapping[str, str | int | None]
+MAX_BODY_BYTES = 4 * 1024 * 1024
+"""The default size limit of a request. A peer accepts a larger one only if it contains large values."""
 _SUBJECT_PATH = re.compile(r"/v1/(?:namespaces/([^/]+)|(?:tasks|sessions)/(?!wait$|bulk$)([^/]+))")
 
 
@@ -31,6 +35,7 @@ class ClientRequest(NamedTuple):
     namespace: str = ""
     identifier: str = ""
     shard: str = ""
+    transfer_bytes: int = 0
     deadline: float = math.inf
     """The time at which to give up, if that is earlier than the client's timeout allows."""
 
@@ -66,6 +71,7 @@ class RequestOptions(TypedDict, total=False):
         namespace: The namespace in the body, by which the client chooses a shard.
         identifier: A task ID in the body, by which the client chooses a shard.
         shard: The shard for a request without a namespace or ID, instead of the one in the client's settings.
+        transfer_bytes: Size of the large values that the peer must receive, send or check before it has responded.
     """
 
     body: msgspec.Struct | Mapping[str, Any] | bytes
@@ -79,6 +85,7 @@ class RequestOptions(TypedDict, total=False):
     namespace: str
     identifier: str
     shard: str
+    transfer_bytes: int
 
 
 def build_request(
@@ -91,7 +98,14 @@ def build_request(
     query = {name: str(value) for name, value in options.pop("query", {}).items() if value is not None}
     encoded = body if isinstance(body, bytes) else msgspec.json.encode(body)
     fields: dict[str, Any] = {"retry": endpoint.retry, **options}
+    if "transfer_bytes" not in fields:
+        fields["transfer_bytes"] = measure_transfer(encoded)
     return ClientRequest(endpoint.method, endpoint.format_path(parameter), query=query, body=encoded, **fields)
+
+
+def measure_transfer(body: bytes) -> int:
+    """Return the size of the large values that a peer must decode before it can respond to a JSON body."""
+    return value_size(body) if len(body) > MAX_BODY_BYTES or DOCUMENT_TAG in body else 0
 
 
 def namespace_of(request: Mapping[str, Any]) -> str:

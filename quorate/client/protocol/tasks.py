@@ -11,10 +11,13 @@ from typing import Any, ParamSpec, Protocol, TypedDict, TypeVar
 
 import msgspec
 
+from quorate.client.protocol.messages import namespace_of
+from quorate.conversion.blobs import INLINE_BYTES
 from quorate.conversion.converter import Converter, join_arguments
 from quorate.conversion.durations import Duration
 from quorate.conversion.plain import ConversionError, decode_exact
 from quorate.conversion.requests import encode_untyped_arguments, normalize_request
+from quorate.conversion.uploads import PendingBlobs
 from quorate.scheduling.model.handler import HandlerDefinition
 from quorate.scheduling.model.islands import Partition
 from quorate.scheduling.model.task import Retry
@@ -167,12 +170,18 @@ def get_converter(handler: object) -> Converter | None:
     return handler.handler.converter
 
 
-def encode_tasks(tasks: Iterable[Mapping[str, Any]]) -> list[bytes]:
-    """Encode each task as JSON. A `TypeError` or `ValueError` identifies the task that cannot be encoded."""
+def encode_tasks(tasks: Iterable[Mapping[str, Any]], blobs: PendingBlobs) -> list[bytes]:
+    """Encode each task as JSON, and move its large arguments to `blobs`.
+
+    A `TypeError` or `ValueError` identifies the task that cannot be encoded.
+    """
     lines = []
     for n, task in enumerate(tasks):
         try:
-            lines.append(_encode(normalize_request(task)))
+            line = _encode(request := normalize_request(task))
+            lines.append(
+                line if len(line) <= INLINE_BYTES else _encode(blobs.pack_request(request, namespace_of(task)))
+            )
         except ConversionError as error:
             raise ConversionError(f"task {n} ({task.get('handler')}) cannot be sent as JSON: {error}") from None
         except (TypeError, ValueError, OverflowError, RecursionError) as error:

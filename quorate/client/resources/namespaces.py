@@ -20,6 +20,7 @@ class NamespaceSettings(TypedDict, total=False):
         running: Maximum number of concurrent attempts.
         rate: Maximum submissions per second.
         burst: Maximum submissions in one burst. Defaults to `rate`.
+        blob_bytes: Maximum total size of the large arguments, results, signals and checkpoints.
         closed: Reject new submissions.
         queues: Fair-share weights of the namespace's queues.
         retry: Retry policy for tasks whose handler declares none.
@@ -30,6 +31,7 @@ class NamespaceSettings(TypedDict, total=False):
     running: int | None
     rate: int | None
     burst: int | None
+    blob_bytes: int | None
     closed: bool
     queues: Mapping[str, int]
     retry: Retry | Mapping[str, Any] | None

@@ -9,10 +9,12 @@ from quorate.api import reconciliation as reconciliation_api
 from quorate.api import tasks as tasks_api
 from quorate.api.reconciliation import OutboxEntryInfo
 from quorate.api.types import MAX_PAGE_SIZE
+from quorate.client.blobs import send_with_blobs
 from quorate.client.core import AsyncResource
 from quorate.client.protocol.messages import build_request
 from quorate.client.protocol.tasks import encode_tasks, ensure_key
 from quorate.client.transport.streams import collect
+from quorate.conversion.uploads import PendingBlobs
 
 
 class AsyncOutboxEntries(AsyncResource):
@@ -37,9 +39,10 @@ class AsyncOutboxEntries(AsyncResource):
         """
         async with self._core.intercept([task]) as (request,):
             request.update(ensure_key(request, self._backend.new_key))
-            (body,) = encode_tasks([request])
+            (body,) = encode_tasks([request], blobs := PendingBlobs())
             # The request is not routed by its namespace, because that shard may be unreachable.
-            response = await self._transport.send(build_request(tasks_api.SUBMIT, body=body, query={"accept": "local"}))
+            submission = build_request(tasks_api.SUBMIT, body=body, query={"accept": "local"})
+            response = await send_with_blobs(self._transport, blobs, lambda: self._transport.send(submission), "local")
         if response.status == HTTPStatus.ACCEPTED:
             return tasks_api.SUBMIT.decode_as(response.body, OutboxEntryInfo)
         info = tasks_api.SUBMIT.decode(response.body)

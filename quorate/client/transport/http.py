@@ -7,11 +7,14 @@ request but does not lose it.
 import warnings
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
 from contextlib import closing
+from functools import partial
 from typing import Protocol, TypeVar, Unpack
 
 import msgspec
 
 from quorate.api import events as events_api
+from quorate.api.blobs import LINKS_HEADER
+from quorate.api.cluster import LIVEZ
 from quorate.api.endpoint import Endpoint, PathParameter
 from quorate.api.shards import SHARD_HEADER
 from quorate.client.protocol.failover import (
@@ -25,6 +28,7 @@ from quorate.client.protocol.sse import START_OF_LOG, Event, EventReader
 from quorate.client.transport.backend import Backend, ResponseStream
 from quorate.client.transport.routing import ShardRouter
 from quorate.client.transport.streams import AsyncStream
+from quorate.client.transport.transfers import watch_transfer
 from quorate.connections import UnreachableError
 from quorate.connections.tls_errors import explain_rejected_client
 from quorate.errors import ConnectError, IncompleteListWarning
@@ -51,6 +55,8 @@ This leaves the server time to report why a request failed before the client tim
 """
 STREAM_READ_TIMEOUT_S = 45.0
 """Seconds of silence after which an event stream counts as broken. A healthy server sends keepalives more often."""
+MIN_TRANSFER_BYTES_PER_S = 10_000
+"""A slower transfer is abandoned even though its peer responds to other requests."""
 REOPEN_PAUSE_S = 0.25
 SILENT_S = 0.5
 """An attempt that fails later than this was not refused at once, so the peer's whole site may be unreachable."""
@@ -71,6 +77,7 @@ class HttpTransport:
         self._settings = settings
         self.router = ShardRouter(backend, settings, self._send_to)
         self._headers = {"Authorization": f"Bearer {settings.token}"} if settings.token else {}
+        self._headers[LINKS_HEADER] = "link"  # Large results are downloaded without base64, and only on demand.
         self.island: tuple[str, ...] = ()
         """The peers on the responding peer's side of a network partition, or empty if that peer had a quorum."""
         self.timeout_s = timeout_s
@@ -196,7 +203,7 @@ class HttpTransport:
         return await self._exchange(request, RequestAttempt(endpoint, 0.0, timeout_s))
 
     async def _exchange(self, request: ClientRequest, attempt: RequestAttempt) -> ClientResponse:
-        async with self.backend.timeout(attempt.timeout_s):
+        async with self.backend.timeout(_find_limit_s(request, attempt)):
             return await _read_response(attempt.endpoint, await self._request(request, attempt))
 
     async def _open(self, request: ClientRequest) -> tuple[ClientResponse, ResponseStream]:
@@ -204,7 +211,7 @@ class HttpTransport:
         opened: list[ResponseStream] = []
 
         async def exchange(routed: ClientRequest, attempt: RequestAttempt) -> ClientResponse:
-            async with self.backend.timeout(attempt.timeout_s):
+            async with self.backend.timeout(_find_limit_s(routed, attempt)):
                 response = await self._request(routed, attempt)
                 head = ClientResponse(response.status, response.headers, b"", attempt.endpoint)
                 if not head.is_success:
@@ -239,7 +246,13 @@ class HttpTransport:
                 await self.backend.sleep(attempt.pause_s)
             sent_at = now()
             try:
-                result = await exchange(request._replace(shard=shard) if shard else request, attempt)
+                routed = request._replace(shard=shard) if shard else request
+                if request.transfer_bytes:
+                    probe = partial(self._send_to, attempt.endpoint, build_request(LIVEZ))
+                    send, timeout_s = partial(exchange, routed, attempt), attempt.timeout_s - request.wait_s
+                    result = await watch_transfer(self.backend, send, probe, timeout_s, failover.on_progress)
+                else:
+                    result = await exchange(routed, attempt)
             except OSError as error:
                 if isinstance(error, UnreachableError):
                     failover.on_unreachable(attempt.endpoint, str(error), now())
@@ -266,6 +279,10 @@ class HttpTransport:
         if request.method != "GET":
             headers["Content-Type"] = request.content_type
         return await self.backend.open(attempt.endpoint, request._replace(headers=headers))
+
+
+def _find_limit_s(request: ClientRequest, attempt: RequestAttempt) -> float:
+    return attempt.timeout_s + request.transfer_bytes / MIN_TRANSFER_BYTES_PER_S
 
 
 async def _read_response(endpoint: str, response: ResponseStream) -> ClientResponse:

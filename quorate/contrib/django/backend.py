@@ -21,6 +21,7 @@ from django.db import connections
 from django.utils import timezone
 
 from quorate.api.types import Identifier
+from quorate.client.blobs import load_value
 from quorate.client.protocol.tasks import RequestFactory, build_task_request
 from quorate.contrib.django import catalog, payload
 from quorate.contrib.django.api import (
@@ -145,7 +146,9 @@ class QuorateBackend(BaseTaskBackend):
         task = None if info is None else catalog.find(info.handler)
         if info is None or task is None:
             raise TaskResultDoesNotExist(result_id)
-        arguments: Any = map_references(info.args or {}, lambda reference: reference.value)
+        stored = info.args or {}, info.result
+        args, value = client._runner.run(lambda core: load_value(core.transport, stored))
+        arguments: Any = map_references(args, lambda reference: reference.value)
         arguments = {name: decode_untyped(data) for name, data in dict(arguments).items()}
         result = payload.decode_arguments(task, info.id, info.queue, arguments, self.alias)
         peers, started_at = _attempts(client, info)
@@ -159,7 +162,7 @@ class QuorateBackend(BaseTaskBackend):
             finished_at=payload.after_enqueue(result, info.ended_at),
             errors=_errors(info),
             worker_ids=peers,
-            _return_value=decode_untyped(info.result),
+            _return_value=decode_untyped(value),
         )
         return result
 

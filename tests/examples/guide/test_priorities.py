@@ -40,6 +40,8 @@ def test_namespace_settings_and_task_pauses_can_be_managed_from_the_cli(
         running=None,
         rate=None,
         burst=None,
+        blob_bytes=None,
+        blob_bytes_now=0,
         closed=False,
         queues={},
         retry=None,

@@ -121,6 +121,10 @@ async def task_with_checkpoint(scene: Scene) -> str:
     return task
 
 
+async def uploaded_blob(scene: Scene) -> str:
+    return str((await scene.send_here("POST", "/v1/blobs", "confidential"))["id"])
+
+
 async def signal_task(scene: Scene) -> Call:
     task = scene.task(held=True)
     scene.site.peer._apply(SendSignal(task, "earlier", SECRET))
@@ -213,6 +217,8 @@ CASES: dict[str, Case] = {
     **dict.fromkeys(["statistics", "failure_summary"], listing(failed_task)),
     "health": listing(conflict),
     "submit": plain(lambda scene: Call(body=scene.task_request)),
+    "blob_upload": plain(lambda scene: Call(query=scene.query, body=[1])),
+    "blob_download": by_id(uploaded_blob),
     "retry": by_id(failed_task),
     "checkpoints": by_id(task_with_checkpoint),
     "restore": by_id(task_with_checkpoint, {"checkpoint": 1}),

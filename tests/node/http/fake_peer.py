@@ -14,11 +14,13 @@ import msgspec
 
 from quorate.consensus.admin.backup import BackupStream
 from quorate.consensus.fsm import SeqRange, TaskFilter
+from quorate.consensus.fsm.resources.blobs import blobs_in
 from quorate.consensus.intake.keepalive import KeepaliveBatcher
 from quorate.consensus.intake.tasks import TaskSubmitter
 from quorate.consensus.islands.outbox import Outbox
 from quorate.consensus.protocol import codec
 from quorate.consensus.protocol.commands import (
+    AddBlobs,
     Claim,
     Command,
     Done,
@@ -55,6 +57,7 @@ from quorate.consensus.replica.waiters import CoordinationWaiters
 from quorate.consensus.status import MemberStatus, PeerStatus, ReadinessCheck
 from quorate.consensus.storage import backup_format
 from quorate.consensus.storage.snapshot import SnapshotHeader, SnapshotWriter
+from quorate.netsim.world.blobs import SimBlobFiles, SimBlobs
 from quorate.node.system.zones import load_zone
 from quorate.scheduling.model import ulid
 from quorate.scheduling.model.task import TERMINAL_STATES, NewTask, Task, TaskError, TaskId
@@ -161,6 +164,32 @@ class FakePorts:
     zones = staticmethod(load_zone)
     failpoints = NO_FAILPOINTS
     id_key = b""
+
+    def __init__(self) -> None:
+        self.blobs = SimBlobs(SimBlobFiles(), asyncio.get_running_loop().call_soon)  # type: ignore[arg-type]
+
+
+class FakeBlobs:
+    """Registers a blob as soon as it is stored, and has no other peer to fetch one from."""
+
+    def __init__(self, peer: "FakePeer") -> None:
+        self._peer = peer
+
+    def check_capacity(self, namespace: str, size_bytes: int) -> Refused | None:
+        return self._peer.machine.check_blob_capacity(namespace, size_bytes)
+
+    def store(self, blobs: Sequence[str], deadline: float, reply: Reply) -> None:
+        self._peer.propose(AddBlobs(ME, "disk", tuple(blobs)), deadline, reply)
+
+    def keep(self, _blobs: Sequence[str], _deadline: float, reply: Reply) -> None:
+        reply(Done(), 0)
+
+    def register(self, command: Command) -> None:
+        if blobs := [blob for blob in blobs_in(command) if blob in self._peer.ports.blobs.files.inbox]:
+            self._peer._apply(AddBlobs(ME, "disk", tuple(blobs)))
+
+    def fetch(self, blob: str, _deadline: float, reply: Reply, *, verify: bool = False) -> None:
+        reply(Refused("unknown_blob"), 0)
 
 
 class FakeMembership:
@@ -296,6 +325,7 @@ class FakePeer:
         self.propose_reserved = self.propose
         self.membership = FakeMembership()
         self.ports = FakePorts()
+        self.blobs = FakeBlobs(self)
         self.raft = FakeRaft(self.membership)
         self.isolated_s = 0.0
         self.island = FakeIsland()
@@ -328,10 +358,12 @@ class FakePeer:
 
     def submit(self, tasks: Sequence[NewTask], deadline: float, reply: Reply) -> None:
         self.submitted.append(tuple(tasks))
-        self._reply_later(Submit(tuple(tasks), self.machine.index), deadline, reply)
+        self.blobs.register(command := Submit(tuple(tasks), self.machine.index))
+        self._reply_later(command, deadline, reply)
 
     def propose(self, command: Command, deadline: float, reply: Reply) -> None:
         self.called.append(command)
+        self.blobs.register(command)
         self._reply_later(command, deadline, reply)
 
     def retry(self, task: TaskId, deadline: float, reply: Reply, key: str = "") -> None:

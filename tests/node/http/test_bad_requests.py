@@ -56,6 +56,9 @@ def _raw(description: str, args: bytes, field: str = "", status: int = 400) -> B
 
 SOME_ID = "01J00000000000000000000000"
 
+HUGE = {"$quorate": "blob", "id": f"{48 * '0'}-{65 << 20}-default"}
+"""A reference to a value that exceeds the size limit."""
+
 BAD: list[BadRequest] = [
     BadRequest("no body", b"", ""),
     BadRequest("blank body", b"  \n", ""),
@@ -79,7 +82,7 @@ BAD: list[BadRequest] = [
     _task("an unknown handler", "handler", handler="shop.missing"),
     _task("args that are a string", "args", args="x"),
     _task("args that are null", "args", args=None),
-    _task("args too large", "args", 413, args={"x": "y" * (256 * 1024)}),
+    _task("args too large", "args", 413, args={"x": HUGE}),
     _raw("args too deep", b"[" * 65 + b"]" * 65, "args"),
     _raw("args far too deep", b"[" * 100_000 + b"]" * 100_000, "args"),
     _raw("deep objects", b'{"a":' * 70 + b"1" + b"}" * 70, "args"),
@@ -192,13 +195,13 @@ BAD: list[BadRequest] = [
     BadRequest("a task that is null", b'{"tasks":[{"handler":"shop.ship"},null]}', "tasks[1]"),
     _tasks("a bad second task", "tasks[1].priority", {}, {"priority": 1000}),
     _tasks("an unknown field in the third task", "tasks[2].colour", {}, {}, {"colour": "red"}),
-    _tasks("args too large in the second task", "tasks[1].args", {}, {"args": ["x" * 300_000]}, status=413),
+    _tasks("args too large in the second task", "tasks[1].args", {}, {"args": [HUGE]}, status=413),
     _tasks("a ref twice", "tasks[1].ref", {"ref": "r"}, {"ref": "r"}),
     _tasks("a key twice", "tasks[1].key", {"key": "k"}, {"key": "k"}),
     _tasks("a cycle of two", "tasks[0].after", {"ref": "x", "after": ["y"]}, {"ref": "y", "after": ["x"]}),
     _tasks("an unknown ref in the second task", "tasks[1].after[0]", {}, {"after": ["z"]}),
     _tasks("10,001 tasks", "tasks", *[{}] * 10_001, status=413),
-    BadRequest("5 MiB", b'{"handler":"shop.ship","args":["' + b"x" * (5 << 20) + b'"]}', "", 413),
+    BadRequest("5 MiB outside the arguments", b'{"handler":"shop.ship","key":"' + b"x" * (5 << 20) + b'"}', "", 413),
     BadRequest("no content type", b'{"handler":"shop.ship"}', "Content-Type", 415, {"Content-Type": ""}),
     BadRequest(
         "a form", b"handler=shop.ship", "Content-Type", 415, {"Content-Type": "application/x-www-form-urlencoded"}

@@ -12,6 +12,7 @@ import pytest
 from quorate import api
 from quorate.api.endpoint import JSON, Endpoint
 from quorate.api.tasks import TaskRequest
+from quorate.conversion.blobs import identify
 from quorate.node.http.route import ROUTES
 from tests.node.http.conftest import Site
 from tests.node.http.tasks.test_submit import FULL
@@ -83,7 +84,7 @@ async def test_every_operation_returns_documented_status_and_content_type(site: 
     _, document = await site.get("/openapi.json")
     task = site.peer.put(held=True)
     bodies: dict[str, Any] = {"submit": {"handler": "shop.ship"}, "wait": {"ids": [task], "wait": 0}}
-    bodies |= {"restore": {"checkpoint": 1}, "kv_put": 1, "kv_increment": {"delta": 2}}
+    bodies |= {"restore": {"checkpoint": 1}, "kv_put": 1, "blob_upload": [1], "kv_increment": {"delta": 2}}
     bodies |= {"namespace_set": {"weight": 2}, "pause": {"kind": "cluster"}}
     _, join_token = await site.post("/v1/cluster/join-tokens", {})
     joining_peer = {"peer_secret": "n" * 43, "raft": "127.0.0.1:7109", "http": "127.0.0.1:8109"}
@@ -102,7 +103,8 @@ async def test_every_operation_returns_documented_status_and_content_type(site: 
         for dropped in ("schedule", "rollout"):  # Recreate the resource, because one operation deletes it.
             if path.startswith(f"/v1/{dropped}s"):
                 await site.http.put(f"/v1/{dropped}s/x", json=bodies[f"{dropped}_set"])
-        url = path.replace("{id}", task).replace("{name}", "x").replace("{key}", "x").replace("{number}", "1")
+        identifier = identify("default", b"[1]") if path.startswith("/v1/blobs") else task
+        url = path.replace("{id}", identifier).replace("{name}", "x").replace("{key}", "x").replace("{number}", "1")
         async with site.http.request(method, url, json=body) as response:
             allowed = {status for status in operation["responses"] if status.startswith("2")}
             if operation["operationId"] == "retry":

@@ -13,6 +13,7 @@ import pytest
 
 import quorate
 from quorate.client.protocol.tasks import encode_tasks
+from quorate.conversion.uploads import PendingBlobs
 from quorate.testing import Cluster
 from tests.quorate.conversion.test_values import check_on_peer, make_identity, send
 
@@ -176,7 +177,7 @@ def test_wrapper_with_its_own_parameters_defines_the_signature() -> None:
 
 def test_error_names_an_argument_with_a_lone_surrogate() -> None:
     with pytest.raises(ValueError, match=r"args\.value: .*surrogates"):
-        encode_tasks([make_identity(str).request("file\udc80")])
+        encode_tasks([make_identity(str).request("file\udc80")], PendingBlobs())
 
 
 @quorate.task

@@ -126,7 +126,7 @@ async def test_signal_is_stored_once_per_key_and_workflow_and_is_audited(site: S
         ("", {}, 400, "name"),
         ("approval/more", {}, 404, "path"),
         ("approval", {"values": 1}, 400, "values"),
-        ("approval", {"value": "x" * 256 * 1024}, 413, "value"),
+        ("approval", {"value": {"$quorate": "blob", "id": f"{48 * '0'}-{65 << 20}-default"}}, 413, "value"),
         ("approval", {"value": msgspec.json.decode("[" * 70 + "]" * 70)}, 400, "value"),
         ("approval", {"value": {"$quorate": "uuid", "value": "no"}}, 400, "value"),
     ],
@@ -161,15 +161,15 @@ async def test_journal_hides_the_result_of_a_child_in_an_unreadable_namespace(
 
 async def test_journal_is_paged_by_count_and_by_size(site: Site) -> None:
     task = site.peer.put(handler=FLOW)
-    for number in range(12):
-        await site.post(f"/v1/tasks/{task}/signals/part", {"value": [number, "x" * 200_000]})
+    for number in range(40):
+        await site.post(f"/v1/tasks/{task}/signals/part", {"value": [number, "x" * 60_000]})
     for limit in (2, 1_000):
         pages = [(await site.get(f"/v1/tasks/{task}/journal?limit={limit}"))[1]]
         while cursor := pages[-1]["cursor"]:
             pages.append((await site.get(f"/v1/tasks/{task}/journal?limit={limit}&cursor={cursor}"))[1])
         entries = [entry for page in pages for entry in page["entries"]]
-        assert [(entry["number"], entry["value"][0]) for entry in entries] == [(n, n) for n in range(12)]
-        assert all(len(page["entries"]) <= min(limit, 6) for page in pages)
+        assert [(entry["number"], entry["value"][0]) for entry in entries] == [(n, n) for n in range(40)]
+        assert all(len(page["entries"]) <= min(limit, 20) for page in pages)
     assert (await site.get(f"/v1/tasks/{task}/journal?cursor=99"))[1]["entries"] == []
     assert (await site.get(f"/v1/tasks/{task}/journal?cursor=-1"))[0] == 400
 

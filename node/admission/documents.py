@@ -1,0 +1,205 @@
+"""Decodes and validates large JSON values, in a separate process if they are very large.
+
+The JSON decoder holds the interpreter lock, so a thread would still delay the peer's heartbeats. A separate process
+also limits the memory that a value can use, and returns that memory to the system.
+
+Invariant: a job runs no application code and takes a limited number of steps.
+"""
+
+import contextlib
+import re
+import subprocess
+import sys
+from collections.abc import Iterable, Mapping, Sequence
+from pathlib import Path
+from typing import IO, Any, Final
+
+import msgspec
+
+from quorate.consensus.protocol.ports import BlobFiles
+from quorate.conversion.blobs import BLOB_PATTERN, BlobId, identify, namespace_of, unpack
+from quorate.conversion.plain import ConversionError, decode_exact, encode_json
+from quorate.conversion.schema import Budget
+from quorate.conversion.untyped import TAG_BYTES
+from quorate.conversion.uploads import PendingBlobs, find_documents
+from quorate.node.admission.decode import MAX_DEPTH, check_depth
+from quorate.node.admission.errors import ProblemError, invalid_field, too_large
+from quorate.node.admission.tasks import check_argument_tags
+from quorate.node.disk.blobs import BlobDirectory
+from quorate.scheduling.model.declaration import Signature, find_mismatch
+
+CHECK_STEPS: Final = 2_000_000
+"""Limit for the type checks of one request, which covers a million items. Workers check the remaining values."""
+MEMORY_BYTES: Final = 2 * 1024**3
+"""Limit on the address space of the decoder process."""
+
+
+def check_signatures(
+    handler: str, signatures: Iterable[Signature | None], args: Sequence[Any] | Mapping[str, Any], budget: Budget
+) -> tuple[str, str] | None:
+    """Check that one of a handler's signatures accepts the arguments. If none does, return the field and a message."""
+    first, rejected = None, list[Signature | None]()
+    for signature in signatures:
+        if signature in rejected:
+            continue  # Most peers declare the same signature, and checking it again could use up the budget.
+        rejected.append(signature)
+        found = None if signature is None else find_mismatch(signature, args, budget)
+        if found is None:
+            return None
+        first = first or found
+    if first is None:
+        return None
+    separator = "" if first.argument[:1] in ("", "[") else "."
+    return separator + first.argument, f"{handler}: {first.problem}"
+
+
+class StoredValue(msgspec.Struct):
+    """The arguments in a request's `field`, with the handler's declared signatures. A signal has no handler."""
+
+    field: str
+    stored: bytes
+    handler: str = ""
+    signatures: list[Signature | None] = []
+
+
+class CheckJob(msgspec.Struct, tag=True):
+    """Checks values that refer to documents, as admission checks inline values."""
+
+    values: list[StoredValue]
+
+    def run(self, files: BlobFiles) -> bytes:
+        budget = Budget(CHECK_STEPS)
+        for value in self.values:
+            documents = {blob: files.read(blob) for blob in find_documents(value.stored)}
+            try:
+                data = unpack(value.stored, lambda blob: documents.get(blob, b""))  # noqa: B023 - called at once
+            except ConversionError as error:
+                raise invalid_field(value.field, str(error)) from None
+            if value.handler and not isinstance(data, dict | list):
+                raise invalid_field(value.field, "expected a JSON object or array")
+            check_depth(data, MAX_DEPTH, value.field)
+            if any(TAG_BYTES in document for document in documents.values()):
+                check_argument_tags(*((data, value.field) if value.handler else ({value.field: data}, "")))
+            if mismatch := check_signatures(value.handler, value.signatures, data, budget):
+                raise invalid_field(value.field + mismatch[0], mismatch[1])
+        return b""
+
+
+class ShrinkJob(msgspec.Struct, tag=True):
+    """Returns a request body in which references replace the large arguments, or the large value of a signal.
+
+    Attributes:
+        body: The file that holds the body.
+        namespace: The namespace of the blobs, or "" if each task names its own.
+        allowed: The namespaces in which the caller may submit tasks, or None for all.
+        limit_bytes: Maximum size of the resulting body.
+    """
+
+    body: BlobId
+    namespace: str
+    allowed: frozenset[str] | None
+    limit_bytes: int
+
+    def run(self, files: BlobFiles) -> bytes:
+        try:
+            request = decode_exact(files.read(self.body))
+        except (msgspec.DecodeError, UnicodeDecodeError) as error:
+            raise ProblemError(400, "bad_request", f"the body is not JSON: {error}") from None
+        pending = PendingBlobs()
+        tasks = request.get("tasks", [request]) if isinstance(request, dict) else None
+        for task in tasks if isinstance(tasks, list) else ():
+            if isinstance(task, dict):
+                check_depth(task, MAX_DEPTH + 4, "args")  # Admission applies the exact limit.
+                task.update(pending.pack_request(task, self._find_namespace(task)))
+        body = encode_json(request)
+        if len(body) > self.limit_bytes:
+            detail = f"without its large arguments, the body is larger than {self.limit_bytes:,} bytes"
+            raise too_large("", f"{detail}; send fewer tasks at once, or a stream (application/x-ndjson)")
+        for blob, content in pending.items():
+            files.write(namespace_of(blob), content)
+        return body
+
+    def _find_namespace(self, task: Mapping[str, Any]) -> str:
+        namespace = self.namespace or task.get("namespace", "default")
+        if not isinstance(namespace, str) or not re.fullmatch(BLOB_PATTERN, identify(namespace, b"0")):
+            raise invalid_field("namespace", f"{namespace!r:.100} is not a valid namespace name")
+        if self.allowed is not None and namespace not in self.allowed:
+            detail = f"the principal may not submit in namespace {namespace!r}"
+            raise ProblemError(403, "forbidden", detail, field="namespace")
+        return namespace
+
+
+Job = CheckJob | ShrinkJob
+
+
+class JobResult(msgspec.Struct):
+    """The output of a job, or the status, kind, detail and field of its problem."""
+
+    output: bytes = b""
+    problem: tuple[int, str, str, str] | None = None
+
+    def unwrap(self) -> bytes:
+        if self.problem is None:
+            return self.output
+        raise ProblemError(*self.problem[:3], field=self.problem[3])
+
+
+def run_job(job: Job, files: BlobFiles) -> JobResult:
+    try:
+        return JobResult(job.run(files))
+    except ProblemError as problem:
+        return JobResult(problem=(problem.status, problem.kind, problem.detail, problem.field))
+    except RecursionError:
+        return JobResult(problem=(400, "bad_field", "the value is nested too deeply", "args"))
+    except MemoryError:
+        detail = f"decoding the value needs more than {MEMORY_BYTES:,} bytes of memory; pass it as bytes or split it"
+        return JobResult(problem=(413, "too_large", detail, "args"))
+    except OSError as error:
+        return JobResult(problem=(503, "disk_full", f"this peer cannot store a large value: {error.strerror}", ""))
+
+
+class DecoderProcess:
+    """Runs jobs in a child process, which starts on demand. Its methods block, and only one thread may call them."""
+
+    def __init__(self) -> None:
+        self._process: subprocess.Popen[bytes] | None = None
+
+    def run(self, job: Job, files: BlobDirectory) -> JobResult:
+        """Run a job on the blobs of a peer. Raise `OSError` if the process fails."""
+        command = [sys.executable, "-P", "-m", __name__, str(files.path), str(files.floor_bytes)]
+        process = self._process = self._process or subprocess.Popen(
+            command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True
+        )
+        assert process.stdin is not None
+        assert process.stdout is not None
+        try:
+            _send(process.stdin, job)
+            return msgspec.json.decode(process.stdout.readline(), type=JobResult)
+        except (OSError, msgspec.DecodeError):
+            self.stop()
+            raise ChildProcessError("the decoder process has stopped, possibly for lack of memory") from None
+
+    def stop(self) -> None:
+        process, self._process = self._process, None
+        if process is not None:
+            with contextlib.suppress(OSError), process:
+                process.kill()
+
+
+def _send(stream: IO[bytes], message: Job | JobResult) -> None:
+    stream.write(encode_json(message) + b"\n")
+    stream.flush()
+
+
+def _serve(files: BlobDirectory) -> None:
+    """Run jobs until the peer closes standard input."""
+    with contextlib.suppress(ImportError, ValueError):  # Not every system supports this limit.
+        import resource
+
+        resource.setrlimit(resource.RLIMIT_AS, (MEMORY_BYTES, MEMORY_BYTES))
+    for line in sys.stdin.buffer:
+        _send(sys.stdout.buffer, run_job(msgspec.json.decode(line, type=Job), files))
+
+
+if __name__ == "__main__":
+    _serve(BlobDirectory(Path(sys.argv[1]), int(sys.argv[2])))

@@ -1,0 +1,151 @@
+"""Gives request handlers access to the peer's blobs without blocking the event loop.
+
+Invariants:
+- A transfer holds about one chunk in memory, and counts against the peer's limit on request bodies.
+- Only one very large JSON value is decoded at a time, and never in the peer's process.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from functools import partial
+from itertools import takewhile
+from typing import Final, TypeVar
+
+from quorate.consensus.peer import Peer
+from quorate.conversion.blobs import BlobId, is_intact, size_of
+from quorate.node.admission.documents import DecoderProcess, Job, run_job
+from quorate.node.admission.errors import ProblemError, problem_from_outcome, too_large
+from quorate.node.disk.blobs import BlobDirectory
+from quorate.node.http.gateway import PeerGateway
+from quorate.node.http.request import HttpRequest
+
+T = TypeVar("T")
+
+CHUNK_BYTES: Final = 512 * 1024
+REPLICATION_BYTES_PER_S: Final = 250_000
+"""The slowest link between peers that a transfer is given time for."""
+THREAD_JOB_BYTES: Final = 256 * 1024
+"""Up to this much JSON is decoded in a thread, which takes less time than starting the decoder process."""
+DECODER_IDLE_S: Final = 5.0
+
+
+class BlobGateway:
+    """Awaitable access to blobs. Its methods raise `ProblemError`."""
+
+    def __init__(self, peer: Peer, gateway: PeerGateway, loop: asyncio.AbstractEventLoop) -> None:
+        self._peer = peer
+        self._gateway = gateway
+        self._loop = loop
+        self._decoder = DecoderProcess()
+        self._decoder_thread = ThreadPoolExecutor(1, "quorate-documents")
+        self._idle_timer: asyncio.TimerHandle | None = None
+
+    def close(self) -> None:
+        if self._idle_timer is not None:
+            self._idle_timer.cancel()
+            self._decoder_thread.submit(self._decoder.stop)
+        self._decoder_thread.shutdown(wait=False)
+
+    def check_capacity(self, namespace: str, size_bytes: int) -> None:
+        if (rejection := self._peer.blobs.check_capacity(namespace, size_bytes)) is not None:
+            raise problem_from_outcome(rejection)
+
+    async def receive(self, request: HttpRequest, namespace: str, limit_bytes: int) -> BlobId:
+        """Write the body of a request to a local file."""
+        check_size(request.raw.content_length or 0, limit_bytes)
+        request.reserve_transfer()
+        writer = await self.run(partial(self._peer.ports.blobs.files.create, namespace))
+        chunks, size_bytes, written_bytes = list[bytes](), 0, 0
+        step: asyncio.Future[object] = self._start(tuple)
+        try:
+            async for chunk in request.stream_body():
+                chunks.append(chunk)
+                size_bytes += len(chunk)
+                check_size(size_bytes, limit_bytes)
+                if size_bytes - written_bytes >= CHUNK_BYTES:
+                    await _finish(step)  # The previous chunk was written while this one arrived.
+                    step = self._start(partial(writer.write, b"".join(chunks)))
+                    chunks, written_bytes = [], size_bytes
+            if not size_bytes:
+                raise ProblemError(400, "bad_request", "the body is empty; send the content of the value")
+            await _finish(step)
+            await _finish(step := self._start(partial(writer.write, b"".join(chunks))))
+            return BlobId(await _finish(step := self._start(writer.finish)))
+        except BaseException:
+            step.add_done_callback(lambda _: self._start(writer.abort))
+            raise
+
+    async def write(self, namespace: str, content: bytes) -> None:
+        await self.run(partial(self._peer.ports.blobs.files.write, namespace, content))
+
+    async def store(self, blob: BlobId, timeout_s: float) -> None:
+        """Wait until a majority of the voters has flushed a local file."""
+        await self._gateway.await_done(partial(self._peer.blobs.store, [blob]), timeout_s + transfer_s(size_of(blob)))
+
+    async def fetch(self, blob: BlobId, timeout_s: float) -> None:
+        """Make sure that this peer has an intact copy of a blob."""
+        if not await self.is_local(blob):
+            fetch = partial(self._peer.blobs.fetch, blob, verify=True)
+            await self._gateway.await_done(fetch, timeout_s + transfer_s(size_of(blob)))
+
+    async def is_local(self, blob: BlobId) -> bool:
+        """Return whether this peer has an intact copy, which may be an upload that is not registered yet."""
+        read = self._peer.ports.blobs.files.read
+        chunks = (read(blob, offset, CHUNK_BYTES) for offset in range(0, size_of(blob), CHUNK_BYTES))
+        return await self._start(partial(is_intact, blob, takewhile(bool, chunks))) is True
+
+    async def read(self, blob: BlobId, chunk_bytes: int = CHUNK_BYTES) -> AsyncIterator[bytes]:
+        """Yield the content of a local file in chunks of equal size, except for the last."""
+        for offset in range(0, size_of(blob), chunk_bytes):
+            yield await self.run(partial(self._peer.ports.blobs.files.read, blob, offset, chunk_bytes))
+
+    def discard(self, blob: BlobId) -> None:
+        """Delete a file that was received but not stored."""
+        self._start(partial(self._peer.ports.blobs.files.discard, blob))
+
+    async def execute(self, job: Job, size_bytes: int) -> bytes:
+        """Run a job that decodes `size_bytes` of JSON, and return its output."""
+        files = self._peer.ports.blobs.files
+        if size_bytes <= THREAD_JOB_BYTES or not isinstance(files, BlobDirectory):  # A simulated peer has no files.
+            return (await self.run(partial(run_job, job, files))).unwrap()
+        try:
+            return (await self._loop.run_in_executor(self._decoder_thread, self._decoder.run, job, files)).unwrap()
+        except OSError as error:
+            raise ProblemError(503, "overloaded", f"cannot check a large value: {error}", retry_after_s=1) from None
+        finally:
+            if self._idle_timer is not None:
+                self._idle_timer.cancel()
+            self._idle_timer = self._loop.call_later(DECODER_IDLE_S, self._stop_decoder)
+
+    def _stop_decoder(self) -> None:
+        with suppress(RuntimeError):  # The server has stopped.
+            self._decoder_thread.submit(self._decoder.stop)
+
+    async def run(self, job: Callable[[], T]) -> T:
+        return await _finish(self._start(job))
+
+    def _start(self, job: Callable[[], T]) -> asyncio.Future[T | OSError]:
+        future: asyncio.Future[T | OSError] = self._loop.create_future()
+        self._peer.ports.blobs.run(job, lambda result: None if future.done() else future.set_result(result))
+        return future
+
+
+async def _finish(step: asyncio.Future[T | OSError]) -> T:
+    """Wait for a file operation, which continues if the request is cancelled."""
+    if isinstance(result := await asyncio.shield(step), OSError):
+        detail = f"this peer cannot access a large value on its disk: {result.strerror or result}"
+        raise ProblemError(503, "disk_full", detail, retry_after_s=5)
+    return result
+
+
+def transfer_s(size_bytes: int) -> float:
+    """Return the time to allow for copying a blob between peers."""
+    return size_bytes / REPLICATION_BYTES_PER_S
+
+
+def check_size(size_bytes: int, limit_bytes: int) -> None:
+    if size_bytes > limit_bytes:
+        detail = f"the value is too large: got {size_bytes:,} bytes, expected at most {limit_bytes:,}"
+        raise too_large("args", f"{detail}; split it, or raise `limits.args_bytes` in the cluster file")

@@ -1,0 +1,108 @@
+"""`/v1/blobs`, and responses that include the content of a large result.
+
+Invariant: access depends only on the namespace in a blob's ID and is checked before any lookup, so a response never
+reveals whether another namespace has a blob.
+"""
+
+import base64
+import re
+from collections.abc import AsyncIterator
+from typing import Final
+
+from aiohttp import web
+from msgspec.structs import replace
+
+from quorate.api import blobs as api
+from quorate.api.blobs import BlobInfo, UploadQuery
+from quorate.api.endpoint import BINARY, JSON
+from quorate.conversion.blobs import REFERENCE, find_blobs, namespace_of, size_of
+from quorate.node.admission.errors import ProblemError
+from quorate.node.http.blob_gateway import CHUNK_BYTES, check_size
+from quorate.node.http.request import HttpRequest
+from quorate.node.http.response import Headers
+from quorate.node.http.route import route
+from quorate.node.http.service import HttpService
+from quorate.scheduling.model.task import Task
+
+_WHOLE_REFERENCE: Final = re.compile(REFERENCE.pattern + rb"\}")
+
+
+@route(api.UPLOAD)
+async def upload(service: HttpService, request: HttpRequest, query: UploadQuery) -> BlobInfo:
+    namespace, timeout_s, is_local = query.namespace, request.timeout_s(), query.accept == "local"
+    is_document, limit_bytes = request.content_type() == JSON, service.settings.limits.args_bytes
+    check_size(request.raw.content_length or 0, limit_bytes)
+    if not is_local:
+        await service.gateway.read_index(timeout_s)  # Without a quorum, the caller should try another peer at once.
+    service.blobs.check_capacity(namespace, request.raw.content_length or 1)
+    blob = await service.blobs.receive(request, namespace, limit_bytes)
+    if not is_local:
+        await service.blobs.store(blob, timeout_s)
+    return BlobInfo("document" if is_document else "blob", blob, size_of(blob), api.DOWNLOAD.format_path(blob))
+
+
+@route(api.DOWNLOAD)
+async def download(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    blob = request.path_param
+    request.authorize_object(namespace_of(blob))
+    request.reserve_transfer()
+    try:
+        await service.blobs.fetch(blob, request.timeout_s())
+    except ProblemError as problem:
+        if problem.kind != "unknown_blob":
+            raise
+        detail = "the value does not exist; it is deleted with the last task that refers to it"
+        raise ProblemError(404, "not_found", detail, field="id") from None
+    headers = {"Content-Type": BINARY, "Content-Disposition": "attachment", "Content-Length": str(size_of(blob))}
+    return await _stream(service, request, 200, headers, service.blobs.read(blob))
+
+
+async def fetch_result(service: HttpService, request: HttpRequest, task: Task) -> bool:
+    """Return whether the response should include blobs of the task's result, and this peer has all of them."""
+    blobs = [] if request.wants_links() else find_blobs(task.result or b"")
+    namespaces = (task.namespace, *map(namespace_of, blobs))
+    if not blobs or not all(request.caller.allows("read", namespace) for namespace in namespaces):
+        return False
+    try:
+        request.reserve_transfer()
+        for blob in blobs:
+            await service.blobs.fetch(blob, request.timeout_s())
+    except ProblemError:
+        return False  # An error would suggest that a submission has failed. The link reports the cause.
+    return True
+
+
+async def stream_task(
+    service: HttpService, request: HttpRequest, task: Task, index: int, status: int, headers: Headers
+) -> web.StreamResponse:
+    """Respond with a task and the whole of its result, after `fetch_result` has returned True."""
+    # The null byte marks the place of the result, because it cannot occur in JSON.
+    before, after = service.encode_task(replace(task, result=b"\0"), request, has_args=status == 200).split(b"\0")
+    headers = {**headers, "Content-Type": JSON, "Quorate-Index": str(index)}
+    return await _stream(service, request, status, headers, _expand(service, before, task.result or b"", after))
+
+
+async def _expand(service: HttpService, before: bytes, stored: bytes, after: bytes) -> AsyncIterator[bytes]:
+    yield before
+    position = 0
+    for found in _WHOLE_REFERENCE.finditer(stored):
+        is_bytes = found[1] == b"blob"
+        yield stored[position : found.start()] + (b'{"$quorate":"bytes","value":"' if is_bytes else b"")
+        # Base64 needs no padding between chunks whose size is a multiple of three.
+        async for chunk in service.blobs.read(found[2].decode(), CHUNK_BYTES // 4 * 3):
+            yield base64.b64encode(chunk) if is_bytes else chunk
+        if is_bytes:
+            yield b'"}'
+        position = found.end()
+    yield stored[position:] + after
+
+
+async def _stream(
+    service: HttpService, request: HttpRequest, status: int, headers: Headers, chunks: AsyncIterator[bytes]
+) -> web.StreamResponse:
+    response = web.StreamResponse(status=status, headers={**service.responses.common_headers, **headers})
+    writer = await request.start_response(response)
+    async for chunk in chunks:
+        await writer.write(chunk)
+    await writer.write_eof()
+    return response

@@ -1,0 +1,95 @@
+"""Stores and checks the large values of a request, before its command is proposed.
+
+Invariant: a blob is written or read only after the caller has been authorized for its namespace.
+"""
+
+from collections.abc import Iterator, Sequence
+
+from quorate.conversion.blobs import find_blobs, namespace_of, size_of
+from quorate.conversion.uploads import DOCUMENT_TAG, find_documents
+from quorate.node.admission.documents import CheckJob, ShrinkJob, StoredValue
+from quorate.node.admission.errors import ProblemError
+from quorate.node.http.request import HttpRequest
+from quorate.node.http.service import HttpService
+from quorate.scheduling.model.task import NewTask
+
+
+async def read_large_body(
+    service: HttpService, request: HttpRequest, namespace: str = "", *, is_optional: bool = False
+) -> bytes:
+    """Read a JSON body that may exceed the request limit, in which case references replace its large values.
+
+    Without a `namespace`, each task in the body names its own.
+    """
+    try:
+        return await (request.optional_json_body() if is_optional else request.json_body())
+    except ProblemError as problem:
+        if problem.kind != "too_large":
+            raise
+    limits, allowed = service.settings.limits, request.caller.permissions.namespaces
+    # A unique name in place of a namespace keeps every other request from referring to the file.
+    spool = await service.blobs.receive(request, service.peer.new_id(), limits.args_bytes + limits.request_bytes)
+    try:
+        body = await service.blobs.execute(ShrinkJob(spool, namespace, allowed, limits.request_bytes), size_of(spool))
+    finally:
+        service.blobs.discard(spool)
+    request.replace_body(body)
+    return body
+
+
+def may_have_blobs(request: HttpRequest, task: NewTask) -> bool:
+    """Return False if `admit_task_blobs` certainly has nothing to do for a task."""
+    return bool(request.blobs) or task.options is not None or DOCUMENT_TAG in task.args
+
+
+async def admit_task_blobs(
+    service: HttpService, request: HttpRequest, tasks: Sequence[NewTask], prefix: str = ""
+) -> None:
+    """Call `admit_blobs` for the arguments of tasks. `prefix` is their field path, with `{}` for the position."""
+    values = [
+        StoredValue(prefix.format(position) + field, stored, handler)
+        for position, task in enumerate(tasks)
+        if may_have_blobs(request, task)
+        for field, handler, stored in _list_calls(task)
+    ]
+    if values:
+        await admit_blobs(service, request, values)
+
+
+def _list_calls(task: NewTask) -> Iterator[tuple[str, str, bytes]]:
+    yield "args", task.handler, task.args
+    if (options := task.options) is None:
+        return
+    if options.on_failure is not None:
+        yield "on_failure.args", options.on_failure.handler, options.on_failure.args
+    if options.partition is not None and (undo := options.partition.compensation) is not None:
+        yield "partition.compensate.args", undo.handler, undo.args
+
+
+async def admit_blobs(service: HttpService, request: HttpRequest, values: Sequence[StoredValue]) -> None:
+    """Write the blobs that admission has taken from the values, and check the content of their documents."""
+    checked, unchecked = set[tuple[str, str]](), list[StoredValue]()
+    for value in values:
+        for blob in find_blobs(value.stored):
+            if (content := request.blobs.pop(blob, None)) is not None:
+                service.blobs.check_capacity(namespace_of(blob), len(content))
+                await service.blobs.write(namespace_of(blob), content)
+        # Many tasks may share a document, which is decoded only for the first.
+        if documents := {(value.handler, blob) for blob in find_documents(value.stored)} - checked:
+            request.reserve_transfer()
+            for _, blob in sorted(documents):
+                await _fetch_argument(service, request, value.field, blob)
+            checked |= documents
+            value.signatures = list(service.find_signatures(value.handler))
+            unchecked.append(value)
+    if unchecked:
+        await service.blobs.execute(CheckJob(unchecked), sum(size_of(blob) for _, blob in checked))
+
+
+async def _fetch_argument(service: HttpService, request: HttpRequest, field: str, blob: str) -> None:
+    try:
+        await service.blobs.fetch(blob, request.timeout_s())
+    except ProblemError as problem:
+        if problem.status >= 500:
+            raise
+        raise ProblemError(400, "unknown_blob", problem.detail, field=field) from None

@@ -1,0 +1,78 @@
+"""Uploads the large parts of a request before it is sent, and downloads those of a result."""
+
+from collections.abc import Awaitable, Callable, Mapping
+from http import HTTPStatus
+from typing import Any, TypeVar
+
+import msgspec
+
+from quorate.api.blobs import DOWNLOAD, UPLOAD
+from quorate.api.endpoint import BINARY
+from quorate.api.tasks import TaskInfo
+from quorate.client.transport.http import HttpTransport
+from quorate.conversion.blobs import BlobId, find_blobs, is_intact, namespace_of, size_of, unpack
+from quorate.conversion.plain import SCALARS, encode_json
+from quorate.errors import RequestRejectedError
+
+T = TypeVar("T")
+
+SUBMISSION_ATTEMPTS = 3
+
+
+async def send_with_blobs(
+    transport: HttpTransport, blobs: Mapping[BlobId, bytes], send: Callable[[], Awaitable[T]], accept: str | None = None
+) -> T:
+    """Upload blobs and then call `send`, which must be idempotent.
+
+    Both steps are repeated if a blob is missing, because it has expired or only another peer's outbox received it.
+    """
+    for remaining in reversed(range(SUBMISSION_ATTEMPTS)):
+        rejection = await _upload(transport, blobs, accept)
+        try:
+            return await send()
+        except RequestRejectedError as error:
+            if not blobs or error.kind != "unknown_blob" or not (rejection or remaining):
+                raise
+            if rejection is not None:
+                raise rejection from None
+    raise AssertionError("the last attempt returns or raises")
+
+
+async def _upload(
+    transport: HttpTransport, blobs: Mapping[BlobId, bytes], accept: str | None
+) -> RequestRejectedError | None:
+    """Return the error if there is no room, because a repeated request may succeed without the upload."""
+    for blob, content in blobs.items():
+        query = {"namespace": namespace_of(blob), "accept": accept}
+        try:
+            await transport.call(UPLOAD, body=content, content_type=BINARY, query=query, transfer_bytes=len(content))
+        except RequestRejectedError as error:
+            if error.status != HTTPStatus.TOO_MANY_REQUESTS:
+                raise
+            return error
+    return None
+
+
+def has_blobs(data: Any) -> bool:
+    return type(data) not in SCALARS and bool(find_blobs(encode_json(data)))
+
+
+async def load_result(transport: HttpTransport, info: TaskInfo) -> TaskInfo:
+    """Return a task whose result has the content of its blobs."""
+    if not has_blobs(info.result):
+        return info
+    return msgspec.structs.replace(info, result=await load_value(transport, info.result))
+
+
+async def load_value(transport: HttpTransport, data: Any, decode: Callable[[bytes], Any] = msgspec.json.decode) -> Any:
+    """Return JSON data with the content of its blobs in place of the references."""
+    stored = encode_json(data)
+    contents = {blob: await _download(transport, blob) for blob in dict.fromkeys(find_blobs(stored))}
+    return unpack(stored, contents.__getitem__, decode) if contents else data
+
+
+async def _download(transport: HttpTransport, blob: BlobId) -> bytes:
+    content = await transport.call(DOWNLOAD, blob, namespace=namespace_of(blob), transfer_bytes=size_of(blob))
+    if not is_intact(blob, [content]):
+        raise DOWNLOAD.invalid_response(ValueError("the content does not match its checksum"))
+    return content

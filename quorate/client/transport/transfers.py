@@ -1,0 +1,56 @@
+"""Waits for requests that transfer a large value, whose duration depends on the speed of the network.
+
+No fixed timeout suits both a slow link and a frozen peer. The client therefore waits as long as the peer keeps
+answering other requests.
+"""
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import TypeVar
+
+from quorate.client.transport.backend import Backend
+
+T = TypeVar("T")
+
+PROBE_INTERVAL_S = 1.0
+
+
+async def watch_transfer(
+    backend: Backend,
+    transfer: Callable[[], Awaitable[T]],
+    probe: Callable[[float], Awaitable[object]],
+    timeout_s: float,
+    on_progress: Callable[[float], None],
+) -> T:
+    """Return the result of `transfer`, or raise `TimeoutError` once no probe has succeeded for `timeout_s`.
+
+    `probe` receives its timeout. Whenever it succeeds, `on_progress` receives the seconds that have passed.
+    """
+    results: list[T] = []
+    errors: list[Exception] = []
+    ended, answered_at, interval_s = backend.signal(), backend.now(), min(PROBE_INTERVAL_S, timeout_s / 4)
+
+    async def run() -> None:
+        try:
+            results.append(await transfer())
+        except Exception as error:  # noqa: BLE001 - the caller raises it
+            errors.append(error)
+        finally:
+            ended.set()
+
+    task = backend.spawn(run)
+    try:
+        while backend.now() < answered_at + timeout_s:
+            with suppress(TimeoutError):
+                async with backend.timeout(interval_s):
+                    await ended.wait()
+                    break
+            with suppress(OSError):
+                await probe(max(interval_s, answered_at + timeout_s - backend.now()))
+                on_progress(backend.now() - answered_at)
+                answered_at = backend.now()
+    finally:
+        await backend.cancel([task])
+    if results:
+        return results[0]
+    raise errors[0] if errors else TimeoutError()
