@@ -462,8 +462,8 @@ class Peer:
         self.ports.history.advance(index)
         replica.divergence.on_applied(before, index, machine)
         replica.compact_if_state_shrank()
-        if machine.ready_count or machine.stopping:
-            self.raft.expedite()  # Any peer may have to claim a task or to stop a handler.
+        if self.raft.leading and (machine.ready_count or machine.stopping or not machine.was_routine):
+            self.raft.expedite()  # Any peer may have to claim a task, stop a handler or enforce a change.
         if self.execution.journals.polls:
             self.execution.journals.step(self.now())
         if machine.pauses:

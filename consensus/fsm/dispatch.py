@@ -52,6 +52,7 @@ from quorate.consensus.protocol.commands import (
     Reconcile,
     RecordOwners,
     RejectCheckpoint,
+    Release,
     ReportBlobs,
     ReportStop,
     ResetBreaker,
@@ -92,6 +93,10 @@ def raise_level(store: Store, command: RaiseLevel) -> Applied:
     return Done([str(store.now.level)])
 
 
+ROUTINE = frozenset({Submit, Claim, Finish, AppendJournal, ChangeValue, Acquire, Release, IdempotentCommand})
+"""The frequent commands, which a follower may apply late. All others, such as a purge, reach every peer at once."""
+
+
 def apply_command(store: Store, data: bytes) -> Applied:
     """Decode and apply a command."""
     command = read_command(data)
@@ -107,6 +112,7 @@ def apply_command(store: Store, data: bytes) -> Applied:
 
 
 def _apply(store: Store, command: Command) -> Applied:
+    store.is_routine &= type(command) in ROUTINE
     rejection = check_owned(store, _namespaces_created_in(command)) if store.shard.records else None
     return rejection or APPLY[type(command)](store, command)
 

@@ -133,7 +133,7 @@ class StateMachine:
         self._next_due = None
         store.events, store.rows, store.newly_purged = [], [], []
         store.changed_peers, store.changed_clients, store.changed_blobs = [], [], []
-        store.level, store.early_notifications = now.level, 0
+        store.level, store.early_notifications, store.is_routine = now.level, 0, True
         now.index, now.term = index, term
         results: list[tuple[str, int, int, Applied]] = []
         steps = 0
@@ -165,6 +165,11 @@ class StateMachine:
             store.changed_clients,
             store.changed_blobs,
         )
+
+    @property
+    def was_routine(self) -> bool:
+        """Whether the last entry had only commands from `dispatch.ROUTINE`."""
+        return self._store.is_routine
 
     def _publish(self) -> None:
         """Copy the values that every step of a peer reads into plain attributes."""

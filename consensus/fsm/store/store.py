@@ -149,6 +149,7 @@ class Store(Tables):
         self.changed_peers: list[str] = []
         """The peers whose sessions the current log entry opened, opened again or ended."""
         self.changed_clients: list[str] = []
+        self.is_routine = True
         """The same for client sessions."""
         self.changed_blobs: list[str] = []
         """The blobs whose records the current log entry changed or deleted."""

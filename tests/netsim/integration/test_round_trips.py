@@ -7,11 +7,12 @@ import pytest
 
 from quorate.consensus.leader.pacing import COMMIT_DELAY_S
 from quorate.consensus.protocol import codec
+from quorate.consensus.protocol.commands import PurgeTasks
 from quorate.consensus.protocol.messages import AppendEntries
 from quorate.netsim.scenario.scenario import Conditions
 from quorate.netsim.world.world import World
 from tests.netsim.cluster import ended_everywhere, leader_id, others, running, start_peers, submit, wait_for_reply
-from tests.netsim.integration.test_spreading import keep_short_tasks, run_task
+from tests.netsim.integration.test_spreading import keep_short_tasks, propose, run_task
 
 INSTANT = b'{"run_s":0.0001,"failures":0}'
 TASKS = 60
@@ -85,6 +86,18 @@ def test_event_stream_on_a_follower_gets_each_entry_at_once() -> None:
         run_task(world, leader)
         world.run(0.003)
         assert len({running(world, peer).machine.index for peer in world.ids}) == 1
+
+
+def test_purge_reaches_quiet_followers_at_once() -> None:
+    world = keep_short_tasks(quiet_cluster())
+    leader = leader_id(world)
+    for _ in range(5):
+        reply = submit(world, leader, args=INSTANT)
+        world.run(0.33)
+        machine = running(world, leader).machine
+        propose(world, leader, PurgeTasks(((reply.task, machine.end_seq),), machine.index))
+        world.run(0.003)
+        assert [running(world, peer).find(reply.task) for peer in world.ids] == [None] * 3
 
 
 def test_short_tasks_need_one_append_per_entry(monkeypatch: pytest.MonkeyPatch) -> None:
