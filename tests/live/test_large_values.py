@@ -24,7 +24,7 @@ from quorate.platforms.launcher import QUORATE_COMMAND
 from tests.live.processes import LiveCluster
 from tests.live.shards import ShardedCluster
 from tests.polling import eventually
-from tests.quorate.testing.test_large_values import double, reverse, shout
+from tests.quorate.testing.test_large_values import PAGE, double, reverse, reverse_and_receive, shout
 
 pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("large_values")]
 
@@ -193,3 +193,14 @@ def test_large_values_are_forwarded_to_another_shard_and_wait_in_the_outbox(tmp_
             eventually(lambda: client.outbox.get(number).state != "waiting", 60.0, "the outbox has delivered the tasks")
             assert client.task(entry.ids[0], reverse).result() == SCAN[:0:-1]
             assert client.task(inline.json()["ids"][0], double).result()[0] == 2
+
+
+def test_replay_check_reads_the_large_values_of_a_journal(peers: LiveCluster) -> None:
+    with quorate.Client([peers.url("a")]) as client:
+        handle = client.submit(reverse_and_receive, SCAN[:100_000])
+        eventually(lambda: "page" in str(handle.info().workflow), 60.0, "it waits")
+        command = [*QUORATE_COMMAND, "task", "replay", reverse.__module__]
+        env = peers.environment({"QUORATE_ENDPOINTS": peers.url("a")})
+        assert b"Replayed 1 " in subprocess.run(command, env=env, stdout=subprocess.PIPE, check=True, timeout=90).stdout
+        handle.signal(PAGE, SCAN)
+        assert handle.result() == SCAN[:100_000] + SCAN

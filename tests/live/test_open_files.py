@@ -193,4 +193,4 @@ def test_peer_recovers_from_a_limit_at_which_it_can_open_no_file(single: LiveClu
         eventually(is_stalled, 60.0, "the WAL needs a new segment")
         assert status_of(producer, "/livez") == 200
         resource.prlimit(pid, resource.RLIMIT_NOFILE, (LIMIT, LIMIT))
-        assert json.loads(post(producer, LARGE_TASKS))["state"] == "succeeded"
+        assert json.loads(post(producer, LARGE_TASKS))["tasks"][0]["state"] == "succeeded"

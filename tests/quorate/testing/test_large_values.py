@@ -30,14 +30,14 @@ def shout(text: str) -> str:
     return text.upper()
 
 
-@quorate.workflow("large.receive")
-def receive() -> bytes:
-    return PAGE.get()
+@quorate.workflow("large.reverse_and_receive")
+def reverse_and_receive(content: bytes) -> bytes:
+    return reverse(reverse(content)) + PAGE.get()
 
 
 @pytest.fixture(autouse=True)
 def _register(cluster: Cluster) -> None:
-    cluster.register(reverse, double, shout, receive)
+    cluster.register(reverse, double, shout, reverse_and_receive)
 
 
 def test_bytes_reach_the_handler_and_return(cluster: Cluster) -> None:
@@ -71,7 +71,7 @@ def test_async_handle_downloads_its_result() -> None:
 
 
 def test_signal_carries_a_large_value() -> None:
-    handle = receive.submit()
+    handle = reverse_and_receive.submit(b"")
     handle.signal(PAGE, SCAN)
     assert handle.result() == SCAN
 
