@@ -21,7 +21,23 @@ BYTES = (b"", b"\0", b"\x02", b"\xc1", b"\x91" * 5_000, b"[" * 5_000, bytes(70_0
 DEEP = msgspec.Raw(b"\x91" * 5_000 + b"\x00")
 SEQUENCES = (inspect.ListType, inspect.VarTupleType, inspect.SetType, inspect.FrozenSetType)
 
-describe: Callable[[Any], inspect.Type] = functools.cache(inspect.type_info)
+_TYPE_ATTRIBUTES = frozenset({"type", "types", "fields", "item_type", "item_types", "key_type", "value_type"})
+
+
+def _strip_metadata(node: Any, seen: set[int]) -> Any:
+    """Replace each type that has a description with the type itself."""
+    if isinstance(node, inspect.Metadata):
+        return _strip_metadata(node.type, seen)
+    if isinstance(node, tuple):
+        return tuple(_strip_metadata(item, seen) for item in node)
+    if isinstance(node, inspect.Type | inspect.Field) and id(node) not in seen:
+        seen.add(id(node))
+        for name in _TYPE_ATTRIBUTES.intersection(node.__struct_fields__):
+            setattr(node, name, _strip_metadata(getattr(node, name), seen))
+    return node
+
+
+describe: Callable[[Any], inspect.Type] = functools.cache(lambda kind: _strip_metadata(inspect.type_info(kind), set()))
 
 
 class Nested(msgspec.Struct, frozen=True):
@@ -99,7 +115,7 @@ def _scalar_example(declared: inspect.Type) -> Any:
 def _field_example(field: inspect.Field, hints: Hints) -> Any:
     if field.name in hints and _fits(field.type, hints[field.name]):
         return hints[field.name]
-    if field.required:
+    if field.default is field.default_factory is msgspec.NODEFAULT:  # It is required, or unset by default.
         return example(field.type, hints)
     return tree_of(field.default_factory() if callable(field.default_factory) else field.default)
 
