@@ -83,7 +83,8 @@ def is_reference(value: object) -> bool:
 def may_have_references(data: object) -> bool:
     """Search JSON data quickly for the text that all references and escaped keys contain."""
     with contextlib.suppress(TypeError, ValueError, OverflowError, RecursionError):  # Sending the data reports these.
-        return b"$result" in msgspec.json.encode(data)
+        encoded = msgspec.json.encode(data)
+        return b"$" in encoded and b"$result" in encoded  # A search for one byte is much faster on large values.
     return False
 
 

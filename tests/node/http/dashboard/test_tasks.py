@@ -123,7 +123,7 @@ async def test_task_page_links_to_relatives_and_pages_through_children(site: Sit
 
 
 async def test_list_shows_shortened_and_escaped_arguments(site: Site) -> None:
-    await site.post("/v1/tasks", {"handler": "shop.ship", "args": {"note": "<b>" + "é" * 50_000}})
+    await site.post("/v1/tasks", {"handler": "shop.ship", "args": {"note": "<b>" + "é" * 10_000}})
     page = await Visitor(site).get("tasks")
     assert '{"note":"<b>éé' in page.text
     assert ("<b>" in page.html, "é…" in page.text, page.html.count("é") < 100) == (False, True, True)
