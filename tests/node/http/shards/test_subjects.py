@@ -7,6 +7,7 @@ import msgspec
 import pytest
 
 from quorate.api.endpoint import Endpoint
+from quorate.conversion.blobs import identify
 from quorate.node.http import router  # noqa: F401 - registers the routes
 from quorate.node.http.route import ROUTES
 from quorate.node.http.routing.subjects import Subjects, find_subjects, find_wait_s
@@ -23,7 +24,8 @@ async def subjects_of(name: str, body: object = None, /, **query: str) -> Subjec
     async def read_body() -> bytes:
         return body if isinstance(body, bytes) else msgspec.json.encode(body or {})
 
-    request = SimpleNamespace(query=query, path_param="0" * 26, body=read_body)
+    identifier = identify("n", b"content") if name == "blob_download" else "0" * 26
+    request = SimpleNamespace(query=query, path_param=identifier, body=read_body)
     return await find_subjects(ENDPOINTS[name], cast(Any, request))
 
 
