@@ -26,9 +26,10 @@ def skip_record_of_duplicate(patch: Patcher) -> None:
 
 def keep_first_debounced_arguments(patch: Patcher) -> None:
     """Postpone a debounced task without replacing its arguments."""
+    replace_submission = submit.replace_submission
 
     def mutated(store: Store, task: Task, new: NewTask, deadline_ms: int) -> None:
-        submit.replace_submission(store, task, replace(new, args=task.args), deadline_ms)
+        replace_submission(store, task, replace(new, args=task.args), deadline_ms)
 
     patch.setattr(submit, "replace_submission", mutated)
 
@@ -43,8 +44,8 @@ def ignore_debounce_limit(patch: Patcher) -> None:
     postpone = submit.postpone
 
     def mutated(store: Store, task: Task, waited_ms: int) -> None:
-        assert task.runtime is not None
-        task.runtime.debounce_limit_age = 0
+        if task.runtime is not None:
+            task.runtime.debounce_limit_age = 0
         postpone(store, task, waited_ms)
 
     patch.setattr(submit, "postpone", mutated)

@@ -339,7 +339,7 @@ INJECTED_BUGS = [
     InjectedBug("valid_start", handlers.omit_dependency_results, QUIET),
     InjectedBug("suspects_isolated", handlers.forget_suspects, TASK_OPTIONS),
     InjectedBug("handlers_stopped", handlers.skip_handler_cancellation, FROZEN),
-    InjectedBug("no_overlap", handlers.forget_stopping_attempts, replace(THROTTLED, seed=5)),
+    InjectedBug("no_overlap", handlers.forget_stopping_attempts, replace(THROTTLED, seed=1)),
     InjectedBug("handlers_warned", handlers.skip_session_loss_signal, FROZEN),
     InjectedBug(
         "retention_bounded",
