@@ -1,0 +1,119 @@
+"""Large values survive the loss of real peers, damaged files and a restore."""
+
+import hashlib
+import os
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+import quorate
+from quorate import patterns
+from quorate.cli.app import main
+from tests.live import blob_handlers as handlers
+from tests.live.processes import LiveCluster
+from tests.polling import eventually
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[LiveCluster]:
+    shutil.copy(handlers.__file__, tmp_path / "app.py")
+    with LiveCluster(tmp_path, more="modules: [app]\n").running() as peers:
+        yield peers
+
+
+def connect(cluster: LiveCluster, peers: str = "abc") -> quorate.Client:
+    return quorate.Client([cluster.url(peer) for peer in peers])
+
+
+def blob_files(cluster: LiveCluster, peer: str) -> list[Path]:
+    return [path for path in (cluster.directory / "data" / peer / "blobs").iterdir() if path.is_file()]
+
+
+def wipe(cluster: LiveCluster, *peers: str) -> None:
+    cluster.kill(*peers)
+    for peer in peers:
+        shutil.rmtree(cluster.directory / "data" / peer)
+
+
+def is_voter(cluster: LiveCluster, peer: str) -> bool:
+    return any(member["id"] == peer and member["role"] == "voter" for member in cluster.view(peer)["peers"])
+
+
+def rejoin(cluster: LiveCluster, peer: str) -> None:
+    cluster.start(peer)
+    cluster.wait_until_ready(peer)
+    eventually(lambda: is_voter(cluster, peer), 60.0, f"{peer} votes again")
+
+
+def test_argument_survives_the_loss_of_the_accepting_peer(cluster: LiveCluster) -> None:
+    data, accepting = os.urandom(50_000_000), str(cluster.leader())
+    with connect(cluster, accepting) as client:
+        task = client.submit(handlers.reverse.options(held=True), data).id
+    wipe(cluster, accepting)
+    with connect(cluster, "abc".replace(accepting, "")) as client:
+        client.ready(task)
+        assert hashlib.sha256(client.task(task).result(60)).digest() == hashlib.sha256(data[::-1]).digest()
+
+
+def test_argument_survives_the_replacement_of_every_peer(cluster: LiveCluster) -> None:
+    data = os.urandom(20_000_000)
+    with connect(cluster) as client:
+        task = client.submit(handlers.digest.options(held=True), data).id
+        for peer in cluster.ids:
+            wipe(cluster, peer)
+            rejoin(cluster, peer)
+            assert [path.stat().st_size for path in blob_files(cluster, peer)] == [len(data)]
+        client.ready(task)
+        assert client.task(task).result(60) == hashlib.sha256(data).hexdigest()
+
+
+def test_workers_replace_corrupt_and_deleted_copies(cluster: LiveCluster) -> None:
+    data = os.urandom(1_000_000)
+    with connect(cluster) as client:
+        source = client.submit(handlers.reverse, data)
+        source.result(30)
+        eventually(lambda: all(len(blob_files(cluster, peer)) == 2 for peer in "abc"), 30.0, "all peers have copies")
+        for corrupt, deleted in zip(blob_files(cluster, "a"), blob_files(cluster, "b"), strict=True):
+            corrupt.write_bytes(bytes(len(data)))
+            deleted.unlink()
+        for peer in "ab":
+            reader = client.submit(handlers.digest.options(where={"peer": peer}), source.output)
+            assert reader.result(30) == hashlib.sha256(data[::-1]).hexdigest()
+            assert reader.info().peer == peer
+
+
+def test_backup_restores_arguments_and_results(cluster: LiveCluster, tmp_path: Path) -> None:
+    data, backup = os.urandom(5_000_000), tmp_path / "cluster.backup"
+    with connect(cluster) as client:
+        finished = client.submit(handlers.reverse, data)
+        finished.result(30)
+        held = client.submit(handlers.digest.options(held=True), data[1:]).id
+    assert main(["--cluster", str(cluster.file), "snapshot", "save", str(backup)]) == 0
+    wipe(cluster, *cluster.ids)
+    assert main(["snapshot", "restore", str(backup), str(cluster.file), "b"]) == 0
+    for peer in "bac":
+        rejoin(cluster, peer)
+    wipe(cluster, "b")
+    with connect(cluster, "ac") as client:
+        client.ready(held)
+        assert client.task(held).result(60) == hashlib.sha256(data[1:]).hexdigest()
+        assert client.task(finished.id).result(60) == data[::-1]
+
+
+def test_workflow_processes_a_document_in_pages(cluster: LiveCluster) -> None:
+    document = os.urandom(50 * handlers.PAGE_BYTES)
+    with connect(cluster) as client:
+        assert client.submit(handlers.reverse_pages, document).result(60) == document[::-1]
+
+
+@pytest.mark.timeout(900)
+def test_map_reduce_accepts_100_000_items(tmp_path: Path) -> None:
+    items = list(range(100_000))
+    shutil.copy(handlers.__file__, tmp_path / "app.py")
+    with LiveCluster(tmp_path, "a", "modules: [app]\n").running() as peer, connect(peer, "a") as client:
+        handle = client.submit(patterns.map_reduce(items, map=handlers.square, reduce=handlers.total))
+        assert handle.result(840) == sum(item * item for item in items)
