@@ -275,6 +275,7 @@ class Node:
     def _open_blobs(self) -> None:
         files = BlobDirectory(self.me.data / blobs.DIRECTORY_NAME, self.settings.free_space_floor_bytes)
         files.prepare()
+        self._inbox_cleared_at = self._loop.time()
         self.blobs = ThreadedBlobs(files, self._loop, lambda: self.driver.wake())  # noqa: PLW0108 - created later
         self._cleanups.append(self.blobs.close)
 
@@ -465,9 +466,11 @@ class Node:
         if now - self._usage_sampled_at >= usage_interval_s:
             self._usage_sampled_at, used = now, measure_usage(self.host)
             self.peer.execution.meter.record_host_usage(used.cpu, used.memory)
+        if now - self._inbox_cleared_at >= blobs.ABANDONED_S / 2:
+            self._inbox_cleared_at = now
+            self._clear_blob_inbox()
         if now - self._pruned_at >= MAINTENANCE_INTERVAL_S:
             self._pruned_at = now
-            self._clear_blob_inbox()
             self.history.shrink(self.peer.machine.deletion_floor(self.peer.replica.cluster_time.age()))
 
     def _catch_up_progress(self) -> CatchUpProgress:

@@ -140,7 +140,11 @@ class JournalService:
                 respond(self._page(request.task, request.status.seen))
             elif isinstance(outcome, Refused) and outcome.reason == "stale_lookup":
                 self.append(request, respond)
-            elif isinstance(outcome, Refused) and DELAYING_REASONS.fullmatch(outcome.reason):
+            elif (
+                isinstance(outcome, Refused)
+                and DELAYING_REASONS.fullmatch(outcome.reason)
+                and outcome.code != "quota.blobs"
+            ):
                 respond(Refused("delayed", outcome.detail))
             else:
                 respond(outcome)

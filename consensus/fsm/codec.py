@@ -9,11 +9,12 @@ from typing import Annotated
 
 import msgspec
 
+from quorate.consensus.fsm.records.core import unpack_task
 from quorate.consensus.fsm.store.msgpack_depth import is_shallow
 from quorate.consensus.protocol.bounds import MAX_ITEMS
 from quorate.consensus.protocol.commands import Command, LogEntry, Op
 from quorate.consensus.protocol.commands.entry import NO_ADJUSTMENTS, ClockAdjustments, Expiry, RecoveryEntry
-from quorate.scheduling.model.task import HlcTimestamp, Ms
+from quorate.scheduling.model.task import HlcTimestamp, Ms, Task
 
 MAX_SALVAGED_BYTES = 256 * 1024
 """A larger entry with an invalid operation is ignored entirely, because searching it would block the peer."""
@@ -79,3 +80,13 @@ def _read_op(raw: msgspec.Raw) -> list[Op]:
         return [_decode_op(raw)]
     except _DECODE_ERRORS:
         return []
+
+
+def unpack_untrusted(record: bytes) -> Task | None:
+    """Decode a task record supplied in a command, or return None if it is invalid."""
+    if not is_shallow(record):
+        return None
+    try:
+        return unpack_task(record)
+    except (msgspec.MsgspecError, ValueError):
+        return None

@@ -235,6 +235,9 @@ class Outbox:
     def _accept(
         self, tasks: Sequence[NewTask], reply: Reply, remote: RemoteSubmission | None, *, was_sent: bool
     ) -> None:
+        if (rejection := self._replica.blobs.check_unregistered(blobs_in(*tasks, remote and remote.body))) is not None:
+            reply(rejection, 0)
+            return
         # A dependency that this replica does not know is checked on delivery.
         if (rejection := check_dependency_scopes(self._replica, tasks, allow_unknown=True)) is not None:
             reply(rejection, 0)

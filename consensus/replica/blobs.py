@@ -26,7 +26,7 @@ from quorate.consensus.protocol.members import majority_of
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.replica.blob_transfers import MAX_TRANSFERS, BlobTransfers, FileJobs
 from quorate.consensus.replica.proposer import Reply
-from quorate.conversion.blobs import BlobId, identify
+from quorate.conversion.blobs import BlobId, identify, size_of
 
 if TYPE_CHECKING:
     from quorate.consensus.replica.replica import Replica
@@ -102,6 +102,12 @@ class BlobStore:
         if replica.ports.disk.free_bytes() - size_bytes < replica.settings.free_space_floor_bytes:
             return _DISK_FULL
         return replica.machine.check_blob_capacity(namespace, size_bytes)
+
+    def check_unregistered(self, blobs: Collection[BlobId]) -> Refused | None:
+        """Return a rejection if these blobs would not fit in the cluster together with those of the outbox."""
+        machine = self._replica.machine
+        waiting = {*blobs, *self.offline_blobs()} - machine.blobs.records.keys() if blobs else ()
+        return machine.check_blob_capacity("", sum(map(size_of, waiting))) if waiting else None
 
     def hold(self, command: Command, deadline: float, propose: Callable[[], None], reply: Reply) -> bool:
         """Return whether a command must wait for its blobs. If so, call `propose` later, or `reply` on failure."""
@@ -313,8 +319,9 @@ class BlobStore:
         if self._dirty:
             self._replica.ticker.request_tick()
 
-    def _on_reported(self, blobs: Collection[BlobId], _outcome: Outcome, _index: int) -> None:
+    def _on_reported(self, blobs: Collection[BlobId], outcome: Outcome, _index: int) -> None:
         self._reporting.difference_update(blobs)
+        self._has_caught_up &= isinstance(outcome, Done)  # The next report waits until the cluster answers again.
 
     def _remove_later(self, blob: BlobId, *, is_needed: bool) -> None:
         """Delete an unregistered file at the second comparison, which lets a lagging replica see its registration."""

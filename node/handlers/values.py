@@ -89,7 +89,7 @@ class ValueStore:
                 if not isinstance(error, OperationTimeoutError) or self._find_stop_reason():
                     break
         lost = ValueLostError(f"cannot read a value of {blobs.size_of(blob):,} bytes: {error}")
-        lost.is_final = error.reason == "blob_lost"
+        lost.is_final = error.reason in ("blob_lost", "unknown_blob")
         raise lost
 
     def prefetch(self, values: Iterable[bytes]) -> None:
@@ -102,6 +102,8 @@ class ValueStore:
 
     def dump(self, data: Any, max_bytes: int, *, is_arguments: bool = False) -> tuple[bytes, int]:
         """Return the stored form of JSON data and its size. If that exceeds `max_bytes`, it must be discarded."""
+        if data is None or type(data) in (bool, int, float):
+            return (stored := encode_json(data)), len(stored)
         written: dict[BlobId, int] = {}
 
         def write(content: bytes) -> BlobId:

@@ -9,6 +9,7 @@ import msgspec
 import pytest
 
 import quorate
+from quorate.consensus.protocol.commands import SetNamespace
 from quorate.conversion.blobs import size_of
 from quorate.testing import Cluster
 
@@ -142,6 +143,15 @@ def test_workflow_splits_a_document_and_merges_its_pages(cluster: Cluster) -> No
     pages = [document[start : start + 100_000][::-1] for start in range(0, len(document), 100_000)]
     assert cluster.run(process) == hash_of(b"".join(pages))
     assert stored_sizes(cluster) == [100_000] * 100 + [5_000_000] * 2
+
+
+def test_step_fails_if_its_result_exceeds_the_quota(cluster: Cluster) -> None:
+    peer = cluster._world.hosts[cluster.leader].live_peer
+    peer.propose(SetNamespace("default", blob_bytes=6_000_000), peer.now() + 10.0, lambda _outcome, _index: None)
+    with pytest.raises(quorate.TaskFailedError, match="exceed its quota"):
+        cluster.run(process)
+    with pytest.raises(quorate.TaskFailedError, match=r"ValueNotStored.*exceed its quota"):
+        cluster.run(produce, 2_000_000)
 
 
 def test_restart_releases_the_earlier_arguments(cluster: Cluster) -> None:

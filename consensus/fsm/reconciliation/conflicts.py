@@ -8,6 +8,7 @@ from collections.abc import Iterator
 
 import msgspec
 
+from quorate.consensus.fsm.codec import unpack_untrusted
 from quorate.consensus.fsm.reconciliation import episodes
 from quorate.consensus.fsm.records.conflicts import (
     NO_TASK,
@@ -25,7 +26,7 @@ from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.tables import encode
 from quorate.consensus.fsm.tasks.deadlines import DEADLINE
 from quorate.consensus.fsm.tasks.failures import is_in_failure_handler
-from quorate.consensus.fsm.tasks.submit import is_plausible, unpack_untrusted
+from quorate.consensus.fsm.tasks.submit import is_plausible
 from quorate.consensus.protocol.commands import SetError, SetResult
 from quorate.consensus.protocol.commands.reconciliation import OfflineResult
 from quorate.scheduling.model.options import PartitionOptions

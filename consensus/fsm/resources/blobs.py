@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from quorate.consensus.fsm.codec import read_command
+from quorate.consensus.fsm.codec import read_command, unpack_untrusted
 from quorate.consensus.fsm.records.blobs import BlobRecord
 from quorate.consensus.fsm.store.retention import expired_end_seq, release_history_blobs
 from quorate.consensus.fsm.store.store import Store
@@ -32,7 +32,7 @@ _PARTS: dict[type, Callable[[Any], Iterable[object]]] = {
     commands.FinishedDependency: lambda found: [found.result],
     commands.OfflineResult: lambda result: [result.new, *result.ops],
     commands.Reconcile: lambda reconcile: reconcile.results,
-    commands.RetryTask: lambda retry: [retry.record, *retry.found],
+    commands.RetryTask: lambda retry: [_read_arguments(retry.record), *retry.found],
     commands.SaveCheckpoint: lambda save: [save.checkpoint],
     commands.SendSignal: lambda signal: [signal.value],
     commands.SetResult: lambda outcome: [outcome.result],
@@ -53,6 +53,12 @@ def blobs_in(*parts: object) -> list[BlobId]:
         elif type(part) in _PARTS:
             found += blobs_in(*_PARTS[type(part)](part))
     return found
+
+
+def _read_arguments(record: bytes) -> bytes:
+    """Return the arguments of an encoded task. Its other fields, such as labels, may only look like references."""
+    task = unpack_untrusted(record)
+    return b"" if task is None else all_arguments(task)
 
 
 def check_registered(store: Store, blobs: Iterable[BlobId]) -> Refused | None:

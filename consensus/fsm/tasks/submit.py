@@ -19,12 +19,12 @@ Invariants:
 import msgspec
 from msgspec.structs import replace
 
+from quorate.consensus.fsm.codec import unpack_untrusted
 from quorate.consensus.fsm.idempotency import KeyUse, find_duplicate, record_duplicate
-from quorate.consensus.fsm.records.core import NotifyState, Tombstone, unpack_task
+from quorate.consensus.fsm.records.core import NotifyState, Tombstone
 from quorate.consensus.fsm.resources import namespaces
 from quorate.consensus.fsm.resources.configs import validate_task_configs
 from quorate.consensus.fsm.resources.priority import propagate_urgency, update_boost
-from quorate.consensus.fsm.store.msgpack_depth import is_shallow
 from quorate.consensus.fsm.store.ownership import check_owned
 from quorate.consensus.fsm.store.retention import is_purged, is_retained, mark_purged
 from quorate.consensus.fsm.store.store import Store
@@ -434,16 +434,6 @@ def _from_history(store: Store, command: RetryTask) -> Task | Refused:
     if task.key and (task.namespace, task.key) in store.keys:
         return reject("key_reused.retry", field="key", key=task.key)
     return task
-
-
-def unpack_untrusted(record: bytes) -> Task | None:
-    """Decode a task record supplied in a command, or return None if it is invalid."""
-    if not is_shallow(record):
-        return None
-    try:
-        return unpack_task(record)
-    except (msgspec.MsgspecError, ValueError):
-        return None
 
 
 def is_plausible(store: Store, task: Task) -> bool:

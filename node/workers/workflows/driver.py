@@ -19,6 +19,7 @@ import msgspec
 from quorate.consensus.protocol.commands import Refused, StageTasks
 from quorate.consensus.protocol.commands.workflows import AppendJournal
 from quorate.consensus.protocol.handler_rpc import ReadJournal
+from quorate.conversion.blobs import find_blobs
 from quorate.node.handlers.context import Context
 from quorate.node.handlers.effects import EffectBuffer
 from quorate.node.handlers.rpc import OperationTimeoutError, to_error
@@ -166,7 +167,7 @@ class Driver:
             self._write_or_suspend(list(itertools.islice(outbox, count)))
             for _ in range(count):
                 outbox.popleft()
-        if tasks or effects:
+        if tasks or effects or any(isinstance(each, Ended) and find_blobs(each.result or b"") for each in records):
             if (rejection := self._write([*outbox, *records], tasks, effects)) is not None:
                 return rejection
         else:
@@ -379,7 +380,7 @@ class Driver:
 
     def _record_step(self, call: Call, outcome: AttemptOutcome) -> None:
         ended = Ended(call.id)
-        if isinstance(outcome, Succeeded) and (outcome.staged or outcome.effects):
+        if isinstance(outcome, Succeeded) and (outcome.staged or outcome.effects or find_blobs(outcome.result)):
             rejection = self._append([Ended(call.id, outcome.result)], outcome.staged, outcome.effects)
             if rejection is None:
                 return

@@ -175,6 +175,9 @@ class FakeBlobs:
     def __init__(self, peer: "FakePeer") -> None:
         self._peer = peer
 
+    def check_unregistered(self, blobs: Sequence[str]) -> Refused | None:
+        return None
+
     def check_capacity(self, namespace: str, size_bytes: int) -> Refused | None:
         return self._peer.machine.check_blob_capacity(namespace, size_bytes)
 
