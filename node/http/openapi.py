@@ -9,11 +9,12 @@ from typing import Any, Final
 import msgspec
 from aiohttp import web
 
-from quorate.api import blobs, join_tokens
 from quorate.api import cluster as api
+from quorate.api import join_tokens
 from quorate.api.endpoint import ANY_PERMISSION, BINARY, JSON, NDJSON, SSE, Endpoint, ResponseVariant, RetrySafety
 from quorate.api.events import EventId, GapInfo
 from quorate.api.reconciliation import OutboxEntryInfo
+from quorate.api.tasks import DOWNLOAD_BLOB
 from quorate.api.types import (
     ProblemInfo,
 )
@@ -219,7 +220,7 @@ def _error_statuses(endpoint: Endpoint[Any]) -> set[int]:
         statuses |= {404, 409, 413, 504}
     if endpoint.requests or endpoint.accepts_any_json:
         statuses |= {413, 415, 417}
-    if endpoint is blobs.DOWNLOAD:
+    if endpoint is DOWNLOAD_BLOB:
         statuses |= {410, 504}
     if "If-Match" in endpoint.headers:
         statuses.add(412)

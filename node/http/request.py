@@ -11,9 +11,9 @@ import msgspec
 from aiohttp import web
 from aiohttp.web_request import BaseRequest
 
-from quorate.api.blobs import LINKS_HEADER
 from quorate.api.endpoint import ANY_PERMISSION, Endpoint, Permission
 from quorate.api.shards import FORWARDED_HEADER, PRINCIPAL_HEADER, SHARD_HEADER
+from quorate.api.tasks import LINKS_HEADER
 from quorate.api.types import MAX_WAIT_S, PATTERN_END
 from quorate.consensus.protocol.commands import Command, IdempotentCommand
 from quorate.consensus.protocol.commands.entry import scope_key

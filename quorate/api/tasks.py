@@ -7,9 +7,8 @@ from typing import Annotated, Any, Final, Literal
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
-from quorate.api.blobs import LINKS_HEADER
-from quorate.api.endpoint import NDJSON, TIMEOUT_HEADERS, WAIT_HEADERS, Endpoint, ResponseVariant, RetrySafety
-from quorate.api.parameters import FilteredPageQuery, Query, ReadQuery
+from quorate.api.endpoint import BINARY, NDJSON, TIMEOUT_HEADERS, WAIT_HEADERS, Endpoint, ResponseVariant, RetrySafety
+from quorate.api.parameters import FilteredPageQuery, NamespaceQuery, Query, ReadQuery
 from quorate.api.shards import MergedListInfo
 from quorate.api.types import (
     MAX_QUOTA,
@@ -37,6 +36,8 @@ from quorate.scheduling.model.types import PATTERN_END, TERMINAL_STATES
 from quorate.scheduling.placement.constraints import ATTRIBUTE_DESCRIPTION
 from quorate.scheduling.placement.resources import AMOUNT_DESCRIPTION, MAX_RESOURCES, NAME_PATTERN
 
+LINKS_HEADER: Final = "Quorate-Blobs"
+"""With the value `link`, a response refers to the blobs of a result instead of including their content."""
 PREFERRED_PEER_HEADER: Final = "Quorate-Preferred-Peer"
 """Response header in which a follower names the leader, if further submissions should go there."""
 SHORT_STREAM_BYTES: Final = 512 * 1024
@@ -726,6 +727,32 @@ class CheckpointListInfo(msgspec.Struct):
     resumes_from: int | None
 
 
+class BlobInfo(msgspec.Struct):
+    """A reference to a blob. It can replace an argument, a signal's value or any part of them.
+
+    Attributes:
+        kind: `blob` if the content is a `bytes` value, or `document` if it is JSON.
+        id: Blob ID, which is valid in one namespace.
+        size: Size of the content in bytes.
+        url: Path from which the content can be downloaded.
+    """
+
+    kind: Literal["blob", "document"] = msgspec.field(name="$quorate")
+    id: str
+    size: int
+    url: str
+
+
+class UploadQuery(NamespaceQuery, kw_only=True):
+    """The options of an upload.
+
+    Attributes:
+        accept: With `local`, only this peer stores the blob, for a submission to its outbox.
+    """
+
+    accept: Literal["cluster", "local"] = "cluster"
+
+
 class SubmitQuery(Query, kw_only=True):
     """The options of a submission.
 
@@ -912,5 +939,30 @@ RESTORE: Final = Endpoint(
     permission="operate",
     retry=RetrySafety.IDEMPOTENT,
     requests=(CheckpointRestoreRequest,),
+    namespaced=True,
+)
+UPLOAD_BLOB: Final = Endpoint(
+    "POST",
+    "/v1/blobs",
+    "blob_upload",
+    "Upload a large argument. It is deleted unless a task or signal refers to it within ten minutes",
+    BlobInfo,
+    permission="submit",
+    retry=RetrySafety.IDEMPOTENT,
+    body_required=True,
+    accepts_any_json=True,
+    accepts_binary=True,
+    status=201,
+    query=UploadQuery,
+)
+DOWNLOAD_BLOB: Final = Endpoint(
+    "GET",
+    "/v1/blobs/{id}",
+    "blob_download",
+    "Download a large argument or result",
+    bytes,
+    permission="read",
+    content_type=BINARY,
+    response_headers=("Content-Disposition",),
     namespaced=True,
 )

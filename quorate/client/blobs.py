@@ -6,9 +6,8 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from quorate.api.blobs import DOWNLOAD, UPLOAD
 from quorate.api.endpoint import BINARY
-from quorate.api.tasks import TaskInfo
+from quorate.api.tasks import DOWNLOAD_BLOB, UPLOAD_BLOB, TaskInfo
 from quorate.client.transport.http import HttpTransport
 from quorate.conversion.blobs import BlobId, find_blobs, is_intact, namespace_of, size_of, unpack
 from quorate.conversion.plain import SCALARS, encode_json
@@ -45,7 +44,9 @@ async def _upload(
     for blob, content in blobs.items():
         query = {"namespace": namespace_of(blob), "accept": accept}
         try:
-            await transport.call(UPLOAD, body=content, content_type=BINARY, query=query, transfer_bytes=len(content))
+            await transport.call(
+                UPLOAD_BLOB, body=content, content_type=BINARY, query=query, transfer_bytes=len(content)
+            )
         except RequestRejectedError as error:
             if error.status != HTTPStatus.TOO_MANY_REQUESTS:
                 raise
@@ -72,7 +73,7 @@ async def load_value(transport: HttpTransport, data: Any, decode: Callable[[byte
 
 
 async def _download(transport: HttpTransport, blob: BlobId) -> bytes:
-    content = await transport.call(DOWNLOAD, blob, namespace=namespace_of(blob), transfer_bytes=size_of(blob))
+    content = await transport.call(DOWNLOAD_BLOB, blob, namespace=namespace_of(blob), transfer_bytes=size_of(blob))
     if not is_intact(blob, [content]):
-        raise DOWNLOAD.invalid_response(ValueError("the content does not match its checksum"))
+        raise DOWNLOAD_BLOB.invalid_response(ValueError("the content does not match its checksum"))
     return content

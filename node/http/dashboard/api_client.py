@@ -10,9 +10,9 @@ from aiohttp import web
 from aiohttp.web_request import BaseRequest
 from multidict import CIMultiDict, CIMultiDictProxy
 
-from quorate.api.blobs import DOWNLOAD, LINKS_HEADER
 from quorate.api.endpoint import JSON, Endpoint, PathParameter
 from quorate.api.shards import SHARD_HEADER
+from quorate.api.tasks import DOWNLOAD_BLOB, LINKS_HEADER
 from quorate.node.http.request import BodyWriter, HttpRequest
 from quorate.node.http.settings import HttpSettings
 
@@ -79,9 +79,9 @@ class ApiClient:
 
     async def download(self, blob: str) -> web.StreamResponse:
         """Send the content of a blob to the visitor."""
-        request = HttpRequest(self._raw, DOWNLOAD, DOWNLOAD.format_path(blob), "", self._settings)
+        request = HttpRequest(self._raw, DOWNLOAD_BLOB, DOWNLOAD_BLOB.format_path(blob), "", self._settings)
         request.headers = CIMultiDictProxy(CIMultiDict(self._headers))
-        return await self._dispatch(DOWNLOAD, request)
+        return await self._dispatch(DOWNLOAD_BLOB, request)
 
 
 class _PageApiRequest(HttpRequest):

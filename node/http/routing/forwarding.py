@@ -7,9 +7,9 @@ from urllib.parse import quote
 
 from aiohttp import web
 
-from quorate.api.blobs import LINKS_HEADER
 from quorate.api.endpoint import Endpoint
 from quorate.api.shards import FORWARDED_HEADER, SHARD_MAP_HEADER
+from quorate.api.tasks import LINKS_HEADER
 from quorate.conversion.blobs import find_blobs, namespace_of, size_of
 from quorate.conversion.uploads import find_documents
 from quorate.node.http.blob_gateway import transfer_s

@@ -2,8 +2,8 @@
 
 from collections.abc import Iterable, Mapping
 
-from quorate.api.blobs import UPLOAD
 from quorate.api.endpoint import BINARY
+from quorate.api.tasks import UPLOAD_BLOB
 from quorate.conversion.blobs import BlobId, namespace_of, size_of
 from quorate.node.http.blob_gateway import BlobGateway, transfer_s
 from quorate.node.http.shards.client import ShardClient, ShardRequest
@@ -19,12 +19,12 @@ async def upload_local_blobs(
         if not await files.is_local(blob):
             continue
         request = ShardRequest(
-            method=UPLOAD.method,
-            target=f"{UPLOAD.path}?namespace={namespace_of(blob)}",
+            method=UPLOAD_BLOB.method,
+            target=f"{UPLOAD_BLOB.path}?namespace={namespace_of(blob)}",
             headers={**credentials, "Content-Type": BINARY, "Content-Length": str(size_of(blob))},
             body=files.read(blob),
             timeout_s=TIMEOUT_S,
             wait_s=transfer_s(size_of(blob)),
         )
-        if (response := await client.send(shard, request)).status != UPLOAD.status:
+        if (response := await client.send(shard, request)).status != UPLOAD_BLOB.status:
             raise response.to_problem()

@@ -15,8 +15,8 @@ from typing import Final
 import msgspec
 
 from quorate.api import tasks as api
-from quorate.api.blobs import LINKS_HEADER
 from quorate.api.endpoint import JSON
+from quorate.api.tasks import LINKS_HEADER
 from quorate.consensus.islands.outbox import OutboxEntry
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import Done, Refused

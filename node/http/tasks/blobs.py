@@ -12,9 +12,9 @@ from typing import Final
 from aiohttp import web
 from msgspec.structs import replace
 
-from quorate.api import blobs as api
-from quorate.api.blobs import BlobInfo, UploadQuery
+from quorate.api import tasks as api
 from quorate.api.endpoint import BINARY, JSON
+from quorate.api.tasks import BlobInfo, UploadQuery
 from quorate.conversion.blobs import REFERENCE, find_blobs, namespace_of, size_of
 from quorate.node.admission.errors import ProblemError
 from quorate.node.http.blob_gateway import CHUNK_BYTES, check_size
@@ -27,7 +27,7 @@ from quorate.scheduling.model.task import Task
 _WHOLE_REFERENCE: Final = re.compile(REFERENCE.pattern + rb"\}")
 
 
-@route(api.UPLOAD)
+@route(api.UPLOAD_BLOB)
 async def upload(service: HttpService, request: HttpRequest, query: UploadQuery) -> BlobInfo:
     namespace, timeout_s, is_local = query.namespace, request.timeout_s(), query.accept == "local"
     is_document, limit_bytes = request.content_type() == JSON, service.settings.limits.args_bytes
@@ -38,10 +38,10 @@ async def upload(service: HttpService, request: HttpRequest, query: UploadQuery)
     blob = await service.blobs.receive(request, namespace, limit_bytes)
     if not is_local:
         await service.blobs.store(blob, timeout_s)
-    return BlobInfo("document" if is_document else "blob", blob, size_of(blob), api.DOWNLOAD.format_path(blob))
+    return BlobInfo("document" if is_document else "blob", blob, size_of(blob), api.DOWNLOAD_BLOB.format_path(blob))
 
 
-@route(api.DOWNLOAD)
+@route(api.DOWNLOAD_BLOB)
 async def download(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     blob = request.path_param
     request.authorize_object(namespace_of(blob))

@@ -13,10 +13,10 @@ from typing import Protocol, TypeVar, Unpack
 import msgspec
 
 from quorate.api import events as events_api
-from quorate.api.blobs import LINKS_HEADER
 from quorate.api.cluster import LIVEZ
 from quorate.api.endpoint import Endpoint, PathParameter
 from quorate.api.shards import SHARD_HEADER
+from quorate.api.tasks import LINKS_HEADER
 from quorate.client.protocol.failover import (
     PEER_TIMEOUT_S,
     Failover,
