@@ -3,7 +3,7 @@
 from quorate.consensus.admin.membership import VoterReplacer
 from quorate.consensus.fsm.tasks import transitions
 from quorate.consensus.protocol import revocations
-from quorate.consensus.protocol.members import RaftMember
+from quorate.consensus.protocol.members import ConfChange, RaftMember
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.raft import Raft, confchange
 from quorate.consensus.raft.confchange import ConfChanger
@@ -22,6 +22,13 @@ def overlap_membership_changes(patch: Patcher) -> None:
 def change_membership_before_first_commit(patch: Patcher) -> None:
     """Let a new leader change membership before it commits an entry of its term (Ongaro's 2015 correction)."""
     patch.setattr(ConfChanger, "may_change", lambda self, commit_index: self._roster.config.index <= commit_index)
+    request = ConfChanger.request
+
+    def mutated(self: ConfChanger, change: ConfChange, commit_index: int, now: float) -> object:
+        self.allows_voters = lambda _voters: True  # The wait for large values would also delay the change.
+        return request(self, change, commit_index, now)
+
+    patch.setattr(ConfChanger, "request", mutated)
 
 
 def promote_lagging_learner(patch: Patcher) -> None:
