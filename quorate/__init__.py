@@ -40,7 +40,7 @@ from quorate.tasks import TaskFunction, task
 from quorate.workflows import Signal, patched, restart, saga, sleep, step, workflow
 
 if TYPE_CHECKING:
-    from quorate.api.barriers import BarrierInfo, GenerationInfo
+    from quorate.api.barriers import BarrierInfo, GenerationInfo, VoteInfo
     from quorate.api.cluster import ClusterInfo
     from quorate.api.explain import AttemptLogInfo, LogLineInfo, ProgressInfo
     from quorate.api.kv import KeyValueInfo
@@ -50,7 +50,6 @@ if TYPE_CHECKING:
     from quorate.api.rollouts import RolloutInfo
     from quorate.api.schedules import OccurrenceInfo, ScheduleInfo
     from quorate.api.tasks import CheckpointInfo, TaskInfo
-    from quorate.api.votes import VoteInfo
     from quorate.client.aio import AsyncClient
     from quorate.client.aio_handle import AsyncHandle
     from quorate.client.coordination.grants import AsyncGrant, AsyncLeadership, Grant, Leadership
@@ -175,7 +174,7 @@ _LAZY_EXPORTS = {
     "RolloutInfo": "quorate.api.rollouts",
     "ScheduleInfo": "quorate.api.schedules",
     "TaskInfo": "quorate.api.tasks",
-    "VoteInfo": "quorate.api.votes",
+    "VoteInfo": "quorate.api.barriers",
     "as_completed": "quorate.client.handle",
     "pipeline": "quorate.client.pipelining",
     "configure": "quorate.client.default",

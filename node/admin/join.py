@@ -19,7 +19,7 @@ from urllib.parse import urlsplit
 import msgspec
 from urllib3.exceptions import InsecureRequestWarning
 
-from quorate.api.join_tokens import JoinInfo
+from quorate.api.credentials import JoinInfo
 from quorate.connections.tls_errors import UntrustedCertificateError, explain_validity_error
 from quorate.node.admin.http_client import send_request
 from quorate.node.admin.join_bundle import CERTIFICATES, TOKENS

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from quorate.api.join_tokens import JoinBundleInfo
+from quorate.api.credentials import JoinBundleInfo
 from quorate.consensus.status import MemberStatus
 from quorate.node.config import Address, ClusterConfig, PeerConfig, TlsConfig, TokensConfig, tokens_file
 from quorate.node.config.loader import dump_config

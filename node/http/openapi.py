@@ -10,7 +10,7 @@ import msgspec
 from aiohttp import web
 
 from quorate.api import cluster as api
-from quorate.api import join_tokens
+from quorate.api import credentials
 from quorate.api.endpoint import ANY_PERMISSION, BINARY, JSON, NDJSON, SSE, Endpoint, ResponseVariant, RetrySafety
 from quorate.api.events import EventId, GapInfo
 from quorate.api.reconciliation import OutboxEntryInfo
@@ -213,7 +213,7 @@ def _error_statuses(endpoint: Endpoint[Any]) -> set[int]:
     statuses = {400, 403, 408, 421, 429, 431, 500, 503}
     if not endpoint.public or endpoint.has_parameter("verbose"):
         statuses.add(401)
-    if "{" in endpoint.path or endpoint.has_parameter("reconciliation") or endpoint is join_tokens.AUTHORITIES:
+    if "{" in endpoint.path or endpoint.has_parameter("reconciliation") or endpoint is credentials.AUTHORITIES:
         statuses.add(404)
     if endpoint.retry is not RetrySafety.READ_ONLY:
         # The state machine may reject the command, or not apply it in time.

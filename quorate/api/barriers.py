@@ -1,21 +1,24 @@
-"""Schemas and endpoints for barriers. A generation is one use of a barrier."""
+"""Schemas and endpoints for barriers and votes, which both wait for several parties."""
 
 from datetime import datetime
-from typing import Annotated, Final, Literal
+from typing import Annotated, Any, Final, Literal
 
 import msgspec
 from msgspec import Meta
 
 from quorate.api.endpoint import WAIT_HEADERS, Endpoint, RetrySafety
-from quorate.api.parameters import ListingQuery, NamespaceQuery, NamespaceReadQuery
-from quorate.api.types import Owner, SessionId, ShortText
+from quorate.api.parameters import ListingQuery, NamespaceQuery, NamespaceReadQuery, PrefixQuery
+from quorate.api.types import EmptyRequest, Owner, SessionId, ShortText, WaitSeconds
 from quorate.scheduling.model.limits import (
     MAX_BARRIER_TIMEOUT_MS,
     MAX_RETENTION_MS,
+    MAX_VOTER_WEIGHT,
+    MAX_VOTERS,
     PARTIES_MAX,
     BarrierStyle,
     OnDeath,
 )
+from quorate.scheduling.policy.votes import Choice, VoteRule
 
 MAX_BARRIER_TIMEOUT_S: Final = MAX_BARRIER_TIMEOUT_MS // 1000
 MAX_RETENTION_S: Final = MAX_RETENTION_MS // 1000
@@ -27,6 +30,8 @@ Timeout = Annotated[
     float, Meta(ge=0.001, le=MAX_BARRIER_TIMEOUT_S, description=f"seconds, 0.001 to {MAX_BARRIER_TIMEOUT_S:,}")
 ]
 Retention = Annotated[float, Meta(ge=0, le=MAX_RETENTION_S, description=f"seconds, 0 to {MAX_RETENTION_S:,}")]
+Weight = Annotated[int, Meta(ge=1, le=MAX_VOTER_WEIGHT, description=f"an integer from 1 to {MAX_VOTER_WEIGHT:,}")]
+Quorum = Annotated[int, Meta(ge=1, le=MAX_VOTERS * MAX_VOTER_WEIGHT, description="an integer, at least 1")]
 
 
 class BarrierArriveRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -106,7 +111,6 @@ class ArrivalInfo(msgspec.Struct):
     """A party that has arrived at a barrier.
 
     Attributes:
-        party: Name of the party.
         session: Session of the party, if it has one.
         since: Arrival time.
         principal: Principal that reported the arrival.
@@ -124,8 +128,6 @@ class BarrierInfo(msgspec.Struct):
     """The state of a barrier.
 
     Attributes:
-        namespace: Namespace name.
-        name: Name of the barrier.
         generation: Number that identifies the current use of the barrier. Null while idle.
         state: `idle`, `open` (waiting for parties), `leaving` (double barriers only) or `passed`.
         present: Number of parties that have arrived.
@@ -154,7 +156,6 @@ class BarrierListInfo(msgspec.Struct):
     """A page of the barriers in use, sorted by name. The `arrivals` lists are not filled in.
 
     Attributes:
-        items: The barriers on this page.
         cursor: Cursor of the next page. Null on the last page.
     """
 
@@ -171,6 +172,101 @@ class BarrierReleaseInfo(msgspec.Struct):
     """
 
     generation: int
+
+
+class ProposalRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """A value to vote on, and the rules of the vote.
+
+    Attributes:
+        value: Any JSON value up to 4 KiB.
+        voters: Weight of each voter, by name.
+        rule: `majority` ignores weights, `weighted` uses them, and `unanimous` fails on any "no".
+        quorum: Number or weight of ballots required. Defaults to more than half, or to all for `unanimous`.
+        veto: Voters whose "no" rejects the proposal.
+        timeout: Seconds after which the vote is decided from the ballots cast.
+        retention: Seconds for which the result stays available.
+    """
+
+    value: msgspec.Raw
+    voters: Annotated[
+        dict[Owner, Weight], Meta(min_length=1, max_length=MAX_VOTERS, description=f"1 to {MAX_VOTERS:,} voters")
+    ]
+    rule: VoteRule = "majority"
+    quorum: Quorum | None = None
+    veto: list[Owner] = []
+    timeout: Timeout = MINUTE_S
+    retention: Retention = DAY_S
+
+
+class BallotRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """The ballot of a voter named in the proposal. Each voter can vote once.
+
+    Attributes:
+        voter: Name of the voter.
+        choice: `yes`, `no` or `abstain`.
+    """
+
+    voter: Owner
+    choice: Choice
+
+
+class VoteInfo(msgspec.Struct):
+    """The state of a vote.
+
+    Attributes:
+        generation: Number of this round, since the same name can be used repeatedly. The numbers increase but are not
+            consecutive.
+        state: `open`, `accepted`, `rejected`, or `undecided` if the quorum was not reached.
+        detail: Human-readable details.
+        value: The proposed value.
+        rule: `majority` ignores weights, `weighted` uses them, and `unanimous` fails on any "no".
+        quorum: Number or weight of ballots required.
+        voters: Weight of each voter.
+        veto: Voters whose "no" rejects the proposal.
+        ballots: Choice of each voter that has voted.
+        ends_in: Seconds until the vote times out or, once it is decided, until its result is deleted.
+        principal: Principal that made the proposal.
+    """
+
+    namespace: str
+    name: str
+    generation: int
+    state: str
+    detail: str
+    value: Any
+    rule: str
+    quorum: int
+    voters: dict[str, int]
+    veto: list[str]
+    ballots: dict[str, str]
+    ends_in: float
+    principal: str
+
+    @property
+    def is_accepted(self) -> bool:
+        """Whether the proposal was accepted."""
+        return self.state == "accepted"
+
+
+class VoteListInfo(msgspec.Struct):
+    """A page of open and recently decided votes, sorted by name.
+
+    Attributes:
+        cursor: Cursor of the next page. Null on the last page.
+    """
+
+    items: list[VoteInfo]
+    cursor: str | None = None
+
+
+class VoteQuery(NamespaceReadQuery, kw_only=True):
+    """The options of a request for a vote.
+
+    Attributes:
+        wait: Seconds to wait for completion.
+    """
+
+    wait: WaitSeconds | None = None
 
 
 LIST: Final = Endpoint(
@@ -225,4 +321,59 @@ LEAVE: Final = Endpoint(
     may_be_pending=True,
     query=NamespaceQuery,
     headers=("Idempotency-Key", *WAIT_HEADERS),
+)
+PROPOSE_VOTE: Final = Endpoint(
+    "POST",
+    "/v1/votes/{name}/propose",
+    "vote_propose",
+    "Start a vote; repeating a proposal returns the existing vote",
+    VoteInfo,
+    permission="submit",
+    retry=RetrySafety.IDEMPOTENT,
+    requests=(ProposalRequest,),
+    query=NamespaceQuery,
+    headers=WAIT_HEADERS,
+)
+CAST_VOTE: Final = Endpoint(
+    "POST",
+    "/v1/votes/{name}/cast",
+    "vote_cast",
+    "Cast a ballot",
+    VoteInfo,
+    permission="submit",
+    retry=RetrySafety.IDEMPOTENT,
+    requests=(BallotRequest,),
+    query=NamespaceQuery,
+    headers=WAIT_HEADERS,
+)
+CLOSE_VOTE: Final = Endpoint(
+    "POST",
+    "/v1/votes/{name}/close",
+    "vote_close",
+    "Decide a vote now from the ballots cast",
+    VoteInfo,
+    permission="operate",
+    retry=RetrySafety.IDEMPOTENT,
+    requests=(EmptyRequest,),
+    query=NamespaceQuery,
+    headers=WAIT_HEADERS,
+)
+LIST_VOTES: Final = Endpoint(
+    "GET",
+    "/v1/votes",
+    "votes",
+    "List open and recently decided votes",
+    VoteListInfo,
+    permission="read",
+    query=PrefixQuery,
+)
+GET_VOTE: Final = Endpoint(
+    "GET",
+    "/v1/votes/{name}",
+    "vote",
+    "Get a vote, optionally waiting for the decision",
+    VoteInfo,
+    permission="read",
+    query=VoteQuery,
+    headers=WAIT_HEADERS,
 )

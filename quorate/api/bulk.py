@@ -145,15 +145,7 @@ class BulkTrailerInfo(msgspec.Struct):
 
 
 class TaskSummaryInfo(msgspec.Struct):
-    """A task in the sample that a dry run returns.
-
-    Attributes:
-        id: Task ID.
-        state: State of the task.
-        handler: Handler name.
-        namespace: Namespace name.
-        queue: Queue name.
-    """
+    """A task in the sample that a dry run returns."""
 
     id: str
     state: State

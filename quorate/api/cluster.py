@@ -77,7 +77,6 @@ class MemberInfo(msgspec.Struct):
         session: Whether it holds the lease that a peer needs to run tasks.
         incarnation: Number that increases each time the peer restarts.
         http: Address for clients. For an offline peer, this is its last known address.
-        region: Region name.
         slots: Number of worker slots.
         running: Number of running attempts.
         version: Software version.
@@ -108,7 +107,6 @@ class RegionInfo(msgspec.Struct):
     """The connectivity and replication lag of a region.
 
     Attributes:
-        region: Region name.
         peers: Number of members in the region.
         connected: Number of them that the responding peer can reach.
         lag: Largest replication lag in log entries, if known.
@@ -124,7 +122,6 @@ class ClusterInfo(msgspec.Struct, omit_defaults=True):
     """The status of the cluster, as seen by the responding peer.
 
     Attributes:
-        cluster: Cluster name.
         peer: ID of the responding peer.
         role: Its Raft role.
         leader: ID of the leader, if known.
@@ -233,8 +230,6 @@ class PeerAddressInfo(msgspec.Struct):
     """The HTTP address that a cluster member announced.
 
     Attributes:
-        id: Peer ID.
-        http: HTTP address.
         incarnation: The peer's restart counter when it announced the address. A higher value means a newer address.
     """
 
@@ -247,7 +242,6 @@ class PeerListInfo(msgspec.Struct):
     """The HTTP addresses of the members, for endpoint discovery.
 
     Attributes:
-        cluster: Cluster name.
         peer: ID of the responding peer.
         incarnation: Restart counter of the responding peer.
         ready: Whether the responding peer passes its consensus readiness checks. If not, the list may be outdated.
@@ -265,7 +259,6 @@ class LeaderInfo(msgspec.Struct):
     """The leader and the Raft term after a leadership transfer.
 
     Attributes:
-        leader: ID of the leader.
         term: Current Raft term.
     """
 

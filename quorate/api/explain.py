@@ -27,7 +27,6 @@ class DependencyInfo(msgspec.Struct):
         id: Task ID.
         state: State of the task.
         reason: Why the task is in this state.
-        handler: Handler name.
         attempt: Number of the latest attempt, or 0 before the first.
         expected_s: Estimated remaining run time in seconds. Null if it is unknown or the task is not running.
     """
@@ -91,8 +90,6 @@ class QueuePositionInfo(msgspec.Struct):
 
     Attributes:
         ahead: Number of tasks ahead of this one.
-        namespace: Namespace name.
-        queue: Queue name.
         priority: Priority, from -100 to 100.
         inherited_priority: Priority inherited from dependent tasks.
         priority_offset_s: Seconds of waiting time credited to the task for its deadline, dependents and failures.
@@ -192,7 +189,6 @@ class RecommendedPeerInfo(msgspec.Struct):
 
     Attributes:
         peer: Peer ID.
-        region: Region name.
         score: Overall score from 0 to 1.
         score_components: Capability, performance and availability scores, each from 0 to 1.
         free_slots: Number of idle worker slots.
@@ -228,7 +224,6 @@ class PlacementInfo(msgspec.Struct):
         id: Task ID.
         state: State of the task.
         reason: Why the task is in this state.
-        strategy: Placement strategy.
         recommended: Suitable peers, best first.
         unsuitable: All other peers.
         requires: Resources that each attempt reserves.
@@ -304,7 +299,6 @@ class TaskLogsInfo(msgspec.Struct):
     """The logs of a task.
 
     Attributes:
-        id: Task ID.
         has_ended: Whether the task had finished before the logs were read.
         attempts: The requested attempt, or all that the task's timeline records, oldest first.
         is_workflow: Whether the task is a workflow, which begins a new attempt after each suspension.

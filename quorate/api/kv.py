@@ -28,7 +28,6 @@ class KeyValueInfo(msgspec.Struct):
     """An entry in the key-value store.
 
     Attributes:
-        namespace: Namespace name.
         key: Key of the entry.
         value: The stored JSON value.
         version: Version of the value, also returned as the ETag.
@@ -50,7 +49,6 @@ class CounterInfo(msgspec.Struct):
     """The value and version of a counter after an increment.
 
     Attributes:
-        namespace: Namespace name.
         key: Key of the entry.
         value: The new count.
         version: Version of the entry.
@@ -66,7 +64,6 @@ class KeyVersionInfo(msgspec.Struct):
     """The version of a key after a write.
 
     Attributes:
-        namespace: Namespace name.
         key: Key of the entry.
         version: Version of the entry.
     """

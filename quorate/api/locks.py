@@ -235,7 +235,6 @@ class PrimitiveInfo(msgspec.Struct):
     """The state of a lock, semaphore, election, membership or ring.
 
     Attributes:
-        namespace: Namespace name.
         name: Name of the lock or other primitive.
         holders: Current holders, oldest first.
         holding: Number of holders.
@@ -268,7 +267,6 @@ class PrimitiveListInfo(msgspec.Struct):
     To keep the response small, each item lists only its first 10 `holders` and no `waiters`.
 
     Attributes:
-        items: The primitives on this page.
         cursor: Cursor of the next page. Null on the last page.
     """
 

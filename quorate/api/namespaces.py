@@ -1,4 +1,4 @@
-"""Schemas and endpoints for namespaces and their queues."""
+"""Schemas and endpoints for namespaces, their queues, and task configs, which are named sets of default options."""
 
 from collections.abc import Mapping
 from datetime import datetime
@@ -7,12 +7,13 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import Meta
 
-from quorate.api.endpoint import Endpoint, RetrySafety
+from quorate.api.endpoint import TIMEOUT_HEADERS, Endpoint, RetrySafety
 from quorate.api.parameters import FilteredPageQuery, PageQuery, ReadQuery
 from quorate.api.pauses import PauseInfo
 from quorate.api.shards import MergedListInfo
-from quorate.api.tasks import RetryInfo
-from quorate.api.types import MAX_QUOTA, Identifier
+from quorate.api.tasks import RetryInfo, StrategyName
+from quorate.api.types import MAX_QUOTA, MAX_TIMEOUT_S, Identifier
+from quorate.scheduling.model.configs import RETRIES_MAX, TIMEOUT_MIN_S, Mode
 from quorate.scheduling.model.limits import MAX_QUEUE_WEIGHTS, MAX_WEIGHT
 from quorate.scheduling.model.task import Retry
 
@@ -22,6 +23,16 @@ Weight = Annotated[int, Meta(ge=1, le=MAX_WEIGHT, description=f"an integer from 
 Quota = Annotated[int, Meta(ge=1, le=MAX_QUOTA, description=f"from 1 to {MAX_QUOTA:,}; null for no limit")]
 ByteQuota = Annotated[int, Meta(ge=1, le=2**48, description="a positive number of bytes; null for no limit")]
 Rate = Annotated[int, Meta(ge=1, le=MAX_SUBMIT_RATE, description=f"from 1 to {MAX_SUBMIT_RATE:,}; null for no limit")]
+Timeout = Annotated[
+    float,
+    Meta(ge=TIMEOUT_MIN_S, le=MAX_TIMEOUT_S, description=f"seconds per attempt, {TIMEOUT_MIN_S} to {MAX_TIMEOUT_S}"),
+]
+Percent = Annotated[int, Meta(ge=0, le=100, description="an integer from 0 to 100")]
+Parallel = Annotated[int, Meta(ge=1, le=100, description="an integer from 1 to 100")]
+Retries = Annotated[int, Meta(ge=0, le=RETRIES_MAX, description=f"an integer from 0 to {RETRIES_MAX}")]
+Interval = Annotated[
+    float, Meta(ge=1, le=MAX_TIMEOUT_S, description=f"seconds between checkpoints, 1 to {MAX_TIMEOUT_S}")
+]
 
 
 class NamespaceRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -57,7 +68,6 @@ class NamespaceInfo(msgspec.Struct):
     """The settings and usage of a namespace.
 
     Attributes:
-        name: Namespace name.
         weight: Fair-share weight relative to other namespaces.
         live: Maximum number of unfinished tasks. Null if unlimited.
         running: Maximum number of concurrent attempts. Null if unlimited.
@@ -91,7 +101,6 @@ class NamespaceListInfo(MergedListInfo):
     """A page of the namespaces that have settings or unfinished tasks, sorted by name.
 
     Attributes:
-        namespaces: The namespaces on this page.
         cursor: Cursor of the next page. Null on the last page.
     """
 
@@ -103,8 +112,6 @@ class QueueInfo(msgspec.Struct):
     """The unfinished tasks of one queue.
 
     Attributes:
-        namespace: Namespace name.
-        name: Queue name.
         counts: Number of unfinished tasks in each state. States without tasks are omitted.
         oldest_ready_task: ID of the task that has been ready for the longest time. In a large backlog with mixed
             priorities or throttles, an older task may exist. Null if none was found.
@@ -129,12 +136,76 @@ class QueueListInfo(MergedListInfo):
     has recently seen in use.
 
     Attributes:
-        queues: The queues on this page.
         cursor: Cursor of the next page. Null on the last page.
     """
 
     queues: list[QueueInfo]
     cursor: str | None = None
+
+
+class ConfigRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """Defaults for the tasks and workflows that use this config. Values in a submission take precedence.
+
+    Attributes:
+        strategy: Placement strategy.
+        mode: Execution mode, such as `parallel`. Of the ready-made workflows, only that one can use the config.
+        max_parallel: Concurrency limit for each ready-made workflow, or for all other tasks that use the config.
+        timeout: Timeout of each attempt, in seconds.
+        retries: Maximum number of retries.
+        failure_tolerance: Percentage of the tasks of a ready-made workflow that may fail.
+        checkpoint_interval: Seconds between checkpoints.
+        active: If false, submissions that use the config are rejected.
+    """
+
+    strategy: StrategyName | None = None
+    mode: Mode | None = None
+    max_parallel: Parallel | None = None
+    timeout: Timeout | None = None
+    retries: Retries | None = None
+    failure_tolerance: Percent | None = None
+    checkpoint_interval: Interval | None = None
+    active: bool = True
+
+
+class ConfigInfo(msgspec.Struct):
+    """A task config.
+
+    Attributes:
+        version: Increases with every change, even if the config is deleted and created again.
+        strategy: Placement strategy.
+        mode: Execution mode, such as `parallel`. Of the ready-made workflows, only that one can use the config.
+        max_parallel: Concurrency limit for each ready-made workflow, or for all other tasks that use the config.
+        timeout: Timeout of each attempt, in seconds.
+        retries: Maximum number of retries.
+        failure_tolerance: Percentage of the tasks of a ready-made workflow that may fail.
+        checkpoint_interval: Seconds between checkpoints.
+        active: If false, submissions that use the config are rejected.
+        changed_at: Time of the last change.
+        principal: Principal that made the latest change.
+    """
+
+    name: str
+    version: int
+    strategy: str | None
+    mode: str | None
+    max_parallel: int | None
+    timeout: float | None
+    retries: int | None
+    failure_tolerance: int | None
+    checkpoint_interval: float | None
+    active: bool
+    changed_at: datetime
+    principal: str
+
+
+class ConfigListInfo(msgspec.Struct):
+    """All task configs, sorted by name.
+
+    Attributes:
+        configs: The task configs.
+    """
+
+    configs: list[ConfigInfo]
 
 
 LIST: Final = Endpoint(
@@ -183,4 +254,45 @@ LIST_QUEUES: Final = Endpoint(
     QueueListInfo,
     permission="read",
     query=FilteredPageQuery,
+)
+LIST_CONFIGS: Final = Endpoint(
+    "GET",
+    "/v1/configs",
+    "configs",
+    "List task configs",
+    ConfigListInfo,
+    permission="read",
+    query=ReadQuery,
+    namespaced=True,
+)
+GET_CONFIG: Final = Endpoint(
+    "GET",
+    "/v1/configs/{name}",
+    "config",
+    "Get a task config",
+    ConfigInfo,
+    permission="read",
+    query=ReadQuery,
+    response_headers=("ETag",),
+    namespaced=True,
+)
+PUT_CONFIG: Final = Endpoint(
+    "PUT",
+    "/v1/configs/{name}",
+    "config_put",
+    "Create or replace a task config; existing tasks are not affected",
+    ConfigInfo,
+    permission="operate",
+    requests=(ConfigRequest,),
+    response_headers=("ETag",),
+    headers=("If-Match", "If-None-Match", *TIMEOUT_HEADERS),
+)
+DELETE_CONFIG: Final = Endpoint(
+    "DELETE",
+    "/v1/configs/{name}",
+    "config_delete",
+    "Delete a task config; existing tasks are not affected",
+    bytes,
+    permission="operate",
+    retry=RetrySafety.NOT_IDEMPOTENT,
 )

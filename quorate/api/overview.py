@@ -92,7 +92,6 @@ class FailureGroupInfo(msgspec.Struct):
 
     Attributes:
         namespace: Namespace of the tasks.
-        handler: Handler name.
         error: Error type.
         count: Number of tasks.
         latest_task: ID of the task that failed last.
@@ -248,11 +247,7 @@ class PeerFailureInfo(msgspec.Struct):
 
 
 class PeerFailureListInfo(msgspec.Struct):
-    """Recent peer failures, newest first.
-
-    Attributes:
-        failures: The peer failures.
-    """
+    """Recent peer failures, newest first."""
 
     failures: Sequence[PeerFailureInfo]
 

@@ -49,7 +49,6 @@ class ReconciliationInfo(msgspec.Struct):
     """The progress of merging the task results that one peer produced during a network partition into the cluster.
 
     Attributes:
-        id: Reconciliation ID.
         peer: Peer that uploaded the results.
         phase: `uploading`, `open` while conflicts are unresolved, or `settled`.
         partitioned_at: When the peer lost quorum.
@@ -87,7 +86,6 @@ class ReconciliationListInfo(msgspec.Struct):
     A reconciliation is one peer's upload of the task results that it produced during a network partition.
 
     Attributes:
-        reconciliations: The reconciliations on this page.
         cursor: Cursor of the next page. Null on the last page.
         pending_uploads: Number of task results from the network partition that the responding peer has not uploaded
             yet.
@@ -126,11 +124,8 @@ class ConflictInfo(msgspec.Struct):
     """A task whose result from the minority side of a network partition conflicts with its state in the cluster.
 
     Attributes:
-        id: Conflict ID.
         reconciliation: ID of the reconciliation that found the conflict.
         task: Task ID.
-        namespace: Namespace name.
-        handler: Handler name.
         cause: What happened to the task in the cluster: `running`, `ended`, `cancelled`, `deadline` (cancelled at its
             deadline), `key_reused` (its idempotency key belongs to a different request) or `gone` (purged).
         on_conflict: The task's conflict policy.
@@ -169,7 +164,6 @@ class ConflictListInfo(msgspec.Struct):
     """A page of conflicts over tasks that both sides of a network partition handled, newest first.
 
     Attributes:
-        conflicts: The conflicts on this page.
         cursor: Cursor of the next page. Null on the last page.
     """
 
@@ -256,7 +250,6 @@ class OutboxInfo(msgspec.Struct):
 
     Attributes:
         waiting: Total number of undelivered entries in the caller's namespaces.
-        entries: The entries on this page.
         cursor: Cursor of the next page. Null on the last page.
     """
 

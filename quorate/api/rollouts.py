@@ -126,7 +126,6 @@ class RolloutInfo(msgspec.Struct):
     """The state of a rollout.
 
     Attributes:
-        name: Rollout name.
         kind: What is being rolled out.
         state: `in_progress`, `promoted` or `rolled_back`.
         old: The version or value being replaced.
@@ -155,11 +154,7 @@ class RolloutInfo(msgspec.Struct):
 
 
 class RolloutListInfo(msgspec.Struct):
-    """All rollouts, sorted by name.
-
-    Attributes:
-        rollouts: The rollouts.
-    """
+    """All rollouts, sorted by name."""
 
     rollouts: list[RolloutInfo]
 

@@ -90,13 +90,9 @@ class ScheduleInfo(msgspec.Struct):
     """A schedule, with counts of the runs that it has started, skipped and missed since it was created.
 
     Attributes:
-        namespace: Namespace name.
-        name: Schedule name.
         rule: A cron expression (`30 2 * * mon-fri`, `@daily`) or an interval (`every 15m [from <RFC 3339>]`).
         zone: Time zone in which the rule is evaluated.
-        handler: Handler name.
         args: Arguments of the handler.
-        queue: Queue name.
         jitter: Maximum random delay of each task, in seconds.
         overlap: What to do when the task of an earlier occurrence has not finished.
         catch_up: Which occurrences still run after being missed by more than a minute.
@@ -150,7 +146,6 @@ class ScheduleListInfo(MergedListInfo):
     """Schedules, sorted by namespace and name.
 
     Attributes:
-        schedules: The schedules.
         cursor: Cursor of the next page. Null on the last page.
     """
 

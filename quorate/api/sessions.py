@@ -74,7 +74,6 @@ class SessionInfo(msgspec.Struct):
     """A client session.
 
     Attributes:
-        id: Session ID.
         ttl: Time to live, in seconds.
         label: Label that the client gave the session.
         expires_in: Seconds until the session expires. To be safe, the client should measure this time from when it sent
@@ -97,7 +96,6 @@ class AcquisitionInfo(msgspec.Struct):
 
     Attributes:
         kind: Type of the primitive, such as `lock` or `semaphore`.
-        namespace: Namespace name.
         name: Name of the lock or other primitive.
         owner: Name of the holder or waiter.
         fence: Fencing token. Null while waiting.

@@ -34,7 +34,6 @@ class ShardPeerInfo(msgspec.Struct):
     """A peer of a shard, as listed in the cluster file.
 
     Attributes:
-        id: Peer ID.
         http: Base URL of the peer's HTTP API.
     """
 
@@ -46,7 +45,6 @@ class ShardInfo(msgspec.Struct):
     """One Raft group of a sharded cluster.
 
     Attributes:
-        name: Shard name.
         peers: The shard's peers. Empty if the shard is missing from the responding peer's cluster file.
         namespaces: The namespaces that are assigned to the shard by name and that the caller may access.
     """
@@ -60,7 +58,6 @@ class ShardMapInfo(msgspec.Struct):
     """The map by which the responding peer routes requests.
 
     Attributes:
-        cluster: Cluster name.
         shard: The responding peer's shard. Empty if the cluster is not sharded.
         default: The shard of all namespaces that no shard lists. Empty if the cluster is not sharded.
         version: The value of the `Quorate-Shard-Map` header for this map.
@@ -86,7 +83,6 @@ class OwnerInfo(msgspec.Struct):
     """The latest transfer of a namespace that a shard knows of.
 
     Attributes:
-        namespace: Namespace name.
         owner: The shard that received the namespace.
         epoch: The number of times that the namespace has been transferred.
         transferred_ms: Unix time of the transfer, in milliseconds.
@@ -106,7 +102,6 @@ class ShardGroupInfo(msgspec.Struct):
     """The Raft group that serves a shard.
 
     Attributes:
-        shard: Shard name.
         id: The ID that the group got when it was bootstrapped. A recovery or restore keeps it.
         generation: Increases with each recovery or restore. The group with the highest generation serves the shard.
     """
@@ -120,7 +115,6 @@ class OwnershipInfo(msgspec.Struct):
     """What a shard has recorded about the owners of namespaces.
 
     Attributes:
-        cluster: Cluster name.
         shard: The responding shard. Empty if the cluster is not sharded.
         default: The default shard according to its log.
         owners: The namespaces that have been transferred. All others belong to the default shard.
@@ -144,7 +138,6 @@ class ShardStatusInfo(msgspec.Struct):
     """The status of one shard, as seen by one of its peers.
 
     Attributes:
-        name: Shard name.
         state: `ok`, `no_quorum`, or `unreachable` if none of its peers responded in time.
         detail: The cause, unless the state is `ok`.
         leader: ID of the leader. Null without a quorum.

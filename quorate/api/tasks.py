@@ -356,7 +356,6 @@ class HandlerCallInfo(msgspec.Struct):
     """A handler and its arguments.
 
     Attributes:
-        handler: Handler name.
         args: Arguments of the handler.
     """
 
@@ -451,13 +450,10 @@ class TaskInfo(msgspec.Struct):
     The server omits the fields after `principal` when they do not apply to the task.
 
     Attributes:
-        id: Task ID.
         state: Lifecycle state.
         reason: Why the task is in this state, such as `quota`, `retrying` or a cancellation reason.
         handler: Name of the registered handler.
         args: Arguments of the handler. The response to a submission omits them.
-        namespace: Namespace name.
-        queue: Queue name.
         priority: Higher priorities run first.
         key: Idempotency key.
         after: IDs of the tasks that this task depends on.
@@ -587,7 +583,6 @@ class TaskListInfo(MergedListInfo):
     """A page of tasks, newest first.
 
     Attributes:
-        tasks: The tasks on this page.
         cursor: Cursor of the next page. Null on the last page.
         counts: The counts that the parameter `counts` requests. They are omitted unless all shards have contributed.
     """
@@ -641,7 +636,6 @@ class MissingTaskInfo(msgspec.Struct):
     """The line that `POST /v1/tasks/wait` returns for an unknown task ID.
 
     Attributes:
-        id: Task ID.
         status: HTTP status code of the error.
         problem: The error.
     """

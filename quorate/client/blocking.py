@@ -8,7 +8,13 @@ from datetime import datetime
 from types import TracebackType
 from typing import Any, Literal, Unpack
 
-from quorate.api.barriers import DAY_S, MINUTE_S, BarrierInfo, GenerationInfo
+from quorate.api.barriers import (
+    DAY_S,
+    MINUTE_S,
+    BarrierInfo,
+    GenerationInfo,
+    VoteInfo,
+)
 from quorate.api.bulk import BulkAction, BulkPreviewInfo
 from quorate.api.cluster import (
     DRAIN_S,
@@ -18,16 +24,19 @@ from quorate.api.cluster import (
     LeaderInfo,
     MemberChangeInfo,
 )
-from quorate.api.configs import ConfigInfo
+from quorate.api.credentials import (
+    JoinTokenInfo,
+    NewJoinTokenInfo,
+    RevocationInfo,
+    RevocationResultInfo,
+)
 from quorate.api.explain import AttemptLogInfo, ExplanationInfo, PlacementInfo, ProgressInfo
-from quorate.api.join_tokens import JoinTokenInfo, NewJoinTokenInfo
 from quorate.api.kv import KeyValueInfo
 from quorate.api.locks import PrimitiveInfo
-from quorate.api.namespaces import NamespaceInfo
+from quorate.api.namespaces import ConfigInfo, NamespaceInfo
 from quorate.api.overview import PeerFailureInfo
 from quorate.api.pauses import BreakerInfo, PauseInfo, PauseScope
 from quorate.api.reconciliation import ConflictInfo, OutboxEntryInfo, ReconciliationInfo
-from quorate.api.revocations import RevocationInfo, RevocationResultInfo
 from quorate.api.rollouts import RolloutInfo
 from quorate.api.schedules import OccurrenceInfo, ScheduleInfo
 from quorate.api.shards import ShardMapInfo
@@ -36,7 +45,6 @@ from quorate.api.tasks import (
     TaskInfo,
     TimelineEventInfo,
 )
-from quorate.api.votes import VoteInfo
 from quorate.api.workflows import JournalEntryInfo
 from quorate.client.coordination.aio_barriers import AsyncBarrier
 from quorate.client.coordination.votes import AsyncVoteHandle

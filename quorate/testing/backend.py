@@ -12,7 +12,7 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager, context
 from typing import Any, Final
 
 from quorate.api import cluster as cluster_api
-from quorate.api import join_tokens as join_tokens_api
+from quorate.api import credentials as credentials_api
 from quorate.api.endpoint import Endpoint
 from quorate.api.locks import MAX_QUEUE_WAIT_S
 from quorate.client.protocol.messages import ClientRequest
@@ -33,7 +33,7 @@ from quorate.testing.transcript import GENERATED_KEY_PREFIX
 UNSUPPORTED: Final[Mapping[str, Endpoint[Any]]] = {
     "operations.add_member": cluster_api.ADD_MEMBER,
     "operations.remove_member": cluster_api.REMOVE_MEMBER,
-    "operations.create_join_token": join_tokens_api.CREATE,
+    "operations.create_join_token": credentials_api.CREATE_JOIN_TOKEN,
 }
 """The client operations that a simulated cluster rejects, because its set of peers is fixed."""
 

@@ -15,8 +15,8 @@ from typing import Final
 
 from aiohttp import web
 
-from quorate.api import join_tokens as api
-from quorate.api.join_tokens import (
+from quorate.api import credentials as api
+from quorate.api.credentials import (
     JoinInfo,
     JoinRequest,
     JoinTokenInfo,
@@ -40,7 +40,7 @@ ID_ALPHABET: Final = "abcdefghjkmnpqrstuvwxyz23456789"
 """The characters used in generated IDs, without those that look alike."""
 
 
-@route(api.CREATE)
+@route(api.CREATE_JOIN_TOKEN)
 async def create_join_token(service: HttpService, request: HttpRequest, body: JoinTokenRequest) -> NewJoinTokenInfo:
     issuer = _require_issuer(service)
     name = "".join(secrets.choice(ID_ALPHABET) for _ in range(8))
@@ -63,7 +63,7 @@ async def create_join_token(service: HttpService, request: HttpRequest, body: Jo
     return info
 
 
-@route(api.LIST)
+@route(api.LIST_JOIN_TOKENS)
 async def list_join_tokens(service: HttpService, _request: HttpRequest) -> JoinTokenListInfo:
     machine = service.peer.machine
     origin_ms = machine.scheduling_ms - machine.age
@@ -81,7 +81,7 @@ async def list_join_tokens(service: HttpService, _request: HttpRequest) -> JoinT
     return JoinTokenListInfo(tokens)
 
 
-@route(api.REVOKE)
+@route(api.REVOKE_JOIN_TOKEN)
 async def revoke_join_token(service: HttpService, request: HttpRequest) -> None:
     if request.path_param not in service.peer.machine.join_tokens:
         await service.gateway.read_index(request.timeout_s())

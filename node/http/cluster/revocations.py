@@ -8,15 +8,15 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from quorate.api import revocations as api
-from quorate.api.parameters import ReadQuery
-from quorate.api.revocations import (
+from quorate.api import credentials as api
+from quorate.api.credentials import (
     RevocationExchangeInfo,
     RevocationInfo,
     RevocationListInfo,
     RevocationRequest,
     RevocationResultInfo,
 )
+from quorate.api.parameters import ReadQuery
 from quorate.consensus.protocol.revocations import Revocation, RevocationChange, supersede
 from quorate.node.admission.decode import decode
 from quorate.node.admission.errors import ProblemError, invalid_field
@@ -30,7 +30,7 @@ HASH_LENGTH: Final = 64
 _SERIAL: Final = re.compile(r"[0-9a-fA-F]{1,64}")
 
 
-@route(api.REVOKE)
+@route(api.REVOKE_CREDENTIALS)
 async def revoke(service: HttpService, request: HttpRequest, body: RevocationRequest) -> RevocationResultInfo:
     if not body.tokens and not body.certificates:
         raise invalid_field("tokens", "nothing to revoke; set `tokens` or `certificates`")
@@ -51,7 +51,7 @@ async def revoke(service: HttpService, request: HttpRequest, body: RevocationReq
     return RevocationResultInfo([_render(service, entry) for entry in entries], [*pending, *members], shards)
 
 
-@route(api.LIST)
+@route(api.LIST_REVOCATIONS)
 async def list_revocations(service: HttpService, request: HttpRequest, query: ReadQuery) -> RevocationListInfo:
     if query.consistency != "stale":
         await service.shards.revocations.flush(0, request.clamp_wait_s(request.timeout_s()))
@@ -59,7 +59,7 @@ async def list_revocations(service: HttpService, request: HttpRequest, query: Re
     return RevocationListInfo([_render(service, entry) for entry in entries if not entry.deleted_ms])
 
 
-@route(api.DELETE)
+@route(api.DELETE_REVOCATION)
 async def delete_revocation(service: HttpService, request: HttpRequest) -> None:
     await service.gateway.read_index(request.timeout_s())
     entry = service.peer.raft.config.revocations.get(request.path_param)
@@ -72,7 +72,7 @@ async def delete_revocation(service: HttpService, request: HttpRequest) -> None:
     await service.shards.revocations.flush(index, request.clamp_wait_s(request.timeout_s()))
 
 
-@route(api.EXCHANGE)
+@route(api.EXCHANGE_REVOCATIONS)
 async def exchange_revocations(service: HttpService, request: HttpRequest) -> RevocationExchangeInfo:
     if not request.is_from_peer:  # An administrator could otherwise forge entries with any time.
         raise AccessDeniedError("principal", "only the peers of a sharded cluster may exchange revocations")

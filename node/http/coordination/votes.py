@@ -9,9 +9,9 @@ from itertools import islice
 
 import msgspec
 
-from quorate.api import votes as api
+from quorate.api import barriers as api
+from quorate.api.barriers import BallotRequest, ProposalRequest, VoteInfo, VoteListInfo, VoteQuery
 from quorate.api.parameters import PrefixQuery
-from quorate.api.votes import BallotRequest, ProposalRequest, VoteInfo, VoteListInfo, VoteQuery
 from quorate.consensus.fsm.records.coordination import OPEN, VoteRecord
 from quorate.consensus.protocol.commands import CastVote, CloseVote, Command, OpenVote
 from quorate.consensus.protocol.commands.coordination import Voter
@@ -24,7 +24,7 @@ from quorate.node.http.route import route
 from quorate.node.http.service import HttpService
 
 
-@route(api.PROPOSE)
+@route(api.PROPOSE_VOTE)
 async def propose(service: HttpService, request: HttpRequest, body: ProposalRequest) -> VoteInfo:
     _, namespace, name = parse_address(request, "vote")
     unknown_voters = sorted(set(body.veto) - body.voters.keys())
@@ -46,7 +46,7 @@ async def propose(service: HttpService, request: HttpRequest, body: ProposalRequ
     return await _apply_and_respond(service, request, command)
 
 
-@route(api.CAST)
+@route(api.CAST_VOTE)
 async def cast(service: HttpService, request: HttpRequest, body: BallotRequest) -> VoteInfo:
     _, namespace, name = parse_address(request, "vote")
     return await _apply_and_respond(
@@ -54,7 +54,7 @@ async def cast(service: HttpService, request: HttpRequest, body: BallotRequest) 
     )
 
 
-@route(api.CLOSE)
+@route(api.CLOSE_VOTE)
 async def close(service: HttpService, request: HttpRequest) -> VoteInfo:
     _, namespace, name = parse_address(request, "vote")
     return await _apply_and_respond(service, request, CloseVote(namespace, name, request.principal))
@@ -69,7 +69,7 @@ async def _apply_and_respond(service: HttpService, request: HttpRequest, command
     return _render_vote(service, service.peer.machine.coordination.votes.get(number))
 
 
-@route(api.GET)
+@route(api.GET_VOTE)
 async def get_vote(service: HttpService, request: HttpRequest, query: VoteQuery) -> VoteInfo:
     _, namespace, name = parse_address(request, "vote")
     wait_s = request.preferred_wait_s() if query.wait is None else query.wait
@@ -82,7 +82,7 @@ async def get_vote(service: HttpService, request: HttpRequest, query: VoteQuery)
     return _render_vote(service, vote)
 
 
-@route(api.LIST)
+@route(api.LIST_VOTES)
 async def list_votes(service: HttpService, _request: HttpRequest, query: PrefixQuery) -> VoteListInfo:
     namespace, prefix = query.namespace, query.prefix
     limit, after = query.limit, decode_name_cursor(query.cursor)

@@ -4,8 +4,8 @@ The ETag of a config is its version. `If-Match` and `If-None-Match` work as in t
 are rejected before anything is proposed.
 """
 
-from quorate.api import configs as api
-from quorate.api.configs import ConfigInfo, ConfigListInfo, ConfigRequest
+from quorate.api import namespaces as api
+from quorate.api.namespaces import ConfigInfo, ConfigListInfo, ConfigRequest
 from quorate.consensus.protocol.commands import DeleteConfig, Done, PutConfig
 from quorate.node.admission.errors import ProblemError, problem_from_outcome
 from quorate.node.http.request import HttpRequest
@@ -17,18 +17,18 @@ from quorate.node.http.tasks.validation import check_strategy
 from quorate.scheduling.model.configs import TaskConfig, TaskConfigRecord
 
 
-@route(api.LIST)
+@route(api.LIST_CONFIGS)
 async def list_configs(service: HttpService, _request: HttpRequest) -> ConfigListInfo:
     records = service.peer.machine.configs
     return ConfigListInfo([render_config(records[name]) for name in sorted(records)])
 
 
-@route(api.GET)
+@route(api.GET_CONFIG)
 async def get_config(service: HttpService, request: HttpRequest) -> ConfigInfo:
     return _render_current(service, request)
 
 
-@route(api.PUT)
+@route(api.PUT_CONFIG)
 async def put_config(service: HttpService, request: HttpRequest, body: ConfigRequest) -> ConfigInfo:
     expect = expected_version(request)
     if body.strategy is not None:
@@ -43,7 +43,7 @@ async def put_config(service: HttpService, request: HttpRequest, body: ConfigReq
     return _render_current(service, request)
 
 
-@route(api.DELETE)
+@route(api.DELETE_CONFIG)
 async def delete_config(service: HttpService, request: HttpRequest) -> None:
     await service.gateway.propose(DeleteConfig(request.path_param), request.timeout_s())
 

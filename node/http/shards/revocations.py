@@ -19,8 +19,8 @@ from typing import Final
 import msgspec
 from msgspec.structs import astuple
 
-from quorate.api.revocations import (
-    EXCHANGE,
+from quorate.api.credentials import EXCHANGE_REVOCATIONS as EXCHANGE
+from quorate.api.credentials import (
     MAX_EXCHANGED,
     RevocationEntry,
     RevocationExchangeInfo,

@@ -8,9 +8,8 @@ from typing import Any
 
 import msgspec
 
-from quorate.api import votes as votes_api
-from quorate.api.barriers import DAY_S, MINUTE_S
-from quorate.api.votes import BallotRequest, ProposalRequest, VoteInfo
+from quorate.api import barriers as barriers_api
+from quorate.api.barriers import DAY_S, MINUTE_S, BallotRequest, ProposalRequest, VoteInfo
 from quorate.client.core import AsyncResource, ClientCore
 from quorate.client.protocol.messages import format_seconds
 from quorate.client.transport.http import LONG_POLL_S
@@ -63,7 +62,7 @@ class AsyncVoteHandle(AsyncResource):
             timeout=to_seconds(timeout),
             retention=to_seconds(retention),
         )
-        return await self._transport.call(votes_api.PROPOSE, self._name, body=body, query=self._query)
+        return await self._transport.call(barriers_api.PROPOSE_VOTE, self._name, body=body, query=self._query)
 
     async def cast(self, voter: str, choice: Choice) -> VoteInfo:
         """Cast a ballot.
@@ -79,7 +78,7 @@ class AsyncVoteHandle(AsyncResource):
             ConflictError: The vote is already decided, or this voter has cast a different ballot.
         """
         body = BallotRequest(voter=voter, choice=choice)
-        return await self._transport.call(votes_api.CAST, self._name, body=body, query=self._query)
+        return await self._transport.call(barriers_api.CAST_VOTE, self._name, body=body, query=self._query)
 
     async def result(self, timeout: Duration | None = None) -> VoteInfo:  # noqa: ASYNC109
         """Wait until the vote is decided.
@@ -98,7 +97,7 @@ class AsyncVoteHandle(AsyncResource):
         while True:
             wait_s = max(0.0, min(LONG_POLL_S, deadline - self._backend.now()))
             query = {**self._query, "wait": format_seconds(wait_s)}
-            vote = await self._transport.call(votes_api.GET, self._name, query=query, wait_s=wait_s)
+            vote = await self._transport.call(barriers_api.GET_VOTE, self._name, query=query, wait_s=wait_s)
             if vote.state != "open":
                 return vote
             if not wait_s:
@@ -108,7 +107,7 @@ class AsyncVoteHandle(AsyncResource):
 
     async def info(self) -> VoteInfo:
         """Return the current state of the vote."""
-        return await self._transport.call(votes_api.GET, self._name, query=self._query)
+        return await self._transport.call(barriers_api.GET_VOTE, self._name, query=self._query)
 
     async def close(self) -> VoteInfo:
         """Decide the vote now from the ballots cast. This requires the `operate` permission.
@@ -116,4 +115,4 @@ class AsyncVoteHandle(AsyncResource):
         Returns:
             The decided vote.
         """
-        return await self._transport.call(votes_api.CLOSE, self._name, query=self._query)
+        return await self._transport.call(barriers_api.CLOSE_VOTE, self._name, query=self._query)

@@ -6,10 +6,9 @@ from functools import partial
 from typing import Any, Literal
 
 from quorate.api import cluster as cluster_api
-from quorate.api import join_tokens as join_tokens_api
+from quorate.api import credentials as credentials_api
 from quorate.api import overview as overview_api
 from quorate.api import pauses as pauses_api
-from quorate.api import revocations as revocations_api
 from quorate.api import shards as shards_api
 from quorate.api.cluster import (
     DRAIN_S,
@@ -23,11 +22,17 @@ from quorate.api.cluster import (
     MemberChangeInfo,
     MemberRequest,
 )
+from quorate.api.credentials import (
+    JoinTokenInfo,
+    JoinTokenRequest,
+    NewJoinTokenInfo,
+    RevocationInfo,
+    RevocationRequest,
+    RevocationResultInfo,
+)
 from quorate.api.endpoint import RetrySafety
-from quorate.api.join_tokens import JoinTokenInfo, JoinTokenRequest, NewJoinTokenInfo
 from quorate.api.overview import PeerFailureInfo
 from quorate.api.pauses import BreakerInfo, BreakerResetRequest, PauseInfo, PauseRequest, PauseScope
-from quorate.api.revocations import RevocationInfo, RevocationRequest, RevocationResultInfo
 from quorate.api.shards import SHARD_HEADER, ShardMapInfo
 from quorate.client.core import AsyncResource
 from quorate.client.protocol.filters import Consistency
@@ -229,11 +234,13 @@ class AsyncOperations(AsyncResource):
         Returns:
             The token, whose secret cannot be retrieved again.
         """
-        return await self._transport.call(join_tokens_api.CREATE, body=JoinTokenRequest(uses, to_seconds(ttl), role))
+        return await self._transport.call(
+            credentials_api.CREATE_JOIN_TOKEN, body=JoinTokenRequest(uses, to_seconds(ttl), role)
+        )
 
     async def join_tokens(self) -> Sequence[JoinTokenInfo]:
         """Return the join tokens, without their secrets, and the peers that have used them."""
-        return (await self._transport.call(join_tokens_api.LIST)).tokens
+        return (await self._transport.call(credentials_api.LIST_JOIN_TOKENS)).tokens
 
     async def revoke_join_token(self, token_id: str) -> None:
         """Revoke a join token. Peers that have already joined remain members.
@@ -244,7 +251,7 @@ class AsyncOperations(AsyncResource):
         Raises:
             NotFoundError: The token does not exist.
         """
-        await self._transport.call(join_tokens_api.REVOKE, token_id)
+        await self._transport.call(credentials_api.REVOKE_JOIN_TOKEN, token_id)
 
     async def revoke(self, *, tokens: Sequence[str] = (), certificates: Sequence[str] = ()) -> RevocationResultInfo:
         """Revoke bearer tokens or certificates on all peers, and end their open requests and connections.
@@ -265,7 +272,7 @@ class AsyncOperations(AsyncResource):
         if isinstance(tokens, str) or isinstance(certificates, str):
             raise TypeError("`tokens` and `certificates` must be sequences of strings, such as tokens=['ci']")
         body = RevocationRequest(list(tokens), list(certificates))
-        return await self._transport.call(revocations_api.REVOKE, body=body)
+        return await self._transport.call(credentials_api.REVOKE_CREDENTIALS, body=body)
 
     async def revocations(self, consistency: Consistency = "linearizable") -> Sequence[RevocationInfo]:
         """List the revoked tokens, certificates and peer identities.
@@ -276,7 +283,9 @@ class AsyncOperations(AsyncResource):
         Returns:
             The revocations, oldest first, each with the shards that have not confirmed it yet.
         """
-        return (await self._transport.call(revocations_api.LIST, query={"consistency": consistency})).revocations
+        return (
+            await self._transport.call(credentials_api.LIST_REVOCATIONS, query={"consistency": consistency})
+        ).revocations
 
     async def delete_revocation(self, revocation_id: str) -> None:
         """Delete a revocation. The credential becomes valid again, unless it has expired or left the token file.
@@ -287,7 +296,7 @@ class AsyncOperations(AsyncResource):
         Raises:
             NotFoundError: The revocation does not exist.
         """
-        await self._transport.call(revocations_api.DELETE, revocation_id)
+        await self._transport.call(credentials_api.DELETE_REVOCATION, revocation_id)
 
     async def failures(self, consistency: Consistency = "linearizable") -> Sequence[PeerFailureInfo]:
         """List recent peer failures.

@@ -3,8 +3,8 @@
 from collections.abc import Sequence
 from typing import TypedDict, Unpack
 
-from quorate.api import configs as configs_api
-from quorate.api.configs import ConfigInfo
+from quorate.api import namespaces as namespaces_api
+from quorate.api.namespaces import ConfigInfo
 from quorate.client.core import AsyncResource
 from quorate.conversion.durations import Duration, convert_durations
 
@@ -46,7 +46,7 @@ class AsyncConfigs(AsyncResource):
         Returns:
             The config, with its new version.
         """
-        return await self._transport.call(configs_api.PUT, name, body=convert_durations(fields))
+        return await self._transport.call(namespaces_api.PUT_CONFIG, name, body=convert_durations(fields))
 
     async def get(self, name: str) -> ConfigInfo:
         """Get a config.
@@ -60,7 +60,7 @@ class AsyncConfigs(AsyncResource):
         Raises:
             NotFoundError: The config does not exist.
         """
-        return await self._transport.call(configs_api.GET, name)
+        return await self._transport.call(namespaces_api.GET_CONFIG, name)
 
     async def delete(self, name: str) -> None:
         """Delete a config. Tasks that were submitted with it continue.
@@ -68,8 +68,8 @@ class AsyncConfigs(AsyncResource):
         Args:
             name: Config name.
         """
-        await self._transport.call(configs_api.DELETE, name)
+        await self._transport.call(namespaces_api.DELETE_CONFIG, name)
 
     async def list(self) -> Sequence[ConfigInfo]:
         """Return all configs, sorted by name."""
-        return (await self._transport.call(configs_api.LIST)).configs
+        return (await self._transport.call(namespaces_api.LIST_CONFIGS)).configs

@@ -2,10 +2,8 @@
 
 from quorate.api import barriers as barriers_api
 from quorate.api import locks as locks_api
-from quorate.api import votes as votes_api
-from quorate.api.barriers import BarrierInfo
+from quorate.api.barriers import BarrierInfo, VoteInfo
 from quorate.api.locks import PrimitiveInfo
-from quorate.api.votes import VoteInfo
 from quorate.client.core import AsyncResource
 from quorate.client.protocol.filters import DEFAULT_NAMESPACE
 from quorate.client.transport.streams import AsyncStream
@@ -55,4 +53,4 @@ class AsyncCoordination(AsyncResource):
             An iterator over the votes, sorted by name.
         """
         query = {"namespace": namespace, "prefix": prefix}
-        return self._transport.paginate(votes_api.LIST, lambda page: page.items, query)
+        return self._transport.paginate(barriers_api.LIST_VOTES, lambda page: page.items, query)

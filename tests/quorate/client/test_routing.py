@@ -9,7 +9,6 @@ from typing import Any, NamedTuple
 import msgspec
 import pytest
 
-from quorate.api import configs as configs_api
 from quorate.api import kv as kv_api
 from quorate.api import namespaces as namespaces_api
 from quorate.api import reconciliation as reconciliation_api
@@ -173,7 +172,7 @@ async def test_request_goes_to_its_shard(network: Network, connect: Connect, sen
 
 async def test_selected_shard_gets_only_requests_without_a_subject(network: Network, connect: Connect) -> None:
     transport = (await connect(shard="south")).transport
-    await transport.send(build_request(configs_api.LIST))
+    await transport.send(build_request(namespaces_api.LIST_CONFIGS))
     await transport.send(get_key("north"))
     assert network.contacted() == "gd"
     assert network.requests[0][1].headers["Quorate-Shard"] == "south"
@@ -351,6 +350,6 @@ async def test_outbox_is_read_at_the_peer_that_stored_the_entry(network: Network
     transport = (await connect("defabc")).transport
     network.script["d"] = [(202, {}), problem("overloaded")]
     await transport.send(build_request(tasks_api.SUBMIT, query={"accept": "local"}))
-    await transport.send(build_request(configs_api.LIST))
+    await transport.send(build_request(namespaces_api.LIST_CONFIGS))
     await transport.send(build_request(reconciliation_api.DELETE_OUTBOX_ENTRY, 1))
     assert network.contacted() == "dded"
