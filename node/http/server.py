@@ -40,6 +40,7 @@ from quorate.node.http.cluster.metrics import PeerCollector, RequestMetrics
 from quorate.node.http.cluster.task_metrics import OccurrenceMetrics, TaskMetrics
 from quorate.node.http.connection import HttpConnection
 from quorate.node.http.connection_limits import TOO_MANY_FILES, ConnectionLimiter, ConnectionSlot
+from quorate.node.http.dispatch import route_to_shard
 from quorate.node.http.event_info import EventFrames
 from quorate.node.http.gateway import PeerGateway, ShutdownSignal, WaiterPool
 from quorate.node.http.listener import HttpListener
@@ -53,7 +54,6 @@ from quorate.node.http.response import STALE_HEADER, ResponseBuilder
 from quorate.node.http.revocation_sync import RevocationSync
 from quorate.node.http.route import Route
 from quorate.node.http.router import Router
-from quorate.node.http.routing.dispatch import route_to_shard
 from quorate.node.http.service import HttpService
 from quorate.node.http.settings import HttpSettings
 from quorate.node.http.shards.sharding import Sharding

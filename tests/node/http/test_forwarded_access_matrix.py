@@ -23,9 +23,9 @@ from quorate.consensus.protocol.commands import OpenClientSession, OpenSession, 
 from quorate.netsim.live.network.ports import free_ports
 from quorate.node.config import ClusterConfig
 from quorate.node.http import HttpServer, HttpSettings, create_server
+from quorate.node.http.dispatch import PEER_OPERATIONS
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import Route
-from quorate.node.http.routing.dispatch import PEER_OPERATIONS
 from quorate.node.http.settings import ShardSettings
 from quorate.node.security.authorization import Permissions
 from quorate.node.security.tls import ReloadableTls, identify_certificate

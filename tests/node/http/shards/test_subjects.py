@@ -10,7 +10,7 @@ from quorate.api.endpoint import Endpoint
 from quorate.conversion.blobs import identify
 from quorate.node.http import router  # noqa: F401 - registers the routes
 from quorate.node.http.route import ROUTES
-from quorate.node.http.routing.subjects import Subjects, find_subjects, find_wait_s
+from quorate.node.http.shards.subjects import Subjects, find_subjects, find_wait_s
 
 ENDPOINTS = {route.endpoint.name: route.endpoint for route in ROUTES}
 PER_SHARD = {

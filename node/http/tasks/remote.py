@@ -18,8 +18,8 @@ from quorate.node.admission.decode import count_tasks, decode, is_batch
 from quorate.node.admission.errors import ProblemError, invalid_field, problem_from_outcome
 from quorate.node.admission.tasks import admit_batch, admit_task
 from quorate.node.http.request import HttpRequest
-from quorate.node.http.routing.forwarding import build_request, forward_blobs, relay
 from quorate.node.http.service import HttpService
+from quorate.node.http.shards.forwarding import build_request, forward_blobs, relay
 from quorate.node.http.shards.outbox import SEED_HEADER, derive_ids
 from quorate.node.http.tasks.outbox import submit_to_outbox
 from quorate.node.http.tasks.submit import decode_batch, submission_context

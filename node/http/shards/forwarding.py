@@ -16,10 +16,10 @@ from quorate.node.http.blob_gateway import transfer_s
 from quorate.node.http.overload import CRITICAL_OPERATIONS
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.response import MEMBERS_HEADER
-from quorate.node.http.routing.subjects import find_wait_s
 from quorate.node.http.service import HttpService
 from quorate.node.http.shards.blobs import upload_local_blobs
 from quorate.node.http.shards.client import ShardRequest, ShardStream
+from quorate.node.http.shards.subjects import find_wait_s
 
 REQUEST_HEADERS: Final = (
     "Content-Encoding",

@@ -1,1 +1,0 @@
-"""Decides which shard serves a request, and forwards the request if that is not this peer's shard."""
