@@ -1,18 +1,16 @@
-"""Run attempts without a quorum: outbox tasks, and retries of tasks that were claimed before the network partition.
+"""Run attempts without a quorum.
+
+Offline attempts are those of outbox tasks, and retries of tasks that were claimed before the network partition.
+Continued attempts were already running when the peer lost the quorum (`on_partition: finish` or `continue`).
 
 Invariants:
 
-- These attempts have no fencing token, so fenced resources reject their writes.
-- Each job is reported exactly once, with a result or as unfinished.
-- No attempt starts after the quorum returns, but running attempts may finish.
-
-Track attempts that keep running after their peer loses the quorum (`on_partition: finish` or `continue`).
-
-Invariants:
-
-- Their handlers are notified of the lost lease at the same time as all other handlers.
-- A successful result is stored locally and uploaded after the network partition heals. An attempt without a result is
-  requeued or failed under its fencing token as usual.
+- Offline attempts have no fencing token, so fenced resources reject their writes.
+- Each offline job is reported exactly once, with a result or as unfinished.
+- No offline attempt starts after the quorum returns, but running attempts may finish.
+- The handlers of continued attempts are notified of the lost lease at the same time as all other handlers.
+- The successful result of a continued attempt is stored locally and uploaded after the network partition heals. A
+  continued attempt without a result is requeued or failed under its fencing token as usual.
 """
 
 from collections.abc import Callable, Mapping

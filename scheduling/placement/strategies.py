@@ -1,22 +1,15 @@
 """Placement strategies, which rank the peers that can run a task.
 
-Invariant: a strategy is a pure function of replicated state, and it only orders candidates. Peers can safely use
-different strategies, because a claim is a compare-and-set. The number of satisfied `prefer` constraints takes
-precedence over the strategy's order.
+Peers are ordered for each task by rendezvous hashing (Thaler and Ravishankar, 1998), so when a peer joins or leaves,
+only its share of the tasks moves. The `spread` strategy uses consistent hashing with bounded loads (Mirrokni, Thorup
+and Zadimoghaddam, 2018): a task goes to the first peer in its hash order whose load, the number of attempts per worker,
+is below a common bound. Most tasks therefore keep their peer when the state changes a little, so peers that plan at
+slightly different log positions still agree.
 
-Rank peers for a task by rendezvous hashing (Thaler and Ravishankar, 1998).
-
-Invariant: all peers compute the same ranking from the task ID and replicated state, without communicating. When a peer
-joins or leaves, only its share of the tasks moves. The ranking is only a preference: the first peer whose claim is
-committed runs the task.
-
-Even out the load of the peers for the `spread` strategy.
-
-This is consistent hashing with bounded loads (Mirrokni, Thorup and Zadimoghaddam, 2018). A task goes to the first peer
-in its hash order whose load is below a common bound. Most tasks therefore keep their peer when the state changes a
-little, so peers that plan at slightly different log positions still agree.
-
-Invariant: the load of a peer is its number of attempts divided by its number of workers.
+Invariants:
+- A strategy is a pure function of replicated state, so all peers compute the same ranking without communicating.
+- A ranking is only a preference. Peers can safely use different strategies, because a claim is a compare-and-set.
+- The number of satisfied `prefer` constraints takes precedence over the strategy's order.
 """
 
 import re

@@ -1,25 +1,18 @@
-"""Automatic resolution of conflicts according to each task's `on_conflict` policy.
+"""Resolution of conflicts, by each task's `on_conflict` policy or by an operator.
 
 A conflict arises when a result from a minority partition (an offline result) disagrees with the cluster's state of the
-same task.
+same task. Some policies submit an ordinary task that merges both results or undoes one run.
 
 Invariants:
 - `keep_first` and `keep_latest` compare outcomes by (timestamp, peer), and a failure loses to any other outcome. The
   winner therefore does not depend on the order in which partitions heal. Between two offline results, `keep_majority`
   behaves like `keep_first`.
+- The cluster's outcome stays in effect until the policy or an operator decides otherwise.
 - A merged result replaces only the outcome from which it was computed. If that outcome has changed, the merge runs
   again.
-- The cluster's outcome stays in effect until the policy or an operator decides otherwise.
-
-Tasks that resolve a conflict after a network partition, by merging both results or undoing one run.
-
-Invariant: these are ordinary tasks with retries. The conflicting results that they receive as arguments are retained
-until they finish. If such a task fails permanently, an operator must resolve the conflict.
-
-Manual resolution of the result conflicts that a network partition caused.
-
-Invariant: a resolved conflict cannot be changed. An operator also cannot resolve a conflict while a task that merges
-its results, or undoes the minority side's run, is unfinished.
+- While a merging or undoing task is unfinished, the conflicting results are retained and no operator can resolve the
+  conflict. If the task fails permanently, an operator must resolve it.
+- An operator cannot change a resolved conflict.
 """
 
 from msgspec.structs import replace

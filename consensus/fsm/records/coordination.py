@@ -1,16 +1,12 @@
 """Records and indexes of locks, client sessions, barriers and votes.
 
-Records for locks and client sessions, and the lock index.
-
 A primitive is a lock, semaphore, election or token ring. A ticket represents one of its holders or waiters.
 
-Invariant: code that changes a ticket or primitive removes it from `LockIndex` first and adds it again afterwards. The
-index is not stored. Field order is the storage format, so only append fields.
-
-Barrier records, and their index.
-
-Invariant: the outcome is stored in the record of the generation (one round of the barrier) and not in each arrival, so
-one log entry ends a generation for all parties at once. Field order is the storage format, so only append fields.
+Invariants:
+- Code that changes a ticket or primitive removes it from `LockIndex` first and adds it again afterwards.
+- The outcome of a barrier is stored in the record of the generation (one round of the barrier) and not in each arrival,
+  so one log entry ends a generation for all parties at once.
+- Indexes are not stored. Field order is the storage format of records, so only append fields.
 """
 
 from bisect import bisect_left, insort

@@ -1,18 +1,10 @@
-"""Records that control dispatch: namespaces, fair shares, pauses, throttles, circuit breakers and rollouts.
+"""Records that control dispatch: namespaces, fair shares, pauses, throttles, run times, circuit breakers and rollouts.
 
-Records that control dispatch: namespace settings, fair-share times, pauses, throttles and mean run times.
-
-Field order is the storage format, so only append fields.
-
-Circuit breaker records and their index.
-
-Invariant: a breaker has no record until an attempt fails. The record is deleted once the breaker is closed and a full
-sliding window has passed without failures. Field order is the storage format, so only append fields.
-
-Rollout records: scope, statistics for both variants, and change history.
-
-Invariant: a record's size is bounded, however long the rollout lasts. Field order is the storage format, so only append
-fields.
+Invariants:
+- A breaker has no record until an attempt fails. The record is deleted once the breaker is closed and a full sliding
+  window has passed without failures.
+- The size of a rollout's record is bounded, however long the rollout lasts.
+- Field order is the storage format, so only append fields.
 """
 
 from typing import Literal

@@ -1,15 +1,12 @@
 """In-memory indexes of timers, idempotency keys and resource usage, which are rebuilt on restore.
 
-Invariant: a timer is removed as soon as it no longer applies. Times on different clocks are never compared.
-
-The index of the idempotency keys of tasks.
-
-Invariant: a lookup is exact. A match by hash is checked against the task's record, and a key whose hash is already
-taken stays in the dict. The result therefore does not depend on the process's hash seed or on which tasks are packed.
-
-Orders idempotency records by age, both overall and for each principal.
-
-Invariant: the order depends only on the records, so a peer that restored a snapshot evicts the same ones.
+Invariants:
+- A timer is removed as soon as it no longer applies. Times on different clocks are never compared.
+- The lookup of a task's idempotency key is exact. A match by hash is checked against the task's record, and a key whose
+  hash is already taken stays in the dict. The result therefore depends neither on the process's hash seed nor on which
+  tasks are packed.
+- The eviction order of idempotency records depends only on the records, so a peer that restored a snapshot evicts the
+  same ones.
 """
 
 from collections import OrderedDict, deque

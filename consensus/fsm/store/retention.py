@@ -1,15 +1,13 @@
-"""Size accounting for finished tasks, and the retention limits of the task history.
+"""The retention of the task history: size accounting, the cutoff, and the bitmap of rows to delete early.
+
+The replicated bitmap has one bit per finished task. A row is marked when its task is purged, or when a manual retry
+makes the recorded outcome obsolete. Rows past the cutoff need no bit.
 
 Invariants:
 - The cutoff of the history is computed from the replicated state, so all peers expire the same tasks at the same index.
 - Sizes do not depend on the encoded `Task`, which grows when a release appends a field.
-
-A replicated bitmap that marks the task history rows to delete, with one bit per finished task.
-
-A row is marked when its task is purged, or when a manual retry makes the recorded outcome obsolete.
-
-Invariant: every peer deletes the marked rows from its local task history. Even a peer that was offline, restarted or
-installed a snapshot therefore never reports an outdated outcome. Rows past the retention limit need no bit.
+- Every peer deletes the marked rows from its local task history. Even a peer that was offline, restarted or installed a
+  snapshot therefore never reports an outdated outcome.
 """
 
 from collections.abc import Iterable, Iterator

@@ -1,31 +1,22 @@
-"""Peer sessions and lease expiry. A peer's session is the lease for all of its running attempts.
+"""Peer sessions, and the attempts that end with them. A peer's session is the lease for all of its attempts.
+
+A *stopping attempt* has been revoked by a cancellation or a timeout, but its handler may still be running.
+`transitions.keep_until_stopped` creates its record, and `report_stop` removes it.
+
+When a peer fails, each task that it was running is blamed, and a task that is blamed `poison_limit` times is put on
+hold. Two peers count as failing together if the log contains no operation from the second between the two failures, so
+an idle peer proposes `UpdateSession` after another peer's failure. The rule uses log order instead of a time window,
+because a restart is noticed within a second, but a session takes five seconds to expire. A task that crashes two peers
+in turn is still blamed twice, because the second peer's claim appears in the log between the failures.
 
 Invariants:
 - The leader decides when a session expires (`leader/leases.py`). Keepalives do not change the replicated state.
 - When a session ends, its attempts are requeued in the same log entry. A peer's number of attempts is limited so that
   this work always fits in one log entry.
-
-The end of stopping attempts, whose handlers may still be running although the cluster has revoked them.
-
-A cancellation or a timeout changes the task at once, but only the attempt's peer knows when the handler has stopped.
-`transitions.keep_until_stopped` creates the record, and `report_stop` removes it.
-
-Invariants:
-- A stopping attempt keeps its locks and resources, and counts against its throttle and its namespace's quota.
-- Neither its task nor another task with the same unique key can start.
-- It ends when its peer reports that the handler has stopped, or with the peer's session.
-
-Detection of poison tasks, which crash the peers that run them.
-
-When a peer fails, each task that it was running is blamed. A task that is blamed `poison_limit` times is put on hold.
-
-Invariant: tasks are not blamed when several peers fail together, as in a power loss. Two peers count as failing
-together if the log contains no operation from the second peer between the two failures. The blame for the first failure
-is then withdrawn. An idle peer proposes `UpdateSession` after another peer's failure to show that it has survived.
-
-The rule uses log order instead of a time window, because detection times vary: a restart is noticed within a second,
-but a session takes five seconds to expire. A task that crashes two peers in turn is still blamed twice, because the
-second peer's claim of the task appears in the log between the failures.
+- A stopping attempt keeps its locks and resources, and counts against its throttle and its namespace's quota. Neither
+  its task nor another task with the same unique key can start.
+- A stopping attempt ends when its peer reports that the handler has stopped, or with the peer's session.
+- When peers fail together, as in a power loss, no task is blamed, and the blame for the first failure is withdrawn.
 """
 
 from typing import NamedTuple

@@ -1,14 +1,14 @@
-"""Reports on peer failures, tracked from detection until every interrupted task has restarted or ended.
+"""Records of how the cluster recovered: reports on peer failures, and the recovery plans of tasks.
+
+A report tracks a peer's failure from its detection until every interrupted task has restarted or ended. A plan records
+what was decided after a task's failure and whether it worked.
 
 Invariants:
-- Reports are derived only from the log, so they are identical on all peers.
+- Reports are derived only from the log, so they are identical on all peers. They do not influence requeueing or
+  placement.
 - A graceful shutdown is not a failure.
-- Reports are informational. They do not influence requeueing or placement.
-
-Recovery plans, which record what was decided after each failure of a task and whether it worked.
-
-Invariant: only a task's latest plan can still be waiting for its outcome. Before setting that outcome, callers must
-call `store.tasks.touch` to mark the task as changed.
+- Only a task's latest plan can still be waiting for its outcome. Before setting that outcome, callers must call
+  `store.tasks.touch` to mark the task as changed.
 """
 
 from bisect import bisect_left

@@ -1,18 +1,14 @@
-"""Commands that create, pause, fire and trigger cron and interval schedules.
+"""Cron and interval schedules, which are created through the API or declared in code.
 
-Invariant: each occurrence (scheduled run) creates at most one task, because firing it is a compare-and-set on the
-schedule's version and next run time. The state machine decides what happens if the previous run is unfinished, but it
-never evaluates cron expressions or time zones. The `FireSchedule` command carries the next run time instead. If the
-scheduling time goes back, occurrences come due again, and those that have already fired create no task.
-
-Create, update and delete the schedules that peers declare in code.
-
-A schedule records the definition that each peer last advertised for it. Each definition has a revision, and the highest
-revision is in effect.
+The state machine decides what happens if the previous run is unfinished, but it never evaluates cron expressions or
+time zones. The `FireSchedule` command carries the next run time instead. A declared schedule records the definition
+that each peer last advertised for it, and the definition with the highest revision is in effect.
 
 Invariants:
+- Each occurrence (scheduled run) creates at most one task, because firing it is a compare-and-set on the schedule's
+  version and next run time. If the scheduling time goes back, the occurrences that have already fired create no task.
 - Advertising an unchanged definition changes nothing, so a peer that restarts with old code cannot undo a deploy.
-- A schedule is deleted when no peer declares it. The end of a session does not remove a declaration.
+- A declared schedule is deleted when no peer declares it. The end of a session does not remove a declaration.
 - No declaration resumes a paused schedule, resets its counters or, unless the timing changes, moves its next run.
 """
 

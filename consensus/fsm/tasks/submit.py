@@ -1,19 +1,15 @@
-"""Admission of tasks from submissions, staged side effects and manual retries, including the checks of their keys.
+"""Admission of tasks from submissions, staged side effects and manual retries, including keys and debouncing.
 
 Invariants:
 - A request is validated completely before any change, so it is either accepted whole or changes nothing.
 - No submission or manual retry adds a second unfinished task with the same unique key, except for a debounced task,
   which then depends on the previous one. Tasks that share a key therefore run one at a time, in submission order.
 - The idempotency key takes precedence over the unique key, so a repeated request always returns the same task.
-
-Debounced tasks, which a later submission with the same unique key replaces and postpones.
-
-Invariants:
-- A task is replaced only before its first attempt. Claims and submissions are ordered by the log, so a submission
-  either changes what that attempt receives or creates a task of its own.
-- The options and the principal are replaced together with the arguments, so nothing that one principal has requested
-  runs with the permissions of another.
-- All times are ages of the cluster, which a step of the wall clocks does not change.
+- A debounced task is replaced only before its first attempt. Claims and submissions are ordered by the log, so a
+  submission either changes what that attempt receives or creates a task of its own.
+- Debouncing replaces the options and the principal together with the arguments, so nothing that one principal has
+  requested runs with the permissions of another.
+- Debouncing measures the age of the cluster, which a step of the wall clocks does not change.
 """
 
 import msgspec

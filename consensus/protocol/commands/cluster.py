@@ -1,8 +1,6 @@
 """Commands for the cluster itself: its feature level, limits, shards, peer sessions and join tokens.
 
-Commands for join tokens, which admit peers that are not in the cluster file.
-
-Invariant: the log contains only hashes of the token's secret and of the joining peer's secret.
+Invariant: the log contains only hashes of a join token's secret and of the joining peer's secret.
 """
 
 from typing import Annotated, Literal
