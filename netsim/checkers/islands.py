@@ -5,8 +5,8 @@ Invariants:
   cannot.
 - A peer starts a task on its own (offline) only after it has been without a quorum for some time. Such an attempt has
   no fencing token.
-- An outbox task starts offline only on the peer that accepted it. During one network partition, that peer starts each
-  idempotency key once, apart from retries, unless it restarts.
+- An outbox task starts offline only on the peer that accepted it, or as the retry of an attempt that the cluster had
+  granted. During one network partition, that peer starts each idempotency key once, apart from retries and restarts.
 - A member that cannot reach a quorum notifies its handlers within `NOTIFY_WITHIN_S`.
 """
 
@@ -112,6 +112,8 @@ class IslandRunsOnce(Checker):
             return
         task, owner = start.attempt.task, self._record.outbox_owners[start.attempt.task]
         if start.peer != owner:
+            if self._is_retry_of_claim(start):
+                return
             raise self.violation(f"peer {start.peer} started task {task}, which peer {owner} had accepted")
         if peer is None or start.attempt.attempt > 1 or self._world.hosts[owner].boot_id != start.boot_id:
             return
@@ -119,6 +121,14 @@ class IslandRunsOnce(Checker):
         if (start.boot_id, key) in started:
             raise self.violation(f"peer {owner} started the task with key {key!r} twice in one partition")
         started.add((start.boot_id, key))
+
+    def _is_retry_of_claim(self, start: StartedAttempt) -> bool:
+        """Return whether the cluster had granted this process an earlier attempt, which `continue` lets it retry."""
+        return any(
+            (earlier.peer, earlier.boot_id, earlier.attempt.task) == (start.peer, start.boot_id, start.attempt.task)
+            and earlier.attempt.attempt < start.attempt.attempt
+            for earlier in self._world.started_attempts
+        )
 
 
 class PartitionDetected(Checker):
