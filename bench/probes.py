@@ -14,7 +14,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from bench.measurement import HostCapacity
-from quorate.node.disk.probe import measure_flush_latency
+from quorate.node.doctor import measure_flush_latency
 from quorate.platforms.launcher import list_descendants
 
 ROUND_TRIPS = 2_000

@@ -12,14 +12,14 @@ from typing import Any, get_args
 
 from msgspec.structs import replace
 
-from quorate.consensus.admin.admin import Admin
+from quorate.consensus.admin import Admin
 from quorate.consensus.admin.validation import MessageValidator
-from quorate.consensus.execution.execution import Execution
+from quorate.consensus.execution import Execution
 from quorate.consensus.fsm import StateMachine
-from quorate.consensus.intake.intake import Intake
-from quorate.consensus.islands.islands import Islands
+from quorate.consensus.intake import Intake
+from quorate.consensus.islands import Islands
 from quorate.consensus.islands.runner import NO_FENCE
-from quorate.consensus.leader.leadership import Leadership
+from quorate.consensus.leader import Leadership
 from quorate.consensus.protocol import codec, messages
 from quorate.consensus.protocol.commands import Command, PeerDescriptor, Refused
 from quorate.consensus.protocol.lineage import Lineage

@@ -4,11 +4,11 @@ from math import isinf
 
 import msgspec
 
-from quorate.consensus.admin.admin import Admin
+from quorate.consensus.admin import Admin
+from quorate.consensus.execution import Execution
 from quorate.consensus.execution.drain import peer_state
-from quorate.consensus.execution.execution import Execution
-from quorate.consensus.islands.islands import Islands
-from quorate.consensus.leader.leadership import Leadership
+from quorate.consensus.islands import Islands
+from quorate.consensus.leader import Leadership
 from quorate.consensus.raft import Raft
 from quorate.consensus.replica.replica import Replica
 

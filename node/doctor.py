@@ -3,12 +3,16 @@
 A check fails if its condition prevents startup or correct operation, and warns if it may cause trouble later. Each
 diagnostic gives the measured value, the threshold and a fix. The checks leave no files behind.
 
+The disk probe makes the same system calls as the WAL (append, then fdatasync) and is bounded in count and time.
+
 Invariant: a check that could not be run is reported as skipped, with the reason. It is never omitted or reported as ok.
 """
 
 import os
 import shutil
 import sys
+import tempfile
+import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -23,10 +27,47 @@ from quorate.node import reachability
 from quorate.node.config import ClusterConfig, ConfigError, ConfigProblem, PeerConfig, files, load
 from quorate.node.config.files import is_superseded
 from quorate.node.disk.backend import resolve_storage
-from quorate.node.disk.probe import measure_flush_latency
 from quorate.node.handlers.import_probe import probe_imports
 from quorate.node.settings import file_budget, resolve_placement, resolve_policy, resolve_recoveries
 from quorate.node.system import plugins
+from quorate.platforms import flush_file
+
+WRITE_BYTES = 4096
+MAX_FLUSHES = 200
+MAX_DURATION_S = 2.0
+MIN_FLUSHES = 5
+
+
+class FlushLatency(msgspec.Struct, frozen=True):
+    p50_ms: float
+    p99_ms: float
+    flushes: int
+
+
+def measure_flush_latency(directory: Path) -> FlushLatency:
+    """Measure fsync latency with a temporary file. Raises OSError if the directory is not writable."""
+    block = os.urandom(WRITE_BYTES)
+    samples_ms: list[float] = []
+    started = time.perf_counter()
+    with tempfile.TemporaryFile(dir=directory, buffering=0) as stream:
+        # Preallocate like the WAL does, so that a flush does not have to update the file size.
+        stream.write(bytes(WRITE_BYTES * MAX_FLUSHES))
+        stream.seek(0)
+        flush_file(stream.fileno())
+        while len(samples_ms) < MAX_FLUSHES:
+            start = time.perf_counter()
+            if start - started > MAX_DURATION_S and len(samples_ms) >= MIN_FLUSHES:
+                break
+            stream.write(block)
+            flush_file(stream.fileno(), data_only=True)
+            samples_ms.append((time.perf_counter() - start) * 1000)
+    samples_ms.sort()
+    return FlushLatency(
+        p50_ms=samples_ms[len(samples_ms) // 2],
+        p99_ms=samples_ms[min(len(samples_ms) - 1, len(samples_ms) * 99 // 100)],
+        flushes=len(samples_ms),
+    )
+
 
 SLOW_FLUSH_MS = 5.0
 """Warning threshold for median fsync latency. Every write waits for an fsync, and a good disk is ten times faster."""

@@ -16,7 +16,7 @@ import structlog
 
 from quorate.connections.callers import EMBEDDED_PEERS, EmbeddedPeer
 from quorate.node.config import ClusterConfig, load, validate
-from quorate.node.disk.lock import DirectoryInUseError, DirectoryLock
+from quorate.node.disk.directory import DirectoryInUseError, DirectoryLock
 from quorate.node.handlers.registry import Definition
 from quorate.node.server import Node
 from quorate.node.settings import local_endpoints

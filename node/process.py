@@ -22,7 +22,7 @@ from quorate.consensus.raft.recovery import MissingSnapshotError
 from quorate.consensus.storage.snapshot import InvalidSnapshotError
 from quorate.consensus.storage.wal_recovery import CorruptWalError, ForeignWalError
 from quorate.node.config import ClusterConfig
-from quorate.node.disk.lock import DirectoryInUseError
+from quorate.node.disk.directory import DirectoryInUseError
 from quorate.node.handlers.registry import HandlerModuleError
 from quorate.node.history.database import HistoryError
 from quorate.node.server import Node

@@ -46,7 +46,7 @@ from quorate.node.history.database import FILE_NAME as HISTORY_FILE
 from quorate.node.history.failures import FailureQuery, FailureSummary
 from quorate.node.history.store import LIST_READERS
 from quorate.node.http import HttpServer, create_server
-from quorate.node.http.ports import HostStatus, RetentionFloor
+from quorate.node.http.settings import HostStatus, RetentionFloor
 from quorate.node.security.tokens import ReloadableTokens
 from quorate.node.settings import (
     http_settings,
@@ -61,13 +61,11 @@ from quorate.node.settings import (
 )
 from quorate.node.startup import CatchUpProgress, StartupReporter
 from quorate.node.system import plugins
-from quorate.node.system.clock import BootClock, SecureEntropy
+from quorate.node.system.clock import BootClock, SecureEntropy, load_zone
 from quorate.node.system.host import detect_resources, measure_usage
 from quorate.node.system.housekeeping import LAG_WINDOW_S, Housekeeper
 from quorate.node.system.logs import DEFAULT_LOGGING, LogSettings
-from quorate.node.system.zones import load_zone
-from quorate.node.task_logs.exchange import TelemetryExchange, is_obsolete
-from quorate.node.task_logs.store import TaskLogStore
+from quorate.node.task_logs.store import TaskLogStore, TelemetryExchange, is_obsolete
 from quorate.node.transport import PeerTls, Transport, TransportCallbacks
 from quorate.node.transport.handshake import HandshakeRejection
 from quorate.node.usage_metrics import UsageMetrics

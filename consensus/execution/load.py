@@ -9,7 +9,7 @@ import math
 from collections import deque
 
 from quorate.scheduling.model.task import AttemptOutcome, Failed, Succeeded
-from quorate.scheduling.placement.candidate import PeerLoad
+from quorate.scheduling.placement.score import PeerLoad
 
 DECAY_S = 60.0
 PERMILLE = 1_000

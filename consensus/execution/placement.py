@@ -16,9 +16,8 @@ from quorate.consensus.fsm.records.resources import RolloutRecord
 from quorate.consensus.fsm.store.capacity import SlotUsage, is_suitable
 from quorate.scheduling.model.rollout import select_variant
 from quorate.scheduling.model.task import State, Task
-from quorate.scheduling.placement.candidate import Candidate, PeerLoad, PlacementRequest
 from quorate.scheduling.placement.resources import free_resources
-from quorate.scheduling.placement.score import Score, score_candidates
+from quorate.scheduling.placement.score import Candidate, PeerLoad, PlacementRequest, Score, score_candidates
 from quorate.scheduling.placement.strategies import SPREAD, PlacementPolicy, by_affinity
 
 NEARBY_RTT_MS = 10

@@ -24,7 +24,7 @@ from quorate.consensus.fsm.store.capacity import SlotUsage
 from quorate.consensus.protocol.commands import PeerDescriptor
 from quorate.consensus.protocol.ports import ISOLATED_TASK, PeerId
 from quorate.scheduling.model.task import NewTask, State, Task, TaskId
-from quorate.scheduling.placement.candidate import PeerLoad
+from quorate.scheduling.placement.score import PeerLoad
 from quorate.scheduling.placement.strategies import SPREAD, PlacementPolicy, by_affinity, load_bound
 from quorate.scheduling.policy.priority import PROMOTION_AGE_MS
 

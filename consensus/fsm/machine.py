@@ -25,8 +25,7 @@ from quorate.consensus.fsm.queries.explain import (
     peer_eligibility,
 )
 from quorate.consensus.fsm.queries.routing import ArgumentRouter
-from quorate.consensus.fsm.queries.tasks import QueueQueries, TaskFilter, TaskSelection
-from quorate.consensus.fsm.queries.workflows import WorkflowQueries
+from quorate.consensus.fsm.queries.tasks import QueueQueries, TaskFilter, TaskSelection, WorkflowQueries
 from quorate.consensus.fsm.reconciliation.conflicts import ReconciliationQueries, record_ended_tasks
 from quorate.consensus.fsm.records.core import (
     HandlerRecord,

@@ -25,7 +25,7 @@ from quorate.consensus.replica.batch import OpBatch, QueuedOp
 from quorate.consensus.replica.proposer import PendingOp
 from quorate.consensus.replica.replica import Replica
 from quorate.scheduling.model.hlc import wall_ms_of
-from quorate.scheduling.placement.candidate import PeerLoad
+from quorate.scheduling.placement.score import PeerLoad
 
 SET_LIMITS_TIMEOUT_S = 60.0
 CLOCK_CHECKPOINT_MS = 300_000

@@ -38,7 +38,7 @@ from quorate.consensus.protocol.revocations import RevocationChange
 from quorate.consensus.protocol.telemetry import MAX_PAGE_BYTES, MAX_PAGE_LINES, LogPage, Progress
 from quorate.scheduling.model.task import Count, Ms, TaskId
 from quorate.scheduling.model.types import FencingToken
-from quorate.scheduling.placement.candidate import PeerLoad
+from quorate.scheduling.placement.score import PeerLoad
 
 MAX_CHUNK_BYTES = 4 * 1024 * 1024
 MAX_ANCHORS = 64

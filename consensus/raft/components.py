@@ -29,7 +29,7 @@ from quorate.consensus.raft.bootstrap import Bootstrap
 from quorate.consensus.raft.compaction import Compaction, SnapshotSource
 from quorate.consensus.raft.confchange import ConfChanger
 from quorate.consensus.raft.core.contacts import Contacts
-from quorate.consensus.raft.core.context import RaftContext
+from quorate.consensus.raft.core.context import RaftContext, RaftWire
 from quorate.consensus.raft.core.flush_gate import FlushGate
 from quorate.consensus.raft.core.forks import ForkDetector
 from quorate.consensus.raft.core.identity import (
@@ -46,7 +46,6 @@ from quorate.consensus.raft.core.roster import Roster
 from quorate.consensus.raft.core.settings import RaftSettings
 from quorate.consensus.raft.core.state import RaftCounters, RaftState
 from quorate.consensus.raft.core.voters import VoterEligibility
-from quorate.consensus.raft.core.wire import RaftWire
 from quorate.consensus.raft.disk_watchdog import DiskWatchdog
 from quorate.consensus.raft.election import ElectionManager
 from quorate.consensus.raft.follower import RaftFollower

@@ -11,8 +11,8 @@ from collections.abc import Callable
 from quorate.consensus.protocol.failpoints import Failpoints
 from quorate.consensus.protocol.messages import SnapshotChunk, SnapshotReply
 from quorate.consensus.protocol.ports import Disk, NoDescriptorError, PeerId
+from quorate.consensus.raft.core.context import RaftWire
 from quorate.consensus.raft.core.settings import RaftSettings
-from quorate.consensus.raft.core.wire import RaftWire
 from quorate.consensus.raft.progress import FollowerProgress, SnapshotTransfer
 from quorate.consensus.storage.snapshot import snapshot_name
 

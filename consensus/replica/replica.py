@@ -32,7 +32,7 @@ from quorate.consensus.storage.snapshot import InvalidSnapshotError, SnapshotHea
 from quorate.scheduling.model import hlc, ulid
 from quorate.scheduling.model.task import TERMINAL_STATES, Task, TaskId
 from quorate.scheduling.model.types import Count, FencingToken
-from quorate.scheduling.placement.candidate import PeerLoad
+from quorate.scheduling.placement.score import PeerLoad
 
 MAX_REASON_LENGTH = 300
 """The reason for rejecting a frame can quote its contents, so it is shortened."""

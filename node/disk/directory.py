@@ -1,4 +1,4 @@
-"""Ordered, asynchronous writes to the data directory.
+"""Exclusive access to the data directory, and ordered, asynchronous writes to it.
 
 Most batches are one small write to an open file. The event loop copies that into the page cache and has the kernel
 flush it (see `aio_fsync`). A flusher thread executes everything else.
@@ -8,6 +8,8 @@ Invariants:
 - The first error is fatal. It is reported once, and nothing is executed afterwards.
 - Running out of file descriptors is not an error. It delays the flush until a descriptor is free.
 - A failed fsync is never retried. The kernel may have dropped the dirty pages, so a retry could falsely succeed.
+- Only the lock holder writes to the directory. The kernel releases the lock when the process exits for any reason, and
+  forked children do not retain it.
 """
 
 import asyncio
@@ -22,11 +24,62 @@ from pathlib import Path
 from typing import Protocol
 
 from quorate.consensus.protocol.ports import DiskOp, NoDescriptorError, Rename, Write
+from quorate.errors import QuorateError
 from quorate.node.disk.aio_fsync import AioFsync
-from quorate.node.disk.lock import LOCK_NAME, DirectoryLock
 from quorate.node.disk.writer import DirectoryWriter, FileSystem, OsFileSystem
 from quorate.node.system.open_files import EXHAUSTED_ERRNOS
-from quorate.node.system.private_files import prepare_data_directory
+from quorate.node.system.private_files import open_private, prepare_data_directory
+from quorate.platforms import register_at_fork
+
+LOCK_NAME = "lock"
+
+_held: set[int] = set()
+
+
+def _close_in_child() -> None:
+    """Close inherited locks after a fork, so that a child that outlives the peer cannot block a restart."""
+    for descriptor in _held:
+        os.close(descriptor)
+    _held.clear()
+
+
+register_at_fork(after_in_child=_close_in_child)
+
+
+class DirectoryInUseError(QuorateError):
+    """Another process has locked the data directory."""
+
+
+class DirectoryLock:
+    """An exclusive lock on a directory, held from construction until `release()`."""
+
+    def __init__(self, directory: Path) -> None:
+        """Acquire the lock. Raises DirectoryInUseError if it is held, or OSError if the directory is not writable."""
+        import fcntl
+
+        self._descriptor = open_private(directory / LOCK_NAME, os.O_RDWR)
+        try:
+            fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            holder = os.pread(self._descriptor, 32, 0).decode("ascii", "replace").strip()
+            os.close(self._descriptor)
+            owner = f"process {holder}" if holder else "another process"
+            raise DirectoryInUseError(
+                f"data directory {directory} is in use by {owner}; stop that process or use a different directory"
+            ) from None
+        except OSError:
+            os.close(self._descriptor)
+            raise
+        _held.add(self._descriptor)
+        os.ftruncate(self._descriptor, 0)
+        os.pwrite(self._descriptor, f"{os.getpid()}\n".encode(), 0)
+
+    def release(self) -> None:
+        """Release the lock. The lock file is kept because deleting it would race with other starting processes."""
+        if self._descriptor in _held:
+            _held.discard(self._descriptor)
+            os.close(self._descriptor)
+
 
 MAX_LOOP_WRITE_BYTES = 512 * 1024
 """Largest write that the event loop copies into the page cache itself, which takes about 0.1 ms."""

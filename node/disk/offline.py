@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import assert_never
 
 from quorate.consensus.protocol.ports import Create, DiskOp, Remove, Rename, Sync, Write
-from quorate.node.disk.lock import LOCK_NAME, DirectoryLock
+from quorate.node.disk.directory import LOCK_NAME, DirectoryLock
 from quorate.node.system.private_files import open_private, prepare_data_directory
 from quorate.platforms import flush_directory, flush_file, require_posix
 

@@ -1,9 +1,12 @@
-"""The handler context returned by `quorate.current()`.
+"""The handler context returned by `quorate.current()`, and the choice of the checkpoint that an attempt resumes from.
 
 The same class serves regular and `async def` handlers.
 
-Invariant: a context belongs to one attempt. Effects staged through it commit atomically with that attempt's result, or
-not at all.
+Invariants:
+- A context belongs to one attempt. Effects staged through it commit atomically with that attempt's result, or not at
+  all.
+- A checkpoint is used only if its checksum matches and the user's validator, if any, accepts it. Otherwise it is
+  rejected and the previous one is tried. A validator that raises fails the attempt without rejecting the checkpoint.
 """
 
 import asyncio
@@ -11,7 +14,7 @@ import contextvars
 import copy
 import os
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextvars import ContextVar
 from datetime import UTC, datetime
 from numbers import Real
@@ -29,13 +32,12 @@ from quorate.consensus.protocol.telemetry import MAX_PROGRESS, MAX_PROGRESS_MESS
 from quorate.conversion.durations import Duration, to_seconds
 from quorate.conversion.untyped import decode_untyped
 from quorate.errors import QuorateError
-from quorate.node.handlers.barriers import build_barrier_arrival
-from quorate.node.handlers.checkpoints import CheckpointValidator, latest_valid_checkpoint
 from quorate.node.handlers.effects import (
     EffectBuffer,
     StagedHandle,
     StagingSettings,
     TaskRequestBuilder,
+    build_barrier_arrival,
     build_request,
     check_identifier,
     check_key,
@@ -43,21 +45,56 @@ from quorate.node.handlers.effects import (
 from quorate.node.handlers.locks import AttemptLock, HeldLock, LockOptions, SemaphoreOptions, build_attempt_acquire
 from quorate.node.handlers.rpc import NullChannel, OperationTimeoutError, RpcChannel, expect_success, expect_value
 from quorate.node.handlers.signals import CancellationSignal, Deadline, SignalNotifier
-from quorate.node.handlers.values import NO_FILES, ValueFiles, ValueStore
+from quorate.node.handlers.values import NO_FILES, ValueFiles, ValueLostError, ValueStore
 from quorate.node.system.clock import BOOT_CLOCK, THREAD_CLOCK
 from quorate.node.system.logs import get_structured_logger
-from quorate.scheduling.model.effects import Effect
+from quorate.scheduling.model.effects import Effect, SavedCheckpoint, checksum_of
 from quorate.scheduling.model.handler import Arguments, Handler
 from quorate.scheduling.model.hlc import to_datetime, wall_ms_of
 from quorate.scheduling.model.hooks import Hooks
 from quorate.scheduling.model.limits import BarrierStyle, OnDeath, PrimitiveKind
 from quorate.scheduling.model.task import Attempt, NewTask, TaskError, TaskId, decode_timeline
-from quorate.scheduling.model.tracing import TRACEPARENT_PATTERN, trace_log_fields
+from quorate.scheduling.model.types import TRACEPARENT_PATTERN, trace_log_fields
 
 if TYPE_CHECKING:
     import structlog
 
     from quorate.node.workers.workflows.body import Body
+
+
+CheckpointValidator = Callable[[Any], bool]
+
+
+class ValidCheckpoint(msgspec.Struct, frozen=True):
+    """A checkpoint's number and decoded state."""
+
+    number: int
+    state: Any
+
+
+def latest_valid_checkpoint(
+    checkpoints: Sequence[SavedCheckpoint],
+    load: Callable[[bytes], Any],
+    check: CheckpointValidator | None,
+    reject: Callable[[int, str], None],
+) -> ValidCheckpoint | None:
+    """Return the newest valid checkpoint, calling `reject(number, reason)` for each newer one that is invalid."""
+    for checkpoint in checkpoints:
+        if checksum_of(checkpoint.state) != checkpoint.checksum:
+            reject(checkpoint.number, "checksum")
+            continue
+        try:
+            state = decode_untyped(load(checkpoint.state))
+        except ValueLostError as error:
+            if not error.is_final:
+                raise
+            reject(checkpoint.number, "checksum")
+            continue
+        if check is None or check(state):
+            return ValidCheckpoint(checkpoint.number, state)
+        reject(checkpoint.number, f"rejected by {getattr(check, '__qualname__', 'the validator')}")
+    return None
+
 
 P = ParamSpec("P")
 

@@ -1,6 +1,7 @@
-"""Validate and buffer a handler's side effects, such as new tasks and key-value writes.
+"""Validate and buffer a handler's side effects, such as new tasks, key-value writes and barrier arrivals.
 
-These side effects are staged: they are committed together with the handler's result, or not at all.
+These side effects are staged: they are committed together with the handler's result, or not at all. The handler has
+finished by then, so an arrival is not tied to a session that could expire.
 
 Invariants:
 - Side effects are validated like HTTP requests and checked against the permissions of the task's principal. An invalid
@@ -413,3 +414,42 @@ def verify_child_request(attempt: Attempt, settings: StagingSettings, request: R
         except AccessDeniedError as denial:
             return denial.detail
     return ""
+
+
+def build_barrier_arrival(attempt: Attempt, namespace: str, name: str, fields: Mapping[str, Any]) -> StagedArrival:
+    """Build a barrier arrival to commit with the handler's result. Raises InvalidEffectError if it is invalid."""
+    # Imported lazily to keep worker startup fast.
+    from quorate.api.barriers import BarrierArriveRequest
+    from quorate.api.types import PrimitiveName
+    from quorate.node.admission.decode import decode
+    from quorate.node.admission.errors import ProblemError
+
+    try:
+        msgspec.convert(name, PrimitiveName)
+        body = msgspec.json.encode({**fields, "party": fields["party"] or attempt.task})
+        request = decode(body, BarrierArriveRequest)
+    except msgspec.ValidationError:
+        raise InvalidEffectError(
+            "name", f"invalid barrier name: got {str(name)[:100]!r}, expected 1 to 256 non-control characters"
+        ) from None
+    except ProblemError as problem:
+        raise InvalidEffectError(problem.field, problem.detail) from None
+    if request.style == "double":
+        raise InvalidEffectError(
+            "style",
+            (
+                "a handler cannot use a double barrier, which each party must enter and later leave, "
+                "because a handler's arrival is committed only after it returns; choose another `style`"
+            ),
+        )
+    timeout_ms, retention_ms = round(request.timeout * 1000), round(request.retention * 1000)
+    return StagedArrival(
+        namespace,
+        name,
+        request.party,
+        request.parties,
+        timeout_ms,
+        request.on_death,
+        request.style,
+        retention_ms,
+    )

@@ -14,8 +14,8 @@ from collections.abc import Sequence
 
 import msgspec
 
+from quorate.node.history.buffer import Spans
 from quorate.node.history.database import BUSY_TIMEOUT_MS, checksum_of
-from quorate.node.history.spans import Spans
 from quorate.scheduling.model.task import Task
 
 PRUNE_BATCH_ROWS = 500

@@ -6,8 +6,7 @@ peer through `gateway.PeerGateway` and renders the result. It makes no schedulin
 Invariant: invalid input is rejected with an error that names the field, and never reaches the Raft log.
 """
 
-from quorate.node.http.ports import HistoryList
 from quorate.node.http.server import HttpServer, create_server
-from quorate.node.http.settings import HttpLimits, HttpSettings
+from quorate.node.http.settings import HistoryList, HttpLimits, HttpSettings
 
 __all__ = ["HistoryList", "HttpLimits", "HttpServer", "HttpSettings", "create_server"]

@@ -22,7 +22,7 @@ from quorate.consensus.replica.proposer import Reply
 from quorate.consensus.replica.replica import DISK_HUNG
 from quorate.consensus.replica.waiters import WaitResult
 from quorate.node.admission.errors import ProblemError, no_quorum, problem_from_outcome
-from quorate.node.http.ports import Wake
+from quorate.node.http.settings import Wake
 from quorate.scheduling.model.task import NewTask, Task, TaskId
 
 T = TypeVar("T")

@@ -24,7 +24,7 @@ from quorate.node.http.overload import RequestPermit
 from quorate.node.http.settings import HttpSettings
 from quorate.node.security.authorization import AccessDeniedError, Caller
 from quorate.scheduling.model.task import TaskId
-from quorate.scheduling.model.tracing import TRACEPARENT_PATTERN
+from quorate.scheduling.model.types import TRACEPARENT_PATTERN
 
 MIN_TIMEOUT_S: Final = 0.01
 MAX_TIMEOUT_S: Final = MAX_WAIT_S + 60.0

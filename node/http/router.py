@@ -6,8 +6,8 @@ Importing a handler module registers its routes, so every such module must be im
 # ruff: noqa: F401
 
 from quorate.node.http import openapi
-from quorate.node.http.cluster import backup, events, health, join_tokens, members, metrics, revocations
-from quorate.node.http.coordination import acquire, barriers, batch_acquire, grants, queries, sessions, votes
+from quorate.node.http.cluster import events, health, join_tokens, members, metrics, revocations
+from quorate.node.http.coordination import acquire, barriers, grants, sessions, votes
 from quorate.node.http.monitoring import routes as monitoring
 from quorate.node.http.resources import configs, kv, namespaces, pauses, reconciliation, rollouts, schedules
 from quorate.node.http.route import ROUTES, Route
@@ -16,7 +16,6 @@ from quorate.node.http.tasks import (
     actions,
     blobs,
     bulk,
-    checkpoints,
     get,
     logs,
     outbox,

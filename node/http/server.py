@@ -34,32 +34,35 @@ from quorate.consensus.status import ReadinessCheck
 from quorate.node.admission.errors import ProblemError, forbidden, invalid_field, problem_from_outcome
 from quorate.node.history.database import CorruptHistoryError
 from quorate.node.http import audit
-from quorate.node.http.authentication import ANONYMOUS, Authenticator
+from quorate.node.http.authentication import ANONYMOUS, Authenticator, RevocationSync
 from quorate.node.http.blob_gateway import BlobGateway
-from quorate.node.http.cluster.metrics import PeerCollector, RequestMetrics
-from quorate.node.http.cluster.task_metrics import OccurrenceMetrics, TaskMetrics
+from quorate.node.http.cluster.metrics import OccurrenceMetrics, PeerCollector, RequestMetrics, TaskMetrics
 from quorate.node.http.connection import HttpConnection
 from quorate.node.http.connection_limits import TOO_MANY_FILES, ConnectionLimiter, ConnectionSlot
 from quorate.node.http.dispatch import route_to_shard
 from quorate.node.http.event_info import EventFrames
 from quorate.node.http.gateway import PeerGateway, ShutdownSignal, WaiterPool
 from quorate.node.http.listener import HttpListener
-from quorate.node.http.monitoring.monitor import Monitor
+from quorate.node.http.monitoring.monitor import ClusterTimeline, Monitor
 from quorate.node.http.monitoring.routes import list_and_group_failures
-from quorate.node.http.monitoring.timeline import ClusterTimeline
 from quorate.node.http.overload import AdmissionControl
-from quorate.node.http.ports import HistoryList, HostStatus, IdentifyCertificate, SummarizeFailures, Wake
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.response import STALE_HEADER, ResponseBuilder
-from quorate.node.http.revocation_sync import RevocationSync
 from quorate.node.http.route import Route
 from quorate.node.http.router import Router
 from quorate.node.http.service import HttpService
-from quorate.node.http.settings import HttpSettings
+from quorate.node.http.settings import (
+    HistoryList,
+    HostStatus,
+    HttpSettings,
+    IdentifyCertificate,
+    SummarizeFailures,
+    Wake,
+)
 from quorate.node.http.shards.sharding import Sharding
 from quorate.node.security.authorization import UNLISTED, AccessDeniedError, Caller, identify
 from quorate.node.system.housekeeping import Housekeeper
-from quorate.node.task_logs.exchange import TelemetryExchange
+from quorate.node.task_logs.store import TelemetryExchange
 
 if TYPE_CHECKING:
     from quorate.node.http.dashboard import Dashboard

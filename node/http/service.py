@@ -20,19 +20,17 @@ from quorate.node.http.blob_gateway import BlobGateway
 from quorate.node.http.event_info import EventFrames
 from quorate.node.http.gateway import PeerGateway, ShutdownSignal, WaiterPool
 from quorate.node.http.overload import AdmissionControl
-from quorate.node.http.ports import HistoryList, SummarizeFailures
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.response import ResponseBuilder
 from quorate.node.http.serialization import OMITTED, encode
-from quorate.node.http.settings import HttpSettings
+from quorate.node.http.settings import HistoryList, HttpSettings, SummarizeFailures
 from quorate.node.http.task_info import render_task
-from quorate.node.task_logs.exchange import TelemetryExchange
+from quorate.node.task_logs.store import TelemetryExchange
 from quorate.scheduling.model.declaration import Declaration, Signature
 from quorate.scheduling.model.task import Retry, Task, TaskId
 
 if TYPE_CHECKING:  # These packages also contain handlers, which receive the service.
-    from quorate.node.http.monitoring.monitor import Monitor
-    from quorate.node.http.monitoring.timeline import ClusterTimeline
+    from quorate.node.http.monitoring.monitor import ClusterTimeline, Monitor
     from quorate.node.http.shards.sharding import Sharding
 
 STACK_WAIT_S = 1.0

@@ -1,21 +1,29 @@
-"""Settings and resource limits of the HTTP server.
+"""The settings, resource limits and callbacks that the node passes to the HTTP server.
 
-Invariant: every limit has a finite default, and exceeding it produces a specific problem response.
+Invariants:
+- Every limit has a finite default, and exceeding it produces a specific problem response.
+- The server calls the `Wake` callback whenever it may have given the peer work. All such calls in one event loop
+  iteration result in a single call to `Peer.step()`.
 """
 
 import ssl
-from collections.abc import Callable, Mapping
-from typing import Final
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from datetime import datetime
+from typing import Final, NamedTuple
 
 import msgspec
 
 from quorate.api.shards import ShardPeerInfo
+from quorate.consensus.fsm import SeqRange, TaskFilter
 from quorate.consensus.protocol.config import KIB, MIB, LimitsConfig
+from quorate.consensus.protocol.revocations import Certificate
 from quorate.node.admin.join_bundle import JoinBundleIssuer
+from quorate.node.history.failures import FailureQuery, FailureSummary
 from quorate.node.security.authorization import Permissions
 from quorate.node.system.open_files import FileBudget
 from quorate.scheduling.model.declaration import ClusterDefaults, Declaration
 from quorate.scheduling.model.shards import ShardMap
+from quorate.scheduling.model.task import Task
 from quorate.scheduling.placement.strategies import PlacementPolicy
 
 
@@ -93,3 +101,27 @@ class HttpSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Issues configuration to joining peers. If None, this peer rejects join requests."""
     shards: ShardSettings = UNSHARDED
     limits: HttpLimits = HttpLimits()
+
+
+Wake = Callable[[], None]
+RetentionFloor = tuple[int, int]
+"""The cutoff for expiring finished tasks, as (completion sequence number, completion time in Unix milliseconds)."""
+
+
+HistoryList = Callable[[TaskFilter, SeqRange, int, RetentionFloor], Awaitable[Sequence[Task]]]
+"""A function that lists finished tasks, given a filter, a sequence number range, a limit and the expiry cutoff."""
+
+
+SummarizeFailures = Callable[[FailureQuery], Awaitable[FailureSummary]]
+"""A function that groups the recently failed tasks in the history."""
+
+
+class HostStatus(NamedTuple):
+    """The number of workers that this peer has lost since it started, and the first expiry among its certificates."""
+
+    worker_restarts: int = 0
+    certificate_expires_at: datetime | None = None
+
+
+IdentifyCertificate = Callable[[Mapping[str, object]], Certificate | None]
+"""Parses a verified client certificate. Returns None if it names no peer or client of this cluster."""

@@ -35,7 +35,7 @@ from quorate.node.security.authorization import Caller
 from quorate.scheduling.model.lifecycle import EVENT_DESCRIPTIONS
 from quorate.scheduling.model.options import RecoveryPlan, TaskRuntime
 from quorate.scheduling.model.task import TERMINAL_STATES, Retry, State, Task, TaskError, TimelineEvent, decode_timeline
-from quorate.scheduling.model.tracing import trace_id_of
+from quorate.scheduling.model.types import trace_id_of
 
 _OPTIONAL_FIELDS: Final = (OMITTED,) * len(TaskInfo.__struct_fields__[TaskInfo.__struct_fields__.index("phase") :])
 """Placeholders that leave the optional `TaskInfo` fields out of the response unless they are set later."""

@@ -1,37 +1,51 @@
-"""The peer's side of the task logs, which reads them and limits their total size.
+"""Read a peer's task logs, limit their total size, and exchange logs and progress with other peers.
 
 Invariants:
 - After `open`, only the store's own thread touches the disk and the index.
 - A disk error loses logs but never stops the peer.
 - Before a log is deleted to make room, a marker records that logs of that age may be missing.
+- Every fetch ends by its timeout.
+- Few requests to one peer are in flight at a time, so their replies cannot crowd out Raft's messages.
+- The peer that received the HTTP request has authorized it. Peers trust each other, as they do for replication.
 """
 
 import asyncio
 import contextlib
+import itertools
 import os
 import time
 from collections import OrderedDict
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
 import msgspec
 import structlog
 
+from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.config import LimitsConfig
-from quorate.consensus.protocol.messages import TaskLogRequest
-from quorate.consensus.protocol.telemetry import LogPage
+from quorate.consensus.protocol.messages import (
+    ProgressReply,
+    ProgressRequest,
+    TaskLogReply,
+    TaskLogRequest,
+    TelemetryMessage,
+)
+from quorate.consensus.protocol.ports import PeerId
+from quorate.consensus.protocol.telemetry import LogPage, Progress
 from quorate.node.system.housekeeping import idle_delay_s
 from quorate.node.system.private_files import create_private_directory, open_private
 from quorate.node.task_logs.files import (
     BLOCK_BYTES,
+    OFFLINE,
     SEGMENTS,
     LogId,
     parse_file_name,
     read_first_time_ms,
     read_page,
 )
+from quorate.scheduling.model.task import TaskId
 
 MARKER_NAME: Final = "expired"
 """An empty file whose modification time is `LogPage.expired_until_ms`."""
@@ -163,3 +177,77 @@ class TaskLogStore:
         batch = self._unswept[-SWEEP_BATCH:]
         del self._unswept[-SWEEP_BATCH:]
         return batch
+
+
+MAX_IN_FLIGHT: Final = 8
+SILENT_TIMEOUT_S: Final = 0.1
+"""The timeout for a peer that has not answered since a request to it timed out."""
+
+ReplyT = TypeVar("ReplyT", TaskLogReply, ProgressReply)
+FindProgress = Callable[[TaskId, int], Progress | None]
+"""Returns the progress of a local attempt, given its task and fencing token."""
+
+
+class TelemetryExchange:
+    def __init__(self, peer: Peer, store: TaskLogStore, find_progress: FindProgress) -> None:
+        self._peer = peer
+        self._store = store
+        self._find_progress = find_progress
+        self._loop = asyncio.get_running_loop()
+        # A late reply to a request from before a restart must not match a new request.
+        self._numbers = itertools.count(peer.ports.entropy.getrandbits(62))
+        self._waiting: dict[tuple[PeerId, int], asyncio.Future[TaskLogReply | ProgressReply]] = {}
+        self._slots: dict[PeerId, asyncio.Semaphore] = {}
+        self._silent: set[PeerId] = set()
+
+    async def fetch(
+        self, peer: PeerId, request: TaskLogRequest | ProgressRequest, reply_type: type[ReplyT], timeout_s: float
+    ) -> ReplyT | None:
+        """Send a request, whose `number` is replaced, to any peer. Return None if that peer is unreachable."""
+        request = msgspec.structs.replace(request, number=next(self._numbers))
+        future = self._waiting[peer, request.number] = self._loop.create_future()
+        try:
+            async with (
+                asyncio.timeout(min(timeout_s, SILENT_TIMEOUT_S) if peer in self._silent else timeout_s),
+                self._slots.setdefault(peer, asyncio.Semaphore(MAX_IN_FLIGHT)),
+            ):
+                reply = await future if self._send(peer, request) else None
+        except TimeoutError:
+            self._silent.add(peer)
+            return None
+        finally:
+            del self._waiting[peer, request.number]
+        return reply if isinstance(reply, reply_type) else None
+
+    def on_connected(self, peer: PeerId) -> None:
+        self._silent.discard(peer)
+
+    def on_message(self, sender: PeerId, message: TelemetryMessage) -> None:
+        if isinstance(message, TaskLogRequest):
+            self._store.read(message, lambda page: self._send(sender, TaskLogReply(message.number, page)))
+        elif isinstance(message, ProgressRequest):
+            self._send(sender, ProgressReply(message.number, self._find_progress(message.task, message.fence)))
+        else:
+            self._silent.discard(sender)
+            future = self._waiting.get((sender, message.number))
+            if future is not None and not future.done():
+                future.set_result(message)
+
+    def _send(self, to: PeerId, message: TelemetryMessage) -> bool:
+        if to != self._peer.id:
+            return self._peer.replica.send(to, message)
+        self._loop.call_soon(self.on_message, to, message)
+        return True
+
+
+def is_obsolete(peer: Peer, log: LogId) -> bool:
+    """Return whether a log's task was purged or has left the history. If this peer cannot tell, return False."""
+    is_current = peer.raft.leader is not None and not peer.raft.unapplied and peer.replica.history_complete
+    if not is_current or log.seq == OFFLINE or log.seq > peer.machine.last_seq:
+        return False
+    task = peer.find(log.task)
+    if task is None and (row := peer.ports.history.find(log.task)) is not None:
+        # A clock correction may bring back a task that has expired but cannot be deleted yet.
+        end_seq, age = peer.machine.deletion_floor(peer.replica.cluster_time.age())
+        task = row if row.end_seq > end_seq and row.ended_age > age else None
+    return task is None or task.seq != log.seq

@@ -27,9 +27,11 @@ from quorate.node.system.logs import configure_worker_logging
 from quorate.node.system.tuning import start_heap_trimmer
 from quorate.node.workers.import_log import IMPORT_LOG_VARIABLE, ImportLog
 from quorate.node.workers.ipc import (
+    DUMP_OFFSET,
     FrameReader,
     FromWorker,
     InitWorker,
+    SharedState,
     ToWorker,
     WorkerFailed,
     WorkerReady,
@@ -39,7 +41,6 @@ from quorate.node.workers.ipc import (
 from quorate.node.workers.output import capture_log_records, capture_printed_lines, install_record_factory
 from quorate.node.workers.reaper import PR_SET_PDEATHSIG, STOP_SIGNALS, prctl
 from quorate.node.workers.runner import AttemptRunner
-from quorate.node.workers.shared_state import DUMP_OFFSET, SharedState
 from quorate.platforms.streams import open_closed_streams
 
 READ_BYTES = 64 * 1024

@@ -21,7 +21,7 @@ from quorate.consensus.protocol.telemetry import LineLevel
 from quorate.node.handlers.context import Context, current_or_none
 from quorate.node.system.logs import structlog_listeners
 from quorate.platforms import register_at_fork
-from quorate.scheduling.model.tracing import span_id_of, trace_id_of
+from quorate.scheduling.model.types import span_id_of, trace_id_of
 
 LINE_MAX_CHARS = 64 * 1024
 """An unfinished line is written when it reaches this length."""

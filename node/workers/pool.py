@@ -1,5 +1,7 @@
 """A peer's worker pool, which assigns attempts to workers and reports their outcomes.
 
+Estimates of how long handlers take decide how many attempts to prefetch and which ones need a core.
+
 Invariants:
 - Every started attempt is reported exactly once, on the event-loop thread and never from inside `start`.
 - At most `max_threads` synchronous or isolated attempts and `max_async` async attempts run at once, over all workers.
@@ -33,7 +35,6 @@ from quorate.node.handlers.effects import verify_child_effects, verify_child_req
 from quorate.node.handlers.registry import HandlerManifest, HandlerSources, HandlerTraits
 from quorate.node.system.housekeeping import IDLE_INTERVAL_S, idle_delay_s
 from quorate.node.task_logs.files import LogId
-from quorate.node.workers.estimates import MAX_PREFETCH, SHORT_WORK_MS, HandlerEstimate, prefetch_count
 from quorate.node.workers.interruption import CLEANUP_S, join_stack, timeout_error
 from quorate.node.workers.ipc import (
     DELIVERIES_MAX,
@@ -61,7 +62,64 @@ from quorate.scheduling.model.task import (
     TaskError,
     TaskId,
 )
-from quorate.scheduling.model.tracing import trace_log_fields
+from quorate.scheduling.model.types import trace_log_fields
+
+MEAN_WEIGHT = 1 / 8
+CPU_BOUND_MS = 5.0
+"""A handler that uses this much CPU time is worth a core of its own. This is Python's default GIL switch interval."""
+PREFETCH_MS = 10.0
+"""Milliseconds of work to claim in advance for each thread.
+
+This keeps threads busy while the next claim is being committed, but is small enough to leave work for idle peers.
+"""
+MAX_PREFETCH = 256
+SHORT_WORK_MS = 25.0
+"""The run time of the tasks that a peer keeps for itself when it accepts them. Any more work is spread."""
+MAX_SHORT_TASKS = 32
+
+
+class HandlerEstimate:
+    """Exponentially weighted moving averages of elapsed and CPU time, initialized with the first sample."""
+
+    __slots__ = ("cpu_ms", "ran_ms")
+
+    def __init__(self) -> None:
+        self.ran_ms: float | None = None
+        self.cpu_ms = 0.0
+
+    def add(self, ran_ms: float, cpu_ms: float) -> None:
+        if self.ran_ms is None:
+            self.ran_ms, self.cpu_ms = ran_ms, cpu_ms
+        else:
+            self.ran_ms += MEAN_WEIGHT * (ran_ms - self.ran_ms)
+            self.cpu_ms += MEAN_WEIGHT * (cpu_ms - self.cpu_ms)
+
+    @property
+    def may_need_core(self) -> bool:
+        """Whether the handler is CPU-bound, or has not finished on this peer yet."""
+        return self.ran_ms is None or self.cpu_ms >= CPU_BOUND_MS
+
+    @property
+    def short_count(self) -> int:
+        """The number of attempts that together still count as short. It is 0 for an unknown or CPU-bound handler."""
+        if self.ran_ms is None or self.cpu_ms >= CPU_BOUND_MS:
+            return 0
+        return int(SHORT_WORK_MS / max(self.ran_ms, SHORT_WORK_MS / MAX_SHORT_TASKS))
+
+
+def prefetch_count(threads: int, mean_ms: float | None, stalled_ms: float) -> int:
+    """Return how many attempts to prefetch, or 0 if tasks are slow or their duration is unknown.
+
+    Args:
+        threads: Number of available threads.
+        mean_ms: Moving average of handler durations.
+        stalled_ms: Time that all threads have been busy without progress. It reveals slow tasks before the average.
+    """
+    if mean_ms is None:
+        return 0
+    pace_ms = max(mean_ms, stalled_ms, PREFETCH_MS / MAX_PREFETCH)
+    return min(MAX_PREFETCH, threads * int(PREFETCH_MS / pace_ms))
+
 
 BUSY_CHECK_S = 0.05
 RECOVERY_CHECK_S = 0.25

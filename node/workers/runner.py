@@ -73,13 +73,13 @@ from quorate.node.workers.ipc import (
     RetireWorker,
     RunAttempt,
     SetThreadLimit,
+    SharedState,
     SignalAttempt,
     StopWorker,
     ToWorker,
     WorkerSettings,
     WorkerStarting,
 )
-from quorate.node.workers.shared_state import SharedState
 from quorate.node.workers.thread_pool import ThreadPool
 from quorate.node.workers.workflows.run import invoke_workflow
 from quorate.scheduling.model.handler import Handler

@@ -31,22 +31,24 @@ from quorate.node.system.host import process_cpu_s
 from quorate.node.workers import reaper
 from quorate.node.workers.invocation import copy_variables
 from quorate.node.workers.ipc import (
+    SLOTS,
     FrameReader,
     FromWorker,
     InitWorker,
     RunAttempt,
     SetThreadLimit,
+    SharedState,
     StopWorker,
     ToWorker,
     WorkerFailed,
     WorkerReady,
     WorkerSettings,
     WorkerStarting,
+    create_memory_file,
     encode_frame,
 )
 from quorate.node.workers.output import capture_log_records, copy_printed_lines, install_record_factory
 from quorate.node.workers.runner import AttemptRunner
-from quorate.node.workers.shared_state import SLOTS, SharedState, create_memory_file
 from quorate.platforms.streams import child_output
 from quorate.scheduling.model.task import Attempt, Failed, TaskId
 

@@ -12,8 +12,7 @@ import msgspec
 from msgspec import Meta
 
 from quorate.scheduling.model.handler import NAME_DESCRIPTION, NAME_PATTERN
-from quorate.scheduling.model.tracing import TRACEPARENT_PATTERN
-from quorate.scheduling.model.types import MAX_DURATION_S
+from quorate.scheduling.model.types import MAX_DURATION_S, TRACEPARENT_PATTERN
 from quorate.scheduling.model.types import PATTERN_END as PATTERN_END  # noqa: PLC0414 - exported
 from quorate.scheduling.model.types import ErrorName as ErrorName  # noqa: PLC0414 - exported
 from quorate.scheduling.model.ulid import PATTERN

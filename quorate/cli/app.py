@@ -32,7 +32,7 @@ SECTIONS = {
         "admin.credentials:certs",
         "admin.credentials:tokens",
         "admin.snapshot",
-        "admin.recover",
+        "admin.snapshot:recover",
     ),
     "Tools": ("netsim.netsim",),
 }

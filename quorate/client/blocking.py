@@ -53,18 +53,20 @@ from quorate.client.protocol.bulk import BulkFilters, BulkReport
 from quorate.client.protocol.filters import DEFAULT_NAMESPACE, Consistency, StreamFilters, TaskFilters
 from quorate.client.protocol.sse import Event
 from quorate.client.protocol.tasks import RequestFactory, TypedSignal, V_contra
-from quorate.client.resources.bulk import AsyncBulk
 from quorate.client.resources.cluster import AsyncOperations, MemberRole
-from quorate.client.resources.configs import AsyncConfigs, ConfigFields
 from quorate.client.resources.coordination import AsyncCoordination
 from quorate.client.resources.kv import AsyncKeyValues
-from quorate.client.resources.namespaces import AsyncNamespaces, NamespaceSettings
-from quorate.client.resources.outbox import AsyncOutboxEntries
-from quorate.client.resources.reconciliation import AsyncReconciliations, ConflictFilters, UploadStatus
+from quorate.client.resources.namespaces import AsyncConfigs, AsyncNamespaces, ConfigFields, NamespaceSettings
+from quorate.client.resources.reconciliation import (
+    AsyncOutboxEntries,
+    AsyncReconciliations,
+    ConflictFilters,
+    UploadStatus,
+)
 from quorate.client.resources.rollouts import AsyncRollouts, RolloutFields
 from quorate.client.resources.root import AsyncResources
 from quorate.client.resources.schedules import AsyncSchedules, ScheduleOptions
-from quorate.client.resources.tasks import AsyncCheckpoints, AsyncDiagnostics
+from quorate.client.resources.tasks import AsyncBulk, AsyncCheckpoints, AsyncDiagnostics
 from quorate.client.runner import BlockingWrapper
 from quorate.conversion.durations import Duration
 from quorate.scheduling.model.limits import ConflictResolution, PrimitiveKind

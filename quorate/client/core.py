@@ -1,4 +1,4 @@
-"""The state and submission logic shared by `Client` and `AsyncClient`.
+"""The state, submit middleware and submission logic shared by `Client` and `AsyncClient`.
 
 Every task is sent with an idempotency key, so a retried submission never creates a second task.
 """
@@ -18,7 +18,6 @@ from quorate.api import tasks as tasks_api
 from quorate.api.tasks import TaskBatchInfo, TaskInfo
 from quorate.api.workflows import SIGNAL
 from quorate.client.blobs import send_with_blobs
-from quorate.client.instrumentation import PROCESS_MIDDLEWARE
 from quorate.client.protocol.messages import format_seconds, namespace_of
 from quorate.client.protocol.settings import ConnectionSettings
 from quorate.client.protocol.tasks import TypedSignal, encode_tasks, ensure_key, resolve_refs
@@ -38,6 +37,10 @@ from quorate.errors import OutcomeUnknownError, QuorateError, RequestRejectedErr
 from quorate.platforms import register_at_fork
 from quorate.scheduling.model.hooks import Hook, apply_submit_middleware
 from quorate.scheduling.model.shards import tag_of
+
+PROCESS_MIDDLEWARE: list[Hook] = []
+"""Runs inside each client's own middleware, including that of clients that already exist."""
+
 
 STREAM_BATCH_SIZE = 1_000
 """Tasks per request in a streamed submission."""

@@ -1,4 +1,6 @@
-"""Score how well a peer suits a task, from 0 to 1, using only replicated state.
+"""Describe the peers that can run a task, and score how well each suits it, from 0 to 1.
+
+The score uses only replicated state.
 
 By default the score is 0.5 * capability + 0.3 * performance + 0.2 * availability. Each part is between 0 and 1.
 
@@ -8,6 +10,10 @@ task does not need, which keeps specialized peers free.
 Performance is the mean of the peer's success rate and its speed relative to the fastest candidate.
 
 Availability is the smallest free fraction among the peer's slots and the resources that the task requires.
+
+Invariant: all inputs except the load come from replicated state and are the same on every peer. The leader passes on
+each peer's load once per second, so peers can briefly disagree about it. A ranking is only advisory. The claim in the
+Raft log decides which peer runs the task.
 """
 
 from collections.abc import Mapping, Sequence
@@ -16,9 +22,67 @@ from typing import Annotated
 import msgspec
 from msgspec import Meta
 
-from quorate.scheduling.placement.candidate import Candidate, PlacementRequest
+from quorate.scheduling.model.options import Constraint
+from quorate.scheduling.model.types import Ms, TaskId
 from quorate.scheduling.placement.constraints import CAPABILITY, satisfies
 from quorate.scheduling.placement.resources import CPU, MEMORY
+
+Permille = Annotated[int, msgspec.Meta(ge=0, le=1_000)]
+
+
+class PeerLoad(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, forbid_unknown_fields=True, gc=False):
+    """The load that a peer reports every second. Attempt statistics cover roughly the last minute."""
+
+    cpu: Permille = 0
+    """CPU usage of the whole host, in thousandths."""
+    memory: Permille = 0
+    """Memory usage of the whole host, in thousandths."""
+    per_minute: Annotated[int, msgspec.Meta(ge=0, le=1 << 40)] = 0
+    """Attempts finished per minute."""
+    failed: Permille = 0
+    """Share of finished attempts that raised a handler error, in thousandths."""
+    mean_ms: Ms = 0
+    """Mean run time of finished attempts, or 0 if there are none."""
+    leader_rtt_ms: Ms = 0
+    """The shortest recent round trip to the Raft leader, or 0 on the leader and before the first measurement."""
+
+
+class PlacementRequest(msgspec.Struct, frozen=True):
+    """The properties of a task that affect placement.
+
+    Amounts in `requires` are in thousandths of a unit. `origin` is the region of the peer that accepted the task.
+    """
+
+    id: TaskId
+    seq: int
+    handler: str
+    namespace: str
+    queue: str
+    priority: int
+    requires: dict[str, int]
+    where: tuple[Constraint, ...]
+    prefer: tuple[Constraint, ...]
+    origin: str
+
+
+class Candidate(msgspec.Struct, frozen=True):
+    """A peer that has the handler, satisfies the `where` constraints and has enough total resources for the task.
+
+    The resources may currently be in use. Resource amounts and `cost` are in thousandths of a unit.
+    """
+
+    peer: str
+    region: str
+    capabilities: tuple[str, ...]
+    labels: dict[str, str]
+    resources: dict[str, int]
+    free: dict[str, int]
+    """Resources not held by running attempts."""
+    cost: int
+    slots: int
+    running: int
+    load: PeerLoad
+
 
 PREFERENCE_WEIGHT = 0.8
 COMMON_RESOURCES = frozenset({CPU, MEMORY})

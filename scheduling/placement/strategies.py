@@ -22,9 +22,8 @@ import msgspec
 from xxhash import xxh3_64_intdigest
 
 from quorate.scheduling.model.task import TaskId
-from quorate.scheduling.placement.candidate import Candidate, PlacementRequest
 from quorate.scheduling.placement.constraints import REGION
-from quorate.scheduling.placement.score import Weights, preferences_met, score_candidates
+from quorate.scheduling.placement.score import Candidate, PlacementRequest, Weights, preferences_met, score_candidates
 
 
 def affinity(task: TaskId, peer: str) -> int:

@@ -15,7 +15,7 @@ import structlog
 
 import quorate
 from quorate.node.config import ConfigError
-from quorate.node.disk.lock import DirectoryLock
+from quorate.node.disk.directory import DirectoryLock
 from tests.live.processes import ROOT, LiveCluster
 from tests.polling import eventually, eventually_async
 

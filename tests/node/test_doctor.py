@@ -20,9 +20,7 @@ from quorate.consensus.raft.core import pysyncobj_adapter
 from quorate.node import doctor, reachability
 from quorate.node.config import Address, ClusterConfig
 from quorate.node.config.model import FailuresConfig, PlacementConfig, RecoveryConfig
-from quorate.node.disk import probe
-from quorate.node.disk.probe import FlushLatency, measure_flush_latency
-from quorate.node.doctor import Diagnostic
+from quorate.node.doctor import Diagnostic, FlushLatency, measure_flush_latency
 from quorate.node.security import certs
 from quorate.node.security.tls import ReloadableTls
 from quorate.node.settings import file_budget
@@ -212,7 +210,7 @@ def test_slow_disk_is_a_warning(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
 def test_disk_flush_latency_check_leaves_no_files(tmp_path: Path) -> None:
     latency = measure_flush_latency(tmp_path)
     assert 0 < latency.p50_ms <= latency.p99_ms
-    assert probe.MIN_FLUSHES <= latency.flushes <= probe.MAX_FLUSHES
+    assert doctor.MIN_FLUSHES <= latency.flushes <= doctor.MAX_FLUSHES
     assert list(tmp_path.iterdir()) == []
 
 

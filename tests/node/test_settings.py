@@ -29,8 +29,7 @@ from quorate.node.settings import (
 from quorate.node.system.host import HostResources
 from quorate.node.system.logs import DEFAULT_LOGGING
 from quorate.scheduling.model.handler import Handler
-from quorate.scheduling.placement.candidate import Candidate, PlacementRequest
-from quorate.scheduling.placement.score import Weights
+from quorate.scheduling.placement.score import Candidate, PlacementRequest, Weights
 from quorate.scheduling.policy.priority import PriorityInputs
 
 PEER = PeerConfig("a", Address("127.0.0.1", 7101), Address("127.0.0.1", 8101), Path("data"))

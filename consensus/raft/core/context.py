@@ -1,9 +1,12 @@
-"""The objects that the components of one Raft instance share."""
+"""The objects that the components of one Raft instance share, including the sender of Raft messages."""
+
+from collections.abc import Callable
 
 import msgspec
 
 from quorate.consensus.protocol.failpoints import Failpoints
-from quorate.consensus.protocol.ports import Clock, Disk
+from quorate.consensus.protocol.messages import RaftMessage
+from quorate.consensus.protocol.ports import Clock, Disk, PeerId
 from quorate.consensus.raft.core.contacts import Contacts
 from quorate.consensus.raft.core.flush_gate import FlushGate
 from quorate.consensus.raft.core.forks import ForkDetector
@@ -13,7 +16,18 @@ from quorate.consensus.raft.core.roster import Roster
 from quorate.consensus.raft.core.settings import RaftSettings
 from quorate.consensus.raft.core.state import RaftCounters, RaftState
 from quorate.consensus.raft.core.voters import VoterEligibility
-from quorate.consensus.raft.core.wire import RaftWire
+
+
+class RaftWire:
+    """Drops messages for disconnected peers. Raft retries whatever it still needs."""
+
+    def __init__(self, send: Callable[[PeerId, RaftMessage], object]) -> None:
+        self.connected: set[PeerId] = set()
+        self._send = send
+
+    def send(self, to: PeerId, message: RaftMessage) -> None:
+        if to in self.connected:
+            self._send(to, message)
 
 
 class RaftContext(msgspec.Struct, frozen=True):

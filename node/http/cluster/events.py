@@ -28,7 +28,7 @@ from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
 from quorate.node.http.serialization import encode
 from quorate.node.http.service import HttpService
-from quorate.node.http.tasks.filters import build_filter
+from quorate.node.http.tasks.search import build_filter
 
 RECONNECT_MS: Final = 1_000
 

@@ -1,13 +1,23 @@
-"""Serves the dashboard's pages and files, and handles login, cookies and protection against cross-site requests."""
+"""Serves the dashboard's pages, actions and files, also for other shards.
+
+This module also handles login sessions, cookies and protection against cross-site requests.
+
+Invariants:
+- The browser receives a random session ID, never the token.
+- A session has no authority of its own. Its token is verified on every request, so revoking the token ends it.
+- Sessions are local to one peer and end when it restarts.
+- A page contacts another shard only if it shows that shard, and waits at most two seconds for one that is unreachable.
+"""
 
 import asyncio
 import hashlib
 import secrets
 from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from datetime import UTC, datetime
 from importlib.resources import files
-from typing import Final, cast
+from typing import Final, NamedTuple, cast
 from urllib.parse import parse_qsl, quote, unquote, urlencode
 
 from aiohttp import web
@@ -15,16 +25,112 @@ from aiohttp.web_request import BaseRequest
 from multidict import MultiDict
 
 from quorate.api import cluster, namespaces
-from quorate.node.admission.errors import ProblemError, too_large
+from quorate.node.admission.errors import ProblemError, invalid_field, too_large
 from quorate.node.http.authentication import Authenticator
 from quorate.node.http.connection import HttpConnection
 from quorate.node.http.dashboard.api_client import ApiClient, Dispatch
 from quorate.node.http.dashboard.page import HANDLERS, HOME, MENU, PageRequest, Redirect, View, safe_page_url
 from quorate.node.http.dashboard.rendering import render
-from quorate.node.http.dashboard.sessions import LoginSessions
-from quorate.node.http.dashboard.shards import MERGED_PAGES, ShardPages
 from quorate.node.http.service import HttpService
+from quorate.node.http.shards.status import fetch_status
 from quorate.node.security.authorization import identify
+from quorate.scheduling.model.shards import ShardMap
+
+SESSION_S: Final = 12 * 3600
+MAX_SESSIONS_PER_PRINCIPAL: Final = 50
+"""The oldest session of a principal ends when it opens more. No principal can end the sessions of another."""
+
+
+class _Session(NamedTuple):
+    principal: str
+    token: str
+    expires_at: float
+
+
+class LoginSessions:
+    """Maps session IDs to tokens. `now` is monotonic time in seconds."""
+
+    def __init__(self) -> None:
+        self._sessions: dict[str, _Session] = {}
+
+    def open(self, principal: str, token: str, now: float) -> str:
+        """Start a session for a verified token, and return its ID."""
+        self._sessions = {key: session for key, session in self._sessions.items() if session.expires_at > now}
+        own = [key for key, session in self._sessions.items() if session.principal == principal]
+        if len(own) >= MAX_SESSIONS_PER_PRINCIPAL:
+            self.close(own[0])
+        session_id = secrets.token_urlsafe(32)
+        self._sessions[session_id] = _Session(principal, token, now + SESSION_S)
+        return session_id
+
+    def find_token(self, session_id: str, now: float) -> str | None:
+        session = self._sessions.get(session_id)
+        return session.token if session is not None and session.expires_at > now else None
+
+    def close(self, session_id: str) -> None:
+        self._sessions.pop(session_id, None)
+
+
+MERGED_PAGES: Final = frozenset({"tasks", "queues", "schedules"})
+"""The pages that list the items of all shards unless the visitor selects one."""
+_SHARD_TABLE_PAGES: Final = frozenset({"overview", "cluster"})
+_BULK_ACTIONS: Final = frozenset({"confirm-tasks", "change-tasks"})
+_ROUTED_BY_ID: Final = frozenset({"task", "change-task"})
+
+
+class ShardPages:
+    """Selects the shard of a page, and adds the other shards to the variables that all pages share."""
+
+    def __init__(self, service: HttpService) -> None:
+        self._service = service
+        # Only the default shard knows its unassigned namespaces. Remembering them saves a request on most pages.
+        self._seen_namespaces: set[str] = set()
+
+    async def run(self, method: str, name: str, request: PageRequest, frame: dict[str, object]) -> View | Redirect:
+        shard_map, is_scoped = self._service.shards.map, request.caller.is_namespace_scoped
+        request = replace(request, shard=_select_shard(name, request, shard_map))
+        try:
+            if name not in _SHARD_TABLE_PAGES and (request.shard or name not in MERGED_PAGES):
+                return await self._run_handler(method, name, request, frame)
+            result, status = await asyncio.gather(
+                self._run_handler(method, name, request, frame), request.api.get(cluster.STATUS)
+            )
+            frame["shards"] = status.shards
+            if not is_scoped:
+                self._seen_namespaces = {namespace for shard in status.shards for namespace in shard.namespaces}
+            return result
+        finally:
+            if not is_scoped:
+                local = cast(list[str], frame["namespaces"])
+                frame["namespaces"] = sorted({*local, *shard_map.namespaces, *self._seen_namespaces})
+
+    async def _run_handler(
+        self, method: str, name: str, request: PageRequest, frame: dict[str, object]
+    ) -> View | Redirect:
+        frame["request"] = request = replace(request, api=request.api.for_shard(request.shard))
+        if request.shard not in ("", request.cluster.shard):
+            if (await fetch_status(self._service, request.shard)).state == "unreachable":
+                notice = f"Shard {request.shard} is unreachable. Nothing was changed."
+                return View("unreachable.html") if method == "GET" else Redirect(request.back, notice, failed=True)
+            frame["request"] = request = replace(request, cluster=await request.api.get(cluster.STATUS))
+        return await HANDLERS[method, name](request)
+
+
+def _select_shard(name: str, request: PageRequest, shard_map: ShardMap) -> str:
+    if name in _ROUTED_BY_ID:
+        return shard_map.shard_of_id(request.require("id")) or ""
+    of_schedule = request.query.get("schedule", "").partition("/")[0]
+    if namespace := request.form.get("namespace") or request.namespace or of_schedule:
+        # The error page for a foreign namespace must not reveal its shard.
+        allowed = request.caller.permissions.namespaces
+        return shard_map.shard_of(namespace) if allowed is None or namespace in allowed else request.cluster.shard
+    if related := request.query.get("parent") or request.query.get("root"):
+        return shard_map.shard_of_id(related) or ""
+    shard = request.query.get("shard", "" if name in MERGED_PAGES | _BULK_ACTIONS else request.cluster.shard)
+    if shard and shard not in shard_map.names:
+        raise invalid_field("shard", f"this cluster has no shard {shard[:64]!r}")
+    return shard
+
 
 HEADERS: Final = {
     "Cache-Control": "no-store",

@@ -21,11 +21,11 @@ from quorate.consensus.fsm import SeqRange, TaskFilter
 from quorate.consensus.fsm.records.core import PeerFailure
 from quorate.node.history.failures import FailureGroup, FailureQuery, FailureSummary, group_failures
 from quorate.node.http.monitoring.problems import find_problems
-from quorate.node.http.ports import HistoryList
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
 from quorate.node.http.serialization import format_hlc
 from quorate.node.http.service import HttpService
+from quorate.node.http.settings import HistoryList
 from quorate.scheduling.model.lifecycle import is_skipped
 from quorate.scheduling.model.task import State
 

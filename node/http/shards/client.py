@@ -1,4 +1,4 @@
-"""Sends HTTP requests to the peers of other shards.
+"""Sends HTTP requests to the peers of other shards, and supervises the background tasks that no caller awaits.
 
 Invariants:
 - A request is sent at most once. Another peer is tried only if no connection could be established.
@@ -17,6 +17,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 import msgspec
+import structlog
 
 from quorate.api.endpoint import JSON, PROBLEM_TYPE_PREFIX
 from quorate.api.shards import FORWARDED_HEADER, LEADER_HEADER, PRINCIPAL_HEADER, SHARD_HEADER
@@ -31,6 +32,25 @@ from quorate.node.http.request import MAX_TIMEOUT_S, MIN_TIMEOUT_S, HttpRequest
 from quorate.node.http.settings import ShardSettings
 from quorate.node.http.shards.credentials import KEY_HEADER, Assertion, PeerKeys
 from quorate.node.system.open_files import open_file_limit
+
+RESTART_DELAY_S: Final = 2.0
+
+log = structlog.get_logger("quorate.peer")
+
+
+def start_supervised(run: Callable[[], Awaitable[None]], name: str) -> asyncio.Task[None]:
+    """Start a task that calls `run` until it returns. An exception is logged and does not end the task."""
+
+    async def supervise() -> None:
+        while True:
+            try:
+                return await run()
+            except Exception:
+                log.exception("shards.internal_error", operation=name, retry_in_s=RESTART_DELAY_S)
+            await asyncio.sleep(RESTART_DELAY_S)
+
+    return asyncio.create_task(supervise(), name=name)
+
 
 CONNECT_TIMEOUT_S: Final = 1.0
 GRACE_S: Final = 1.0

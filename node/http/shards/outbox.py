@@ -26,9 +26,8 @@ from quorate.node.admission.errors import ProblemError
 from quorate.node.http.blob_gateway import BlobGateway, transfer_s
 from quorate.node.http.gateway import PeerGateway
 from quorate.node.http.shards.blobs import upload_local_blobs
-from quorate.node.http.shards.client import ShardClient, ShardRequest, ShardResponse
+from quorate.node.http.shards.client import ShardClient, ShardRequest, ShardResponse, start_supervised
 from quorate.node.http.shards.ownership import Ownership
-from quorate.node.http.shards.supervisor import start_supervised
 from quorate.scheduling.model import ulid
 from quorate.scheduling.model.task import TaskId
 

@@ -30,8 +30,7 @@ from quorate.consensus.protocol.commands import ActivateShard, OwnerRecord, Reco
 from quorate.consensus.status import ReadinessCheck
 from quorate.node.admission.errors import ProblemError, no_quorum
 from quorate.node.http.gateway import PeerGateway
-from quorate.node.http.ports import HistoryList
-from quorate.node.http.settings import ShardSettings
+from quorate.node.http.settings import HistoryList, ShardSettings
 from quorate.node.http.shards.client import ShardClient
 from quorate.scheduling.model.shards import ShardMap
 

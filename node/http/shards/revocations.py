@@ -30,9 +30,8 @@ from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.revocations import Revocation, Revocations, is_credential, is_newer
 from quorate.node.admission.errors import ProblemError
 from quorate.node.http.gateway import PeerGateway
-from quorate.node.http.shards.client import ShardClient
+from quorate.node.http.shards.client import ShardClient, start_supervised
 from quorate.node.http.shards.ownership import Ownership
-from quorate.node.http.shards.supervisor import start_supervised
 
 TIMEOUT_S: Final = 5.0
 FLUSH_S: Final = 3.0

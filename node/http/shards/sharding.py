@@ -7,13 +7,11 @@ from quorate.api.shards import LEADER_HEADER, SHARD_HEADER, SHARD_MAP_HEADER
 from quorate.consensus.peer import Peer
 from quorate.node.http.blob_gateway import BlobGateway
 from quorate.node.http.gateway import PeerGateway
-from quorate.node.http.ports import HistoryList
-from quorate.node.http.settings import ShardSettings
-from quorate.node.http.shards.client import IsTrusted, ShardClient
+from quorate.node.http.settings import HistoryList, ShardSettings
+from quorate.node.http.shards.client import IsTrusted, ShardClient, start_supervised
 from quorate.node.http.shards.outbox import OutboxDelivery
 from quorate.node.http.shards.ownership import Ownership
 from quorate.node.http.shards.revocations import RevocationExchange
-from quorate.node.http.shards.supervisor import start_supervised
 from quorate.scheduling.model.shards import ShardMap
 
 UNKNOWN_SHARD: Final = "(unknown)"

@@ -1,13 +1,22 @@
-"""HTTP handlers that cancel a task, retry it, or let a held task start. Each responds with the task's new state."""
+"""HTTP handlers that cancel a task, retry it, let a held task start, or list and select its checkpoints."""
 
 from quorate.api import tasks as api
-from quorate.api.tasks import ReadyRequest, TaskCancelRequest, TaskInfo
-from quorate.consensus.protocol.commands import Cancel, Command, MakeReady
+from quorate.api.tasks import (
+    CheckpointInfo,
+    CheckpointListInfo,
+    CheckpointRestoreRequest,
+    ReadyRequest,
+    TaskCancelRequest,
+    TaskInfo,
+)
+from quorate.consensus.protocol.commands import Cancel, Command, MakeReady, RestoreCheckpoint
 from quorate.node.admission.errors import ProblemError
 from quorate.node.admission.tasks import to_epoch_ms
 from quorate.node.http.request import HttpRequest, make_idempotent, scoped_idempotency_key
 from quorate.node.http.route import route
+from quorate.node.http.serialization import format_hlc, render_value
 from quorate.node.http.service import HttpService
+from quorate.scheduling.model.effects import checksum_of
 from quorate.scheduling.model.task import State
 
 
@@ -64,3 +73,40 @@ def _refine_not_found(service: HttpService, request: HttpRequest, rejection: Pro
     return ProblemError(
         409, "already_ended", f"task {task.id} cannot be changed because it has ended; its state is {task.state}"
     )
+
+
+@route(api.CHECKPOINTS)
+async def list_checkpoints(service: HttpService, request: HttpRequest) -> CheckpointListInfo:
+    service.require_task(request)
+    return _render_checkpoints(service, request)
+
+
+@route(api.RESTORE)
+async def restore(service: HttpService, request: HttpRequest, body: CheckpointRestoreRequest) -> CheckpointListInfo:
+    await authorize_task(service, request)
+    await service.gateway.propose(RestoreCheckpoint(request.task_id, body.checkpoint), request.timeout_s())
+    return _render_checkpoints(service, request)
+
+
+def _render_checkpoints(service: HttpService, request: HttpRequest) -> CheckpointListInfo:
+    store = service.peer.machine.kv
+    record = store.checkpoints(request.task_id)
+    if record is None:
+        return CheckpointListInfo(request.task_id, [], None)
+    may_read = request.caller.allows("read", service.require_task(request).namespace)
+    checkpoints = [
+        CheckpointInfo(
+            checkpoint.number,
+            format_hlc(checkpoint.stamp),
+            checkpoint.attempt,
+            checkpoint.fence,
+            len(checkpoint.state),
+            not checkpoint.rejected and checksum_of(checkpoint.state) == checkpoint.checksum,
+            checkpoint.rejected or None,
+            checkpoint.number == record.chosen,
+            render_value(checkpoint.state) if may_read else None,
+        )
+        for checkpoint in reversed(record.saved)
+    ]
+    candidates = store.resume_candidates(request.task_id) if record.resumable else ()
+    return CheckpointListInfo(request.task_id, checkpoints, candidates[0].number if candidates else None)

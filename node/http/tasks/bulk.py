@@ -42,8 +42,7 @@ from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import prepare_read, route
 from quorate.node.http.serialization import encode
 from quorate.node.http.service import HttpService
-from quorate.node.http.tasks.filters import build_filter
-from quorate.node.http.tasks.search import find_ended_tasks, find_live_tasks, matches_filter
+from quorate.node.http.tasks.search import build_filter, find_ended_tasks, find_live_tasks, matches_filter
 from quorate.scheduling.model.task import TERMINAL_STATES, State, Task
 
 MAX_LOOKUPS: Final = 3

@@ -1,5 +1,7 @@
 """`GET /v1/tasks`: lists unfinished and finished tasks together, newest first.
 
+Event streams and bulk actions use the same task filters.
+
 Invariants:
 - Tasks are ordered by their immutable sequence number, so pages are stable while tasks are submitted and finish.
 - Unfinished tasks are read first, and the history of finished tasks second. A task that finishes between the two reads
@@ -12,15 +14,20 @@ from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections import Counter
 from collections.abc import Iterator, Sequence, Set
 from contextlib import contextmanager
-from typing import Final
+from typing import Any, Final
 
+import msgspec
 from msgspec.structs import replace
 
 from quorate.api import tasks as api
-from quorate.api.tasks import TaskListInfo, TaskListQuery
+from quorate.api.bulk import TaskFilterRequest
+from quorate.api.events import EventQuery
+from quorate.api.tasks import MAX_FILTER_LABELS, TaskListInfo, TaskListQuery
 from quorate.consensus.fsm import LAST_SEQ, SeqRange, TaskFilter, payload_bytes
 from quorate.consensus.protocol.events import TaskEvent
 from quorate.consensus.replica.reactor import IndexedEvent
+from quorate.node.admission.errors import invalid_field
+from quorate.node.admission.tasks import to_epoch_ms
 from quorate.node.history.reader import LIST_BYTES
 from quorate.node.http.parameters import fit_page, invalid_cursor
 from quorate.node.http.request import HttpRequest
@@ -29,9 +36,52 @@ from quorate.node.http.serialization import OMITTED
 from quorate.node.http.service import HttpService
 from quorate.node.http.shards.listing import list_positions, merge_shards
 from quorate.node.http.task_info import current_reason, render_task
-from quorate.node.http.tasks.filters import build_filter
+from quorate.node.security.authorization import Caller
 from quorate.scheduling.model.lifecycle import RETRYING, is_skipped
 from quorate.scheduling.model.task import TERMINAL_STATES, State, Task, TaskId
+
+_COPIED_FIELDS: Final = (
+    "namespace",
+    "queue",
+    "state",
+    "handler",
+    "schedule",
+    "parent",
+    "root",
+    "reason",
+    "error",
+    "search",
+)
+_TIME_FIELDS: Final = ("submitted_before", "submitted_after", "ended_before", "ended_after")
+
+
+def build_filter(source: TaskFilterRequest | TaskListQuery | EventQuery, caller: Caller) -> TaskFilter:
+    """Build a filter from a query or from the body of a bulk request."""
+    given, prefix = msgspec.structs.asdict(source), "filter." if isinstance(source, TaskFilterRequest) else ""
+    fields: dict[str, Any] = {name: given.get(name) for name in _COPIED_FIELDS}
+    fields |= {f"{name}_ms": to_epoch_ms(at, prefix + name) for name in _TIME_FIELDS if (at := given.get(name))}
+    if isinstance(source, TaskFilterRequest):
+        fields |= {"labels": tuple(sorted(source.labels.items())), "ids": source.ids and frozenset(source.ids)}
+    else:
+        fields["labels"] = parse_labels(source.label)
+    return TaskFilter(lineage_scope=caller.permissions.namespaces, **fields)
+
+
+def parse_labels(text: str | None) -> tuple[tuple[str, str], ...]:
+    """Parse `team=red,day=1` into name-value pairs."""
+    if text is None:
+        return ()
+    pairs = [part.partition("=") for part in text.split(",")]
+    if len(pairs) > MAX_FILTER_LABELS or not all(name and sign for name, sign, _ in pairs):
+        raise invalid_field(
+            "label",
+            (
+                f"invalid label filter: got {text[:100]!r}, expected up to {MAX_FILTER_LABELS} "
+                "comma-separated name=value pairs"
+            ),
+        )
+    return tuple((name, value) for name, _, value in pairs)
+
 
 MAX_COUNTED: Final = 5_000
 """The number of unfinished tasks, and of finished tasks in each state, that are examined for the counts."""

@@ -1,16 +1,13 @@
 """The resource methods and accessors that are available directly on a client."""
 
-from quorate.client.resources.bulk import AsyncBulk
 from quorate.client.resources.cluster import AsyncClusterMethods, AsyncOperations
-from quorate.client.resources.configs import AsyncConfigs
 from quorate.client.resources.coordination import AsyncCoordination
 from quorate.client.resources.kv import AsyncKeyValues
-from quorate.client.resources.namespaces import AsyncNamespaces
-from quorate.client.resources.outbox import AsyncOutboxEntries
-from quorate.client.resources.reconciliation import AsyncReconciliations
+from quorate.client.resources.namespaces import AsyncConfigs, AsyncNamespaces
+from quorate.client.resources.reconciliation import AsyncOutboxEntries, AsyncReconciliations
 from quorate.client.resources.rollouts import AsyncRollouts
 from quorate.client.resources.schedules import AsyncSchedules
-from quorate.client.resources.tasks import AsyncCheckpoints, AsyncDiagnostics, AsyncTaskMethods
+from quorate.client.resources.tasks import AsyncBulk, AsyncCheckpoints, AsyncDiagnostics, AsyncTaskMethods
 
 
 class AsyncResources(AsyncTaskMethods, AsyncClusterMethods):

@@ -5,7 +5,7 @@ import sys
 
 from opentelemetry.trace import TracerProvider
 
-from quorate.client.instrumentation import PROCESS_MIDDLEWARE
+from quorate.client.core import PROCESS_MIDDLEWARE
 from quorate.contrib.otel import spans
 from quorate.contrib.otel.provider import PROVIDER
 from quorate.scheduling.model.hooks import Hook, on_worker_start, on_worker_stop

@@ -1,7 +1,7 @@
 """Builds planners (which choose the tasks that a peer claims) with practically unlimited worker slots."""
 
 from quorate.consensus.execution.planner import Planner
-from quorate.scheduling.placement.candidate import PeerLoad
+from quorate.scheduling.placement.score import PeerLoad
 from quorate.scheduling.placement.strategies import PlacementPolicy
 
 BUILT_IN = PlacementPolicy()

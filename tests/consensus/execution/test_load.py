@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from quorate.consensus.execution.load import DECAY_S, LoadMeter
 from quorate.scheduling.model.task import Failed, Returned, Succeeded, TaskError
-from quorate.scheduling.placement.candidate import PeerLoad
+from quorate.scheduling.placement.score import PeerLoad
 
 Ran = Succeeded | Failed | Returned
 

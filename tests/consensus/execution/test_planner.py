@@ -20,8 +20,7 @@ from quorate.consensus.protocol.commands import (
 from quorate.consensus.protocol.ports import ISOLATED_TASK
 from quorate.scheduling.model.options import Constraint, TaskOptions, TaskRuntime
 from quorate.scheduling.model.task import Task, TaskId
-from quorate.scheduling.placement.candidate import Candidate, PeerLoad, PlacementRequest
-from quorate.scheduling.placement.score import Weights
+from quorate.scheduling.placement.score import Candidate, PeerLoad, PlacementRequest, Weights
 from quorate.scheduling.placement.strategies import PlacementPolicy, by_affinity
 from tests.consensus.execution.support import make_planner
 from tests.consensus.fsm.harness import TTL_MS, LogHarness, id_of, new

@@ -10,7 +10,7 @@ from examples.guide import placement as example
 from examples.guide.plugins import warm_cache
 from quorate.cli.app import main
 from quorate.scheduling.model.task import TaskId
-from quorate.scheduling.placement.candidate import Candidate, PeerLoad, PlacementRequest
+from quorate.scheduling.placement.score import Candidate, PeerLoad, PlacementRequest
 from quorate.scheduling.placement.strategies import PlacementPolicy
 from tests.live.processes import LiveCluster
 

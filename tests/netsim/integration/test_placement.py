@@ -13,8 +13,7 @@ from quorate.netsim.world.workers import SLOTS
 from quorate.netsim.world.world import World
 from quorate.scheduling.model.options import Constraint, TaskOptions
 from quorate.scheduling.model.task import NewTask, TaskId
-from quorate.scheduling.placement.candidate import Candidate, PlacementRequest
-from quorate.scheduling.placement.score import Weights
+from quorate.scheduling.placement.score import Candidate, PlacementRequest, Weights
 from quorate.scheduling.placement.strategies import PlacementPolicy
 from tests.netsim.cluster import ReplyRecorder, cluster, ended_everywhere, running, wait_for_reply, workers_of
 

@@ -9,7 +9,7 @@ import pytest
 from quorate.consensus.storage.wal_format import SECTOR
 from quorate.netsim.live import drill, wal_files
 from quorate.netsim.live.evidence import HandlerExit, MalformedEffectsError, read_effects
-from quorate.node.disk.lock import DirectoryLock
+from quorate.node.disk.directory import DirectoryLock
 from tests.netsim.live.sample_evidence import effect
 
 

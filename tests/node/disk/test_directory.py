@@ -17,8 +17,7 @@ import pytest
 from quorate.consensus.protocol.ports import Create, DiskOp, Remove, Rename, Sync, Write
 from quorate.node.disk import directory
 from quorate.node.disk.aio_fsync import AioFsync
-from quorate.node.disk.directory import AsyncFlush, DirectoryDisk, open_disk
-from quorate.node.disk.lock import DirectoryInUseError, DirectoryLock
+from quorate.node.disk.directory import AsyncFlush, DirectoryDisk, DirectoryInUseError, DirectoryLock, open_disk
 from quorate.node.disk.writer import OsFileSystem
 from tests.polling import wait_until
 
@@ -245,7 +244,7 @@ async def test_directory_lock_is_exclusive(harness: DiskHarness, tmp_path: Path)
 
 FORKS_AND_DIES = """
 import os, pathlib, sys
-from quorate.node.disk.lock import DirectoryLock
+from quorate.node.disk.directory import DirectoryLock
 DirectoryLock(pathlib.Path(sys.argv[1]))
 reader, writer = os.pipe()
 if os.fork() == 0:

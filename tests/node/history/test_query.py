@@ -13,8 +13,7 @@ from hypothesis import strategies as st
 from quorate.consensus.fsm import SeqRange, TaskFilter
 from quorate.consensus.fsm.queries.tasks import SEARCHED_BYTES
 from quorate.node.history.database import FILE_NAME, open_for_writing
-from quorate.node.history.query import build_list_query
-from quorate.node.history.reader import HistoryReader
+from quorate.node.history.reader import HistoryReader, build_list_query
 from quorate.node.history.store import row_matches
 from quorate.node.history.writer import HistoryBatch, HistoryWriter
 from quorate.scheduling.model.task import Lineage, State, Task, TaskError, TaskId, TaskOptions

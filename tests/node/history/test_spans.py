@@ -5,7 +5,7 @@ from itertools import pairwise
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorate.node.history.spans import Spans
+from quorate.node.history.buffer import Spans
 
 
 @given(st.lists(st.tuples(st.integers(1, 40), st.integers(0, 10)), max_size=20))

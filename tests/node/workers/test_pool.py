@@ -11,8 +11,8 @@ import pytest
 
 from quorate.consensus.protocol.commands import Refused
 from quorate.node.system.clock import BOOT_CLOCK
-from quorate.node.workers.estimates import SHORT_WORK_MS
 from quorate.node.workers.ipc import FromWorker
+from quorate.node.workers.pool import SHORT_WORK_MS
 from quorate.scheduling.model.task import Returned
 from tests.node.workers.harness import PoolHarness, error_type, pool_harness, value_of
 

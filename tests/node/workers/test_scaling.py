@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 
-from quorate.node.workers.scaling import SUSTAINED_S, ScaleUpTimer
+from quorate.node.workers.supervisor import SUSTAINED_S, ScaleUpTimer
 
 STEP_S = 0.0625
 SUSTAINED_STEPS = round(SUSTAINED_S / STEP_S)

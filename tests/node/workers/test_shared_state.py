@@ -2,7 +2,7 @@ import os
 
 import pytest
 
-from quorate.node.workers.shared_state import SLOTS, SharedState, create_memory_file
+from quorate.node.workers.ipc import SLOTS, SharedState, create_memory_file
 
 
 def test_state_is_shared_on_an_interpreter_without_memfd_create(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -9,7 +9,7 @@ import click
 import pytest
 
 from quorate.cli import main
-from quorate.cli.netsim import netsim, progress
+from quorate.cli.netsim import netsim, run
 from quorate.netsim.runner import campaign, failures, loader
 from quorate.netsim.scenario.scenario import Fault, Operation, Scenario
 from tests.netsim import fake_play
@@ -102,7 +102,7 @@ def test_progress_lines_are_printed_without_terminal(workspace: Workspace, monke
     """Progress must be printed even without a terminal, because CI servers abort jobs that stay silent for long."""
     args = ("run", "--scenario", workspace.scenario(GOOD), "--seeds", "3", "--jobs", "1")
     quiet = workspace.run(*args)
-    monkeypatch.setattr(progress, "LINE_INTERVAL_S", 0.0)
+    monkeypatch.setattr(run, "LINE_INTERVAL_S", 0.0)
     output = workspace.run(*args)
     assert output.error.splitlines() == [f"{n} of 3 runs in 0 s, no violations" for n in (1, 2, 3)]
     assert output.out.splitlines()[3:] == quiet.out.splitlines()[3:]

@@ -10,8 +10,7 @@ from hypothesis import strategies as st
 
 from quorate.scheduling.model import ulid
 from quorate.scheduling.model.options import Constraint
-from quorate.scheduling.placement.candidate import Candidate, PeerLoad, PlacementRequest
-from quorate.scheduling.placement.score import Weights, score_candidates
+from quorate.scheduling.placement.score import Candidate, PeerLoad, PlacementRequest, Weights, score_candidates
 from quorate.scheduling.placement.strategies import BUILT_IN, PlacementPolicy, by_affinity, region_similarity
 
 LOADS = st.builds(

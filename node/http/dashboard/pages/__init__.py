@@ -3,13 +3,10 @@
 # ruff: noqa: F401
 
 from quorate.node.http.dashboard.pages import (
-    breakers,
     cluster,
     locks,
     overview,
-    queues,
-    reconciliation,
-    schedules,
+    resources,
     task,
     tasks,
 )

@@ -18,7 +18,7 @@ from quorate.node.http.dashboard.api_client import QueryValue
 from quorate.node.http.dashboard.page import PageRequest, Redirect, View, action, page
 from quorate.node.http.dashboard.rendering import format_count
 from quorate.node.http.parameters import parse_parameter
-from quorate.node.http.tasks.filters import parse_labels
+from quorate.node.http.tasks.search import parse_labels
 from quorate.scheduling.model.task import State
 
 PAGE_SIZE: Final = 25

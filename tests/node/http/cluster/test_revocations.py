@@ -14,7 +14,7 @@ from prometheus_client import CollectorRegistry
 
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.revocations import Revocation, RevocationChange
-from quorate.node.http import HttpSettings, create_server, revocation_sync
+from quorate.node.http import HttpSettings, authentication, create_server
 from quorate.node.http.connection import HttpConnection
 from quorate.node.security import certs
 from quorate.node.security.tls import ReloadableTls, identify_certificate
@@ -159,7 +159,7 @@ async def test_revoking_a_certificate_closes_its_idle_connection_and_sessions_ca
 async def test_only_a_former_member_accepts_credentials_before_it_reaches_a_leader(
     site: Site, monkeypatch: pytest.MonkeyPatch, is_new_peer: bool, status: int
 ) -> None:
-    monkeypatch.setattr(revocation_sync, "WAIT_S", 0.1)
+    monkeypatch.setattr(authentication, "WAIT_S", 0.1)
     site.peer.quorum = False
     site.server.revocation_sync.start(is_new_peer=is_new_peer)
     assert (await site.get("/v1/cluster", Authorization=ROOT))[0] == status

@@ -6,7 +6,7 @@ from prometheus_client import CollectorRegistry
 from quorate.consensus.fsm import ApplyResult
 from quorate.consensus.protocol.events import OccurrenceEvent
 from quorate.consensus.replica.reactor import IndexedEvent
-from quorate.node.http.cluster.task_metrics import OccurrenceMetrics
+from quorate.node.http.cluster.metrics import OccurrenceMetrics
 from quorate.node.http.event_info import encode_event
 from tests.consensus.fsm.harness import START_MS
 from tests.consensus.fsm.tasks.test_schedules import EVERY_MS, ScheduleDriver

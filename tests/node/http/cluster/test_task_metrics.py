@@ -3,8 +3,7 @@
 from prometheus_client import CollectorRegistry
 from prometheus_client.parser import text_string_to_metric_families
 
-from quorate.node.http.cluster.metrics import MAX_QUEUES
-from quorate.node.http.cluster.task_metrics import MAX_ERROR_TYPES, MAX_SERIES, OTHER, TaskMetrics
+from quorate.node.http.cluster.metrics import MAX_ERROR_TYPES, MAX_QUEUES, MAX_SERIES, OTHER, TaskMetrics
 from quorate.node.http.monitoring.statistics import TaskStatistics
 from tests.node.http.conftest import Site
 from tests.node.http.fake_peer import ME, FakePeer

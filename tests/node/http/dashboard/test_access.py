@@ -7,8 +7,8 @@ import threading
 import pytest
 
 from quorate.node.http.dashboard import app
+from quorate.node.http.dashboard.app import MAX_SESSIONS_PER_PRINCIPAL, SESSION_S, LoginSessions
 from quorate.node.http.dashboard.page import HANDLERS, safe_page_url
-from quorate.node.http.dashboard.sessions import MAX_SESSIONS_PER_PRINCIPAL, SESSION_S, LoginSessions
 from quorate.node.http.settings import HttpSettings
 from quorate.node.security.authorization import Permissions
 from quorate.node.security.tokens import hash_token

@@ -9,7 +9,7 @@ import pytest
 
 from quorate.consensus.fsm.records.resources import Breaker
 from quorate.consensus.protocol.commands import Acquire
-from quorate.node.http.dashboard.pages import locks, queues, schedules
+from quorate.node.http.dashboard.pages import locks, resources
 from quorate.node.http.settings import HttpSettings
 from quorate.node.security.authorization import Permissions
 from quorate.node.security.tokens import hash_token
@@ -105,7 +105,7 @@ async def test_schedule_is_triggered_paused_and_resumed(site: Site) -> None:
 
 
 async def test_lists_are_paged_across_namespaces(site: Site) -> None:
-    size = max(page.PAGE_SIZE for page in (locks, queues, schedules))
+    size = max(page.PAGE_SIZE for page in (locks, resources))
     addresses = [(namespace, f"n{n:02}") for namespace in ("a", "a-b", "b") for n in range(size // 2)]
     for namespace, name in addresses:
         site.peer.put(namespace=namespace, queue=name)

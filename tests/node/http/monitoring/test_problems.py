@@ -11,7 +11,7 @@ from quorate.consensus.status import ReadinessCheck
 from quorate.node.http import HttpSettings
 from quorate.node.http.monitoring.monitor import RECENT_S
 from quorate.node.http.monitoring.runbooks import DIRECTORY, RUNBOOKS
-from quorate.node.http.ports import HostStatus
+from quorate.node.http.settings import HostStatus
 from quorate.node.security.authorization import Permissions
 from quorate.node.security.tokens import hash_token
 from quorate.scheduling.model.breaker import BreakerRule

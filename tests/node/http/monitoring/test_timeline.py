@@ -4,7 +4,7 @@ from msgspec.structs import replace
 
 from quorate.consensus.protocol.events import SessionEvent
 from quorate.consensus.replica.reactor import IndexedEvent
-from quorate.node.http.monitoring.timeline import MAX_EVENTS, ClusterTimeline
+from quorate.node.http.monitoring.monitor import MAX_EVENTS, ClusterTimeline
 from tests.node.http.fake_peer import FakePeer
 
 

@@ -5,11 +5,11 @@ import asyncio
 import pytest
 from structlog.testing import capture_logs
 
-from quorate.node.http.shards import supervisor
+from quorate.node.http.shards import client
 
 
 async def test_failure_is_logged_and_the_task_runs_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(supervisor, "RESTART_DELAY_S", 0.0)
+    monkeypatch.setattr(client, "RESTART_DELAY_S", 0.0)
     errors = [OSError("too many open files"), KeyError("north")]
 
     async def run() -> None:
@@ -17,14 +17,14 @@ async def test_failure_is_logged_and_the_task_runs_again(monkeypatch: pytest.Mon
             raise errors.pop()
 
     with capture_logs() as logs:
-        await supervisor.start_supervised(run, "outbox to north")
+        await client.start_supervised(run, "outbox to north")
     assert [(entry["event"], entry["operation"]) for entry in logs] == [
         ("shards.internal_error", "outbox to north")
     ] * 2
 
 
 async def test_cancellation_ends_the_task() -> None:
-    task = supervisor.start_supervised(asyncio.get_running_loop().create_future, "shard ownership")
+    task = client.start_supervised(asyncio.get_running_loop().create_future, "shard ownership")
     await asyncio.sleep(0)
     task.cancel()
     with pytest.raises(asyncio.CancelledError):

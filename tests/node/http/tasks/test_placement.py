@@ -7,7 +7,7 @@ import pytest
 from quorate.consensus.protocol.commands import CloseSession, OpenSession, PeerDescriptor, UpdateSession
 from quorate.node.http import HttpSettings
 from quorate.scheduling.model.options import Constraint, TaskOptions
-from quorate.scheduling.placement.candidate import PeerLoad
+from quorate.scheduling.placement.score import PeerLoad
 from quorate.scheduling.placement.strategies import PlacementPolicy
 from tests.node.http.conftest import OpenSite, Site
 from tests.node.http.fake_peer import HANDLERS, ME, SESSION_MS
