@@ -331,9 +331,10 @@ def test_client_import_does_not_load_server() -> None:
 def test_standalone_peer_starts_without_importing_unused_libraries() -> None:
     program = (
         "import gc, os, sys; from quorate.node.system.tuning import fast_imports; before = dict(os.environ)\n"
-        "with fast_imports(): import quorate.node.process\n"
+        "with fast_imports(): import quorate.node.process; assert os.environ['SSL_CERT_FILE'] == os.devnull\n"
         "print(*sys.modules); import rich, cryptography.x509; assert os.environ == before and gc.isenabled()"
     )
-    ran = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False, cwd=ROOT)
+    command, env = [sys.executable, "-c", program], {**os.environ, "SSL_CERT_FILE": "bundle.pem"}
+    ran = subprocess.run(command, capture_output=True, text=True, check=False, cwd=ROOT, env=env)
     assert ran.returncode == 0, ran.stderr
     assert not {"rich", "cryptography", "jinja2", "urllib3"}.intersection(ran.stdout.split())

@@ -17,7 +17,6 @@ from hashlib import blake2b
 from typing import Any
 
 import msgspec
-from msgspec.inspect import multi_type_info
 
 from quorate.consensus.fsm.coordination.barriers import restore_arrival
 from quorate.consensus.fsm.coordination.wait_queues import restore_ticket
@@ -39,7 +38,7 @@ from quorate.consensus.fsm.records.workflows import AbandonedChildren, JournalCh
 from quorate.consensus.fsm.resources.kv import index_value
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.tables import AnyTable, Tables, encode
-from quorate.consensus.protocol.levels import NEWEST, structs_under
+from quorate.consensus.protocol.levels import NEWEST, structs_in
 from quorate.scheduling.model.task import Count, Task
 
 SCHEMA_HASH_BYTES = 4
@@ -52,10 +51,9 @@ def schema_hash() -> bytes:
     Releases with different fields compute different state hashes, so peers compare state hashes only if this hash
     matches. Only names are hashed, because a full JSON schema would also vary with docstrings and library versions.
     """
-    tables = Tables().all()
     fields = [
-        (table.name, sorted(kind.__struct_fields__ for kind in structs_under(root, NEWEST)))
-        for table, root in zip(tables, multi_type_info([table.kind for table in tables]), strict=True)
+        (table.name, sorted(kind.__struct_fields__ for kind in structs_in(table.kind, NEWEST)))
+        for table in Tables().all()
     ]
     return blake2b(msgspec.json.encode(fields), digest_size=SCHEMA_HASH_BYTES).digest()
 

@@ -9,10 +9,10 @@ Invariants:
 
 from collections.abc import Mapping, Set
 from functools import cache
-from typing import Any
+from typing import Any, get_args
 
 import msgspec
-from msgspec import inspect, structs
+from msgspec import structs
 
 from quorate.consensus.protocol import commands
 from quorate.scheduling.cron.schedule import QueuedOccurrence, ScheduleSpec
@@ -136,6 +136,7 @@ canonical = msgspec.msgpack.Encoder(order="deterministic").encode
 """Encode a value with sorted dictionary keys."""
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(commands.Command).decode
+_fields_of = cache(structs.fields)
 
 
 class FeatureLevelError(Exception):
@@ -200,7 +201,7 @@ def _downgrade_struct(value: msgspec.Struct, level: int, hints: Hints) -> Any:
 
 @cache
 def _defaults(kind: Kind) -> dict[str, Any]:
-    fields = structs.fields(kind)
+    fields = _fields_of(kind)
     from_factories = {field.name: field.default_factory() for field in fields if callable(field.default_factory)}
     return from_factories | {field.name: field.default for field in fields if field.default is not msgspec.NODEFAULT}
 
@@ -213,22 +214,14 @@ def _has_newer_fields(kind: Kind) -> bool:
 
 def structs_in(kind: Any, level: int) -> frozenset[Kind]:
     """Return the struct types that a type can contain at the given feature level, including the type itself."""
-    return structs_under(inspect.type_info(kind), level)
-
-
-def structs_under(root: inspect.Type, level: int) -> frozenset[Kind]:
-    """Like `structs_in`, for a type that is already inspected. Inspecting several types at once is much faster."""
-    found: dict[Kind, None] = {}
-    waiting: list[Any] = [root]
+    found: set[Kind] = set()
+    waiting = [kind]
     while waiting:
         node = waiting.pop()
-        if isinstance(node, inspect.StructType):
-            if node.cls not in found:
-                found[node.cls] = None
-                newer = _FIELDS.get(node.cls, {})
-                waiting += [field.type for field in node.fields if newer.get(field.name, OLDEST) <= level]
-            continue
-        for inner in ("type", "item_type", "key_type", "value_type"):
-            waiting += [getattr(node, inner)] if hasattr(node, inner) else []
-        waiting += [*getattr(node, "types", ()), *getattr(node, "item_types", ())]
+        if not (isinstance(node, type) and issubclass(node, msgspec.Struct)):
+            waiting += get_args(node)
+        elif node not in found:
+            found.add(node)
+            newer = _FIELDS.get(node, {})
+            waiting += [field.type for field in _fields_of(node) if newer.get(field.name, OLDEST) <= level]
     return frozenset(found)

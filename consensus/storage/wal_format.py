@@ -13,6 +13,7 @@ Invariants:
 """
 
 import struct
+from functools import cache
 from zlib import crc32
 
 import msgspec
@@ -37,7 +38,11 @@ TRAILER = b"\xa5" * 8
 _ZERO_SECTOR = bytes(SECTOR)
 INDEX_TERM = struct.Struct("<QQ")
 INDEX = struct.Struct("<Q")
-_MASKS = [bytes(value ^ mask for value in range(256)) for mask in range(256)]
+
+
+@cache
+def _xor_table(mask: int) -> bytes:
+    return bytes(value ^ mask for value in range(256))
 
 
 def position(segment: int, offset: int) -> Position:
@@ -59,7 +64,7 @@ def encode_record(kind: int, payload: bytes, at: Position, mark: Position) -> by
     if len(payload) > SECTOR:
         mask = _mask_for(payload, at & 0xFFFFFFFF)
         if mask:
-            payload = payload.translate(_MASKS[mask])
+            payload = payload.translate(_xor_table(mask))
     rest = _REST.pack(kind, mask, check, mark)
     length = len(payload)
     head = _LENGTH_AND_CHECK.pack(length, _header_check(at, length, rest))
@@ -121,7 +126,7 @@ def read_record(data: bytes, segment: int, offset: int) -> WalRecord | MissingRe
     end = offset + record_bytes(length)
     payload = data[head_end : head_end + length]
     if mask:
-        payload = payload.translate(_MASKS[mask])
+        payload = payload.translate(_xor_table(mask))
     if end <= len(data) and crc32(payload) == check and data[head_end + length : end] == TRAILER[length & 7 :]:
         return WalRecord(kind, payload, mark, end)
     if end > len(data) or _has_zero_sector(data, offset, end):

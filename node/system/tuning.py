@@ -21,6 +21,7 @@ MIN_GROWTH_BYTES = 8 * 1024 * 1024
 """The heap is trimmed only while the process is this much larger than it was at startup."""
 PAUSE_FACTOR = 100
 """The pause after trimming, as a multiple of the time that it took. A large heap is therefore trimmed less often."""
+UNUSED_LIBRARIES = ("colorama", "cryptography", "greenlet", "rich")
 GC_THRESHOLDS = (10_000, 20, 50)
 """Thresholds that make the garbage collector run less often, because requests create no reference cycles.
 
@@ -32,24 +33,25 @@ They reduce garbage collection from 9-13% of a busy peer's CPU time to 4%.
 def fast_imports() -> Iterator[None]:
     """Skip the work that importing the peer's libraries would do in vain.
 
-    Imports create little garbage, so the collector is off. structlog imports `rich` if it can, and PySyncObj imports
-    `cryptography`, for features that a peer does not use. aiohttp parses the system's CA certificates twice, although
-    a peer trusts only its cluster's CA. A plugin may need those certificates, so they are loaded if one is installed.
+    Imports create little garbage, so the collector is off. structlog and PySyncObj import `UNUSED_LIBRARIES` if they
+    can, for features that a peer does not use. aiohttp parses the system's CA certificates twice, although a peer
+    trusts only its cluster's CA. A plugin may need those certificates, so they are loaded if one is installed.
     """
+    gc.disable()
     from quorate.node.system import plugins  # Workers use this module, but no plugins.
 
-    hidden = [name for name in ("rich", "cryptography") if name not in sys.modules]
-    hides_certificates = "SSL_CERT_FILE" not in os.environ and not plugins.any_installed()
-    gc.disable()
+    hidden = [name for name in UNUSED_LIBRARIES if name not in sys.modules]
+    certificates = os.environ.get("SSL_CERT_FILE")
     for name in hidden:
         sys.modules[name] = None  # type: ignore[assignment]  # The documented way to make an import fail.
-    if hides_certificates:
+    if not plugins.any_installed():
         os.environ["SSL_CERT_FILE"] = os.devnull
     try:
         yield
     finally:
-        if hides_certificates:
-            del os.environ["SSL_CERT_FILE"]
+        os.environ.pop("SSL_CERT_FILE", None)
+        if certificates is not None:
+            os.environ["SSL_CERT_FILE"] = certificates
         for name in hidden:
             del sys.modules[name]
         gc.freeze()

@@ -9,6 +9,7 @@ Invariants:
 
 import contextlib
 import faulthandler
+import gc
 import io
 import os
 import signal
@@ -20,6 +21,9 @@ from pathlib import Path
 from types import FrameType
 
 import msgspec
+
+if __name__ == "__main__":
+    gc.disable()  # The following imports create little garbage. `main` enables the collector again.
 
 from quorate.connections.callers import EMBEDDED_PEERS, EmbeddedPeer
 from quorate.node.handlers.registry import HandlerModuleError, HandlerRegistry
@@ -152,6 +156,8 @@ class StopSignals:
 
 def main(socket_fd: int, memory_fd: int) -> None:
     prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
+    gc.freeze()
+    gc.enable()
     open_closed_streams()
     with contextlib.suppress(OSError):
         Path("/proc/self/oom_score_adj").write_text(str(OOM_SCORE_ADJUSTMENT), "ascii")
