@@ -136,6 +136,9 @@ class BlobFiles(Protocol):
     def names(self) -> list[BlobId]:
         """Return the blobs that were adopted or received. Used at startup."""
 
+    def list_inbox(self) -> list[BlobId]:
+        """Return the blobs that were written recently and have not been adopted."""
+
     def create(self, namespace: str) -> BlobWriter: ...
 
     def write(self, namespace: str, data: bytes) -> BlobId:

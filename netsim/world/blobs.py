@@ -34,6 +34,9 @@ class SimBlobFiles:
     def names(self) -> list[BlobId]:
         return sorted(self.flushed)
 
+    def list_inbox(self) -> list[BlobId]:
+        return sorted(name for name in self.inbox if not name.endswith(".partial"))
+
     def create(self, namespace: str) -> "_Writer":
         return _Writer(self, namespace)
 

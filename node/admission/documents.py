@@ -17,7 +17,7 @@ from typing import IO, Any, Final
 import msgspec
 
 from quorate.consensus.protocol.ports import BlobFiles
-from quorate.conversion.blobs import BLOB_PATTERN, BlobId, identify, namespace_of, unpack
+from quorate.conversion.blobs import BLOB_PATTERN, BlobId, find_blobs, identify, namespace_of, unpack
 from quorate.conversion.plain import ConversionError, decode_exact, encode_json
 from quorate.conversion.schema import Budget
 from quorate.conversion.untyped import TAG_BYTES
@@ -26,10 +26,11 @@ from quorate.node.admission.decode import MAX_DEPTH, check_depth
 from quorate.node.admission.errors import ProblemError, invalid_field, too_large
 from quorate.node.admission.tasks import check_argument_tags
 from quorate.node.disk.blobs import BlobDirectory
+from quorate.node.system.host import child_environment
 from quorate.scheduling.model.declaration import Signature, find_mismatch
 
 CHECK_STEPS: Final = 2_000_000
-"""Limit for the type checks of one request, which covers a million items. Workers check the remaining values."""
+"""Limit for the type checks of one value, which covers a million items. Workers check the remaining values."""
 MEMORY_BYTES: Final = 2 * 1024**3
 """Limit on the address space of the decoder process."""
 
@@ -54,35 +55,50 @@ def check_signatures(
 
 
 class StoredValue(msgspec.Struct):
-    """The arguments in a request's `field`, with the handler's declared signatures. A signal has no handler."""
+    """The arguments in a request's `field`. A signal has no handler."""
 
     field: str
     stored: bytes
     handler: str = ""
-    signatures: list[Signature | None] = []
+
+
+class JobResult(msgspec.Struct):
+    """The output of a job and the blobs that it has written, or the status, kind, detail and field of its problem."""
+
+    output: bytes = b""
+    written: list[BlobId] = []
+    problem: tuple[int, str, str, str] | None = None
+
+    def unwrap(self) -> bytes:
+        if self.problem is None:
+            return self.output
+        raise ProblemError(*self.problem[:3], field=self.problem[3])
 
 
 class CheckJob(msgspec.Struct, tag=True):
-    """Checks values that refer to documents, as admission checks inline values."""
+    """Checks a value that refers to documents, as admission checks inline values."""
 
-    values: list[StoredValue]
+    value: StoredValue
+    signatures: list[Signature | None]
 
-    def run(self, files: BlobFiles) -> bytes:
-        budget = Budget(CHECK_STEPS)
-        for value in self.values:
-            documents = {blob: files.read(blob) for blob in find_documents(value.stored)}
-            try:
-                data = unpack(value.stored, lambda blob: documents.get(blob, b""))  # noqa: B023 - called at once
-            except ConversionError as error:
-                raise invalid_field(value.field, str(error)) from None
-            if value.handler and not isinstance(data, dict | list):
-                raise invalid_field(value.field, "expected a JSON object or array")
-            check_depth(data, MAX_DEPTH, value.field)
-            if any(TAG_BYTES in document for document in documents.values()):
-                check_argument_tags(*((data, value.field) if value.handler else ({value.field: data}, "")))
-            if mismatch := check_signatures(value.handler, value.signatures, data, budget):
-                raise invalid_field(value.field + mismatch[0], mismatch[1])
-        return b""
+    def run(self, files: BlobFiles) -> JobResult:
+        field, stored, handler = msgspec.structs.astuple(self.value)
+        documents = {blob: files.read(blob) for blob in set(find_documents(stored))}
+        try:
+            data = unpack(stored, lambda blob: documents.get(blob, b""))
+        except ConversionError as error:
+            raise invalid_field(field, str(error)) from None
+        if handler and not isinstance(data, dict | list):
+            raise invalid_field(field, "expected a JSON object or array")
+        check_depth(data, MAX_DEPTH, field)
+        # Only the compact form is certain to show a tag, because a document can contain escapes and spaces.
+        if TAG_BYTES in (encoded := encode_json(data)):
+            if find_blobs(encoded):
+                raise invalid_field(field, "an uploaded document cannot contain a reference to another upload")
+            check_argument_tags(*((data, field) if handler else ({field: data}, "")))
+        if mismatch := check_signatures(handler, self.signatures, data, Budget(CHECK_STEPS)):
+            raise invalid_field(field + mismatch[0], mismatch[1])
+        return JobResult()
 
 
 class ShrinkJob(msgspec.Struct, tag=True):
@@ -100,7 +116,7 @@ class ShrinkJob(msgspec.Struct, tag=True):
     allowed: frozenset[str] | None
     limit_bytes: int
 
-    def run(self, files: BlobFiles) -> bytes:
+    def run(self, files: BlobFiles) -> JobResult:
         try:
             request = decode_exact(files.read(self.body))
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
@@ -117,7 +133,7 @@ class ShrinkJob(msgspec.Struct, tag=True):
             raise too_large("", f"{detail}; send fewer tasks at once, or a stream (application/x-ndjson)")
         for blob, content in pending.items():
             files.write(namespace_of(blob), content)
-        return body
+        return JobResult(body, list(pending))
 
     def _find_namespace(self, task: Mapping[str, Any]) -> str:
         namespace = self.namespace or task.get("namespace", "default")
@@ -132,21 +148,9 @@ class ShrinkJob(msgspec.Struct, tag=True):
 Job = CheckJob | ShrinkJob
 
 
-class JobResult(msgspec.Struct):
-    """The output of a job, or the status, kind, detail and field of its problem."""
-
-    output: bytes = b""
-    problem: tuple[int, str, str, str] | None = None
-
-    def unwrap(self) -> bytes:
-        if self.problem is None:
-            return self.output
-        raise ProblemError(*self.problem[:3], field=self.problem[3])
-
-
 def run_job(job: Job, files: BlobFiles) -> JobResult:
     try:
-        return JobResult(job.run(files))
+        return job.run(files)
     except ProblemError as problem:
         return JobResult(problem=(problem.status, problem.kind, problem.detail, problem.field))
     except RecursionError:
@@ -168,7 +172,7 @@ class DecoderProcess:
         """Run a job on the blobs of a peer. Raise `OSError` if the process fails."""
         command = [sys.executable, "-P", "-m", __name__, str(files.path), str(files.floor_bytes)]
         process = self._process = self._process or subprocess.Popen(
-            command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True
+            command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=child_environment(), start_new_session=True
         )
         assert process.stdin is not None
         assert process.stdout is not None

@@ -12,7 +12,7 @@ import os
 import re
 import shutil
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
@@ -46,10 +46,18 @@ class BlobDirectory:
         self.clear_inbox(0)
 
     def clear_inbox(self, age_s: float) -> None:
+        for name, found_age_s in self._scan_inbox():
+            if not age_s or found_age_s > age_s:
+                self.discard(name)
+
+    def list_inbox(self) -> list[BlobId]:
+        return [name for name, age_s in self._scan_inbox() if age_s < ABANDONED_S and re.fullmatch(BLOB_PATTERN, name)]
+
+    def _scan_inbox(self) -> Iterator[tuple[str, float]]:
+        """Yield the name and the age of each file in the inbox."""
         for path in self._inbox.iterdir():
             with contextlib.suppress(FileNotFoundError):
-                if not age_s or path.stat().st_mtime < time.time() - age_s:
-                    path.unlink()
+                yield path.name, time.time() - path.stat().st_mtime
 
     def require_space(self, size_bytes: int) -> None:
         if shutil.disk_usage(self.path).free - size_bytes < self.floor_bytes:

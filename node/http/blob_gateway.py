@@ -3,9 +3,11 @@
 Invariants:
 - A transfer holds about one chunk in memory, and counts against the peer's limit on request bodies.
 - Only one very large JSON value is decoded at a time, and never in the peer's process.
+- A file that no limit counts is deleted when its request ends.
 """
 
 import asyncio
+from collections import Counter
 from collections.abc import AsyncIterator, Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -14,8 +16,8 @@ from itertools import takewhile
 from typing import Final, TypeVar
 
 from quorate.consensus.peer import Peer
-from quorate.conversion.blobs import BlobId, is_intact, size_of
-from quorate.node.admission.documents import DecoderProcess, Job, run_job
+from quorate.conversion.blobs import BlobId, is_intact, namespace_of, size_of
+from quorate.node.admission.documents import DecoderProcess, Job, JobResult, ShrinkJob, run_job
 from quorate.node.admission.errors import ProblemError, problem_from_outcome, too_large
 from quorate.node.disk.blobs import BlobDirectory
 from quorate.node.http.gateway import PeerGateway
@@ -41,6 +43,8 @@ class BlobGateway:
         self._decoder = DecoderProcess()
         self._decoder_thread = ThreadPoolExecutor(1, "quorate-documents")
         self._idle_timer: asyncio.TimerHandle | None = None
+        self._users: Counter[BlobId] = Counter()
+        """The number of requests in progress that have written each blob."""
 
     def close(self) -> None:
         if self._idle_timer is not None:
@@ -77,8 +81,33 @@ class BlobGateway:
             step.add_done_callback(lambda _: self._start(writer.abort))
             raise
 
-    async def write(self, namespace: str, content: bytes) -> None:
-        await self.run(partial(self._peer.ports.blobs.files.write, namespace, content))
+    async def check_inbox(self, upload: BlobId) -> None:
+        """Delete and reject an upload that stays unregistered, if it does not fit together with the others."""
+        machine, namespace = self._peer.machine, namespace_of(upload)
+        waiting = set(await self.run(self._peer.ports.blobs.files.list_inbox)) - machine.blobs.records.keys()
+        own_bytes = sum(size_of(blob) for blob in waiting if namespace_of(blob) == namespace)
+        for scope, size_bytes in ((namespace, own_bytes), ("", sum(map(size_of, waiting)))):
+            if upload in waiting and (rejection := machine.check_blob_capacity(scope, size_bytes)):
+                self.discard(upload)
+                raise problem_from_outcome(rejection)
+
+    async def write(self, request: HttpRequest, blob: BlobId, content: bytes) -> None:
+        """Write a file that exists until the request ends, unless a command refers to it by then."""
+        if blob not in self._peer.machine.blobs.records:  # A repeated request needs no further space.
+            self.check_capacity(namespace_of(blob), len(content))
+        step = self._start(partial(self._peer.ports.blobs.files.write, namespace_of(blob), content))
+        step.add_done_callback(lambda _: self._discard_after(request, [blob]))
+        await _finish(step)
+
+    def _discard_after(self, request: HttpRequest, blobs: list[BlobId]) -> None:
+        def release() -> None:
+            self._users -= Counter(blobs)
+            for blob in blobs:
+                if blob not in self._users:
+                    self.discard(blob)
+
+        self._users.update(blobs)
+        request.permit.call_on_release(release)
 
     async def store(self, blob: BlobId, timeout_s: float) -> None:
         """Wait until a majority of the voters has flushed a local file."""
@@ -105,13 +134,24 @@ class BlobGateway:
         """Delete a file that was received but not stored."""
         self._start(partial(self._peer.ports.blobs.files.discard, blob))
 
-    async def execute(self, job: Job, size_bytes: int) -> bytes:
-        """Run a job that decodes `size_bytes` of JSON, and return its output."""
+    async def execute(self, request: HttpRequest, job: Job, size_bytes: int) -> bytes:
+        """Run a job that decodes `size_bytes` of JSON, and return its output. Its files are like those of `write`."""
+
+        def on_done(done: asyncio.Future[JobResult]) -> None:
+            if not done.cancelled() and done.exception() is None:
+                self._discard_after(request, done.result().written)
+
+        running = self._loop.create_task(self._run_job(job, size_bytes))
+        running.add_done_callback(on_done)
+        # A job that writes files must be followed to its end, even if the client disconnects.
+        return (await (asyncio.shield(running) if isinstance(job, ShrinkJob) else running)).unwrap()
+
+    async def _run_job(self, job: Job, size_bytes: int) -> JobResult:
         files = self._peer.ports.blobs.files
         if size_bytes <= THREAD_JOB_BYTES or not isinstance(files, BlobDirectory):  # A simulated peer has no files.
-            return (await self.run(partial(run_job, job, files))).unwrap()
+            return await self.run(partial(run_job, job, files))
         try:
-            return (await self._loop.run_in_executor(self._decoder_thread, self._decoder.run, job, files)).unwrap()
+            return await self._loop.run_in_executor(self._decoder_thread, self._decoder.run, job, files)
         except OSError as error:
             raise ProblemError(503, "overloaded", f"cannot check a large value: {error}", retry_after_s=1) from None
         finally:

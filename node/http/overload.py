@@ -254,13 +254,14 @@ class AdmissionControl:
 class RequestPermit:
     """The capacity that one request holds. Its methods raise `ProblemError` (429) to reject the request."""
 
-    __slots__ = ("_body_bytes", "_control", "_endpoint", "_time_slice")
+    __slots__ = ("_body_bytes", "_cleanups", "_control", "_endpoint", "_time_slice")
 
     def __init__(self, control: AdmissionControl, endpoint: Endpoint[Any], time_slice: TimeSlice) -> None:
         self._control = control
         self._endpoint = endpoint
         self._time_slice = time_slice
         self._body_bytes = 0
+        self._cleanups: list[Callable[[], None]] | None = []
 
     async def wait_for_turn(self) -> None:
         """Wait until the event loop has time for the request."""
@@ -279,6 +280,16 @@ class RequestPermit:
             self._control.reserve_body(total_bytes - self._body_bytes)
             self._body_bytes = total_bytes
 
+    def call_on_release(self, cleanup: Callable[[], None]) -> None:
+        """Call a function when the request ends, or at once if it has ended."""
+        if self._cleanups is None:
+            cleanup()
+        else:
+            self._cleanups.append(cleanup)
+
     def release(self) -> None:
         self._control.requests -= 1
         self._control.body_bytes -= self._body_bytes
+        cleanups, self._cleanups = self._cleanups, None
+        for cleanup in cleanups or ():
+            cleanup()

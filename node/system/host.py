@@ -6,6 +6,7 @@ are ignored instead of raising.
 
 import ctypes
 import os
+import site
 import time
 from pathlib import Path, PurePosixPath
 from typing import Annotated, Final
@@ -13,6 +14,7 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import Meta
 
+import quorate
 from quorate.consensus.protocol.config import Bytes, Count
 from quorate.platforms import query_psutil
 
@@ -198,3 +200,12 @@ def environment_without_tokens() -> dict[str, str]:
         for name, value in os.environ.items()
         if not (name.startswith("QUORATE_") and name.endswith("_TOKEN"))
     }
+
+
+def child_environment() -> dict[str, str]:
+    """Return an environment in which a new interpreter imports this copy of Quorate."""
+    package_root = Path(quorate.__file__).parent.parent
+    if str(package_root) in site.getsitepackages():
+        return dict(os.environ)
+    paths = filter(None, [str(package_root), os.environ.get("PYTHONPATH")])
+    return {**os.environ, "PYTHONPATH": os.pathsep.join(paths)}

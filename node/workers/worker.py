@@ -11,7 +11,6 @@ import contextvars
 import importlib
 import os
 import signal
-import site
 import socket
 import subprocess
 import sys
@@ -19,15 +18,13 @@ import threading
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from pathlib import Path
 from typing import Protocol, cast
 
 import msgspec
 
-import quorate
 from quorate.consensus.protocol.telemetry import Progress
 from quorate.node.handlers.registry import HandlerRegistry
-from quorate.node.system.host import process_cpu_s
+from quorate.node.system.host import child_environment, process_cpu_s
 from quorate.node.workers import reaper
 from quorate.node.workers.invocation import copy_variables
 from quorate.node.workers.ipc import (
@@ -464,19 +461,10 @@ def _spawn(socket_fd: int, memory_fd: int) -> "subprocess.Popen[bytes]":
         stdout=child_output(1),
         stderr=child_output(2),
         pass_fds=(socket_fd, memory_fd),
-        env=_environment(),
+        env=child_environment(),
         # Ctrl-C and signals to the peer's process group must not reach the subprocesses of handlers.
         start_new_session=True,
     )
-
-
-def _environment() -> dict[str, str]:
-    """Return an environment in which the worker imports this copy of Quorate. `InitWorker` sets the full path."""
-    package_root = Path(quorate.__file__).parent.parent
-    if str(package_root) in site.getsitepackages():
-        return dict(os.environ)
-    paths = filter(None, [str(package_root), os.environ.get("PYTHONPATH")])
-    return {**os.environ, "PYTHONPATH": os.pathsep.join(paths)}
 
 
 def _describe_exit(code: int) -> str:

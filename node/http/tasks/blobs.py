@@ -36,8 +36,7 @@ async def upload(service: HttpService, request: HttpRequest, query: UploadQuery)
         await service.gateway.read_index(timeout_s)  # Without a quorum, the caller should try another peer at once.
     service.blobs.check_capacity(namespace, request.raw.content_length or 1)
     blob = await service.blobs.receive(request, namespace, limit_bytes)
-    if not is_local:
-        await service.blobs.store(blob, timeout_s)
+    await (service.blobs.check_inbox(blob) if is_local else service.blobs.store(blob, timeout_s))
     return BlobInfo("document" if is_document else "blob", blob, size_of(blob), api.DOWNLOAD_BLOB.format_path(blob))
 
 

@@ -5,7 +5,7 @@ Invariant: a blob is written or read only after the caller has been authorized f
 
 from collections.abc import Iterator, Sequence
 
-from quorate.conversion.blobs import find_blobs, namespace_of, size_of
+from quorate.conversion.blobs import find_blobs, size_of
 from quorate.conversion.uploads import DOCUMENT_TAG, find_documents
 from quorate.node.admission.documents import CheckJob, ShrinkJob, StoredValue
 from quorate.node.admission.errors import ProblemError
@@ -30,7 +30,8 @@ async def read_large_body(
     # A unique name in place of a namespace keeps every other request from referring to the file.
     spool = await service.blobs.receive(request, service.peer.new_id(), limits.args_bytes + limits.request_bytes)
     try:
-        body = await service.blobs.execute(ShrinkJob(spool, namespace, allowed, limits.request_bytes), size_of(spool))
+        job = ShrinkJob(spool, namespace, allowed, limits.request_bytes)
+        body = await service.blobs.execute(request, job, size_of(spool))
     finally:
         service.blobs.discard(spool)
     request.replace_body(body)
@@ -68,22 +69,20 @@ def _list_calls(task: NewTask) -> Iterator[tuple[str, str, bytes]]:
 
 async def admit_blobs(service: HttpService, request: HttpRequest, values: Sequence[StoredValue]) -> None:
     """Write the blobs that admission has taken from the values, and check the content of their documents."""
-    checked, unchecked = set[tuple[str, str]](), list[StoredValue]()
+    checked = set[tuple[str, str]]()
     for value in values:
         for blob in find_blobs(value.stored):
             if (content := request.blobs.pop(blob, None)) is not None:
-                service.blobs.check_capacity(namespace_of(blob), len(content))
-                await service.blobs.write(namespace_of(blob), content)
+                await service.blobs.write(request, blob, content)
         # Many tasks may share a document, which is decoded only for the first.
         if documents := {(value.handler, blob) for blob in find_documents(value.stored)} - checked:
             request.reserve_transfer()
             for _, blob in sorted(documents):
                 await _fetch_argument(service, request, value.field, blob)
             checked |= documents
-            value.signatures = list(service.find_signatures(value.handler))
-            unchecked.append(value)
-    if unchecked:
-        await service.blobs.execute(CheckJob(unchecked), sum(size_of(blob) for _, blob in checked))
+            # Each value is a job of its own, so that other requests get their turn during a batch.
+            job = CheckJob(value, list(service.find_signatures(value.handler)))
+            await service.blobs.execute(request, job, sum(map(size_of, find_documents(value.stored))))
 
 
 async def _fetch_argument(service: HttpService, request: HttpRequest, field: str, blob: str) -> None:
