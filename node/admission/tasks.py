@@ -73,7 +73,7 @@ YIELD_EVERY: Final = 200
 _encode: Final = msgspec.json.Encoder().encode
 _canonical: Final = msgspec.json.Encoder(order="sorted").encode
 _EMPTY_REQUEST: Final = TaskRequest(handler="")
-_DISPLAYED_REFERENCE: Final = re.compile(rb'(?P<start>%b)(?:,"\w+":(?:"[^"\\]*"|\d+))+\}' % REFERENCE.pattern)
+_DISPLAYED_REFERENCE: Final = re.compile(rb'(?P<start>%b)(?:,"\w+":(?:"[^"\\]*"|\w+))+\}' % REFERENCE.pattern)
 """A reference with further keys, such as the size and the link that a response adds."""
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 

@@ -11,13 +11,13 @@ Invariants:
 
 import hashlib
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from typing import Any, Final
 
 import msgspec
 from xxhash import xxh3_64
 
-from quorate.conversion.plain import TAG, ConversionError, encode_json, get_tag
+from quorate.conversion.plain import SCALARS, TAG, ConversionError, encode_json, get_tag
 
 INLINE_BYTES: Final = 64 * 1024
 """A larger value is stored as a blob."""
@@ -28,11 +28,16 @@ VALUE_MAX_BYTES: Final = 64 * 1024 * 1024
 PARTS_MAX: Final = 256
 """A container with more items becomes one document, even if some of them are large `bytes`."""
 PART_MIN_BYTES: Final = 1_024
+QUICK_DEPTH: Final = 2
+"""How deep every value is searched for large `bytes`, which saves encoding them to find the value's size."""
+SEARCH_DEPTH: Final = 8
+"""How deep a large value is searched. Deeper `bytes` stay in a document, as base64."""
 
 BLOB_PATTERN: Final = r"[0-9a-f]{48}-[1-9][0-9]{0,11}-[A-Za-z0-9][A-Za-z0-9._-]{0,62}"
 REFERENCE: Final = re.compile(rb'\{"\$quorate":"(blob|document)","id":"(%b)"' % BLOB_PATTERN.encode())
 """Matches the start of a reference in compact JSON. It cannot match inside a string, where quotes are escaped."""
-_LARGE_BYTES: Final = re.compile(rb'\{"\$quorate":"bytes","value":"[^"]{%d}' % INLINE_BYTES)
+WHOLE_REFERENCE: Final = re.compile(REFERENCE.pattern + rb'(,"tagged":true)?\}')
+"""Matches a stored reference. The flag marks `bytes` without an annotation, whose JSON form is a tagged object."""
 
 REFERENCE_MARKER: Final = b'{"$quorate":"'
 """Data that lacks these bytes has no references, which is much faster to test than `REFERENCE`."""
@@ -88,7 +93,7 @@ def find_blobs(stored: bytes) -> list[BlobId]:
 
 def value_size(stored: bytes) -> int:
     """Return the size of a stored value with each reference counted as its blob."""
-    return len(stored) + sum([size_of(found[2].decode()) - len(found[0]) - 1 for found in REFERENCE.finditer(stored)])
+    return len(WHOLE_REFERENCE.sub(b"", stored)) + sum(map(size_of, find_blobs(stored)))
 
 
 def needs_blobs(data: Any) -> bool:
@@ -105,22 +110,38 @@ def pack(
     """
 
     def shrink(part: Any, limit_bytes: int) -> Any:
+        if type(part) is bytes:
+            return {TAG: "blob", "id": write(part)}
         if holds_bytes(part):
-            return {TAG: "blob", "id": write(part["value"])}
-        items = part.values() if isinstance(part, dict) else part if isinstance(part, list) else ()
-        can_split = 0 < len(items) <= PARTS_MAX
-        if not (can_split and any(map(holds_bytes, items))):
+            return shrink(part["value"], 0) | ({} if is_arguments else {"tagged": True})
+        items = _list_items(part)
+        if not _contains_bytes(items, QUICK_DEPTH):
             encoded = encode_json(part)
             if len(encoded) <= limit_bytes:
                 return part
             must_split = items and (REFERENCE.search(encoded) or (is_arguments and b'$result":' in encoded))
-            if not (must_split or (can_split and ((is_arguments and part is data) or _LARGE_BYTES.search(encoded)))):
+            keeps_names = is_arguments and part is data and 0 < len(items) <= PARTS_MAX
+            if not (must_split or keeps_names or _contains_bytes(items, SEARCH_DEPTH)):
                 return {TAG: "document", "id": write(encoded)}
         share_bytes = max(limit_bytes // len(items), PART_MIN_BYTES)
         shrunk = [shrink(item, share_bytes) for item in items]
         return dict(zip(part, shrunk, strict=True)) if isinstance(part, dict) else shrunk
 
     return shrink(data, inline_bytes)
+
+
+def _list_items(data: Any) -> Collection[Any]:
+    return data.values() if isinstance(data, dict) else data if isinstance(data, list) else ()
+
+
+def _contains_bytes(items: Collection[Any], depth: int) -> bool:
+    """Return whether there are large `bytes` within `depth` levels of containers that can be split."""
+    if len(items) > PARTS_MAX:
+        return False
+    types = set(map(type, items))
+    if bytes in types or depth == 1 or types <= SCALARS:
+        return bytes in types
+    return any(_contains_bytes(_list_items(item), depth - 1) for item in items)
 
 
 def holds_bytes(data: Any) -> bool:

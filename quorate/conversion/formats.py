@@ -7,7 +7,6 @@ from uuid import UUID
 
 import msgspec
 
-from quorate.conversion.blobs import holds_bytes
 from quorate.conversion.plain import ConversionError, describe_json, get_tag
 
 
@@ -41,11 +40,11 @@ def is_tagged_text(data: Any) -> bool:
 def parse_formatted(name: str, data: Any) -> Any:
     """Parse the plain or tagged JSON form of one of the `FORMATS`, ignoring the zone name of a timestamp."""
     cls, description = FORMATS[name]
-    if cls is bytes and holds_bytes(data):
-        return data["value"]
     if get_tag(data) == name:
         data = data.get("value")
     kind = type(data)
+    if kind is cls is bytes:
+        return data
     if cls is Decimal and kind in (int, float, msgspec.Raw):
         data = bytes(data).decode() if kind is msgspec.Raw else repr(data)
     elif kind is not str:

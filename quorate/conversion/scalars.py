@@ -15,7 +15,6 @@ from quorate.conversion.codec import Codec, SchemaBuilder, call_user_code
 from quorate.conversion.formats import FORMATS, is_tagged_text, parse_formatted, split_zone
 from quorate.conversion.plain import (
     SCALARS,
-    TAG,
     ConversionError,
     NoneType,
     check_finite,
@@ -27,6 +26,7 @@ from quorate.conversion.plain import (
 )
 from quorate.conversion.schema import PRIMITIVES, TypeNode, describe_choices, require_json
 
+_OTHER_JSON_TYPES: Final = {"decimal": PRIMITIVES["float"], "bytes": frozenset[type]({bytes})}
 _TO_BASE_CLASS: Final[dict[type, Callable[[Any], Any]]] = {
     Decimal: Decimal,
     datetime: lambda value: datetime.combine(value.date(), value.timetz()),
@@ -100,7 +100,7 @@ class FormatCodec(Codec):
         self._kind = kind
         self._cls = cls or FORMATS[kind].cls
         self.name = self._cls.__name__
-        self.json_types = frozenset({str}) | (PRIMITIVES["float"] if self._cls is Decimal else frozenset())
+        self.json_types = frozenset({str, *_OTHER_JSON_TYPES.get(kind, ())})
 
     def _encode(self, value: Any, references: bool) -> Any:
         if self._cls is Decimal and type(value) is int:
@@ -108,7 +108,7 @@ class FormatCodec(Codec):
         if self._kind == "bytes" and isinstance(value, bytes | bytearray | memoryview):
             data = bytes(value)
             # msgspec would encode large data as base64 too, but it normally becomes a blob.
-            return {TAG: "bytes", "value": data} if len(data) >= INLINE_BYTES else str(msgspec.to_builtins(data))
+            return data if len(data) >= INLINE_BYTES else str(msgspec.to_builtins(data))
         if not isinstance(value, self._cls) or (self._kind == "date" and isinstance(value, datetime)):
             raise self._wrong_value(value)
         text = self._format(value)

@@ -101,8 +101,7 @@ def _tag(value: Any, references: bool, encode: Callable[[Any, bool], Any] = enco
         return make_tagged(cls.__name__, items if cls is tuple else sorted(items, key=encode_json))
     for kind, item in FORMATS.items():
         if isinstance(value, item.cls):
-            data = _FORMAT_CODECS[kind].encode(value, False)
-            return data if holds_bytes(data) else make_tagged(kind, data)
+            return make_tagged(kind, _FORMAT_CODECS[kind].encode(value, False))
     raise UntypedValueError(f"a value of type {cls.__name__} is not plain JSON and would not keep its type")
 
 

@@ -108,10 +108,19 @@ def test_file_is_uploaded_and_its_result_downloaded_through_other_peers(peers: L
     task = send(peers, "b", "POST", "/v1/tasks", json=request, headers=WAIT | {"Quorate-Blobs": "link"}).json()
     assert task["result"]["size"] == len(SCAN)
     assert send(peers, "c", "GET", task["result"]["url"]).content == SCAN[::-1]
-    assert base64.b64decode(peers.task("c", task["id"])["result"]["value"]) == SCAN[::-1]
+    assert base64.b64decode(peers.task("c", task["id"])["result"]) == SCAN[::-1]
     assert "5.0 MB" in send(peers, "a", "GET", "/ui/tasks").text
     links = re.findall(r'href="(download\?[^"]+)"', send(peers, "a", "GET", f"/ui/task?id={task['id']}").text)
     assert [send(peers, "a", "GET", f"/ui/{link}").content for link in links] == [SCAN, SCAN[::-1]]
+
+
+@pytest.mark.parametrize("size_bytes", [3, 100_000])
+def test_json_form_of_bytes_does_not_depend_on_their_size(peers: LiveCluster, size_bytes: int) -> None:
+    text = base64.b64encode(bytes(size_bytes)).decode()
+    tagged = {"$quorate": "bytes", "value": text}
+    for handler, value, result in (("large.reverse", text, text), ("builtin.echo", tagged, [tagged])):
+        response = send(peers, "a", "POST", "/v1/tasks", json={"handler": handler, "args": [value]}, headers=WAIT)
+        assert response.json()["result"] == result
 
 
 def test_unknown_blob_and_blob_of_another_namespace_are_rejected(peers: LiveCluster) -> None:

@@ -5,9 +5,7 @@ reveals whether another namespace has a blob.
 """
 
 import base64
-import re
 from collections.abc import AsyncIterator
-from typing import Final
 
 from aiohttp import web
 from msgspec.structs import replace
@@ -15,7 +13,7 @@ from msgspec.structs import replace
 from quorate.api import tasks as api
 from quorate.api.endpoint import BINARY, JSON
 from quorate.api.tasks import BlobInfo, UploadQuery
-from quorate.conversion.blobs import REFERENCE, find_blobs, namespace_of, size_of
+from quorate.conversion.blobs import WHOLE_REFERENCE, find_blobs, namespace_of, size_of
 from quorate.node.admission.errors import ProblemError
 from quorate.node.http.blob_gateway import CHUNK_BYTES, check_size
 from quorate.node.http.request import HttpRequest
@@ -23,8 +21,6 @@ from quorate.node.http.response import Headers
 from quorate.node.http.route import route
 from quorate.node.http.service import HttpService
 from quorate.scheduling.model.task import Task
-
-_WHOLE_REFERENCE: Final = re.compile(REFERENCE.pattern + rb"\}")
 
 
 @route(api.UPLOAD_BLOB)
@@ -84,14 +80,15 @@ async def stream_task(
 async def _expand(service: HttpService, before: bytes, stored: bytes, after: bytes) -> AsyncIterator[bytes]:
     yield before
     position = 0
-    for found in _WHOLE_REFERENCE.finditer(stored):
+    for found in WHOLE_REFERENCE.finditer(stored):
         is_bytes = found[1] == b"blob"
-        yield stored[position : found.start()] + (b'{"$quorate":"bytes","value":"' if is_bytes else b"")
+        start, end = (b'{"$quorate":"bytes","value":"', b'"}') if found[3] else (b'"', b'"') if is_bytes else (b"", b"")
+        yield stored[position : found.start()] + start
         # Base64 needs no padding between chunks whose size is a multiple of three.
         async for chunk in service.blobs.read(found[2].decode(), CHUNK_BYTES // 4 * 3):
             yield base64.b64encode(chunk) if is_bytes else chunk
-        if is_bytes:
-            yield b'"}'
+        if end:
+            yield end
         position = found.end()
     yield stored[position:] + after
 
