@@ -43,6 +43,7 @@ class BlobDirectory:
         create_private_directory(self.path)
         create_private_directory(self._inbox)
         flush_directory(self.path.parent)
+        flush_directory(self.path)  # An earlier process may have died between naming a file and flushing the name.
         self.clear_inbox(0)
 
     def clear_inbox(self, age_s: float) -> None:

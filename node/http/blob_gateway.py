@@ -11,11 +11,12 @@ from collections import Counter
 from collections.abc import AsyncIterator, Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from functools import partial
+from functools import cache, partial
 from itertools import takewhile
 from typing import Final, TypeVar
 
 from quorate.consensus.peer import Peer
+from quorate.consensus.replica.proposer import Reply
 from quorate.conversion.blobs import BlobId, is_intact, namespace_of, size_of
 from quorate.node.admission.documents import DecoderProcess, Job, JobResult, ShrinkJob, run_job
 from quorate.node.admission.errors import ProblemError, problem_from_outcome, too_large
@@ -31,6 +32,8 @@ REPLICATION_BYTES_PER_S: Final = 250_000
 THREAD_JOB_BYTES: Final = 256 * 1024
 """Up to this much JSON is decoded in a thread, which takes less time than starting the decoder process."""
 DECODER_IDLE_S: Final = 5.0
+QUORUM_CHECK_S: Final = 5.0
+"""How often a request that waits for a transfer checks that the peer still has a quorum."""
 
 
 class BlobGateway:
@@ -59,8 +62,12 @@ class BlobGateway:
     async def receive(self, request: HttpRequest, namespace: str, limit_bytes: int) -> BlobId:
         """Write the body of a request to a local file."""
         check_size(request.raw.content_length or 0, limit_bytes)
-        request.reserve_transfer()
-        writer = await self.run(partial(self._peer.ports.blobs.files.create, namespace))
+        # A stalled upload holds neither a file nor more memory than it has sent.
+        open_file = cache(partial(self._peer.ports.blobs.files.create, namespace))
+
+        def write(chunks: list[bytes]) -> None:
+            open_file().write(b"".join(chunks))
+
         chunks, size_bytes, written_bytes = list[bytes](), 0, 0
         step: asyncio.Future[object] = self._start(tuple)
         try:
@@ -68,17 +75,18 @@ class BlobGateway:
                 chunks.append(chunk)
                 size_bytes += len(chunk)
                 check_size(size_bytes, limit_bytes)
+                request.reserve_transfer(size_bytes)
                 if size_bytes - written_bytes >= CHUNK_BYTES:
                     await _finish(step)  # The previous chunk was written while this one arrived.
-                    step = self._start(partial(writer.write, b"".join(chunks)))
+                    step = self._start(partial(write, chunks))
                     chunks, written_bytes = [], size_bytes
             if not size_bytes:
                 raise ProblemError(400, "bad_request", "the body is empty; send the content of the value")
             await _finish(step)
-            await _finish(step := self._start(partial(writer.write, b"".join(chunks))))
-            return BlobId(await _finish(step := self._start(writer.finish)))
+            await _finish(step := self._start(partial(write, chunks)))
+            return BlobId(await _finish(step := self._start(open_file().finish)))
         except BaseException:
-            step.add_done_callback(lambda _: self._start(writer.abort))
+            step.add_done_callback(lambda _: self._start(lambda: open_file().abort()))
             raise
 
     async def check_inbox(self, upload: BlobId) -> None:
@@ -91,13 +99,16 @@ class BlobGateway:
                 self.discard(upload)
                 raise problem_from_outcome(rejection)
 
-    async def write(self, request: HttpRequest, blob: BlobId, content: bytes) -> None:
+    async def write(self, request: HttpRequest, namespace: str, content: bytes) -> BlobId:
         """Write a file that exists until the request ends, unless a command refers to it by then."""
-        if blob not in self._peer.machine.blobs.records:  # A repeated request needs no further space.
-            self.check_capacity(namespace_of(blob), len(content))
-        step = self._start(partial(self._peer.ports.blobs.files.write, namespace_of(blob), content))
-        step.add_done_callback(lambda _: self._discard_after(request, [blob]))
-        await _finish(step)
+
+        def on_written(step: asyncio.Future[BlobId | OSError]) -> None:
+            if isinstance(blob := step.result(), str):
+                self._discard_after(request, [blob])
+
+        step = self._start(partial(self._peer.ports.blobs.files.write, namespace, content))
+        step.add_done_callback(on_written)
+        return await _finish(step)
 
     def _discard_after(self, request: HttpRequest, blobs: list[BlobId]) -> None:
         def release() -> None:
@@ -111,13 +122,24 @@ class BlobGateway:
 
     async def store(self, blob: BlobId, timeout_s: float) -> None:
         """Wait until a majority of the voters has flushed a local file."""
-        await self._gateway.await_done(partial(self._peer.blobs.store, [blob]), timeout_s + transfer_s(size_of(blob)))
+        await self._await_transfer(partial(self._peer.blobs.store, [blob]), blob, timeout_s)
 
     async def fetch(self, blob: BlobId, timeout_s: float) -> None:
         """Make sure that this peer has an intact copy of a blob."""
         if not await self.is_local(blob):
-            fetch = partial(self._peer.blobs.fetch, blob, verify=True)
-            await self._gateway.await_done(fetch, timeout_s + transfer_s(size_of(blob)))
+            await self._await_transfer(partial(self._peer.blobs.fetch, blob, verify=True), blob, timeout_s)
+
+    async def _await_transfer(self, start: Callable[[float, Reply], None], blob: BlobId, timeout_s: float) -> None:
+        """Wait for a copy between peers. It may take longer than the timeout, but only while there is a quorum."""
+        deadline = self._peer.now() + timeout_s + transfer_s(size_of(blob))
+        while True:
+            try:
+                await self._gateway.await_done(start, min(QUORUM_CHECK_S, deadline - self._peer.now()))
+                return
+            except ProblemError as problem:
+                is_isolated = self._peer.isolated_s > max(timeout_s, QUORUM_CHECK_S)
+                if problem.kind != "no_quorum" or is_isolated or self._peer.now() >= deadline:
+                    raise
 
     async def is_local(self, blob: BlobId) -> bool:
         """Return whether this peer has an intact copy, which may be an upload that is not registered yet."""

@@ -66,6 +66,7 @@ class HttpRequest:
         index: The log index that this response reports. By default, it is the index when the handler returns.
         response_headers: Further headers of this response.
         blobs: The large values that admission has taken from the body and that are not written yet.
+        is_body_replaced: Whether references have replaced the large values in the body.
     """
 
     caller: Caller
@@ -90,6 +91,7 @@ class HttpRequest:
         self.response_headers: dict[str, str] = {}
         self._permission = endpoint.permission
         self.blobs = PendingBlobs()
+        self.is_body_replaced = False
         self._body: bytes | None = None
         self._unread: list[bytes] = []
         """The start of a body that has turned out to exceed the request limit."""
@@ -304,13 +306,13 @@ class HttpRequest:
                 raise ProblemError(408, "request_timeout", detail)
             yield chunk
 
-    def reserve_transfer(self) -> None:
+    def reserve_transfer(self, size_bytes: int = TRANSFER_BYTES) -> None:
         """Count the buffers for a large value against the peer's limit on request bodies."""
-        self.permit.reserve_body(min(TRANSFER_BYTES, self._limits.request_bytes))
+        self.permit.reserve_body(min(size_bytes, TRANSFER_BYTES, self._limits.request_bytes))
 
     def replace_body(self, body: bytes) -> None:
         self.permit.reserve_body(len(body))
-        self._body = body
+        self._body, self.is_body_replaced = body, True
 
     async def _read_body(self) -> bytes:
         content = self.raw.content

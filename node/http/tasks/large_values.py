@@ -4,31 +4,42 @@ Invariant: a blob is written or read only after the caller has been authorized f
 """
 
 from collections.abc import Iterator, Sequence
+from typing import Final
 
-from quorate.conversion.blobs import find_blobs, size_of
+from quorate.conversion.blobs import find_blobs, namespace_of, size_of
 from quorate.conversion.uploads import DOCUMENT_TAG, find_documents
+from quorate.node.admission.decode import count_tasks
 from quorate.node.admission.documents import CheckJob, ShrinkJob, StoredValue
 from quorate.node.admission.errors import ProblemError
+from quorate.node.http.blob_gateway import THREAD_JOB_BYTES
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.service import HttpService
 from quorate.scheduling.model.task import NewTask
+
+LOOP_ITEMS: Final = 50_000
+"""The number of JSON items that a request may have checked on the event loop, in addition to `TASK_ITEMS` per task."""
+TASK_ITEMS: Final = 32
 
 
 async def read_large_body(
     service: HttpService, request: HttpRequest, namespace: str = "", *, is_optional: bool = False
 ) -> bytes:
-    """Read a JSON body that may exceed the request limit, in which case references replace its large values.
+    """Read a JSON body that may exceed the request limit. References replace the large values of a costly one.
 
     Without a `namespace`, each task in the body names its own.
     """
+    limits, allowed = service.settings.limits, request.caller.permissions.namespaces
     try:
-        return await (request.optional_json_body() if is_optional else request.json_body())
+        body = await (request.optional_json_body() if is_optional else request.json_body())
     except ProblemError as problem:
         if problem.kind != "too_large":
             raise
-    limits, allowed = service.settings.limits, request.caller.permissions.namespaces
-    # A unique name in place of a namespace keeps every other request from referring to the file.
-    spool = await service.blobs.receive(request, service.peer.new_id(), limits.args_bytes + limits.request_bytes)
+        # A unique name in place of a namespace keeps every other request from referring to the file.
+        spool = await service.blobs.receive(request, service.peer.new_id(), limits.args_bytes + limits.request_bytes)
+    else:
+        if request.is_body_replaced or not _has_many_items(body, limits.request_tasks):
+            return body
+        spool = await service.blobs.write(request, service.peer.new_id(), body)
     try:
         job = ShrinkJob(spool, namespace, allowed, limits.request_bytes)
         body = await service.blobs.execute(request, job, size_of(spool))
@@ -36,6 +47,14 @@ async def read_large_body(
         service.blobs.discard(spool)
     request.replace_body(body)
     return body
+
+
+def _has_many_items(body: bytes, tasks_max: int) -> bool:
+    """Return whether the arguments in a body have so many items that checking them would stall the event loop."""
+    if len(body) <= THREAD_JOB_BYTES:
+        return False
+    items = len(body) - len(body.translate(None, b",[{"))
+    return items > LOOP_ITEMS and items > LOOP_ITEMS + TASK_ITEMS * min(count_tasks(body), tasks_max)
 
 
 def may_have_blobs(request: HttpRequest, task: NewTask) -> bool:
@@ -73,7 +92,9 @@ async def admit_blobs(service: HttpService, request: HttpRequest, values: Sequen
     for value in values:
         for blob in find_blobs(value.stored):
             if (content := request.blobs.pop(blob, None)) is not None:
-                await service.blobs.write(request, blob, content)
+                if blob not in service.peer.machine.blobs.records:  # A repeated request needs no further space.
+                    service.blobs.check_capacity(namespace_of(blob), len(content))
+                await service.blobs.write(request, namespace_of(blob), content)
         # Many tasks may share a document, which is decoded only for the first.
         if documents := {(value.handler, blob) for blob in find_documents(value.stored)} - checked:
             request.reserve_transfer()

@@ -7,11 +7,13 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from quorate.consensus.protocol.commands import SetLimits
+from quorate.consensus.protocol.commands import Done, Outcome, Refused, SetLimits
+from quorate.consensus.replica.proposer import Reply
 from quorate.conversion.blobs import identify
 from quorate.node.admission.documents import DecoderProcess, JobResult
 from quorate.node.disk.blobs import BlobDirectory
 from quorate.node.http import HttpLimits, HttpSettings
+from quorate.node.http.blob_gateway import QUORUM_CHECK_S
 from quorate.node.security.authorization import Permissions
 from tests.node.http.conftest import OpenSite, Site
 from tests.polling import wait_until
@@ -66,14 +68,14 @@ async def test_concurrent_uploads_are_limited(open_site: OpenSite) -> None:
     may_end = asyncio.Event()
 
     async def chunks() -> AsyncIterator[bytes]:
-        yield b"first"
+        yield bytes(MIB)
         await may_end.wait()
 
     pending = asyncio.create_task(upload(site, chunks()))
     await wait_until(lambda: site.registry.get_sample_value("quorate_admission_body_bytes") == MIB)
-    assert (await upload(site, b"second"))[0] == 429
+    assert (await upload(site, bytes(100_000)))[0] == 429
     may_end.set()
-    assert (await pending)[0] == (await upload(site, b"second"))[0] == 201
+    assert (await pending)[0] == (await upload(site, bytes(100_000)))[0] == 201
 
 
 def limit_store(site: Site, size_bytes: int) -> None:
@@ -110,13 +112,49 @@ async def test_document_with_a_reference_or_a_malformed_tag_is_rejected(site: Si
     assert (await site.post("/v1/tasks", {"handler": "builtin.echo", "args": [document]}))[0] == 400
 
 
-async def test_repeated_document_is_decoded_outside_the_peer(
-    site: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("is_inline", [False, True])
+async def test_value_with_many_items_is_decoded_outside_the_peer(
+    site: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_inline: bool
 ) -> None:
     files = BlobDirectory(tmp_path)
     files.prepare()
     monkeypatch.setattr(site.peer.ports.blobs, "files", files)
-    monkeypatch.setattr(DecoderProcess, "run", lambda *_: JobResult(problem=(413, "too_large", "decoder", "args")))
-    document = {"$quorate": "document", "id": files.write("default", b'"%b"' % (b"x" * 100_000))}
-    status, problem = await site.post("/v1/tasks", {"handler": "builtin.echo", "args": [document] * 10})
-    assert (status, problem["detail"]) == (413, "decoder")
+    monkeypatch.setattr(DecoderProcess, "run", lambda _self, job, _files: reject(type(job).__name__))
+    items: list[object] = [[]] * 30_000
+    part = items if is_inline else {"$quorate": "document", "id": files.write("default", msgspec.json.encode(items))}
+    _, problem = await site.post("/v1/tasks", {"handler": "builtin.echo", "args": [part] * 5})
+    assert problem["detail"] == ("ShrinkJob" if is_inline else "CheckJob")
+
+
+def reject(detail: str) -> JobResult:
+    return JobResult(problem=(413, "too_large", detail, "args"))
+
+
+async def test_stalled_upload_reserves_only_what_it_has_sent(open_site: OpenSite) -> None:
+    site = await open_site(HttpSettings(limits=HttpLimits(request_bytes=MIB, bodies_bytes=MIB)))
+    may_end = asyncio.Event()
+
+    async def chunks() -> AsyncIterator[bytes]:
+        yield bytes(20_000)
+        await may_end.wait()
+
+    pending = asyncio.create_task(upload(site, chunks()))
+    await wait_until(lambda: bool(site.registry.get_sample_value("quorate_admission_body_bytes")))
+    status, _ = await upload(site, bytes(100_000))
+    may_end.set()
+    assert (status, (await pending)[0]) == (201, 201)
+
+
+@pytest.mark.parametrize(("isolated_s", "status"), [(0.0, 201), (60.0, 503)])
+async def test_transfer_outlasts_the_timeout_only_while_there_is_a_quorum(
+    site: Site, monkeypatch: pytest.MonkeyPatch, isolated_s: float, status: int
+) -> None:
+    outcomes: list[Outcome] = [Done(), Refused("no_quorum", "the value was not copied before the timeout")]
+
+    def store(_blobs: object, deadline: float, reply: Reply) -> None:
+        assert deadline <= site.peer.now() + QUORUM_CHECK_S
+        reply(outcomes.pop(), 0)
+
+    monkeypatch.setattr(site.peer, "isolated_s", isolated_s)
+    monkeypatch.setattr(site.peer.blobs, "store", store)
+    assert (await upload(site, bytes(MIB)))[0] == status
