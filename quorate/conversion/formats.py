@@ -43,7 +43,7 @@ def parse_formatted(name: str, data: Any) -> Any:
     if get_tag(data) == name:
         data = data.get("value")
     kind = type(data)
-    if kind is cls is bytes:
+    if cls is bytes and isinstance(data, bytes):
         return data
     if cls is Decimal and kind in (int, float, msgspec.Raw):
         data = bytes(data).decode() if kind is msgspec.Raw else repr(data)
