@@ -14,7 +14,6 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import Meta
 
-import quorate
 from quorate.consensus.protocol.config import Bytes, Count
 from quorate.platforms import query_psutil
 
@@ -204,7 +203,7 @@ def environment_without_tokens() -> dict[str, str]:
 
 def child_environment() -> dict[str, str]:
     """Return an environment in which a new interpreter imports this copy of Quorate."""
-    package_root = Path(quorate.__file__).parent.parent
+    package_root = Path(__file__).parents[3]
     if str(package_root) in site.getsitepackages():
         return dict(os.environ)
     paths = filter(None, [str(package_root), os.environ.get("PYTHONPATH")])
