@@ -66,7 +66,11 @@ from quorate.client.resources.reconciliation import (
 from quorate.client.resources.rollouts import AsyncRollouts, RolloutFields
 from quorate.client.resources.root import AsyncResources
 from quorate.client.resources.schedules import AsyncSchedules, ScheduleOptions
-from quorate.client.resources.tasks import AsyncBulk, AsyncCheckpoints, AsyncDiagnostics
+from quorate.client.resources.tasks import (
+    AsyncBulk,
+    AsyncCheckpoints,
+    AsyncDiagnostics,
+)
 from quorate.client.runner import BlockingWrapper
 from quorate.conversion.durations import Duration
 from quorate.scheduling.model.limits import ConflictResolution, PrimitiveKind
