@@ -153,7 +153,7 @@ class Pipeline:
             self._pending.clear()
             self._failures.clear()
         self._collect()
-        return bool(self._pending) and (error is None or isinstance(error, Exception))
+        return bool(self._pending) and not _is_interruption(error)
 
     def _collect(self) -> None:
         """Finish the oldest tasks, as far as their outcomes are known."""
@@ -183,10 +183,15 @@ class Pipeline:
         if not self._failures:
             return
         failure = PipelineError(self._failures)
-        if error is not None and not isinstance(error, Exception):
+        if error is not None and _is_interruption(error):
             error.add_note(str(failure))
             return
         raise failure from (error if error and not isinstance(error, PipelineError) else self._failures[0][1])
+
+
+def _is_interruption(error: BaseException | None) -> bool:
+    """Return whether a block was aborted. `sys.exit` and closing a generator are not, and would hide a lost task."""
+    return not isinstance(error, Exception | SystemExit | GeneratorExit | None)
 
 
 def find_pipeline(*, is_async: bool) -> Pipeline | None:

@@ -141,6 +141,24 @@ def test_pipeline_reports_rejections_even_if_the_block_handled_them_or_raised(cl
     assert [handles[n].result() for n in (0, 1, 4, 5)] == [[0], [1], [4], [5]]
 
 
+@pytest.mark.parametrize("ending", [SystemExit, GeneratorExit])
+def test_pipeline_that_ends_quietly_stores_its_tasks_and_reports_rejections(
+    cluster: Cluster, ending: type[BaseException]
+) -> None:
+    def submit(priority: int) -> None:
+        with quorate.pipeline():
+            for n in range(3):
+                cluster.submit(echo(n, priority=priority))
+            raise ending
+
+    with pytest.raises(ending) as caught:
+        submit(0)
+    assert not hasattr(caught.value, "__notes__")
+    assert len(list(cluster.tasks())) == 3
+    with pytest.raises(quorate.PipelineError, match="priority"):
+        submit(999)
+
+
 @pytest.mark.parametrize("fault", ["kill", "freeze", "partition"])
 def test_pipeline_creates_each_task_once_and_in_order_across_failover(cluster: Cluster, fault: str) -> None:
     client = cluster.connect(*sorted(cluster.peers, key=cluster.leader.__ne__))
