@@ -295,9 +295,12 @@ class Peer:
         """Generate a task ID."""
         return self.replica.new_id()
 
-    def submit(self, tasks: Sequence[NewTask], deadline: float, reply: Reply) -> None:
-        """Submit tasks atomically. The result lists their IDs, with the original ID for a repeated idempotency key."""
-        self.intake.submit(tasks, deadline, reply)
+    def submit(self, tasks: Sequence[NewTask], deadline: float, reply: Reply, *, is_awaited: bool = False) -> None:
+        """Submit tasks atomically. The result lists their IDs, with the original ID for a repeated idempotency key.
+
+        `is_awaited` means that each task has a caller who is blocked on its result, which favors running it here.
+        """
+        self.intake.submit(tasks, deadline, reply, is_awaited=is_awaited)
 
     def retry(self, task: TaskId, deadline: float, reply: Reply, key: str = "") -> None:
         """Retry a failed task with a fresh retry budget. `key` is an optional idempotency key."""

@@ -147,6 +147,8 @@ TRANSIENT_REJECTIONS = frozenset({"no_quorum", "overloaded"})
 BLOB_REJECTIONS = frozenset({"unknown_blob", "blob_lost", "blobs_full", "quota"})
 """Rejection codes meaning that a large value in the outcome of an attempt was not stored."""
 CLAIM_DEADLINE_S = 5.0
+MAX_UNAWAITED_SHORT = 2
+"""A loop or batch that does not wait for its results keeps only this many tasks here, in case they turn out long."""
 MAX_STOPPING = 1_000
 """A peer claims no tasks while this many of its handlers have not stopped, which bounds the replicated records."""
 
@@ -282,7 +284,7 @@ class AttemptManager:
         self._finish_retries.append(finish)
         self.busy = True
 
-    def claim_with_submission(self, tasks: Sequence[NewTask]) -> None:
+    def claim_with_submission(self, tasks: Sequence[NewTask], *, is_awaited: bool = False) -> None:
         """Claim newly submitted tasks in the same batch as their submission, if no ready task is ahead of them.
 
         Short tasks stay on this peer, and any other is claimed for the least loaded peer. A task then needs only two
@@ -309,7 +311,7 @@ class AttemptManager:
         if not claimable:
             return
         free = self.free_slots()
-        if self._are_short(claimable, session, free):
+        if self._are_short(claimable, session, free, is_awaited=is_awaited):
             self._claim(session.peer, [(task.id, 0, task.handler) for task in claimable], self._replica.propose)
             return
         claimable.sort(key=lambda task: -task.priority)
@@ -317,9 +319,11 @@ class AttemptManager:
         for peer, assigned in placed.items():
             self._claim(peer, [(task.id, 0, task.handler) for task in assigned], self._replica.propose)
 
-    def _are_short(self, tasks: Sequence[NewTask], session: PeerSession, free: int) -> bool:
+    def _are_short(self, tasks: Sequence[NewTask], session: PeerSession, free: int, *, is_awaited: bool) -> bool:
         """Return whether this peer can finish `tasks` so soon that moving them to other peers would not pay."""
         held = len(self._held) + self.planner.claiming + len(tasks)
+        if held > MAX_UNAWAITED_SHORT and not is_awaited:
+            return False
         for handler in {task.handler for task in tasks}:
             if handler not in session.info.handlers or held > self._ports.work.short_slots_for(handler):
                 return False

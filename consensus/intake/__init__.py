@@ -27,9 +27,9 @@ class Intake:
         self.submitter = TaskSubmitter(replica, execution.attempts)
         self.keepalives = KeepaliveBatcher(replica)
 
-    def submit(self, tasks: Sequence[NewTask], deadline: float, reply: Reply) -> None:
+    def submit(self, tasks: Sequence[NewTask], deadline: float, reply: Reply, *, is_awaited: bool) -> None:
         if not self._replica.reject_submission_if_unavailable(reply):
-            self.submitter.submit(self._annotator.annotate(tasks), deadline, reply)
+            self.submitter.submit(self._annotator.annotate(tasks), deadline, reply, is_awaited=is_awaited)
 
     def retry(self, task: TaskId, deadline: float, reply: Reply, key: str) -> None:
         if not self._replica.reject_write_if_unavailable(reply):

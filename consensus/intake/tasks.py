@@ -68,17 +68,19 @@ class TaskSubmitter:
 
     # --- submissions
 
-    def submit(self, tasks: tuple[NewTask, ...], deadline: float, reply: Reply) -> None:
+    def submit(self, tasks: tuple[NewTask, ...], deadline: float, reply: Reply, *, is_awaited: bool = False) -> None:
         if self._replica.settings.shard and self._replica.machine.shards.local is None:
             reply(_SHARD_UNKNOWN, 0)  # The state machine cannot check the ownership of namespaces yet.
             return
         if any(task.key or task.after for task in tasks):
-            self.with_history(deadline, reply, lambda: self._look_up_and_submit(tasks, deadline, reply))
+            self.with_history(deadline, reply, lambda: self._look_up_and_submit(tasks, deadline, reply, is_awaited))
             return
         self._replica.propose(Submit(tasks), deadline, reply)
-        self._attempts.claim_with_submission(tasks)
+        self._attempts.claim_with_submission(tasks, is_awaited=is_awaited)
 
-    def _look_up_and_submit(self, tasks: tuple[NewTask, ...], deadline: float, reply: Reply) -> None:
+    def _look_up_and_submit(
+        self, tasks: tuple[NewTask, ...], deadline: float, reply: Reply, is_awaited: bool = False
+    ) -> None:
         lookup = look_up_submission(self._replica, tasks)
         if isinstance(lookup, Refused) or lookup.missing or lookup.duplicates:
             # The rejection may be based on outdated data, such as the idempotency key of a purged task. Catch up with a
@@ -89,10 +91,15 @@ class TaskSubmitter:
                 lambda: self._submit_looked_up(tasks, look_up_submission(self._replica, tasks), deadline, reply),
             )
         else:
-            self._submit_looked_up(tasks, lookup, deadline, reply)
+            self._submit_looked_up(tasks, lookup, deadline, reply, is_awaited)
 
     def _submit_looked_up(
-        self, tasks: tuple[NewTask, ...], lookup: SubmissionLookup | Refused, deadline: float, reply: Reply
+        self,
+        tasks: tuple[NewTask, ...],
+        lookup: SubmissionLookup | Refused,
+        deadline: float,
+        reply: Reply,
+        is_awaited: bool = False,
     ) -> None:
         if isinstance(lookup, Refused):
             reply(lookup, 0)
@@ -117,7 +124,7 @@ class TaskSubmitter:
 
         submit = Submit(lookup.new_tasks, self._replica.machine.index, lookup.found)
         self._replica.propose(submit, deadline, on_outcome)
-        self._attempts.claim_with_submission(lookup.new_tasks)
+        self._attempts.claim_with_submission(lookup.new_tasks, is_awaited=is_awaited)
 
     def after_read(self, deadline: float, reply: Reply, proceed: Callable[[], None]) -> None:
         """Call `proceed` after a linearizable read has brought this replica up to date."""

@@ -45,16 +45,22 @@ class PeerGateway:
         self._wake = wake
         self._loop = loop
 
-    async def submit(self, tasks: Sequence[NewTask], timeout_s: float) -> tuple[list[TaskId], int]:
+    async def submit(
+        self, tasks: Sequence[NewTask], timeout_s: float, *, is_awaited: bool = False
+    ) -> tuple[list[TaskId], int]:
         """Submit tasks atomically. Return their IDs in order, and the Raft log index of the submission."""
-        outcome, index = await self.try_submit(tasks, timeout_s)
+        outcome, index = await self.try_submit(tasks, timeout_s, is_awaited=is_awaited)
         if not isinstance(outcome, Done):
             raise problem_from_outcome(outcome)
         return [TaskId(task) for task in outcome.value], index
 
-    def try_submit(self, tasks: Sequence[NewTask], timeout_s: float) -> Awaitable[tuple[Outcome, int]]:
+    def try_submit(
+        self, tasks: Sequence[NewTask], timeout_s: float, *, is_awaited: bool = False
+    ) -> Awaitable[tuple[Outcome, int]]:
         deadline = self._peer.now() + timeout_s
-        return self._await_outcome(lambda reply: self._peer.submit(tasks, deadline, reply), timeout_s)
+        return self._await_outcome(
+            lambda reply: self._peer.submit(tasks, deadline, reply, is_awaited=is_awaited), timeout_s
+        )
 
     def submit_to_outbox(
         self, tasks: Sequence[NewTask], timeout_s: float, remote: RemoteSubmission | None, *, was_sent: bool

@@ -76,6 +76,8 @@ MAX_PREFETCH = 256
 SHORT_WORK_MS = 25.0
 """The run time of the tasks that a peer keeps for itself when it accepts them. Any more work is spread."""
 MAX_SHORT_TASKS = 32
+OVERDUE_MS = 10.0
+"""An attempt that exceeds its estimate by this much is long. It is less than the time for which clients hold calls."""
 
 
 class HandlerEstimate:
@@ -287,9 +289,10 @@ class WorkerPool:
 
     def short_slots_for(self, handler: str) -> int:
         """Return how many attempts of a handler count as short. None does once an attempt here has proved long."""
-        oldest = next(iter(self._jobs.values()), None)
-        if oldest is not None and (time.monotonic() - oldest.queued_at) * 1000 > SHORT_WORK_MS:
-            return 0
+        if (oldest := next(iter(self._jobs.values()), None)) is not None:
+            expected_ms = self._estimates.get(oldest.attempt.handler, NO_ESTIMATE).ran_ms or 0.0
+            if (time.monotonic() - oldest.queued_at) * 1000 > min(SHORT_WORK_MS, expected_ms + OVERDUE_MS):
+                return 0
         estimate, traits = self._estimates.get(handler, NO_ESTIMATE), self.manifest.find(handler)
         # A workflow mostly waits for commits, which are fastest on the leader, where clients submit.
         is_waiting = traits is not None and traits.is_workflow and not estimate.may_need_core

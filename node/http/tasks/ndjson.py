@@ -103,11 +103,13 @@ class _SubmitStream:
         self._response = web.StreamResponse(headers={**service.responses.stream_headers, "Content-Type": NDJSON})
         self._line_number = 0
         self._index = 0
+        self._is_awaited = False
         self._original_numbers: Iterator[int] | None = None
         """In a forwarded stream, the numbers that the remaining lines had in the original."""
 
     async def run(self, wait_s: float) -> web.StreamResponse:
-        awaited = await self._submit_lines(should_wait=wait_s > 0)
+        self._is_awaited = wait_s > 0
+        awaited = await self._submit_lines(should_wait=self._is_awaited)
         if not self._response.prepared:
             await self._start()
         if awaited:
@@ -303,7 +305,7 @@ class _SubmitStream:
 
     async def _try_submit(self, lines: Sequence[_InputLine]) -> tuple[Outcome, int]:
         tasks = [line.task for line in lines if line.task is not None]
-        return await self._service.gateway.try_submit(tasks, self._timeout_s)
+        return await self._service.gateway.try_submit(tasks, self._timeout_s, is_awaited=self._is_awaited)
 
     def _record_outcome(self, lines: Sequence[_InputLine], outcome: Outcome, index: int) -> None:
         self._index = max(self._index, index)

@@ -100,7 +100,7 @@ async def _post_single(
         await admit_task_blobs(service, request, (task,))
         if wait_s:
             service.waiters.require_capacity(1)
-        (task_id,), index = await service.gateway.submit((task,), timeout_s)
+        (task_id,), index = await service.gateway.submit((task,), timeout_s, is_awaited=wait_s > 0)
     if wait_s:
         await service.waiters.wait_for_tasks((task_id,), request.clamp_wait_s(wait_s))
     headers = service.submission_headers(request)

@@ -69,11 +69,11 @@ def test_sequential_tasks_spread_evenly_with_two_commits_each(via: str) -> None:
 
 
 def keep_short_tasks(world: World) -> World:
-    """Make every peer regard up to two tasks as short."""
+    """Make every peer regard up to 32 tasks as short."""
     for peer in world.ids:
         workers = running(world, peer).ports.work
         assert isinstance(workers, SimWorkers)
-        workers.short_slots = 2
+        workers.short_slots = 32
     return world
 
 
@@ -86,7 +86,7 @@ def test_short_tasks_run_where_they_were_accepted(via: str) -> None:
     assert starts(world) == {via: 9}
 
 
-@pytest.mark.parametrize("batch", [1, 12])
+@pytest.mark.parametrize("batch", [1, 3, 12])
 def test_burst_of_a_short_handler_spreads(batch: int) -> None:
     world = keep_short_tasks(cluster())
     world.run(0.2)
@@ -94,6 +94,17 @@ def test_burst_of_a_short_handler_spreads(batch: int) -> None:
         submit_batch(world, "a", batch, FOUR_SECONDS)
     world.run(0.5)
     assert starts(world) == {"a": 4, "b": 4, "c": 4}
+
+
+def test_shared_request_of_waiting_callers_stays_on_its_peer() -> None:
+    world = keep_short_tasks(cluster())
+    world.run(0.2)
+    peer = running(world, "a")
+    tasks = [NewTask(peer.new_id(), HANDLER, QUICK) for _ in range(4)]
+    peer.submit(tasks, peer.now() + 10.0, ReplyRecorder(), is_awaited=True)
+    world.wake("a")
+    world.run(0.5)
+    assert starts(world) == {"a": 4}
 
 
 def test_short_task_obeys_placement_and_pauses() -> None:

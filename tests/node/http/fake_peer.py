@@ -359,7 +359,7 @@ class FakePeer:
         self._ids += 1
         return ulid.make(START_MS, self._ids)
 
-    def submit(self, tasks: Sequence[NewTask], deadline: float, reply: Reply) -> None:
+    def submit(self, tasks: Sequence[NewTask], deadline: float, reply: Reply, **_hints: bool) -> None:
         self.submitted.append(tuple(tasks))
         self.blobs.register(command := Submit(tuple(tasks), self.machine.index))
         self._reply_later(command, deadline, reply)

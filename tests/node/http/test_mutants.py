@@ -93,8 +93,8 @@ def report_rejected_as_unknown(patch: Patch) -> None:
 def report_rejected_as_success(patch: Patch) -> None:
     outcome_of_submit = PeerGateway.try_submit
 
-    async def done(self: PeerGateway, tasks: Any, timeout_s: float) -> tuple[Outcome, int]:
-        outcome, index = await outcome_of_submit(self, tasks, timeout_s)
+    async def done(self: PeerGateway, tasks: Any, timeout_s: float, **hints: bool) -> tuple[Outcome, int]:
+        outcome, index = await outcome_of_submit(self, tasks, timeout_s, **hints)
         return Done([task.id for task in tasks]) if isinstance(outcome, Refused) else outcome, index
 
     patch.setattr(PeerGateway, "try_submit", done)

@@ -12,7 +12,7 @@ import pytest
 from quorate.consensus.protocol.commands import Refused
 from quorate.node.system.clock import BOOT_CLOCK
 from quorate.node.workers.ipc import FromWorker
-from quorate.node.workers.pool import SHORT_WORK_MS
+from quorate.node.workers.pool import SHORT_WORK_MS, HandlerEstimate
 from quorate.scheduling.model.task import Returned
 from tests.node.workers.harness import PoolHarness, error_type, pool_harness, value_of
 
@@ -285,6 +285,16 @@ async def test_workflow_that_waits_for_its_journal_counts_as_short_and_a_slow_ta
         await harness.run("t.flow")
         await harness.run("t.nap", {"seconds": slow_s})
         assert (harness.pool.short_slots_for("t.flow"), harness.pool.short_slots_for("t.nap")) == (1, 0)
+
+
+async def test_no_attempt_counts_as_short_once_one_is_overdue() -> None:
+    async with pool_harness() as harness:
+        harness.pool._estimates["t.gate"] = estimate = HandlerEstimate()
+        estimate.add(0.1, 0.1)
+        assert harness.pool.short_slots_for("t.gate")
+        attempt = harness.start_gated()
+        harness.pool._jobs[attempt.task, attempt.fence].queued_at -= SHORT_WORK_MS / 2 / 1000
+        assert harness.pool.short_slots_for("t.gate") == 0
 
 
 async def test_pool_does_not_prefetch_again_after_it_has_returned_attempts(monkeypatch: pytest.MonkeyPatch) -> None:
