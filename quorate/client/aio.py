@@ -13,7 +13,7 @@ from quorate.client.coordination.factories import CoordinationFactories
 from quorate.client.coordination.grants import AsyncGrant
 from quorate.client.coordination.votes import AsyncVoteHandle
 from quorate.client.core import ClientCore
-from quorate.client.pipelining import find_pipeline
+from quorate.client.pipelining import find_pipeline, flush_pipeline_async
 from quorate.client.protocol.responses import task_result
 from quorate.client.protocol.tasks import RequestFactory, TaskOptions, TypedHandler, build_task_request, get_converter
 from quorate.client.resources.root import AsyncResources
@@ -66,6 +66,7 @@ class AsyncSubmitter:
         """Submit a task and wait indefinitely for its result. See `Client.run`."""
         request = build_task_request(handler, args, kwargs, self._options)
         core = self._client._core
+        await flush_pipeline_async()
         with core.prepare([request]) as prepared:
             submission = await core.submit_and_poll(prepared)
         ended = submission.ended or await core.wait(submission.id)
@@ -147,7 +148,10 @@ class AsyncClient(
         Calls that are in progress or start later raise `ConnectError`, or `OutcomeUnknownError` if they may have been
         applied. Submitted tasks keep running in the cluster.
         """
-        await self._core.close()
+        try:
+            await flush_pipeline_async()
+        finally:
+            await self._core.close()
 
     async def __aenter__(self) -> Self:
         return self
@@ -158,6 +162,7 @@ class AsyncClient(
         await self.close()
 
     async def _submit(self, tasks: Iterable[Mapping[str, Any]], *, is_atomic: bool = True) -> list[AsyncHandle[Any]]:
+        await flush_pipeline_async()
         with self._core.prepare(tasks) as prepared:
             ids = await self._core.submit(prepared, is_atomic=is_atomic)
         return AsyncHandle._for_batch(self._core, ids, prepared)

@@ -10,11 +10,12 @@ Invariants:
 import asyncio
 import contextvars
 import os
+import sys
 import threading
 import weakref
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass
 from types import TracebackType
 from typing import Any
@@ -81,8 +82,7 @@ class Pipeline:
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, _: TracebackType | None) -> None:
         try:
-            while self._must_drain(error):
-                self._pending[0].run(self._pending[0].wait)
+            self.drain(error)
         except BaseException as interruption:
             self._close(interruption)
             raise
@@ -92,12 +92,19 @@ class Pipeline:
         self, kind: type[BaseException] | None, error: BaseException | None, _: TracebackType | None
     ) -> None:
         try:
-            while self._must_drain(error):
-                await self._pending[0].run(self._pending[0].wait)
+            await self.drain_async(error)
         except BaseException as interruption:
             self._close(interruption)
             raise
         self._close(error)
+
+    def drain(self, error: BaseException | None) -> None:
+        while self._must_drain(error):
+            self._pending[0].run(self._pending[0].wait)
+
+    async def drain_async(self, error: BaseException | None) -> None:
+        while self._must_drain(error):
+            await self._pending[0].run(self._pending[0].wait)
 
     def submit(self, core: ClientCore, run: Callable[[Operation], None], request: Mapping[str, Any]) -> PendingTask:
         while self._is_full():
@@ -174,7 +181,8 @@ class Pipeline:
             task.request, task.submission.body, task.submission.blobs = {}, b"", {}
 
     def _close(self, error: BaseException | None) -> None:
-        ACTIVE.reset(self._token)
+        with suppress(ValueError):  # A block in a generator may end in another context.
+            ACTIVE.reset(self._token)
         self._owner = 0, None
         while self._pending:
             submission = self._pending[0].submission
@@ -201,6 +209,17 @@ def find_pipeline(*, is_async: bool) -> Pipeline | None:
         return None
     caller = asyncio.current_task() if is_async else threading.get_ident()
     return active if active._owner == (os.getpid(), caller) else None
+
+
+def flush_pipeline() -> None:
+    """Wait for the calling thread's pipelined tasks, before a call that would overtake them or close their client."""
+    if (active := find_pipeline(is_async=False)) is not None:
+        active.drain(sys.exception())
+
+
+async def flush_pipeline_async() -> None:
+    if (active := find_pipeline(is_async=True)) is not None:
+        await active.drain_async(sys.exception())
 
 
 def pipeline() -> Pipeline:

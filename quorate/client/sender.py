@@ -184,11 +184,12 @@ class Sender:
                 # A proxy, for example, may reject a request whose tasks it would accept one at a time.
                 if not is_permanent(error):
                     raise
+        wait_s = lane.wait_s if len(batch) == 1 else 0.0  # Waiting for one result would delay the following tasks.
         for submission in batch:
             if submission.is_settled:
                 continue
             try:
-                await self._send_alone(submission, lane.wait_s)
+                await self._send_alone(submission, wait_s)
             except QuorateError as error:
                 if not is_permanent(error):
                     raise

@@ -14,7 +14,7 @@ from quorate.client.coordination.locks import Election, Lock, Membership
 from quorate.client.coordination.votes import AsyncVoteHandle
 from quorate.client.core import ClientCore
 from quorate.client.handle import Handle, iter_results
-from quorate.client.pipelining import find_pipeline
+from quorate.client.pipelining import find_pipeline, flush_pipeline
 from quorate.client.protocol.responses import task_result
 from quorate.client.protocol.tasks import RequestFactory, TaskOptions, TypedHandler, build_task_request, get_converter
 from quorate.client.resources.root import AsyncResources
@@ -103,6 +103,7 @@ class Submitter:
         """
         request = build_task_request(handler, args, kwargs, self._options)
         runner = self._client._runner
+        flush_pipeline()
         with runner.core.prepare([request]) as prepared:
             submission = runner.run(lambda core: core.submit_and_poll(prepared))
         ended = submission.ended or runner.run(lambda core: core.wait(submission.id))
@@ -230,7 +231,10 @@ class Client(
 
         Calls that are still waiting for a result or a lock raise an error. Submitted tasks keep running in the cluster.
         """
-        self._runner.close()
+        try:
+            flush_pipeline()
+        finally:
+            self._runner.close()
 
     def __enter__(self) -> Self:
         return self
@@ -241,6 +245,7 @@ class Client(
         self.close()
 
     def _submit(self, tasks: Iterable[Mapping[str, Any]], *, is_atomic: bool = True) -> list[Handle[Any]]:
+        flush_pipeline()
         with self._runner.core.prepare(tasks) as prepared:
             ids = self._runner.run(lambda core: core.submit(prepared, is_atomic=is_atomic))
         return Handle._for_batch(self._runner, ids, prepared)

@@ -85,3 +85,42 @@ def test_interrupted_pipeline_does_not_wait_and_reports_unconfirmed_tasks(cluste
     with pytest.raises(KeyboardInterrupt) as caught:
         submit()
     assert "1 of the pipelined submissions failed" in caught.value.__notes__[0]
+
+
+def test_client_that_is_closed_inside_a_pipeline_sends_its_tasks_first(cluster: FakeCluster) -> None:
+    with quorate.pipeline(), Client(cluster.endpoints) as client:
+        for n in range(50):
+            client.submit("builtin.echo", n)
+    assert len(cluster.tasks) == 50
+
+
+async def test_async_client_that_is_closed_inside_a_pipeline_sends_its_tasks_first(cluster: FakeCluster) -> None:
+    async with quorate.pipeline(), AsyncClient(cluster.endpoints) as client:
+        for n in range(50):
+            await client.submit("builtin.echo", n)
+    assert len(cluster.tasks) == 50
+
+
+async def test_other_submissions_do_not_overtake_those_of_a_pipeline(cluster: FakeCluster) -> None:
+    async with AsyncClient(cluster.endpoints) as client, quorate.pipeline():
+        await client.submit("builtin.echo", 0)
+        await client.run("builtin.echo", 1)
+        await client.submit("builtin.echo", 2)
+        await client.submit_many([{"handler": "builtin.echo", "args": [3]}])
+    assert [task["args"] for task in cluster.tasks.values()] == [[0], [1], [2], [3]]
+
+
+def test_pipeline_can_end_in_another_context(cluster: FakeCluster, client: Client) -> None:
+    block, context = quorate.pipeline(), contextvars.copy_context()
+    context.run(block.__enter__)
+    context.run(lambda: client.submit("builtin.noop"))
+    block.__exit__(None, None, None)  # asyncio closes an abandoned async generator in this way.
+    assert len(cluster.tasks) == 1
+
+
+async def test_runs_that_are_sent_separately_do_not_wait_for_each_other(cluster: FakeCluster) -> None:
+    peer = cluster.peers[0]
+    peer.script.extend(["", "", (413, {}, {})])
+    async with AsyncClient(cluster.endpoints[:1]) as client:
+        assert await asyncio.gather(*(client.run("builtin.echo", n) for n in range(4))) == [[n] for n in range(4)]
+    assert ["Prefer" in headers for method, *_, headers in peer.requests if method == "POST"][3:] == [False] * 2
