@@ -2,6 +2,7 @@
 
 import asyncio
 import contextvars
+import math
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -27,7 +28,10 @@ def test_threads_get_their_own_results_although_responses_are_lost(cluster: Fake
     assert len(cluster.tasks) == 100
 
 
-async def test_frozen_requests_do_not_block_later_calls_and_close_ends_them(cluster: FakeCluster) -> None:
+async def test_frozen_requests_do_not_block_later_calls_and_close_ends_them(
+    cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("quorate.client.sender.HOLD_S", 1.0)  # A busy host must not split the batch.
     cluster.peers[0].script.extend(["freeze"] * 3)
 
     async def are_frozen() -> bool:
@@ -120,7 +124,8 @@ def test_pipeline_can_end_in_another_context(cluster: FakeCluster, client: Clien
 
 async def test_runs_that_are_sent_separately_do_not_wait_for_each_other(cluster: FakeCluster) -> None:
     peer = cluster.peers[0]
-    peer.script.extend(["", "", (413, {}, {})])
+    peer.script.append((413, {}, {}))
     async with AsyncClient(cluster.endpoints[:1]) as client:
+        client._core.sender._shared_until = math.inf  # All calls share the first request.
         assert await asyncio.gather(*(client.run("builtin.echo", n) for n in range(4))) == [[n] for n in range(4)]
-    assert ["Prefer" in headers for method, *_, headers in peer.requests if method == "POST"][3:] == [False] * 2
+    assert ["Prefer" in headers for method, *_, headers in peer.requests if method == "POST"] == [True] + [False] * 4
