@@ -43,7 +43,7 @@ from quorate.consensus.protocol.commands import (
 from quorate.consensus.protocol.events import Event, TaskEvent
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.replica.batch import ENTRY_WORK
-from quorate.consensus.replica.lookup import look_up_submission
+from quorate.consensus.replica.lookup import HISTORY_INCOMPLETE, READ_FAILED, SubmissionLookup, look_up_current
 from quorate.consensus.replica.proposer import Reply
 from quorate.consensus.replica.replica import Replica
 from quorate.scheduling.model.hlc import clock_offset_ms
@@ -529,29 +529,16 @@ class AttemptManager:
 
         The idempotency keys and dependencies of those tasks are first looked up in the task history.
         """
-        if not self._replica.history_complete:
-            self._finishing.add((task, fence))
+        self._finishing.add((task, fence))
+        staged, deadline = self._annotator.annotate(result.staged), self._replica.now() + FINISH_DEADLINE_S
+        look_up_current(self._replica, staged, deadline, partial(self._finish_looked_up, task, fence, result))
+
+    def _finish_looked_up(
+        self, task: TaskId, fence: int, result: Succeeded, lookup: SubmissionLookup | Refused
+    ) -> None:
+        if lookup in (HISTORY_INCOMPLETE, READ_FAILED):
             self._retry_finish(partial(self._finish_with_staged, task, fence, result))
             return
-        lookup = look_up_submission(self._replica, result.staged)
-        if isinstance(lookup, Refused) or lookup.missing or lookup.duplicates:
-            # The rejection may be based on outdated data, such as the idempotency key of a purged task. Catch up with a
-            # linearizable read, then repeat the lookup.
-            self._finishing.add((task, fence))
-            current = partial(self._finish_after_read, task, fence, result)
-            self._replica.read(self._replica.now() + FINISH_DEADLINE_S, current)
-        else:
-            self._finish_looked_up(task, fence, result)
-
-    def _finish_after_read(self, task: TaskId, fence: int, result: Succeeded, confirmed: int | None) -> None:
-        if confirmed is None:
-            self._retry_finish(partial(self._finish_with_staged, task, fence, result))
-        else:
-            self._finish_looked_up(task, fence, result)
-
-    def _finish_looked_up(self, task: TaskId, fence: int, result: Succeeded) -> None:
-        staged = self._annotator.annotate(result.staged)
-        lookup = look_up_submission(self._replica, staged)
         if isinstance(lookup, Refused):
             self._fail_staged(task, fence, lookup)
             return

@@ -21,7 +21,7 @@ from quorate.consensus.execution.drain import is_drained
 from quorate.consensus.execution.plugins import TaskAnnotator
 from quorate.consensus.protocol.commands import AppendJournal, Done, Outcome, Refused, StageTasks
 from quorate.consensus.protocol.handler_rpc import JOURNAL_POLL_S, RPC_TIMEOUT_S, ReadJournal, RpcResponse
-from quorate.consensus.replica.lookup import look_up_submission
+from quorate.consensus.replica.lookup import HISTORY_INCOMPLETE, SubmissionLookup, look_up_current
 from quorate.consensus.replica.replica import Replica
 from quorate.scheduling.model.journal import Called
 from quorate.scheduling.model.task import State, Task, TaskId
@@ -118,18 +118,16 @@ class JournalService:
         must_leave = self._must_leave()
         return replace(page, should_suspend=should_suspend or must_leave, is_draining=must_leave)
 
-    def append(self, request: AppendJournal, respond: Respond, *, is_current: bool = False) -> None:
-        """Propose an append. `is_current` is true after a linearizable read, so that a failed lookup is final."""
-        replica = self._replica
-        deadline = replica.now() + RPC_TIMEOUT_S
+    def append(self, request: AppendJournal, respond: Respond) -> None:
         tasks = () if request.tasks is None else self._annotator.annotate(request.tasks.tasks)
+        deadline = self._replica.now() + RPC_TIMEOUT_S
+        look_up_current(self._replica, tasks, deadline, partial(self._append_looked_up, request, respond))
+
+    def _append_looked_up(self, request: AppendJournal, respond: Respond, lookup: SubmissionLookup | Refused) -> None:
+        replica = self._replica
         repeated = [event.call for event in request.records if isinstance(event, Called) and event.round]
-        if (repeated or any(task.key or task.after for task in tasks)) and not replica.history_complete:
-            respond(Refused("overloaded", "this peer is still checking or fetching the task history"))
-            return
-        lookup = look_up_submission(replica, tasks)
-        if not is_current and (isinstance(lookup, Refused) or lookup.missing or lookup.duplicates):
-            replica.read(deadline, partial(self._append_after_read, request, respond))
+        if lookup is HISTORY_INCOMPLETE or (repeated and not replica.history_complete):
+            respond(Refused("overloaded", HISTORY_INCOMPLETE.detail))
             return
         if isinstance(lookup, Refused):
             respond(lookup)
@@ -150,14 +148,11 @@ class JournalService:
                 respond(outcome)
 
         # The results of lookups are always replaced, because a worker could forge them.
-        stage = StageTasks(lookup.new_tasks, replica.machine.index, lookup.found) if tasks else None
+        has_tasks = lookup.new_tasks or lookup.duplicates
+        stage = StageTasks(lookup.new_tasks, replica.machine.index, lookup.found) if has_tasks else None
         history = {old.id: msgspec.msgpack.encode(old) for old in map(replica.find, repeated) if old is not None}
-        replica.propose_reserved(replace(request, tasks=stage, history=history), deadline, on_outcome)
-        if tasks:
+        replica.propose_reserved(
+            replace(request, tasks=stage, history=history), replica.now() + RPC_TIMEOUT_S, on_outcome
+        )
+        if lookup.new_tasks:
             self._attempts.claim_with_submission(lookup.new_tasks)
-
-    def _append_after_read(self, request: AppendJournal, respond: Respond, index: int | None) -> None:
-        if index is None:
-            respond(Refused("no_quorum", "no quorum before the timeout; retry the request"))
-        else:
-            self.append(request, respond, is_current=True)

@@ -7,6 +7,7 @@ lookup is repeated.
 """
 
 from collections.abc import Callable
+from functools import partial
 from typing import NamedTuple
 
 import msgspec
@@ -14,9 +15,11 @@ import msgspec
 from quorate.consensus.execution.attempts import AttemptManager
 from quorate.consensus.protocol.commands import Done, IdempotentCommand, Outcome, Refused, RetryTask, Submit
 from quorate.consensus.replica.lookup import (
+    HISTORY_INCOMPLETE,
+    READ_FAILED,
     SubmissionLookup,
+    look_up_current,
     look_up_ended,
-    look_up_submission,
     reject_unknown_dependency,
 )
 from quorate.consensus.replica.proposer import Reply
@@ -56,7 +59,7 @@ class TaskSubmitter:
     def wake_at(self) -> float:
         return min([item.deadline for item in self._deferred]) if self._deferred else float("inf")
 
-    def with_history(self, deadline: float, reply: Reply, proceed: Callable[[], None]) -> None:
+    def _with_history(self, deadline: float, reply: Reply, proceed: Callable[[], None]) -> None:
         """Call `proceed` once the local history is complete, or reject the request at its deadline."""
         if self._replica.history_complete:
             proceed()
@@ -73,33 +76,19 @@ class TaskSubmitter:
             reply(_SHARD_UNKNOWN, 0)  # The state machine cannot check the ownership of namespaces yet.
             return
         if any(task.key or task.after for task in tasks):
-            self.with_history(deadline, reply, lambda: self._look_up_and_submit(tasks, deadline, reply, is_awaited))
+            then = partial(self._submit_looked_up, tasks, deadline, reply, is_awaited)
+            self._with_history(deadline, reply, partial(look_up_current, self._replica, tasks, deadline, then))
             return
         self._replica.propose(Submit(tasks), deadline, reply)
         self._attempts.claim_with_submission(tasks, is_awaited=is_awaited)
 
-    def _look_up_and_submit(
-        self, tasks: tuple[NewTask, ...], deadline: float, reply: Reply, is_awaited: bool = False
-    ) -> None:
-        lookup = look_up_submission(self._replica, tasks)
-        if isinstance(lookup, Refused) or lookup.missing or lookup.duplicates:
-            # The rejection may be based on outdated data, such as the idempotency key of a purged task. Catch up with a
-            # linearizable read, then repeat the lookup.
-            self.after_read(
-                deadline,
-                reply,
-                lambda: self._submit_looked_up(tasks, look_up_submission(self._replica, tasks), deadline, reply),
-            )
-        else:
-            self._submit_looked_up(tasks, lookup, deadline, reply, is_awaited)
-
     def _submit_looked_up(
         self,
         tasks: tuple[NewTask, ...],
-        lookup: SubmissionLookup | Refused,
         deadline: float,
         reply: Reply,
-        is_awaited: bool = False,
+        is_awaited: bool,
+        lookup: SubmissionLookup | Refused,
     ) -> None:
         if isinstance(lookup, Refused):
             reply(lookup, 0)
@@ -115,7 +104,7 @@ class TaskSubmitter:
 
         def on_outcome(outcome: Outcome, index: int) -> None:
             if isinstance(outcome, Refused) and outcome.reason == "stale_lookup" and self._replica.now() < deadline:
-                self._look_up_and_submit(tasks, deadline, reply)
+                self.submit(tasks, deadline, reply)
                 return
             if isinstance(outcome, Done) and lookup.duplicates:
                 ids = dict(zip((task.id for task in lookup.new_tasks), outcome.value, strict=True))
@@ -126,37 +115,31 @@ class TaskSubmitter:
         self._replica.propose(submit, deadline, on_outcome)
         self._attempts.claim_with_submission(lookup.new_tasks, is_awaited=is_awaited)
 
-    def after_read(self, deadline: float, reply: Reply, proceed: Callable[[], None]) -> None:
-        """Call `proceed` after a linearizable read has brought this replica up to date."""
-
-        def on_read(index: int | None) -> None:
-            if index is None:
-                reply(_READ_FAILED, 0)
-            else:
-                proceed()
-
-        self._replica.read(deadline, on_read)
-
     # --- manual retries
 
     def retry(self, task: TaskId, key: str, deadline: float, reply: Reply) -> None:
-        self.with_history(deadline, reply, lambda: self._look_up_and_retry(task, key, deadline, reply))
+        self._with_history(deadline, reply, partial(self._look_up_and_retry, task, key, deadline, reply))
 
-    def _look_up_and_retry(self, task: TaskId, key: str, deadline: float, reply: Reply) -> None:
-        if self._replica.find(task) is None:
-            self.after_read(deadline, reply, lambda: self._retry_looked_up(task, key, deadline, reply))
-        else:
-            self._retry_looked_up(task, key, deadline, reply)
+    def _look_up_and_retry(
+        self, task: TaskId, key: str, deadline: float, reply: Reply, *, has_caught_up: bool = False
+    ) -> None:
+        def on_read(index: int | None) -> None:
+            if index is None:
+                reply(READ_FAILED, 0)
+            else:
+                self._look_up_and_retry(task, key, deadline, reply, has_caught_up=True)
 
-    def _retry_looked_up(self, task: TaskId, key: str, deadline: float, reply: Reply) -> None:
         record = self._replica.find(task)
+        if record is None and not has_caught_up:
+            self._replica.read(deadline, on_read)
+            return
         if record is None:
             reply(Refused("not_found", f"task {task} does not exist"), 0)
             return
 
         def on_outcome(outcome: Outcome, index: int) -> None:
             if isinstance(outcome, Refused) and outcome.reason == "stale_lookup" and self._replica.now() < deadline:
-                self._look_up_and_retry(task, key, deadline, reply)
+                self.retry(task, key, deadline, reply)
                 return
             reply(outcome, index)
 
@@ -169,10 +152,4 @@ class TaskSubmitter:
         self._replica.propose(command, deadline, on_outcome)
 
 
-HISTORY_INCOMPLETE = Refused(
-    "history_incomplete", "this peer is still checking or fetching the task history; retry shortly or use another peer"
-)
 _SHARD_UNKNOWN = Refused("no_quorum", "this peer has not yet caught up with its shard; retry the request")
-_READ_FAILED = Refused(
-    "no_quorum", "cannot verify the referenced task or key: no quorum before the timeout; retry the request"
-)

@@ -4,7 +4,7 @@ Invariant: the state machine never reads the history database. The peer that rec
 instead. It adds the results to the proposed command, together with the log index at which they were valid.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from itertools import accumulate, pairwise
 from typing import NamedTuple
 
@@ -22,6 +22,13 @@ MAX_FOUND_BYTES = 512 * 1024
 REFERENCE_BYTES = 200
 RESULTS_PER_BLOB = 100
 
+HISTORY_INCOMPLETE = Refused(
+    "history_incomplete", "this peer is still checking or fetching the task history; retry shortly or use another peer"
+)
+READ_FAILED = Refused(
+    "no_quorum", "cannot verify the referenced task or key: no quorum before the timeout; retry the request"
+)
+
 
 class SubmissionLookup(NamedTuple):
     """The result of checking a submission against the history."""
@@ -33,6 +40,36 @@ class SubmissionLookup(NamedTuple):
     found: tuple[FinishedDependency, ...]
     missing: str
     """The first dependency that this replica cannot find, or ""."""
+
+
+def look_up_current(
+    replica: Replica,
+    tasks: Sequence[NewTask],
+    deadline: float,
+    then: Callable[[SubmissionLookup | Refused], None],
+    *,
+    has_caught_up: bool = False,
+) -> None:
+    """Pass the lookup of `tasks` to `then`, or `HISTORY_INCOMPLETE` or `READ_FAILED` if it must be repeated later.
+
+    A rejection, a duplicate or a missing dependency may be based on outdated data, such as the idempotency key of a
+    purged task. The replica then catches up with a linearizable read and repeats the lookup.
+    """
+
+    def on_read(index: int | None) -> None:
+        if index is None:
+            then(READ_FAILED)
+        else:
+            look_up_current(replica, tasks, deadline, then, has_caught_up=True)
+
+    if not replica.history_complete and any(task.key or task.after for task in tasks):
+        then(HISTORY_INCOMPLETE)
+        return
+    lookup = look_up_submission(replica, tasks)
+    if not has_caught_up and (isinstance(lookup, Refused) or lookup.missing or lookup.duplicates):
+        replica.read(deadline, on_read)
+    else:
+        then(lookup)
 
 
 def look_up_submission(replica: Replica, tasks: Sequence[NewTask]) -> SubmissionLookup | Refused:

@@ -25,11 +25,11 @@ from quorate.api.cluster import LIVEZ, METRICS, OPENAPI, READYZ, STATUS
 from quorate.api.endpoint import Endpoint
 from quorate.api.overview import HEALTH
 from quorate.api.shards import PRINCIPAL_HEADER, SHARD_HEADER
-from quorate.consensus.intake.tasks import HISTORY_INCOMPLETE
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import Unknown
 from quorate.consensus.protocol.ports import NoDescriptorError
 from quorate.consensus.protocol.revocations import is_certificate_revoked
+from quorate.consensus.replica.lookup import HISTORY_INCOMPLETE
 from quorate.consensus.status import ReadinessCheck
 from quorate.node.admission.errors import ProblemError, forbidden, invalid_field, problem_from_outcome
 from quorate.node.history.database import CorruptHistoryError

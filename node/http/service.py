@@ -11,8 +11,8 @@ from prometheus_client import CollectorRegistry
 
 from quorate.api.shards import ShardStatusInfo
 from quorate.api.tasks import PREFERRED_PEER_HEADER, TaskInfo
-from quorate.consensus.intake.tasks import HISTORY_INCOMPLETE
 from quorate.consensus.peer import Peer
+from quorate.consensus.replica.lookup import HISTORY_INCOMPLETE
 from quorate.consensus.status import ReadinessCheck
 from quorate.node.admission.defaults import TaskDefaults
 from quorate.node.admission.errors import ProblemError, no_such_task, problem_from_outcome
