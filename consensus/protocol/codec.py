@@ -17,28 +17,22 @@ class MalformedMessageError(ValueError):
     """The bytes are not a valid message or operation, or its values are implausible."""
 
 
-GROUP = 0
-"""The Raft group of a frame. Only one group exists; the field reserves space for more."""
-
 _encoder = msgspec.msgpack.Encoder()
-_frames: msgspec.msgpack.Decoder[tuple[int, Message]] = msgspec.msgpack.Decoder(tuple[int, Message])
+_frames: msgspec.msgpack.Decoder[Message] = msgspec.msgpack.Decoder(Message)
 _ops = msgspec.msgpack.Decoder(Op)
 DECODE_ERRORS = (msgspec.MsgspecError, ValueError, RecursionError)
 """The exceptions that msgspec raises for invalid input. `ValueError` covers invalid UTF-8."""
 
 
 def encode_message(message: Message) -> bytes:
-    return _encoder.encode((GROUP, message))
+    return _encoder.encode(message)
 
 
 def decode_message(frame: bytes) -> Message:
     try:
-        group, message = _frames.decode(frame)
+        return _frames.decode(frame)
     except DECODE_ERRORS as error:
         raise MalformedMessageError(f"frame: {error}") from None
-    if group != GROUP:
-        raise MalformedMessageError(f"unexpected Raft group {group} in frame; expected {GROUP}")
-    return message
 
 
 def encode_op(peer: str, incarnation: int, number: int, floor: int, command: Command, level: int) -> bytes:

@@ -2,8 +2,8 @@
 
 Invariants:
 
-- After the `Hello`, a connection carries only msgpack frames of the form `[group, message]`, each at most
-  `MAX_FRAME_BYTES` long. Unknown and invalid messages are counted and dropped.
+- After the `Hello`, a connection carries only frames with one msgpack message, each at most `MAX_FRAME_BYTES` long.
+  Unknown and invalid messages are counted and dropped.
 - Every number, string and collection has a declared bound (see `bounds.py`). Rules that relate several fields or
   depend on the receiver are in `consensus/admin/validation.py`.
 """
@@ -87,8 +87,6 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag="hello"):
     wall_ms: Ms
     config: Index = 0
     """The index of the latest configuration in the sender's log."""
-    member: bool = False
-    """Whether the latest configuration in the sender's log includes the sender."""
     address: Address = ""
     """The sender's Raft address, as `host:port`."""
     levels: tuple[Level, Level] = (1, 1)

@@ -149,7 +149,6 @@ class Raft(RaftView):
             disks=self._components.bootstrap.disks(),
             wall_ms=self.clock.wall_ms(),
             config=self.config.index,
-            member=self.me in self.config.members,
             address=self.address,
             lineage=identity.lineage,
             flushed=self._core.gate.flushed_position,

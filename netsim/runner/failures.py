@@ -79,17 +79,13 @@ def failing_check(scenario: Scenario) -> str:
     return OK if violation is None else violation.check
 
 
-def minimize_failure(
-    scenario: Scenario, name: str, directory: Path, runs: int = SHRINK_RUNS, within_s: float = SHRINK_TIMEOUT_S
-) -> MinimizedFailure | None:
+def minimize_failure(scenario: Scenario, name: str, directory: Path) -> MinimizedFailure | None:
     """Shrink a failing scenario and write it to a file.
 
     Args:
         scenario: The scenario to shrink.
         name: File name without the extension, such as `plain-17`.
         directory: Directory for the file.
-        runs: Maximum number of candidates to run.
-        within_s: Time limit for shrinking, in real seconds.
 
     Returns:
         The minimized failure, or None if the scenario passes.
@@ -98,8 +94,8 @@ def minimize_failure(
     check = failing_check(scenario)
     if check == OK:
         return None
-    until = time.monotonic() + within_s
-    shrunk = shrink(scenario, _fails_with(check), runs, lambda: time.monotonic() < until)
+    until = time.monotonic() + SHRINK_TIMEOUT_S
+    shrunk = shrink(scenario, _fails_with(check), SHRINK_RUNS, lambda: time.monotonic() < until)
     minimal = msgspec.structs.replace(shrunk.scenario, name=scenario.name or name)
     run = record_run(minimal)
     directory.mkdir(parents=True, exist_ok=True)

@@ -108,7 +108,7 @@ def check_handler_rule(rule: PartitionRule, *, idempotent: bool) -> None:
     """Raise `InvalidPartitionRuleError` if a handler's network partition options are inconsistent."""
     if rule.island == "run" and not idempotent:
         raise InvalidPartitionRuleError("island", "`run` requires `idempotent=True`, because the task may run twice")
-    _check_common(rule)
+    check_queue_rule(rule)
 
 
 def check_queue_rule(rule: PartitionRule) -> None:
@@ -117,10 +117,6 @@ def check_queue_rule(rule: PartitionRule) -> None:
     Unlike a handler, a queue can set `island="run"` (run without a quorum) without being declared idempotent. The
     setting is ignored for any task in the queue that is unsafe to run twice.
     """
-    _check_common(rule)
-
-
-def _check_common(rule: PartitionRule) -> None:
     if rule.on_conflict == "compensate":
         raise InvalidPartitionRuleError(
             "on_conflict", "`compensate` can be set only on a task, together with its compensation"

@@ -136,8 +136,6 @@ class JournalPage(msgspec.Struct, frozen=True, array_like=True, tag="journal"):
     length: Count
     room: Count
     """How many more calls the journal accepts, or 0 if it has reached its limit in entries or bytes."""
-    used: float
-    """The larger of the used fractions of the two limits."""
     seen: Count = 0
     """How many entries the workflow has processed in any attempt. Code that runs up to this point is a replay."""
     should_suspend: bool = False

@@ -87,11 +87,6 @@ EVENT_DESCRIPTIONS: dict[str, str] = {
 }
 
 
-def is_valid_transition(before: State | None, event: str, after: State) -> bool:
-    """Return whether `event` can move a task from `before` to `after`."""
-    return after in TRANSITIONS[before].get(event, ())
-
-
 RETRYING = "retrying"
 """The `reason` of a scheduled task that waits for a retry, as opposed to a start time or the end of a snooze."""
 DIVERGED: Final = "diverged"

@@ -22,7 +22,6 @@ from quorate.scheduling.policy.retry import next_failure_handler_retry_ms, next_
 FailureType = Literal["handler_error", "timeout", "peer_lost", "resources", "dependency", "poison", "deadline"]
 RecoveryAction = Literal["retry", "fail", "hold", "failure_handler"]
 ACTIONS: Final = get_args(RecoveryAction)
-FAILURE_TYPES: Final[tuple[FailureType, ...]] = get_args(FailureType)
 PRECOMPUTED_ACTIONS: Final[Mapping[StateMachineFailure, tuple[RecoveryAction, ...]]] = {
     "peer_lost": ACTIONS,
     "poison": ACTIONS,

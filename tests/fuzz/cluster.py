@@ -166,7 +166,7 @@ class ForgedCluster:
         if kind is Hello:
             self.handshake(encode(tree))
         else:
-            self.deliver(encode([codec.GROUP, tree]))
+            self.deliver(encode(tree))
 
     def forward(self, commands: list[Any]) -> None:
         """Forward each command to the victim in its own frame."""

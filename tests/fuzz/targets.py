@@ -110,7 +110,7 @@ def _send_message(cluster: ForgedCluster, choices: Choices, kinds: Sequence[type
         cluster.handshake(choices.corrupt(encode(tree)))
         return
     chunks: list[bytes] = []
-    append_frame(chunks, choices.corrupt(encode([0, tree])), choices.pick((1 << 30, 0)))
+    append_frame(chunks, choices.corrupt(encode(tree)), choices.pick((1 << 30, 0)))
     try:
         frames = FrameReader().feed(choices.corrupt(b"".join(chunks)))
     except WireError:

@@ -152,7 +152,7 @@ def test_removed_peers_key_is_rejected_on_both_ports_even_after_its_id_is_reused
         old = read_identity(directory, "live", "c")
     assert old is not None
     hello = Hello(1, "live", old.bootstrap_id, "c", old.disk, old.incarnation + 1, old.disks, 0)
-    hello = replace(hello, config=10**9, member=True, levels=(OLDEST, NEWEST))
+    hello = replace(hello, config=10**9, levels=(OLDEST, NEWEST))
     assert "'c' was removed from this cluster" in forge_leader(cluster, hello, "c")
     assert forge_leader(cluster, hello, "admin")
     assert forge_leader(cluster, replace(hello, peer="b"), "c")

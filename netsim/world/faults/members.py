@@ -93,7 +93,7 @@ def _knows_members(peer: Peer) -> bool:
 
 def _forge_handshake(world: SimCluster, victim: Peer, name: PeerId) -> None:
     incarnation = victim.raft.incarnation_of(name) or 1  # Another number would be rejected as that of a clone.
-    hello = replace(victim.hello(), peer=name, disk="stolen", incarnation=incarnation, config=10**9, member=True)
+    hello = replace(victim.hello(), peer=name, disk="stolen", incarnation=incarnation, config=10**9)
     if victim.on_hello(hello, Certificate("peer", name, serial="1", issued_ms=0)) is None:
         world.intrusions.append(f"peer {victim.id} accepted a handshake with the stolen key of {name}")
 

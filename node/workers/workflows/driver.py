@@ -89,7 +89,7 @@ class Driver:
         self.progress: tuple[float, float | None, str] | None = None
         self.interventions: list[str] = []
         """Descriptions of the failed compensations that wait for an operator."""
-        self.page = JournalPage((), 0, 0, 0.0)
+        self.page = JournalPage((), 0, 0)
         self.values = context.open_values()
         self._replay = replay
         self._attempt = attempt

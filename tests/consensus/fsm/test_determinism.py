@@ -13,7 +13,7 @@ import pytest
 from quorate.consensus.fsm import ApplyResult, StateMachine
 from quorate.consensus.protocol.commands import Refused
 from quorate.consensus.protocol.events import TaskEvent
-from quorate.scheduling.model.lifecycle import TRANSITIONS, is_valid_transition
+from quorate.scheduling.model.lifecycle import TRANSITIONS
 from quorate.scheduling.model.task import State, TaskId
 from tests.consensus.fsm.harness import check_invariants, copy_of
 from tests.consensus.fsm.traffic.generator import Traffic
@@ -63,7 +63,7 @@ def test_task_events_follow_state_transition_table(seed: int) -> None:
             if not isinstance(event, TaskEvent):
                 continue
             before = states.get(event.task)
-            assert is_valid_transition(before, event.kind, event.state), (before, event.kind, event.state)
+            assert event.state in TRANSITIONS[before].get(event.kind, ()), (before, event.kind, event.state)
             states[event.task] = event.state
             if event.kind in ("running", "reconciled"):
                 fences.append(event.fence)

@@ -1,5 +1,7 @@
 """Tests that replicas stay identical when peers have different priority policies and recovery strategies."""
 
+from typing import get_args
+
 from msgspec.structs import replace
 
 from quorate.consensus.protocol.commands import Command, Pause, SetPriority, SetSchedule, TriggerSchedule
@@ -9,7 +11,7 @@ from quorate.scheduling.cron.schedule import ScheduleSpec
 from quorate.scheduling.model.options import Constraint
 from quorate.scheduling.model.task import NewTask, State, TaskId, TaskOptions
 from quorate.scheduling.policy.priority import PriorityInputs, PriorityPolicy
-from quorate.scheduling.policy.recovery import FAILURE_TYPES, FailureContext, RecoveryAction, RecoveryDecision
+from quorate.scheduling.policy.recovery import FailureContext, FailureType, RecoveryAction, RecoveryDecision
 from tests.netsim.cluster import ReplyRecorder, has_session, running, submit, wait_for_reply
 
 
@@ -116,7 +118,9 @@ class MixedRecoveryWorld(World):
 
     def _settings(self, peer: str) -> PeerSettings:
         actions: dict[str, RecoveryAction] = {"a": "hold", "b": "fail"}
-        strategies = {failure: FixedStrategy(actions[peer]) for failure in FAILURE_TYPES} if peer in actions else {}
+        strategies = (
+            {failure: FixedStrategy(actions[peer]) for failure in get_args(FailureType)} if peer in actions else {}
+        )
         return replace(super()._settings(peer), recoveries=strategies)
 
 

@@ -38,7 +38,7 @@ def revoke_serial(serial: str) -> RevocationChange:
 
 
 def forged_hello(victim: Peer, name: str) -> Hello:
-    return replace(victim.hello(), peer=name, disk="stolen", config=10**9, member=True)
+    return replace(victim.hello(), peer=name, disk="stolen", config=10**9)
 
 
 def old_key(name: str) -> Certificate:

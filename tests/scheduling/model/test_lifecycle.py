@@ -1,6 +1,6 @@
 """Tests for the task state transition table."""
 
-from quorate.scheduling.model.lifecycle import EVENT_DESCRIPTIONS, TRANSITIONS, is_valid_transition
+from quorate.scheduling.model.lifecycle import EVENT_DESCRIPTIONS, TRANSITIONS
 from quorate.scheduling.model.task import TERMINAL_STATES, State
 
 
@@ -13,7 +13,7 @@ def test_all_states_are_reachable_and_unfinished_tasks_can_be_cancelled() -> Non
     reached = {after for events in TRANSITIONS.values() for states in events.values() for after in states}
     assert reached == set(State)
     for state in set(State) - TERMINAL_STATES:
-        assert is_valid_transition(state, "cancelled", State.CANCELLED)
+        assert State.CANCELLED in TRANSITIONS[state]["cancelled"]
 
 
 def test_task_leaves_terminal_state_only_by_retry_or_network_partition_reconciliation() -> None:
@@ -26,7 +26,7 @@ def test_task_starts_running_only_from_ready_state_except_when_network_partition
         (state, event)
         for state in TRANSITIONS
         for event in EVENT_DESCRIPTIONS
-        if is_valid_transition(state, event, State.RUNNING)
+        if State.RUNNING in TRANSITIONS[state].get(event, ())
     }
     granted = {state for state, event in before if state is not State.RUNNING and event != "reconciled"}
     assert granted == {State.READY}
