@@ -146,9 +146,9 @@ def test_empty_batches_succeed(cluster: Cluster) -> None:
     assert list(cluster.map(same, [])) == list(quorate.Executor(cluster).map(same, [])) == []
 
 
-@pytest.mark.parametrize(("size", "accepted"), [(1_000, 0), (200_000, 22)])
+@pytest.mark.parametrize(("size", "accepted"), [(1_000, 0), (60_000, 74)])
 def test_batch_is_atomic_unless_it_exceeds_the_size_of_a_request(cluster: Cluster, size: int, accepted: int) -> None:
-    tasks = [same.options(held=True).request("x" * size)] * 22
+    tasks = [same.options(held=True).request("x" * size)] * 74
     with pytest.raises(quorate.RequestRejectedError, match="unknown"):
         cluster.submit_many([*tasks, {"handler": "unknown.handler"}])
     assert len(list(cluster.tasks())) == accepted
