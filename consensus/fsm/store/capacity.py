@@ -1,12 +1,10 @@
-"""Placement constraints and resource accounting.
+"""Placement constraints, and the accounting of each peer's resources and slots.
 
-Invariant: a peer is never granted a task that exceeds its free resources. A peer that reduces its capacity keeps its
-running attempts. Usage is derived from the running and stopping attempts and never stored.
-
-Count the slots of each peer separately for sync and async handlers, which have separate concurrency limits.
-
-Invariant: the counts are derived from the running attempts and only guide placement. A claim is checked against the
-peer's total number of slots, and the peer enforces the two limits itself.
+Invariants:
+- A peer is never granted a task that exceeds its free resources. A peer that reduces its capacity keeps its running
+  attempts. Usage is derived from the running and stopping attempts and never stored.
+- Slots are counted separately for sync and async handlers, but those counts only guide placement. A claim is checked
+  against the peer's total number of slots, and the peer enforces the two limits itself.
 """
 
 from collections.abc import Iterable

@@ -1,15 +1,13 @@
-"""Task state transitions.
+"""Task state transitions, and the fencing token check for commands sent on behalf of an attempt.
 
-Two transitions are implemented elsewhere. `poison` requeues a task that was wrongly suspected of crashing peers, and
+Two transitions are implemented elsewhere. `leases` requeues a task that was wrongly suspected of crashing peers, and
 `reconciliation.adoption` applies results from a minority partition.
 
-Invariant: each transition is allowed by `scheduling.model.lifecycle`, appends one event to the task's timeline and
-emits one `TaskEvent`.
-
-The fencing token check for commands sent on behalf of an attempt.
-
-Invariant: an attempt can commit an outcome, save a checkpoint or take a work item only while it is the task's running
-attempt. After a cancellation, timeout or lease expiry, its commands are rejected with `stale_fence`.
+Invariants:
+- Each transition is allowed by `scheduling.model.lifecycle`, appends one event to the task's timeline and emits one
+  `TaskEvent`.
+- An attempt can commit an outcome or save a checkpoint only while it is the task's running attempt. After a
+  cancellation, timeout or lease expiry, its commands are rejected with `stale_fence`.
 """
 
 import msgspec
