@@ -9,6 +9,7 @@ from typing import Annotated, Any, TypeVar
 
 import msgspec
 
+from quorate.conversion.blobs import INLINE_BYTES
 from quorate.conversion.codec import Codec, SchemaBuilder, call_user_code, find_change, list_parts
 from quorate.conversion.plain import (
     SCALARS,
@@ -148,6 +149,22 @@ def _mark_unset(value: Any, unset: object) -> None:
             _mark_unset(part, inner)
 
 
+def _has_binary(value: Any) -> bool:
+    """Return whether a value contains `bytes` that do not suit Pydantic's JSON, which writes them as UTF-8 text."""
+    if isinstance(value, bytes):
+        return len(value) >= INLINE_BYTES or value.decode(errors="ignore").encode() != value
+    return any(_has_binary(part) for part in (list_parts(value) or {}).values() if type(part) not in SCALARS)
+
+
+def _keep_bytes(data: Any) -> Any:
+    """Convert the output of Pydantic's `dump_python` to JSON data, except for its `bytes`."""
+    if isinstance(data, dict):
+        return {key: _keep_bytes(item) for key, item in data.items()}
+    if isinstance(data, list | tuple):
+        return [_keep_bytes(item) for item in data]
+    return data if isinstance(data, bytes) else sys.modules["pydantic_core"].to_jsonable_python(data)
+
+
 class PydanticCodec(Codec):
     """Converts a type with Pydantic 2, so that its validators, aliases and serializers apply."""
 
@@ -167,23 +184,24 @@ class PydanticCodec(Codec):
         return data
 
     def _serialize(self, value: Any) -> Any:
-        try:
-            return self._round_trip(value, by_alias=True)
-        except ConversionError as error:
+        errors = []
+        for keeps_bytes in (True, False) if _has_binary(value) else (False,):
             # A model whose aliases apply only to serialization cannot read its own output.
-            try:
-                return self._round_trip(value, by_alias=False)
-            except ConversionError:
-                raise error from None
+            for by_alias in (True, False):
+                try:
+                    return self._round_trip(value, by_alias=by_alias, keeps_bytes=keeps_bytes)
+                except ConversionError as error:
+                    errors.append(error)
+        raise errors[0]
 
-    def _round_trip(self, value: Any, *, by_alias: bool) -> Any:
+    def _round_trip(self, value: Any, *, by_alias: bool, keeps_bytes: bool) -> Any:
+        dump = self._adapter.dump_python if keeps_bytes else self._adapter.dump_json
         try:
-            data = msgspec.json.decode(
-                self._adapter.dump_json(value, by_alias=by_alias, round_trip=True, warnings=False)
-            )
+            dumped = dump(value, by_alias=by_alias, round_trip=True, warnings=False)
+            data = _keep_bytes(dumped) if keeps_bytes else msgspec.json.decode(dumped)
         except (ValueError, TypeError, AttributeError):
             raise ConversionError(f"Pydantic cannot serialize this {type(value).__name__} as {self.name}") from None
-        if TAG_BYTES in encode_json(data):
+        if keeps_bytes or TAG_BYTES in encode_json(data):
             data = encode_untyped(data)
         change = find_change(value, self.decode(data))
         if change is not None:

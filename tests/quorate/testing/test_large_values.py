@@ -2,8 +2,11 @@
 
 import asyncio
 import random
+from datetime import date
+from http import HTTPMethod
 from typing import Any
 
+import pydantic
 import pytest
 
 import quorate
@@ -49,6 +52,24 @@ def test_bytes_reach_the_handler_and_return(cluster: Cluster) -> None:
 def test_long_list_and_text_reach_the_handler_and_return() -> None:
     assert double.submit(list(range(30_000))).result() == list(range(0, 60_000, 2))
     assert shout.submit("ä\n" * 100_000).result() == "Ä\n" * 100_000
+
+
+class Upload(pydantic.BaseModel):
+    method: HTTPMethod
+    day: date
+    pages: tuple[bytes, ...]
+
+
+@pytest.mark.parametrize("page", [b"\xff\x00", SCAN, bytes(300_000)], ids=["small", "large", "valid-text"])
+def test_pydantic_model_carries_binary_data(cluster: Cluster, page: bytes) -> None:
+    @quorate.task("large.repeat")
+    def repeat(upload: Upload) -> Upload:
+        return upload.model_copy(update={"pages": upload.pages * 2})
+
+    cluster.register(repeat)
+    handle = repeat.submit(Upload(method=HTTPMethod.PUT, day=date(2030, 1, 1), pages=(page,)))
+    assert handle.result() == Upload(method=HTTPMethod.PUT, day=date(2030, 1, 1), pages=(page, page))
+    assert handle.info().result["pages"][0]["$quorate"] == ("bytes" if len(page) < len(SCAN) else "blob")
 
 
 def test_batches_pipelines_and_executors_carry_large_values(cluster: Cluster) -> None:
