@@ -761,7 +761,10 @@ class Context:
 
     def open_values(self) -> ValueStore:
         """Return the store that reads and writes this attempt's values. For internal use."""
-        return ValueStore(self.blob_files, self._attempt.namespace, self.channel.call, self.find_stop_reason)
+        is_journaled = self.origin is not None or self._attempt.lineage is not None
+        return ValueStore(
+            self.blob_files, self.namespace, self.channel.call, self.find_stop_reason, is_journaled=is_journaled
+        )
 
     def create_buffer(self) -> EffectBuffer:
         """Create an empty buffer, whose task IDs derive from `call_id`. For internal use."""

@@ -224,9 +224,8 @@ class EffectBuffer:
         except (TypeError, ValueError, OverflowError, RecursionError) as error:
             raise InvalidEffectError("state", f"the value is not JSON-serializable: {error}") from error
         if size > limit:
-            raise InvalidEffectError(
-                "state", f"the value is too large: got {size:,} bytes as JSON, expected at most {limit:,}"
-            )
+            problem = f"the value is too large: got {size:,} bytes, expected at most {limit:,}"
+            raise InvalidEffectError("state", f"{problem}; save less data or raise `limits.checkpoint_bytes`")
         return Checkpoint(encoded, checksum_of(encoded))
 
     def event(self, name: str, data: Any) -> None:

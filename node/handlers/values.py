@@ -56,7 +56,10 @@ NO_FILES = DetachedFiles({})
 
 
 class ValueStore:
-    """The values of one attempt. `find_stop_reason` returns why the attempt must stop waiting, or ""."""
+    """The values of one attempt. `find_stop_reason` returns why the attempt must stop waiting, or "".
+
+    `is_journaled` says whether the attempt's result may be copied into the journal of a workflow.
+    """
 
     def __init__(
         self,
@@ -64,8 +67,11 @@ class ValueStore:
         namespace: str,
         call_peer: Callable[[FetchBlob], RpcResponse],
         find_stop_reason: Callable[[], str],
+        *,
+        is_journaled: bool = False,
     ) -> None:
         self.files = files
+        self.result_inline_bytes = blobs.JOURNALED_INLINE_BYTES if is_journaled else blobs.INLINE_BYTES
         self._namespace = namespace
         self._call_peer, self._find_stop_reason = call_peer, find_stop_reason
         self._latest = ("", b"")
@@ -100,7 +106,9 @@ class ValueStore:
             except OSError:
                 self._call_peer(FetchBlob(blob))
 
-    def dump(self, data: Any, max_bytes: int, *, is_arguments: bool = False) -> tuple[bytes, int]:
+    def dump(
+        self, data: Any, max_bytes: int, *, is_arguments: bool = False, inline_bytes: int = blobs.INLINE_BYTES
+    ) -> tuple[bytes, int]:
         """Return the stored form of JSON data and its size. If that exceeds `max_bytes`, it must be discarded."""
         if data is None or type(data) in (bool, int, float):
             return (stored := encode_json(data)), len(stored)
@@ -111,7 +119,7 @@ class ValueStore:
             written[blob := files.write(self._namespace, content)] = len(content)
             return blob
 
-        stored = encode_json(blobs.pack(data, write, is_arguments=is_arguments))
+        stored = encode_json(blobs.pack(data, write, is_arguments=is_arguments, inline_bytes=inline_bytes))
         if blobs.REFERENCE_MARKER not in stored:
             return stored, len(stored)
         if len(stored) > blobs.STORED_MAX_BYTES or not written.keys() >= set(blobs.find_blobs(stored)):

@@ -146,7 +146,8 @@ class _References:
 def encode_result(value: object, handler: Handler, values: ValueStore, max_bytes: int) -> bytes | TaskError:
     """Return the stored form of the handler's return value, which may have at most `max_bytes`."""
     try:
-        result, size = values.dump(handler.converter.encode_result(value), max_bytes)
+        data = handler.converter.encode_result(value)
+        result, size = values.dump(data, max_bytes, inline_bytes=values.result_inline_bytes)
     except OSError:
         raise
     # Encoding a user-defined value can raise anything.
@@ -154,7 +155,7 @@ def encode_result(value: object, handler: Handler, values: ValueStore, max_bytes
         problem = f"{handler.name} returned a {type(value).__name__} that cannot be stored as JSON: {error}"
         return _make_error("ResultNotSerializable", problem)
     if size > max_bytes:
-        problem = f"the result of {handler.name} is {size} bytes as JSON (limit {max_bytes})"
+        problem = f"the result of {handler.name} is too large: got {size:,} bytes, expected at most {max_bytes:,}"
         return TaskError("ResultTooLarge", f"{problem}; return less data or raise `limits.result_bytes`")
     return result
 

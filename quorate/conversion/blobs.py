@@ -21,6 +21,8 @@ from quorate.conversion.plain import SCALARS, TAG, ConversionError, encode_json,
 
 INLINE_BYTES: Final = 64 * 1024
 """A larger value is stored as a blob."""
+JOURNALED_INLINE_BYTES: Final = 8 * 1024
+"""Replaces `INLINE_BYTES` for the results of steps and child tasks, a few hundred of which would fill a journal."""
 STORED_MAX_BYTES: Final = 256 * 1024
 """Limit on the part of a value that cannot move into blobs, such as references to the results of other tasks."""
 VALUE_MAX_BYTES: Final = 64 * 1024 * 1024

@@ -27,6 +27,9 @@ from quorate.scheduling.model.task import Task
 async def upload(service: HttpService, request: HttpRequest, query: UploadQuery) -> BlobInfo:
     namespace, timeout_s, is_local = query.namespace, request.timeout_s(), query.accept == "local"
     is_document, limit_bytes = request.content_type() == JSON, service.settings.limits.args_bytes
+    if request.content_type().startswith("multipart/"):
+        detail = "got a form, expected the content itself as the body; with curl, use `--data-binary @FILE`"
+        raise ProblemError(415, "content_type", detail, field="Content-Type")
     check_size(request.raw.content_length or 0, limit_bytes)
     if not is_local:
         await service.gateway.read_index(timeout_s)  # Without a quorum, the caller should try another peer at once.

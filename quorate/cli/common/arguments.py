@@ -23,7 +23,7 @@ def parse_args(words: Sequence[str]) -> dict[str, Any] | list[Any]:
     if len(words) == 1 and words[0].lstrip()[:1] in ("{", "["):
         return _parse_document(words[0])
     if len(words) == 1 and words[0].startswith("@"):
-        return _parse_document(_read_file(words[0]))
+        return _parse_document(_read_file(words[0]), f"; to pass the file as one argument, write NAME={words[0]}")
     args: dict[str, Any] = {}
     for word in words:
         name, equals, text = word.partition("=")
@@ -87,14 +87,14 @@ def parse_value(text: str, decode: Callable[[str], Any] = msgspec.json.decode) -
         return text
 
 
-def _parse_json(text: str | bytes) -> Any:
+def _parse_json(text: str | bytes, advice: str = "") -> Any:
     try:
         return decode_exact(text)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise click.BadParameter(f"the task arguments are not JSON: {error}") from None
+        raise click.BadParameter(f"the task arguments are not JSON: {error}{advice}") from None
 
 
-def _parse_document(text: str | bytes) -> dict[str, Any] | list[Any]:
-    if not isinstance(document := _parse_json(text), dict | list):
+def _parse_document(text: str | bytes, advice: str = "") -> dict[str, Any] | list[Any]:
+    if not isinstance(document := _parse_json(text, advice), dict | list):
         raise click.BadParameter("expected a JSON object or array with all arguments; pass one argument as name=@PATH")
     return document

@@ -161,3 +161,17 @@ def test_outbox_keeps_a_large_argument_until_the_quorum_returns(cluster: Cluster
     cluster.heal()
     cluster.run_until(lambda: client.outbox.get(entry.number).state == "delivered")
     assert client.task(entry.ids[0], reverse).result() == SCAN[::-1]
+
+
+def test_results_of_medium_size_do_not_fill_a_journal(cluster: Cluster) -> None:
+    @quorate.step
+    def read_page() -> bytes:
+        return SCAN[:45_000]
+
+    @quorate.workflow("large.measure_journal")
+    def measure_journal() -> float:
+        assert reverse(read_page()) == SCAN[:45_000][::-1]
+        return quorate.current().journal_used
+
+    cluster.register(measure_journal)
+    assert cluster.run(measure_journal) < 1 / 1_000

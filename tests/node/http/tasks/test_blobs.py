@@ -158,3 +158,9 @@ async def test_transfer_outlasts_the_timeout_only_while_there_is_a_quorum(
     monkeypatch.setattr(site.peer, "isolated_s", isolated_s)
     monkeypatch.setattr(site.peer.blobs, "store", store)
     assert (await upload(site, bytes(MIB)))[0] == status
+
+
+async def test_form_upload_is_rejected_instead_of_stored_with_its_envelope(site: Site) -> None:
+    headers = {"Content-Type": "multipart/form-data; boundary=x"}
+    async with site.http.post("/v1/blobs", data=b"--x\r\n\r\nscan\r\n--x--", headers=headers) as response:
+        assert (response.status, "--data-binary" in await response.text()) == (415, True)
