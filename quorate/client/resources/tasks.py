@@ -27,6 +27,8 @@ from quorate.client.transport.http import REOPEN_PAUSE_S
 from quorate.client.transport.streams import AsyncStream
 
 MAX_PROBLEMS = 100
+HISTORY_BYTES = 1024 * 1024 * 1024
+"""The default size of the task history, all of which a preview may have to read."""
 _PREVIEW = replace(bulk_api.APPLY, retry=RetrySafety.READ_ONLY)
 
 
@@ -48,7 +50,8 @@ class AsyncBulk(AsyncResource):
             The number of matching tasks, and a sample of them.
         """
         body = build_bulk_request(action, filters, dry_run=True, priority=0 if action == "priority" else None)
-        response = await self._transport.send(_build_request(_PREVIEW, body))
+        # Like a large transfer, a count may take as long as the peer keeps answering other requests.
+        response = await self._transport.send(_build_request(_PREVIEW, body)._replace(transfer_bytes=HISTORY_BYTES))
         return _PREVIEW.decode_as(response.body, BulkPreviewInfo)
 
     async def cancel(self, message: str = "", /, **filters: Unpack[BulkFilters]) -> BulkReport:

@@ -42,6 +42,15 @@ async def test_report_counts_outcomes_and_lists_rejections(site: Site, client: A
     assert (report.cursor, report.stopped) == (None, "")
 
 
+async def test_preview_of_a_long_history_outlasts_the_timeout(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:  # noqa: F811
+    async def fetch_slowly(*_arguments: object) -> list[Any]:
+        return await asyncio.sleep(2.5, [])
+
+    monkeypatch.setattr(bulk, "_fetch_page", fetch_slowly)
+    async with AsyncClient(ADDRESS.format(site.port), timeout=2) as client:
+        assert (await client.bulk.preview("purge", all=True)).matched == 0
+
+
 async def test_client_has_a_method_for_each_bulk_action(site: Site, client: AsyncClient) -> None:  # noqa: F811
     task = site.peer.put(held=True)
     assert (await client.bulk.ready(all=True)).done == 1
