@@ -50,6 +50,7 @@ from quorate.scheduling.model.hlc import clock_offset_ms
 from quorate.scheduling.model.journal import Restart, WorkflowOutcome
 from quorate.scheduling.model.options import OnPartition
 from quorate.scheduling.model.task import (
+    NO_ROOM,
     Attempt,
     AttemptOutcome,
     Failed,
@@ -577,6 +578,8 @@ class AttemptManager:
         if isinstance(result, Succeeded):
             return (*result.effects, SetResult(result.result))
         if isinstance(result, Returned):
+            if result == NO_ROOM:
+                self.planner.avoid(task, self._replica.now())
             return (Requeue(result.reason, result.isolate),)
         if isinstance(result, Snoozed):
             return (SnoozeAttempt(result.delay_ms, result.reason),)

@@ -83,6 +83,7 @@ class UrgentQueue:
 
 NEVER = float("inf")
 NO_RESOURCES: Mapping[str, int] = {}
+AVOID_S = 30.0
 LOOK_AHEAD = 64
 """How many more ready tasks a peer inspects than it has free slots, since some will be left to other peers."""
 
@@ -207,6 +208,8 @@ class Planner:
         self._slots_for = slots_for
         self._loads = loads
         self._seen: dict[TaskId, ObservedTask] = {}
+        self._avoided: dict[TaskId, float] = {}
+        """The tasks that this peer does not claim, each with the time at which that ends."""
         self._infos: dict[PeerId, PeerDescriptor] = {}
         """The handlers and capacity that each peer advertised when the cached peer rankings were computed."""
         self._rollouts: dict[str, int] = {}
@@ -229,6 +232,15 @@ class Planner:
 
         While the inputs stay the same, planning is skipped until the time `due`.
         """
+
+    def avoid(self, task: TaskId, now: float) -> None:
+        """Leave a task to the other peers for a while."""
+        self._avoided = {other: until for other, until in self._avoided.items() if until > now} | {task: now + AVOID_S}
+
+    def _is_avoided(self, task: TaskId, now: float) -> bool:
+        if (until := self._avoided.get(task, now)) > now:
+            self.due = min(self.due, until)
+        return until > now
 
     def has_backlog(self, machine: StateMachine) -> bool:
         """Return whether more tasks are ready than this peer is claiming."""
@@ -280,7 +292,7 @@ class Planner:
             handler = task.current_handler
             kind = handler in async_handlers
             slots = ledgers.get(kind)
-            if slots is None or task.id in self._claiming or task.id in held:
+            if slots is None or task.id in self._claiming or task.id in held or self._is_avoided(task.id, now):
                 continue
             observed = self._seen.get(task.id) or self._observe(task, machine, capacity, slots, now)
             eligible = [peer for peer in observed.ranked if slots.free[peer] > 0 and handler in handlers[peer]]

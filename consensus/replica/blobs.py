@@ -42,7 +42,9 @@ PROPOSAL_TIMEOUT_S = 3_600.0
 VOTER_CHECK_S = 0.1
 
 _TIMED_OUT = Refused(
-    "no_quorum", "a large value was not copied between the peers before the timeout; retry the request"
+    "no_quorum",
+    "a large value was not copied between the peers before the timeout; retry the request, and check that the peers "
+    "are reachable and have free disk space",
 )
 _OVERLOADED = Refused("overloaded", "too many requests are waiting for large values on this peer; retry later")
 _DISK_FULL = Refused(
@@ -99,9 +101,10 @@ class BlobStore:
     def check_capacity(self, namespace: str, size_bytes: int) -> Refused | None:
         """Return why a new blob of this size would be rejected, or None."""
         replica = self._replica
-        if replica.ports.disk.free_bytes() - size_bytes < replica.settings.free_space_floor_bytes:
-            return _DISK_FULL
-        return replica.machine.check_blob_capacity(namespace, size_bytes)
+        return replica.machine.check_blob_capacity(namespace, size_bytes) if self._has_room(size_bytes) else _DISK_FULL
+
+    def _has_room(self, size_bytes: int) -> bool:
+        return self._replica.ports.disk.free_bytes() - size_bytes >= self._replica.settings.free_space_floor_bytes
 
     def check_unregistered(self, blobs: Collection[BlobId]) -> Refused | None:
         """Return a rejection if these blobs would not fit in the cluster together with those of the outbox."""
@@ -161,7 +164,11 @@ class BlobStore:
         """Reply once this peer has the blob. With `verify`, replace the local copy if it is corrupt or missing."""
         if verify:
             self._verify(blob)
-        self.keep([blob], deadline, reply)
+        is_missing = blob in self._replica.machine.blobs.records and blob not in self.local
+        if is_missing and blob not in self.transfers.active and not self._has_room(size_of(blob)):
+            reply(_DISK_FULL, 0)
+        else:
+            self.keep([blob], deadline, reply)
 
     def _is_durable(self, blob: BlobId) -> bool:
         record, voters = self._replica.machine.blobs.records.get(blob), self._raft.config.voters

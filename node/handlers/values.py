@@ -31,6 +31,10 @@ class ValueLostError(QuorateError):
     """Whether the unreachable peers have no copy either."""
 
 
+class NoRoomError(ValueLostError):
+    """This peer's disk has no room for a large value. Another peer can run the task."""
+
+
 class ValueFiles(Protocol):
     def read(self, blob: BlobId, offset: int = 0, size: int = -1) -> bytes: ...
 
@@ -94,7 +98,8 @@ class ValueStore:
                 error = to_error(response)
                 if not isinstance(error, OperationTimeoutError) or self._find_stop_reason():
                     break
-        lost = ValueLostError(f"cannot read a value of {blobs.size_of(blob):,} bytes: {error}")
+        error_type = NoRoomError if error.reason == "disk_full" else ValueLostError
+        lost = error_type(f"cannot read a value of {blobs.size_of(blob):,} bytes: {error}")
         lost.is_final = error.reason in ("blob_lost", "unknown_blob")
         raise lost
 

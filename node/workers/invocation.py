@@ -21,6 +21,7 @@ from typing import Any, NoReturn
 from quorate.conversion.converter import split_arguments
 from quorate.errors import TaskFailedError
 from quorate.node.handlers.context import Context, reset_current, set_current
+from quorate.node.handlers.values import NoRoomError
 from quorate.node.workers.arguments import encode_result, prepare_arguments
 from quorate.node.workers.errors import flatten_group, sanitize, skip_own_frames, to_task_error
 from quorate.node.workers.interruption import await_interruptibly, call_interruptibly
@@ -28,6 +29,7 @@ from quorate.node.workers.output import finish_printed_lines
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.outcomes import Fail, RetryAfter, Snooze
 from quorate.scheduling.model.task import (
+    NO_ROOM,
     Attempt,
     AttemptOutcome,
     Failed,
@@ -218,6 +220,8 @@ def _outcome_from_exception(exception: BaseException, context: Context) -> Attem
     """Map `Snooze`, `Fail` and `RetryAfter` to their outcomes. Other exceptions follow the retry policy."""
     if context.find_stop_reason():
         return Returned(context.find_stop_reason())
+    if isinstance(exception, NoRoomError):
+        return NO_ROOM
     if isinstance(exception, FrozenInstanceError) and "__traceback__" in str(exception):
         # `contextlib` assigns to an exception that passes through a middleware, which fails for a frozen dataclass.
         exception = exception.__context__ or exception

@@ -493,6 +493,10 @@ class Returned(msgspec.Struct, frozen=True, array_like=True, tag=True):
     isolate: bool = False
 
 
+NO_ROOM = Returned("the peer's disk has no room for a large value that the task needs")
+"""The outcome after which a peer leaves the task to the others for a while."""
+
+
 class Stopping(msgspec.Struct, frozen=True, tag=True):
     """A handler was asked to stop and is still running. Its outcome follows when it has stopped.
 

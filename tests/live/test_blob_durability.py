@@ -17,6 +17,11 @@ from tests.polling import eventually
 
 pytestmark = pytest.mark.slow
 
+NEARLY_FULL_DISK = """
+import os
+os.statvfs = lambda _path: os.statvfs_result((1, 1, 10**9, 66 * 2**20, 66 * 2**20, 10**6, 10**6, 10**6, 0, 255))
+"""
+
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[LiveCluster]:
@@ -84,6 +89,19 @@ def test_workers_replace_corrupt_and_deleted_copies(cluster: LiveCluster) -> Non
             reader = client.submit(handlers.digest.options(where={"peer": peer}), source.output)
             assert reader.result(30) == hashlib.sha256(data[::-1]).hexdigest()
             assert reader.info().peer == peer
+
+
+def test_peer_without_disk_space_leaves_large_tasks_to_the_others(cluster: LiveCluster) -> None:
+    cluster.kill("a")
+    cluster.start_patched("a", NEARLY_FULL_DISK)
+    cluster.wait_until_ready("a")
+    data = os.urandom(3_000_000)
+    with connect(cluster) as client:
+        handle = client.submit(handlers.digest.options(prefer={"peer": "a"}), data)
+        assert handle.result(20) == hashlib.sha256(data).hexdigest()
+        assert "no room" in str(cluster.request("b", "GET", f"/v1/tasks/{handle.id}/events"))
+        assert client.submit(handlers.reverse.options(where={"peer": "b"}), data).result(20) == data[::-1]
+        assert client.submit(handlers.reverse.options(where={"peer": "a"}), b"ab").result(20) == b"ba"
 
 
 def test_backup_restores_arguments_and_results(cluster: LiveCluster, tmp_path: Path) -> None:

@@ -31,14 +31,14 @@ from quorate.conversion.task_errors import make_task_error
 from quorate.conversion.untyped import decode_untyped
 from quorate.errors import TaskCancelledError, TaskFailedError
 from quorate.node.handlers.effects import StagedHandle
-from quorate.node.handlers.values import ValueLostError
+from quorate.node.handlers.values import NoRoomError, ValueLostError
 from quorate.node.workers.errors import flatten_group, to_task_error
 from quorate.node.workers.workflows.driver import Driver, StepPayload
 from quorate.node.workers.workflows.loop import SAGAS, WorkflowLoop, end_tasks, find_source_line
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.journal import CallKind, Released, Suspend
 from quorate.scheduling.model.outcomes import Cancelled, RestartRequested
-from quorate.scheduling.model.task import Failed
+from quorate.scheduling.model.task import NO_ROOM, Failed
 from quorate.scheduling.model.types import TaskError, TaskId
 from quorate.scheduling.workflows.replay import Call, DivergenceError, Replay, Trigger, describe_call
 
@@ -221,6 +221,8 @@ class Body:
                 return self.driver.values.load(stored, decode)
             except ConversionError as error:  # Every replay sees this error, so the function may handle it.
                 invalid = error
+            except NoRoomError:
+                self.driver.unwind(NO_ROOM)
             except ValueLostError:
                 self.driver.check_active()
                 raise

@@ -20,7 +20,7 @@ from quorate.conversion.plain import decode_exact
 from quorate.errors import TaskFailedError
 from quorate.node.handlers.context import Context, reset_current, set_current
 from quorate.node.handlers.effects import DEFAULT_STAGING
-from quorate.node.handlers.values import DetachedFiles
+from quorate.node.handlers.values import DetachedFiles, NoRoomError
 from quorate.node.workers.arguments import encode_result
 from quorate.node.workers.errors import flatten_group, skip_own_frames, to_task_error
 from quorate.node.workers.interruption import call_interruptibly
@@ -32,7 +32,7 @@ from quorate.node.workers.workflows.loop import end_tasks, install_guards, watch
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.journal import AcceptCancel, JournalEntry, Restart, Suspend
 from quorate.scheduling.model.outcomes import Cancelled
-from quorate.scheduling.model.task import Attempt, AttemptOutcome, Failed, Returned, Succeeded, TaskError
+from quorate.scheduling.model.task import NO_ROOM, Attempt, AttemptOutcome, Failed, Returned, Succeeded, TaskError
 from quorate.scheduling.workflows.replay import DivergenceError, Replay, Trigger
 
 log = logging.getLogger("quorate.worker")
@@ -105,6 +105,8 @@ def _run_attempt(body: Body, attempt: Attempt, context: Context, result_max_byte
     except BaseException as exception:  # noqa: BLE001
         if reason := context.find_stop_reason():
             return Returned(reason)
+        if isinstance(exception, NoRoomError):
+            return NO_ROOM
         log_failure(context, error := to_task_error(exception), exception)
         return Failed(error, context.elapsed_ms, "fail")
     finally:
