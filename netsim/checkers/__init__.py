@@ -14,6 +14,7 @@ from quorate.netsim.checkers.attempts import (
     WithdrawnNeverStarted,
 )
 from quorate.netsim.checkers.barriers import AtomicBarriers, IdempotentIncrements, VoteOutcome, WaitersServed
+from quorate.netsim.checkers.blobs import BlobsDurable, BlobsSettle
 from quorate.netsim.checkers.claims import ClaimedInTime, DependencyOrder, NoStarvation, PriorityOrder
 from quorate.netsim.checkers.core.checker import Checker
 from quorate.netsim.checkers.core.client_record import ClientRecord
@@ -129,9 +130,10 @@ def all_checkers(world: World, record: ClientRecord) -> list[Checker]:
     progress, logs = ProgressTracker(), DurableLogs(world)
     event_log, commits = MergedEventLog(), CommitTracker(progress, logs)
     ledger = Ledger(progress, event_log, logs, commits)
-    coordination = record.coordination
+    coordination, blobs = record.coordination, BlobsDurable(world, event_log, record)
     return [
         *_core_checkers(world, record, progress, event_log, logs, commits),
+        blobs,
         RetriesEnforced(event_log),
         DependencyOrder(event_log),
         ValidStart(world, progress, event_log),
@@ -187,6 +189,7 @@ def all_checkers(world: World, record: ClientRecord) -> list[Checker]:
         OfflinePausesEnforced(world, ledger, logs, commits),
         OfflineResultsAccounted(world, ledger),
         ConflictResolutionChecker(world, ledger),
+        BlobsSettle(world, record, blobs),
     ]
 
 

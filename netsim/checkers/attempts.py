@@ -17,7 +17,7 @@ from quorate.netsim.checkers.core.checker import Checker, CheckTrigger, Cursor
 from quorate.netsim.checkers.core.event_log import MergedEventLog
 from quorate.netsim.checkers.core.ledger import Ledger, LedgerChecker, LedgerEntry
 from quorate.netsim.world.host import SimHost
-from quorate.netsim.world.workers import HANDLER, StartedAttempt, result_of
+from quorate.netsim.world.workers import HANDLER, StartedAttempt, is_result_of
 from quorate.netsim.world.world import World
 from quorate.scheduling.model.lifecycle import RETRYING
 from quorate.scheduling.model.task import State, TaskId
@@ -364,7 +364,7 @@ class FailureHandledOnce(LedgerChecker):
                 )
             handled = event.record.runtime.handled if event.record.runtime is not None else None
             is_simulated = event.record.current_handler == HANDLER  # The results of user handlers cannot be predicted.
-            if is_simulated and handled is not None and handled != result_of(event.fence):
+            if is_simulated and handled is not None and not is_result_of(handled, event.fence):
                 raise self.violation(
                     f"the stored result {handled!r} of the failure handler of task {task} is not the result that its "
                     f"attempt (fencing token {event.fence}) returned"

@@ -9,7 +9,7 @@ from quorate.netsim.checkers.core.client_record import ClientRecord
 from quorate.netsim.checkers.core.event_log import MergedEventLog
 from quorate.netsim.checkers.core.ledger import Ledger, LedgerChecker, LedgerEntry
 from quorate.netsim.world.host import SimHost
-from quorate.netsim.world.workers import HANDLER, fences_in, result_of, value_key
+from quorate.netsim.world.workers import HANDLER, fences_in, is_result_of, result_of, value_key
 from quorate.netsim.world.world import World
 from quorate.scheduling.model.effects import CustomEvent, PutValue
 from quorate.scheduling.model.task import TERMINAL_STATES, Lineage, State, Task, TaskId, unique_key_of
@@ -85,7 +85,7 @@ class OneResult(Checker):
                 f"task {task} succeeded with fencing token {event.fence}, but no handler call with that fencing token "
                 "ever returned successfully"
             )
-        if record.result != result_of(event.fence):
+        if not is_result_of(record.result, event.fence):
             raise self.violation(
                 f"task {task} succeeded with fencing token {event.fence}, but its result {record.result!r} comes from "
                 "another attempt"

@@ -117,6 +117,7 @@ PROFILES = {
             always=("power", "torn_write", "power_at"),
             snapshot_entries=(60, 300),
             segment_bytes=(8_192, 65_536),
+            conditions=Conditions(large_share=0.2),
         ),
         Profile(
             name="slow-disks",
@@ -163,7 +164,9 @@ PROFILES = {
             faults={"wipe": 2.0, "kill": 0.4, "drop": 0.5, "partition": 0.3, "freeze": 0.3},
             always=("wipe",),
             fault_interval_s=(1.0, 2.5),
+            controls={"purges": 2.0},
             snapshot_entries=(60, 150),
+            conditions=Conditions(large_share=0.4),
         ),
         Profile(
             name="images",
@@ -177,8 +180,10 @@ PROFILES = {
             faults={"kill": 2.0, "wipe": 0.5, "kill_all": 0.4, "partition": 1.0, "drop": 1.0, "kill_at": 1.5},
             always=("kill",),
             rate=(40.0, 50.0),
+            controls={"purges": 2.0},
             snapshot_entries=FREQUENT_SNAPSHOTS,
             keep_entries=(3, 8),
+            conditions=Conditions(large_share=0.2),
         ),
         Profile(
             name="single",
@@ -253,7 +258,7 @@ PROFILES = {
             peers=(4, 5),
             fault_interval_s=(0.1, 0.3),
             snapshot_entries=(60, 400),
-            conditions=Conditions(spares=1),
+            conditions=Conditions(spares=1, large_share=0.3),
         ),
         Profile(
             name="versions",
@@ -336,7 +341,7 @@ PROFILES = {
             controls={"workflows": 4.0},
             snapshot_entries=FREQUENT_SNAPSHOTS,
             keep_entries=(5, 30),
-            conditions=Conditions(workflows=True),
+            conditions=Conditions(workflows=True, large_share=0.3),
         ),
         Profile(
             name="site_clocks",
@@ -408,6 +413,7 @@ PROFILES = {
             duration_factor=3.0,
             controls={"outbox": 4.0},
             snapshot_entries=(60, 400),
+            conditions=Conditions(large_share=0.3),
         ),
         Profile(
             name="coordination",
@@ -448,7 +454,7 @@ PROFILES = {
             peers=(3, 5),
             fault_interval_s=(0.2, 1.0),
             snapshot_entries=(30, 400),
-            conditions=Conditions(workflows=True),
+            conditions=Conditions(workflows=True, large_share=0.2),
         ),
         Profile(
             name="shards",

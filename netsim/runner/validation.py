@@ -134,6 +134,7 @@ def _check_conditions(conditions: Conditions) -> Iterator[ScenarioProblem]:
     yield from _check_range("conditions.deadline_s", conditions.deadline_s, 0.001, MAX_DELAY_S)
     yield from _check_range("conditions.step_delay_s", conditions.step_delay_s, 0.0, MAX_DELAY_S)
     yield from _check_range("conditions.leader_min_tenure_s", conditions.leader_min_tenure_s, 0.0, MAX_SECONDS)
+    yield from _check_range("conditions.large_share", conditions.large_share, 0.0, 1.0)
     yield from _check_range("conditions.drift", conditions.drift, 0.0, RATE_BOUND / 2)
     yield from _check_range("conditions.initial_level", conditions.initial_level, OLDEST, NEWEST)
     yield from _check_range("conditions.heartbeat_s", conditions.heartbeat_s, 0.001, conditions.election_s[0] / 3.01)

@@ -86,6 +86,8 @@ class Conditions(StrictSpec, frozen=True):
     """Whether the peers form the default shard of a sharded cluster. The workload plays the other shards."""
     workflows: bool = False
     """Whether the peers have the handler of scripted workflows."""
+    large_share: float = 0.0
+    """Fraction of submissions with large arguments. Their results, checkpoints and workflow steps are large too."""
     raft_only: bool = False
     """Whether to check only Raft and leases, but after every step and message. The scenario cannot contain tasks."""
 

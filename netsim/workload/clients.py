@@ -27,6 +27,7 @@ from quorate.netsim.scenario.streams import OPERATION_STREAMS
 from quorate.netsim.workload.controls import ControlClient
 from quorate.netsim.workload.coordination import CoordinationClients
 from quorate.netsim.workload.dags import build_tasks
+from quorate.netsim.workload.large_values import upload_arguments
 from quorate.netsim.workload.outbox import SimOutboxClient
 from quorate.netsim.workload.sessions import send_session_request
 from quorate.netsim.workload.slow_clients import SlowClients, pick_live_host
@@ -187,7 +188,7 @@ class SimClients:
                 return
             self._resend_later(operation, request.tries, request.rng)
 
-        peer.submit(tasks, deadline, reply)
+        peer.submit(upload_arguments(self._world, peer, operation.key, tasks), deadline, reply)
 
     def _accept(self, request: SimRequest, tasks: list[TaskId]) -> None:
         key = request.operation.key

@@ -13,6 +13,7 @@ from quorate.netsim.checkers.core.client_record import ClientRecord, OutboxRecei
 from quorate.netsim.scenario.operations import OutboxParams
 from quorate.netsim.scenario.scenario import Operation
 from quorate.netsim.workload.dags import RETRY, TIMEOUT_MS
+from quorate.netsim.workload.large_values import upload_arguments
 from quorate.netsim.workload.slow_clients import pick_live_host
 from quorate.netsim.world.clock import SeededEntropy
 from quorate.netsim.world.workers import HANDLER, MERGE_HANDLER, HandlerBehavior
@@ -70,5 +71,5 @@ class SimOutboxClient:
                 self._record.add_response(request, Unknown("the outbox write did not complete"), 0)
 
         self._world.after(self._world.conditions.deadline_s, time_out)
-        peer.islands.outbox.accept([task], on_response)
+        peer.islands.outbox.accept(upload_arguments(self._world, peer, operation.key, [task]), on_response)
         self._world.wake(host.id)

@@ -10,6 +10,7 @@ from quorate.netsim.checkers.core.client_record import ClientRecord, UniqueRespo
 from quorate.netsim.scenario.operations import UniqueParams
 from quorate.netsim.scenario.scenario import Operation
 from quorate.netsim.workload.dags import TIMEOUT_MS
+from quorate.netsim.workload.large_values import upload_arguments
 from quorate.netsim.workload.slow_clients import pick_live_host
 from quorate.netsim.world.clock import SeededEntropy
 from quorate.netsim.world.workers import HANDLER, HandlerBehavior
@@ -52,6 +53,7 @@ class UniqueKeyClient:
             ),
             delay_ms=round(params.delay_s * 1000),
         )
+        (task,) = upload_arguments(self._world, peer, key, [task])
         self._record.delays_ms[task.id] = task.delay_ms
         sent_at = self._first_sent_at.setdefault(key, peer.machine.index)
         deadline = peer.now() + self._world.conditions.deadline_s

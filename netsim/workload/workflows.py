@@ -13,6 +13,7 @@ from quorate.consensus.protocol.commands import Cancel, Done, IdempotentCommand,
 from quorate.netsim.checkers.core.client_record import ClientRecord
 from quorate.netsim.scenario.operations import WorkflowParams
 from quorate.netsim.scenario.scenario import Operation
+from quorate.netsim.workload.large_values import upload_arguments
 from quorate.netsim.workload.slow_clients import pick_live_host
 from quorate.netsim.world.clock import WALL_START_MS, SeededEntropy
 from quorate.netsim.world.workers import WORKFLOW
@@ -80,7 +81,7 @@ class WorkflowClient:
             deadline_ms=self._deadline_ms * (params.stop == "deadline"),
             options=TaskOptions(at_deadline="cancel", total_timeout_ms=stop_ms * (params.stop == "total_timeout")),
         )
-        peer.submit([task], deadline, reply)
+        peer.submit(upload_arguments(self._world, peer, self._key, [task]), deadline, reply)
 
     def _on_submitted(self, done: Done) -> None:
         self._task, stop = TaskId(done.value[0]), self._params.stop

@@ -3,11 +3,14 @@
 import contextlib
 from collections.abc import Callable
 from typing import TypeVar
+from zlib import crc32
 
 from quorate.conversion.blobs import BlobId, identify, is_intact, size_of
 
 BLOB_JOB_S = 0.002
 """The longest time that an operation on a blob takes."""
+SLOW_BLOB_JOB_S = 0.25
+"""The same for a slow process. In a run with large values, a third of the processes are slow, so that copies lag."""
 
 T = TypeVar("T")
 
@@ -18,11 +21,23 @@ class SimBlobFiles:
     Attributes:
         flushed: The blobs that survive a power loss.
         inbox: The blobs that were written but not adopted, and the incomplete copies.
+        reverted: The blobs that a rollback of the disk has deleted.
     """
 
     def __init__(self) -> None:
         self.flushed: dict[BlobId, bytes] = {}
         self.inbox: dict[str, bytes] = {}
+        self.reverted: set[BlobId] = set()
+
+    def take_image(self) -> Callable[[], None]:
+        """Copy the files, and return a function that puts the copy back."""
+        image = dict(self.flushed)
+
+        def revert() -> None:
+            self.reverted |= self.flushed.keys() - image.keys()
+            self.flushed = dict(image)
+
+        return revert
 
     def lose_power(self) -> None:
         self.inbox.clear()
@@ -30,6 +45,7 @@ class SimBlobFiles:
     def wipe(self) -> None:
         self.inbox.clear()
         self.flushed.clear()
+        self.reverted.clear()
 
     def names(self) -> list[BlobId]:
         return sorted(self.flushed)
@@ -73,6 +89,12 @@ class SimBlobFiles:
 
     def discard(self, blob: BlobId) -> None:
         self.inbox.pop(blob, None)
+
+
+def attach_blob(value: bytes, files: SimBlobFiles, namespace: str, label: str) -> bytes:
+    """Write a blob that `label` determines, and add a reference to it to a JSON object. Some need several chunks."""
+    blob = files.write(namespace, label.encode().ljust(crc32(label.encode()) % 20_000))
+    return b'%b,"data":{"$quorate":"blob","id":"%b"}}' % (value[:-1], blob.encode())
 
 
 class _Writer:

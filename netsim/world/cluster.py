@@ -28,7 +28,7 @@ from quorate.netsim.scenario.scenario import Conditions, peer_names
 from quorate.netsim.scenario.trace import Trace, TraceEvent
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world import peer_config
-from quorate.netsim.world.blobs import BLOB_JOB_S, SimBlobs
+from quorate.netsim.world.blobs import BLOB_JOB_S, SLOW_BLOB_JOB_S, SimBlobs
 from quorate.netsim.world.clock import SeededEntropy
 from quorate.netsim.world.failpoints import DISK_FAILPOINTS, Killed
 from quorate.netsim.world.host import NEVER, NOT_OBSERVED, PeerObservation, SimHost
@@ -151,6 +151,7 @@ class SimCluster(Timeline):
             self.after, self.stream(f"work {host.id} {host.boot_id}"), done, observer, self._start_workflow
         )
         work.run_s = self.run_s
+        work.files = host.blobs if self.conditions.large_share else None
         return work
 
     def _start_workflow(self, attempt: Attempt, workers: SimWorkers) -> None:
@@ -296,7 +297,7 @@ class SimCluster(Timeline):
     def take_image(self, peer_id: PeerId) -> Callable[[], None]:
         """Copy a peer's data directory. Return a function that stops the peer and puts the copy back."""
         host = self.hosts[peer_id]
-        restorers = (host.disk.take_image(), host.history.take_image())
+        restorers = (host.disk.take_image(), host.history.take_image(), host.blobs.take_image())
 
         def revert() -> None:
             self._end_process(host, "kill")
@@ -483,6 +484,8 @@ class SimProcess:
         host.history.restart()
         host.blobs.inbox.clear()
         self._blob_entropy = world.stream(f"blobs {host.id} {host.boot_id}")
+        is_slow = world.conditions.large_share and not self._blob_entropy.below(3)
+        self._blob_job_s = SLOW_BLOB_JOB_S if is_slow else BLOB_JOB_S
         self.ports = Ports(
             clock=host.clock,
             entropy=world.stream(f"peer {host.id} {host.boot_id}"),
@@ -503,7 +506,7 @@ class SimProcess:
             if self._host.work is self.work:
                 self._world.deliver_input(self._host, lambda _peer: call())
 
-        self._world.after(BLOB_JOB_S * self._blob_entropy.random(), deliver)
+        self._world.after(self._blob_job_s * self._blob_entropy.random(), deliver)
 
     def _disk_failed(self, error: OSError) -> None:
         self._host.failure = str(error)

@@ -5,13 +5,16 @@ its fencing token.
 """
 
 from collections.abc import Callable, Iterable
+from functools import partial
 from typing import NamedTuple, Protocol
 
 import msgspec
 
-from quorate.consensus.protocol.commands import SaveCheckpoint
-from quorate.consensus.protocol.handler_rpc import RpcRequest, RpcResponse
+from quorate.consensus.protocol.commands import Refused, SaveCheckpoint
+from quorate.consensus.protocol.handler_rpc import FetchBlob, RpcRequest, RpcResponse
 from quorate.consensus.protocol.ports import Entropy
+from quorate.conversion.blobs import find_blobs
+from quorate.netsim.world.blobs import SimBlobFiles, attach_blob
 from quorate.netsim.world.disk import CallLater
 from quorate.scheduling.model.effects import Checkpoint, CustomEvent, PutValue, checksum_of
 from quorate.scheduling.model.task import (
@@ -40,6 +43,8 @@ MERGE_S = 0.2
 SLOW_STOP_S = 1.5
 SNOOZE_MS = 150
 WORKER_LOST = "the simulated worker was lost"
+VALUE_LOST = "ValueLostError"
+FETCH_AGAIN_S = 0.05
 
 
 class StartedAttempt(NamedTuple):
@@ -99,6 +104,11 @@ def result_of(fence: int) -> bytes:
     It contains the fencing token, so checkers can identify the attempt.
     """
     return b'{"fence":%d}' % fence
+
+
+def is_result_of(result: bytes | None, fence: int) -> bool:
+    """Return whether this is the result of an attempt, with or without a blob."""
+    return result == result_of(fence) or (result or b"").startswith(result_of(fence)[:-1] + b',"data":')
 
 
 def fences_in(result: bytes) -> list[int]:
@@ -181,10 +191,36 @@ class SimWorkers:
         self.run_s = (0.001, 0.2)
         self.failure_rate = 0.1
         self.short_slots = 0
+        self.files: SimBlobFiles | None = None
+        """The peer's blobs, if the handlers use large values."""
 
     def start(self, attempt: Attempt) -> None:
         self.running[(attempt.task, attempt.fence)] = attempt
         self.observer.on_start(attempt)
+        self._run_when_readable(attempt)
+
+    def _run_when_readable(self, attempt: Attempt, response: RpcResponse | None = None) -> None:
+        """Ask the peer for each large input that it lacks, and then run the handler."""
+        if (attempt.task, attempt.fence) not in self.running:
+            return
+        inputs = [attempt.args, *attempt.results.values(), *[saved.state for saved in attempt.checkpoints]]
+        files = self.files
+        missing = [blob for blob in find_blobs(b"".join(inputs)) if blob not in files.flushed] if files else []
+        if not missing:
+            self._run(attempt)
+        elif isinstance(response, Refused) and response.reason in ("blob_lost", "unknown_blob"):
+            self.finish(attempt, "failed", Failed(TaskError(VALUE_LOST, response.detail)))
+        else:
+            retry = partial(self.schedule, FETCH_AGAIN_S, self._run_when_readable, attempt)
+            self.schedule(0.0, self.observer.call_peer, FetchBlob(missing[0]), retry)
+
+    def enlarge(self, attempt: Attempt, value: bytes) -> bytes:
+        """Add a blob to an output of an attempt, if its task has large arguments."""
+        if self.files is None or not find_blobs(attempt.args):
+            return value
+        return attach_blob(value, self.files, attempt.namespace, f"{attempt.task} {value!r}")
+
+    def _run(self, attempt: Attempt) -> None:
         if attempt.handler == WORKFLOW:
             self._start_workflow(attempt, self)
             return
@@ -214,7 +250,7 @@ class SimWorkers:
 
     def _save(self, attempt: Attempt, nth: int) -> None:
         if (attempt.task, attempt.fence) in self.running:
-            state = checkpoint_of(attempt.fence, nth)
+            state = self.enlarge(attempt, checkpoint_of(attempt.fence, nth))
             request = SaveCheckpoint(attempt.task, attempt.fence, Checkpoint(state, checksum_of(state)))
             self.observer.call_peer(request, _ignore_reply)
 
@@ -231,6 +267,8 @@ class SimWorkers:
             self._report(attempt, "succeeded", Succeeded(result_of(attempt.fence)))
 
     def _report(self, attempt: Attempt, label: str, outcome: AttemptOutcome) -> None:
+        if isinstance(outcome, Succeeded):
+            outcome = msgspec.structs.replace(outcome, result=self.enlarge(attempt, outcome.result))
         self.observer.on_finish(attempt, label)
         self._done(attempt.task, attempt.fence, outcome)
 

@@ -230,7 +230,8 @@ class ScriptedAttempt:
         else:
             self.steps.append(step.record.name)
             fails = not step.tries and self.attempt.fence % 4 == 0
-            outcome = Ended(step.id, None, ERROR, 50) if fails else Ended(step.id, result_of(self.attempt.fence))
+            result = self._workers.enlarge(self.attempt, result_of(self.attempt.fence))
+            outcome = Ended(step.id, None, ERROR, 50) if fails else Ended(step.id, result)
         self.replay.outbox.append(outcome)
         self._workers.schedule(self.script.run_s if outcome.result and not step.tries else 0.0, self._append)
 

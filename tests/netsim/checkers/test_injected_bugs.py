@@ -36,6 +36,7 @@ from quorate.scheduling.model.task import TaskId
 from tests.mutation.mutants import (
     apply,
     attempts,
+    blobs,
     catch,
     coordination,
     disks,
@@ -102,6 +103,13 @@ IMAGES = Scenario(
         Fault(at=3.5, do="revert", on=("follower",), for_s=1.0),
         Fault(at=6.0, do="revert", on=("leader",), for_s=1.5, amount="stopped"),
     ),
+)
+LARGE_VALUES = Scenario(
+    name="tasks with large values are purged, and a disk is replaced",
+    seconds=7.0,
+    load=Load(rate=15.0, controls={"purges": 4.0}),
+    conditions=Conditions(large_share=0.8),
+    faults=repeat_fault("wipe", "follower", (5.0,), 0.1),
 )
 CLOCK_AHEAD = Scenario(
     name="the leader's clock jumps ahead",
@@ -320,6 +328,12 @@ class InjectedBug(NamedTuple):
 
 
 INJECTED_BUGS = [
+    InjectedBug("blobs_durable", blobs.register_unflushed_blob, LARGE_VALUES),
+    InjectedBug("blobs_durable", blobs.propose_with_one_blob_copy, LARGE_VALUES),
+    InjectedBug("blobs_durable", blobs.delete_blobs_of_finished_tasks, LARGE_VALUES),
+    InjectedBug("blobs_durable", blobs.promote_peer_without_blobs, LARGE_VALUES),
+    InjectedBug("blobs_settle", blobs.keep_unregistered_blob_files, LARGE_VALUES),
+    InjectedBug("blobs_settle", blobs.keep_blobs_of_purged_tasks, LARGE_VALUES),
     InjectedBug("monotonic_progress", bugs.reset_commit_index_on_step_down, LEADER_PARTITIONED),
     InjectedBug("equal_events", bugs.reverse_events_on_one_peer, QUIET),
     InjectedBug("log_matching", bugs.corrupt_entries_on_one_follower, QUIET),

@@ -135,7 +135,7 @@ def test_exception_in_peer_is_reported_as_invariant_violation_with_traceback() -
 
 def test_run_raises_violation_when_cluster_cannot_make_progress() -> None:
     impossible = replace(SHORT, conditions=replace(SHORT.conditions, flush_s=(40.0, 40.0)), faults={"drop": 1.0})
-    with pytest.raises(Violation, match=r"progress|outbox_delivered"):
+    with pytest.raises(Violation, match=r"progress|outbox_delivered|blobs_settle"):
         run(1, impossible)
 
 

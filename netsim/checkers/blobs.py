@@ -1,0 +1,108 @@
+"""Check that large values are durable while anything refers to them, and are deleted afterwards."""
+
+from collections import Counter
+
+from quorate.consensus.protocol.members import RaftConfig, majority_of
+from quorate.conversion.blobs import BlobId, find_blobs
+from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
+from quorate.netsim.checkers.core.client_record import ClientRecord
+from quorate.netsim.checkers.core.event_log import MergedEventLog
+from quorate.netsim.checkers.core.liveness import LivenessChecker
+from quorate.netsim.checkers.membership import DiskTracker
+from quorate.netsim.world.host import SimHost
+from quorate.netsim.world.workers import VALUE_LOST
+from quorate.netsim.world.world import World
+from quorate.scheduling.model.task import TaskId
+
+
+class BlobsDurable(Checker):
+    """Checks the flushed files of the voters whenever the cluster applies a log entry.
+
+    A blob is in use if the state machine counts a reference to it, or if the events show it in a task that was not
+    purged. A voter whose disk was lost cannot vote, so it does not count as lacking a blob.
+
+    Invariants:
+    - A majority of the voters has each blob in use. After a membership change, every majority includes one that has it.
+    - A new voter has each blob that was already in use at the previous membership change.
+    - No attempt fails because a value was lost or could not be stored.
+    """
+
+    name = "blobs_durable"
+    trigger = CheckTrigger.STATE_CHANGE
+
+    def __init__(self, world: World, event_log: MergedEventLog, record: ClientRecord) -> None:
+        self._world, self._event_log, self._record = world, event_log, record
+        self.task_blobs: dict[TaskId, list[BlobId]] = {}
+        self._disks = DiskTracker()
+        self._applied = 0
+        self._config: RaftConfig | None = None
+        self._older: set[BlobId] = set()
+        """The blobs that have been in use ever since the last membership change."""
+
+    def step(self, host: SimHost) -> None:
+        if not self._world.conditions.large_share:
+            return
+        self._disks.observe(host)
+        for index, event in self._event_log.tasks:
+            task = event.record
+            self.task_blobs[task.id] = find_blobs(task.args + (task.result or b""))
+            if task.error is not None and task.error.type in (VALUE_LOST, "ValueNotStored"):
+                raise self.violation(f"log entry {index} fails an attempt of task {task.id}: {task.error.message}")
+        peer = host.live_peer
+        if peer.machine.index > self._applied:
+            self._applied = peer.machine.index
+            kept = [blobs for task, blobs in self.task_blobs.items() if task not in self._record.purge_requested]
+            self._check_copies(set(peer.machine.blobs.references).union(*kept), peer.raft.committed_config)
+
+    def _check_copies(self, used: set[BlobId], config: RaftConfig) -> None:
+        before = self._config or config
+        config = self._config = max(before, config, key=lambda each: each.index)
+        self._older &= used
+        lacking: Counter[BlobId] = Counter()
+        for voter, disk in config.voters.items():
+            host = self._world.hosts[voter]
+            missing = used - host.blobs.flushed.keys() - host.blobs.reverted if self._disks.has(host, disk) else set()
+            lacking.update(sorted(missing))
+            if before.voters.get(voter) != disk and (older := missing & self._older):
+                raise self.violation(f"peer {voter} became a voter before it had flushed the blob {min(older)}")
+        if config is not before:
+            self._older = used
+        majority = majority_of(config.voters)
+        for blob, count in lacking.most_common(1):
+            if count > (majority - 1 if config.index else len(config.voters) - majority):
+                raise self.violation(
+                    f"the blob {blob} is in use at log entry {self._applied}, but {count} of the voters "
+                    f"({', '.join(config.voters)}) have not flushed it"
+                )
+
+
+class BlobsSettle(LivenessChecker):
+    """Checks the files of a cluster that has recovered.
+
+    Invariants:
+    - Every voter has each registered blob, and no peer has any other. An upload that was never acknowledged may be
+      lost with its only disk.
+    - A blob that only purged tasks used is no longer registered, unless it was uploaded again.
+    """
+
+    name = "blobs_settle"
+
+    def __init__(self, world: World, record: ClientRecord, durable: BlobsDurable) -> None:
+        super().__init__(world)
+        self._purged, self._task_blobs = record.purged, durable.task_blobs
+
+    def outstanding(self) -> str:
+        kept = {blob for task, blobs in self._task_blobs.items() if task not in self._purged for blob in blobs}
+        released = {blob for task in self._purged for blob in self._task_blobs.get(task, ())} - kept
+        for host in self._world.live():
+            machine, files = host.live_peer.machine, host.blobs.flushed.keys()
+            records = machine.blobs.records
+            if unregistered := files - records.keys():
+                return f"peer {host.id} still has the file of the unregistered blob {min(unregistered)}"
+            stored = {blob for blob, record in records.items() if record.holders or not record.awaited}
+            if host.live_peer.raft.is_voter(host.id) and (missing := stored - files):
+                return f"the voter {host.id} has not copied the blob {min(missing)}"
+            for blob in sorted(released & records.keys()):
+                if not records[blob].until_elapsed:
+                    return f"peer {host.id} keeps the blob {blob}, although all of its tasks were purged"
+        return ""
