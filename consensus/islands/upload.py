@@ -10,17 +10,19 @@ Invariants:
 from collections.abc import Sequence
 
 import msgspec
+from msgspec.structs import replace
 
 from quorate.consensus.execution.attempts import AttemptManager
 from quorate.consensus.fsm.resources.blobs import blobs_in
 from quorate.consensus.islands.island_mode import Island, without_values
 from quorate.consensus.islands.offline_log import EpisodeLog
 from quorate.consensus.islands.outbox import Outbox
-from quorate.consensus.protocol.commands import Done, FinishOp, Outcome, Refused, SetError, StageTasks
+from quorate.consensus.protocol.commands import Done, FinishOp, Outcome, Refused, SetError, SetResult, StageTasks
 from quorate.consensus.protocol.commands.reconciliation import OfflineResult, Reconcile
 from quorate.consensus.replica.lookup import find_finished, look_up_submission
 from quorate.consensus.replica.proposer import MAX_OP_BYTES
 from quorate.consensus.replica.replica import Replica
+from quorate.conversion.blobs import BlobId, namespace_of, size_of
 from quorate.scheduling.model.task import TaskError
 
 BATCH_RESULTS = 250
@@ -105,8 +107,8 @@ class ResultUploader:
             if isinstance(outcome, Refused) and outcome.reason == "gap":
                 # The cluster no longer remembers this upload, so start again from the first result.
                 episode.uploaded = 0
-            elif isinstance(outcome, Refused) and outcome.reason in ("unknown_blob", "blob_lost"):
-                self._discard_lost(episode, outcome)
+            elif isinstance(outcome, Refused) and outcome.reason in ("unknown_blob", "blob_lost", "quota"):
+                self._discard_rejected(episode, results, outcome)
             self.last_rejection = f"{outcome.reason}: {outcome.detail}" if isinstance(outcome, Refused) else ""
             self._pause_until = self._replica.now() + PAUSE_S
             return
@@ -121,11 +123,13 @@ class ResultUploader:
             self._replica.ports.failpoints.hit("offline.delete")
             self._island.offline_log.delete(episode)
 
-    def _discard_lost(self, episode: EpisodeLog, rejection: Refused) -> None:
-        """Fail the results that need a lost blob, so that they do not hold up the others."""
-        for position, result in enumerate(episode.results):
-            if any(blob in rejection.detail for blob in blobs_in(*result.ops)):
-                episode.results[position] = without_values(result, rejection.detail)
+    def _discard_rejected(self, episode: EpisodeLog, batch: Sequence[OfflineResult], rejection: Refused) -> None:
+        """Give up a blob that is lost or exceeds its quota, so that it does not hold up the other results."""
+        blobs = [blob for blob in blobs_in(*batch) if blob in rejection.detail]
+        if rejection.code == "quota.blobs":
+            unregistered = sorted(set(blobs_in(*batch)) - self._replica.machine.blobs.records.keys(), key=size_of)
+            blobs = [blob for blob in unregistered if namespace_of(blob) == rejection.arguments["namespace"]][-1:]
+        episode.results[:] = [_without_blobs(result, set(blobs), rejection.detail) for result in episode.results]
 
     def _batch(self, results: Sequence[OfflineResult]) -> tuple[OfflineResult, ...]:
         """Return the next batch to upload: as many of the first `results` as fit in one command, but at least one."""
@@ -136,7 +140,7 @@ class ResultUploader:
             result_bytes = len(msgspec.msgpack.encode(prepared))
             # As in normal operation, a result and its staged side effects must fit in one command.
             if result_bytes > MAX_RESULT_BYTES:
-                prepared = msgspec.structs.replace(
+                prepared = replace(
                     prepared, ops=(_staging_error("too_large", f"the result is too large ({result_bytes:,} bytes)"),)
                 )
             size += result_bytes
@@ -149,7 +153,7 @@ class ResultUploader:
         """Add local task history to a result from a network partition, so that the cluster can detect conflicts."""
         record = find_finished(self._replica, result.task, result.new)
         packed = b"" if record is None else msgspec.msgpack.encode(record)
-        return msgspec.structs.replace(result, ops=self._resolve_staged(result.ops), record=packed)
+        return replace(result, ops=self._resolve_staged(result.ops), record=packed)
 
     def _resolve_staged(self, ops: tuple[FinishOp, ...]) -> tuple[FinishOp, ...]:
         if not any(isinstance(op, StageTasks) for op in ops):
@@ -164,6 +168,16 @@ class ResultUploader:
             else:
                 resolved.append(op)
         return tuple(resolved)
+
+
+def _without_blobs(result: OfflineResult, blobs: set[BlobId], problem: str) -> OfflineResult:
+    """Remove the references to some blobs. A task that loses its arguments fails, unless it has already succeeded."""
+    is_failed = not blobs.isdisjoint(blobs_in(*result.ops))
+    if result.new is not None and not blobs.isdisjoint(blobs_in(result.new)):
+        options = result.new.options if blobs.isdisjoint(blobs_in(replace(result.new, args=b""))) else None
+        result = replace(result, new=replace(result.new, args=b"{}", options=options))
+        is_failed |= not any(isinstance(op, SetResult) for op in result.ops)
+    return without_values(result, problem) if is_failed else result
 
 
 def _staging_error(reason: str, detail: str) -> SetError:

@@ -12,6 +12,7 @@ Invariants:
 - A membership change waits until every majority of the new voters includes a holder of each blob in use.
 """
 
+import contextlib
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import cache, partial
@@ -112,7 +113,7 @@ class BlobStore:
         waiting = {*blobs, *self.offline_blobs()} - machine.blobs.records.keys() if blobs else ()
         return machine.check_blob_capacity("", sum(map(size_of, waiting))) if waiting else None
 
-    def hold(self, command: Command, deadline: float, propose: Callable[[], None], reply: Reply) -> bool:
+    def hold(self, command: Command, deadline: float, propose: Callable[[Reply], None], reply: Reply) -> bool:
         """Return whether a command must wait for its blobs. If so, call `propose` later, or `reply` on failure."""
         blobs = [] if command is self._released else blobs_in(command)
 
@@ -121,8 +122,17 @@ class BlobStore:
                 reply(outcome, index)
                 return
             self._released = command
-            propose()
+            self._pins.update(blobs)
+            propose(on_applied)
             self._released = None
+
+        def on_applied(outcome: Outcome, index: int) -> None:
+            if isinstance(outcome, Refused) and outcome.reason == "unknown_blob":
+                # The registry deleted a blob before the command reached the log. This peer has kept its own copy.
+                self.store(blobs, deadline, on_stored)
+            else:
+                reply(outcome, index)
+            self._unpin(blobs)
 
         if blobs:
             self.store(blobs, deadline, on_stored)
@@ -132,8 +142,7 @@ class BlobStore:
         """Register new blobs, and reply once a majority of the voters has flushed each of the blobs."""
 
         def register(written: Collection[BlobId], outcome: Outcome, _index: int) -> None:
-            records = self._replica.machine.blobs.records
-            new = [blob for blob in dict.fromkeys(blobs) if blob in written or blob not in records]
+            new = [blob for blob in dict.fromkeys(blobs) if blob in written or self._needs_registration(blob)]
             if not isinstance(outcome, Done):
                 reply(outcome, 0)
                 return
@@ -146,7 +155,8 @@ class BlobStore:
 
             request = self._wait(blobs, lambda blob: bool(outcomes) and self._is_durable(blob), deadline, reply)
             if new and request in self._requests:
-                self._propose(AddBlobs(self._me, self._raft.disk_id, tuple(new)), new, on_added)
+                command = AddBlobs(self._me, self._raft.disk_id, tuple(new), dict(self._raft.config.voters))
+                self._propose(command, new, on_added)
 
         def is_known(blob: BlobId) -> bool:
             return blob in self.local or blob in self._replica.machine.blobs.records
@@ -170,9 +180,14 @@ class BlobStore:
         else:
             self.keep([blob], deadline, reply)
 
+    def _needs_registration(self, blob: BlobId) -> bool:
+        """Return whether the registry lacks a local blob, or awaits its copies from voters that have changed since."""
+        record = self._replica.machine.blobs.records.get(blob)
+        return blob in self.local and (record is None or record.awaited not in ({}, self._raft.config.voters))
+
     def _is_durable(self, blob: BlobId) -> bool:
         record, voters = self._replica.machine.blobs.records.get(blob), self._raft.config.voters
-        return record is not None and record.count_copies(voters) >= majority_of(voters)
+        return record is not None and not record.awaited and record.count_copies(voters) >= majority_of(voters)
 
     def _wait(
         self, blobs: Sequence[BlobId], is_met: Callable[[BlobId], bool], deadline: float, reply: Reply
@@ -243,15 +258,21 @@ class BlobStore:
             then(written)
 
     def _verify(self, blob: BlobId) -> None:
+        def verify_or_remove() -> bool:
+            """Do both in one job, because the next job may replace the file with a new upload."""
+            if not (is_intact := self._files.verify(blob)):
+                with contextlib.suppress(OSError):
+                    self._files.remove(blob)
+            return is_intact
+
         def on_verified(is_intact: object) -> None:
             if is_intact is False and blob in self.local:
                 self.corrupt_copies += 1
                 self.local.discard(blob)
-                self._jobs.run(blob, partial(self._files.remove, blob))
                 self.on_changed([blob])
 
         if blob in self.local:
-            self._jobs.run(blob, partial(self._files.verify, blob), on_verified)
+            self._jobs.run(blob, verify_or_remove, on_verified)
 
     def write(self, namespace: str, data: bytes) -> BlobId:
         """Start writing a blob to the inbox. A command can refer to it at once."""
@@ -313,7 +334,8 @@ class BlobStore:
             record, is_local = records.get(blob), blob in self.local
             if record is None:
                 if is_local and blob not in self._pins:
-                    self._remove_later(blob, is_needed=self.backups > 0 or blob in offline_blobs())
+                    is_needed = self.backups > 0 or blob in self.transfers.active or blob in offline_blobs()
+                    self._remove_later(blob, is_needed=is_needed)
                 continue
             self._unregistered.discard(blob)
             if record.holders.get(self._me) != (disk if is_local else None) and blob not in self._reporting:
@@ -381,6 +403,8 @@ class BlobStore:
         now = self._replica.now()
         if now < self._voters_blocked_until or not self._raft.ready_to_serve:
             return False
+        if self._raft.applied_index < max(self._raft.config.index, self._raft.first_of_term):
+            return False  # This replica of the registry may lack blobs.
         if any(self._is_at_risk(record, voters) for record in self._replica.machine.blobs.records.values()):
             self._voters_blocked_until = now + VOTER_CHECK_S
             return False
@@ -391,10 +415,11 @@ class BlobStore:
         is_missing = any(holders.get(peer) != voters[peer] for peer in voters.keys() - config.voters.keys())
         if not is_missing and (config.voters.keys() - voters.keys()).isdisjoint(holders):
             return False
-        if record.id not in self._replica.machine.blobs.references and not self._is_durable(record.id):
+        if record.awaited:
             return False  # The upload will wait for a majority of the new voters.
         if record.id not in self.local and not any(map(self._raft.is_reachable, holders)):
-            return False  # Waiting would not produce another copy.
+            # Waiting produces another copy only if a voter returns. An operator must be able to remove that voter.
+            return is_missing and record.count_copies(config.voters) > 0
         # A new voter need not have the newest blobs, or it could never catch up with a steady load.
         is_older = is_missing and record.index <= config.index
         return is_older or record.count_copies(voters) <= len(voters) - majority_of(voters)

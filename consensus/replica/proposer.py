@@ -93,7 +93,7 @@ class Proposer:
         self._level = level
         self.wait_for_level: LevelWait = lambda _level, _deadline, _retry, _reply: False
         """Offered each command that needs a higher feature level. If it returns False, the command is rejected."""
-        self.wait_for_blobs: Callable[[Command, float, Callable[[], None], Reply], bool] = lambda *_: False
+        self.wait_for_blobs: Callable[[Command, float, Callable[[Reply], None], Reply], bool] = lambda *_: False
         """See `BlobStore.hold`."""
         self._next = 1
         self.pending: dict[int, PendingOp] = {}
@@ -157,8 +157,8 @@ class Proposer:
                 reply(Refused("feature_level", _feature_level_message(error.level)), 0)
             return
         if REFERENCE_MARKER in data:
-            retry = partial(self.propose_reserved if reserved else self.propose, command, deadline, reply)
-            if self.wait_for_blobs(command, deadline, retry, reply):
+            propose = partial(self.propose_reserved if reserved else self.propose, command, deadline)
+            if self.wait_for_blobs(command, deadline, propose, reply):
                 return
         if len(data) > MAX_OP_BYTES:
             detail = f"the request and its dependency results take {len(data):,} bytes; the limit is {MAX_OP_BYTES:,}"

@@ -21,6 +21,8 @@ class BlobRecord(msgspec.Struct, array_like=True, gc=False):
     """The number of uploads that no command has used yet."""
     until_elapsed: Instant = 0
     """The cluster monotonic time (ms) until which those uploads keep the blob without a reference."""
+    awaited: dict[str, str] = {}
+    """The voters that must copy a new blob. It is empty once a majority of them has."""
 
     def count_copies(self, voters: Mapping[str, str]) -> int:
         """Return how many of the voters, given with their disk IDs, hold the blob."""

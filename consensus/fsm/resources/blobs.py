@@ -2,6 +2,7 @@
 
 Invariants:
 - A command that refers to an unregistered blob is rejected, so the log orders every use against the deletion.
+- So is one whose blob still awaits its copies. Its proposer may have counted those of an earlier, deleted upload.
 - A blob is deleted only at the end of a log entry, so a reference can move from one record to another.
 """
 
@@ -15,6 +16,7 @@ from quorate.consensus.fsm.store.retention import expired_end_seq, release_histo
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.protocol import commands
 from quorate.consensus.protocol.commands import AddBlobs, Applied, Done, Refused, ReportBlobs, reject
+from quorate.consensus.protocol.members import majority_of
 from quorate.conversion.blobs import BlobId, find_blobs, namespace_of, size_of
 from quorate.scheduling.model.effects import Checkpoint
 from quorate.scheduling.model.journal import Ended, Restart
@@ -62,7 +64,8 @@ def _read_arguments(record: bytes) -> bytes:
 
 
 def check_registered(store: Store, blobs: Iterable[BlobId]) -> Refused | None:
-    unknown = next((blob for blob in blobs if blob not in store.blobs.records), None)
+    records = store.blobs.records
+    unknown = next((blob for blob in blobs if blob not in records or records[blob].awaited), None)
     return None if unknown is None else reject("unknown_blob", blob=unknown)
 
 
@@ -85,10 +88,12 @@ def add(store: Store, command: AddBlobs) -> Applied:
         if size_bytes and (rejection := check_capacity(store, namespace, size_bytes)):
             return rejection
     for blob in command.blobs:
-        if blob not in store.blobs.records:
-            store.blobs.put(blob, BlobRecord(blob, store.now.index))
-            store.blob_index.add(store.blobs.records[blob])
-        _count_upload(store, store.blobs.records[blob], 1)
+        if (record := store.blobs.records.get(blob)) is None:
+            store.blobs.put(blob, record := BlobRecord(blob, store.now.index, awaited=command.voters))
+            store.blob_index.add(record)
+        _count_upload(store, record, 1)
+        if record.awaited:
+            record.awaited = command.voters
     return report(store, ReportBlobs(command.peer, command.disk, dict.fromkeys(command.blobs, True)))
 
 
@@ -119,6 +124,8 @@ def report(store: Store, command: ReportBlobs) -> Applied:
             record.holders.pop(command.peer, None)
             if is_held:
                 record.holders[command.peer] = command.disk
+            if record.count_copies(record.awaited) >= majority_of(record.awaited):
+                record.awaited = {}
     return Done()
 
 

@@ -183,6 +183,8 @@ class AddBlobs(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fiel
     peer: str
     disk: str
     blobs: tuple[BlobName, ...]
+    voters: dict[str, str] = {}
+    """The voters with their disk IDs. No command can refer to a new blob until a majority of them has reported it."""
 
 
 class ReportBlobs(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="report_blobs"):

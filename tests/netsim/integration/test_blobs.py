@@ -6,9 +6,13 @@ from quorate.consensus.protocol.commands import Cancel, Command, Done, PurgeTask
 from quorate.consensus.protocol.members import ConfChange
 from quorate.consensus.protocol.messages import BlobChunk
 from quorate.consensus.replica.blob_transfers import BlobTransfers
+from quorate.consensus.replica.proposer import Reply
+from quorate.netsim.scenario.scenario import Conditions
+from quorate.netsim.world.blobs import attach_blob
 from quorate.netsim.world.world import World
-from quorate.scheduling.model.task import NewTask
-from tests.netsim.cluster import ReplyRecorder, cluster, leader_id, others, running, submit, wait_for_reply
+from quorate.scheduling.model.options import PartitionOptions
+from quorate.scheduling.model.task import NewTask, TaskId, TaskOptions
+from tests.netsim.cluster import ReplyRecorder, cluster, leader_id, others, running, start_peers, submit, wait_for_reply
 
 DATA = bytes(range(256)) * 400
 
@@ -214,3 +218,161 @@ def test_outbox_keeps_a_value_across_a_power_loss_and_delivers_it() -> None:
         world.start(name)
     assert world.run_until(lambda: task.id in running(world, "b").machine.tasks, 20.0)
     assert len(holders(world, blob)) >= 2
+
+
+def purge_only_task(world: World, task: TaskId) -> None:
+    leader = leader_id(world)
+    propose(world, leader, Cancel(task))
+    machine = running(world, leader).machine
+    propose(world, leader, PurgeTasks(((task, machine.end_seq),), machine.index))
+
+
+def upload(world: World, peer: str) -> ReplyRecorder:
+    blob = world.hosts[peer].blobs.write("default", DATA)
+    running(world, peer).blobs.store([blob], running(world, peer).now() + 30.0, reply := ReplyRecorder())
+    world.wake(peer)
+    return reply
+
+
+def test_value_that_is_deleted_while_its_submission_is_in_flight_is_stored_again() -> None:
+    world = cluster()
+    leader = leader_id(world)
+    blob, first = submit_large(world, leader)
+    world.run(0.5)
+    with world.stalled(sender := others(world, leader)[0], leader):
+        reply = submit(world, sender, held=True, args=arguments(blob))
+        world.run(0.1)
+        purge_only_task(world, first.task)
+        world.run(2.0)
+    assert wait_for_reply(world, reply)
+    assert isinstance(reply.outcome, Done)
+    assert len(holders(world, blob)) >= 2
+
+
+def test_delayed_submission_waits_for_the_copies_of_a_value_that_was_deleted_and_uploaded_again(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    world, starved = World(1, 5), set[str]()
+    drop_chunks_for(monkeypatch, world, starved)
+    leader = leader_id(start_peers(world))
+    blob, first = submit_large(world, leader)
+    world.run(0.5)
+    with world.stalled(sender := others(world, leader)[0], leader):
+        reply = submit(world, sender, held=True, args=arguments(blob), deadline_s=30.0)
+        world.run(0.1)
+        purge_only_task(world, first.task)
+        world.run(2.0)
+        starved.update(world.ids)
+        upload(world, leader)
+        world.run(0.1)
+    assert not wait_for_reply(world, reply, 3.0)
+    starved.clear()
+    assert wait_for_reply(world, reply, 15.0)
+    assert isinstance(reply.outcome, Done)
+    assert len(holders(world, blob)) >= 3
+
+
+def test_removing_a_corrupt_copy_keeps_an_upload_that_has_just_replaced_it() -> None:
+    world = cluster(peers=1)
+    blob, _ = submit_large(world, "a")
+    world.hosts["a"].blobs.flushed[blob] = DATA[::-1]
+    peer = running(world, "a")
+    peer.blobs.fetch(blob, peer.now() + 10.0, ReplyRecorder(), verify=True)
+    assert wait_for_reply(world, reply := upload(world, "a"))
+    assert isinstance(reply.outcome, Done)
+    world.run(1.0)
+    assert world.hosts["a"].blobs.flushed == {blob: DATA}
+
+
+def test_wiped_peer_is_not_promoted_while_the_only_holder_is_disconnected(monkeypatch: pytest.MonkeyPatch) -> None:
+    world, starved = World(1, 3), set[str]()
+    drop_chunks_for(monkeypatch, world, starved)
+    leader = leader_id(start_peers(world))
+    wiped, holder = others(world, leader)
+    starved.add(leader)
+    blob, _ = submit_large(world, holder)
+    starved.add(wiped)
+    restart(world, wiped, wipe=True)
+    assert world.run_until(lambda: wiped not in running(world, leader).raft.committed_config.voters, 10.0)
+    world.run(2.0)
+    assert (leader_id(world), holders(world, blob)) == (leader, {holder})
+    restart(world, holder)
+    with world.partition(holder):
+        assert not world.run_until(lambda: is_voter(world, wiped), 3.0)
+    starved.clear()
+    assert world.run_until(lambda: is_voter(world, wiped), 20.0)
+
+
+def test_acknowledged_upload_is_copied_before_a_wiped_holder_votes_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    world, starved = World(1, 3), set[str]()
+    drop_chunks_for(monkeypatch, world, starved)
+    leader = leader_id(start_peers(world))
+    wiped, lagging = others(world, leader)
+    starved.add(lagging)
+    assert wait_for_reply(world, upload(world, leader))
+    starved.add(wiped)
+    restart(world, wiped, wipe=True)
+    assert not world.run_until(lambda: is_voter(world, wiped), 10.0)
+    starved.clear()
+    assert world.run_until(lambda: is_voter(world, wiped), 20.0)
+
+
+def test_rejected_report_is_not_repeated_in_a_busy_loop(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = cluster()
+    leader = leader_id(world)
+    rejected: list[Command] = []
+
+    def reject(command: Command, _deadline: float, reply: Reply) -> None:
+        rejected.append(command)
+        assert len(rejected) < 100
+        reply(Refused("overloaded", "too many commands are pending"), 0)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(running(world, others(world, leader)[0]).replica, "propose_reserved", reject)
+        blob, _ = submit_large(world, leader)
+        world.run(2.0)
+    assert rejected
+    assert world.run_until(lambda: len(running(world, leader).machine.blobs.records[blob].holders) == 3, 5.0)
+
+
+def test_abandoned_upload_is_deleted(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("quorate.consensus.fsm.resources.blobs.UPLOAD_MS", 5_000)
+    world = cluster()
+    assert wait_for_reply(world, upload(world, "a"))
+    assert not world.run_until(lambda: not world.hosts["a"].blobs.flushed, 4.0)
+    assert world.run_until(lambda: not any(host.blobs.flushed for host in world.hosts.values()), 10.0)
+
+
+def run_offline(world: World, label: str) -> TaskId:
+    """Run a task with a large argument and a large result on peer a, which has no quorum."""
+    peer = running(world, "a")
+    args = attach_blob(b'{"run_s":0.1,"failures":0}', world.hosts["a"].blobs, "default", label)
+    task = NewTask(peer.new_id(), "sim.work", args, options=TaskOptions(partition=PartitionOptions(run=True)))
+    peer.islands.outbox.accept([task], ReplyRecorder())
+    world.wake("a")
+    assert world.run_until(lambda: task.id in peer.islands.island.offline_log.results, 15.0)
+    return task.id
+
+
+def wait_for_upload(world: World, *tasks: TaskId) -> list[str]:
+    peer = running(world, "a")
+    assert world.run_until(lambda: not peer.islands.island.offline_log.episodes, 30.0)
+    return [str(found and found.state) for found in map(peer.find, tasks)]
+
+
+def test_lost_argument_of_an_offline_task_does_not_hold_up_the_other_results() -> None:
+    world = start_peers(World(1, conditions=Conditions(large_share=1.0)))
+    with world.partition("a"):
+        tasks = run_offline(world, "lost"), run_offline(world, "intact")
+        files = world.hosts["a"].blobs.flushed
+        (blob,) = [blob for blob, data in files.items() if data.startswith(b"lost")]
+        files[blob] = b"corrupt"
+    assert wait_for_upload(world, *tasks) == ["succeeded", "succeeded"]
+
+
+def test_offline_result_above_the_quota_fails_instead_of_holding_up_the_upload() -> None:
+    world = start_peers(World(1, conditions=Conditions(large_share=1.0)))
+    propose(world, "a", SetNamespace("default", blob_bytes=1))
+    with world.partition("a"):
+        task = run_offline(world, "argument")
+    assert wait_for_upload(world, task) == ["failed"]
