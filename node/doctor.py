@@ -10,7 +10,6 @@ Invariant: a check that could not be run is reported as skipped, with the reason
 
 import os
 import shutil
-import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -73,7 +72,6 @@ SLOW_FLUSH_MS = 5.0
 """Warning threshold for median fsync latency. Every write waits for an fsync, and a good disk is ten times faster."""
 MAX_PROBES = 32
 MAX_CONFLICTS = 5
-MIN_PYTHON = (3, 11)
 
 Severity = Literal["ok", "warning", "failed", "skipped"]
 
@@ -102,7 +100,7 @@ def diagnose(path: Path | str, peer_id: str | None = None) -> list[Diagnostic]:
 def check(config: ClusterConfig, peer_id: str | None = None) -> list[Diagnostic]:
     """Run all checks for one peer or, by default, for all peers whose address belongs to this host."""
     diagnostics = [_from_problem("warning", warning) for warning in config.warnings]
-    diagnostics += [_check_python(), _check_pysyncobj(), _check_open_files(config)]
+    diagnostics += [_check_pysyncobj(), _check_open_files(config)]
     diagnostics += _check_modules(config)
     diagnostics += _check_plugins(config)
     if peer_id is not None and peer_id not in {peer.id for peer in config.peers}:
@@ -124,13 +122,6 @@ def check(config: ClusterConfig, peer_id: str | None = None) -> list[Diagnostic]
 def _from_problem(level: Severity, problem: ConfigProblem) -> Diagnostic:
     location = f"{problem.file}:{problem.line}" if problem.line else problem.file
     return Diagnostic(level, f"{location} {problem.key}".rstrip(), problem.message, problem.fix)
-
-
-def _check_python() -> Diagnostic:
-    version = ".".join(str(part) for part in sys.version_info[:3])
-    if sys.version_info < MIN_PYTHON:
-        return Diagnostic("failed", "Python", f"{version}, expected 3.11 or newer", "install a newer Python")
-    return Diagnostic("ok", "Python", version)
 
 
 def _check_pysyncobj() -> Diagnostic:

@@ -9,6 +9,7 @@ from prometheus_client.registry import Collector
 
 from quorate.consensus.peer import Peer
 from quorate.node.history import SqliteHistory
+from quorate.node.http.cluster.metrics import build_counter, build_gauge
 from quorate.node.system.host import process_memory_bytes
 from quorate.node.system.logs import embedded_log_queue
 from quorate.node.workers.supervisor import WorkerSupervisor
@@ -39,14 +40,8 @@ class UsageMetrics(Collector):
             "Copies of large values that this peer found to be corrupt or missing",
             value=self._peer.blobs.corrupt_copies,
         )
-        restarts = CounterMetricFamily(
-            "quorate_worker_restarts",
-            "Worker processes that this peer replaced, by reason: crashed, killed, start_failed or recycled",
-            labels=["reason"],
-        )
-        for reason, count in self._workers.restarts.items():
-            restarts.add_metric([reason], count)
-        yield restarts
+        description = "Worker processes that this peer replaced, by reason: crashed, killed, start_failed or recycled"
+        yield build_counter("quorate_worker_restarts", description, "reason", self._workers.restarts)
         yield GaugeMetricFamily(
             "quorate_workers_draining",
             "Shared workers that are replaced after their attempts because a handler was interrupted or is stuck",
@@ -57,14 +52,9 @@ class UsageMetrics(Collector):
             "Lines of this peer and its workers that were dropped because the log collector had stalled or gone away",
             value=count_dropped_lines() + embedded_log_queue.dropped_lines,
         )
-        expiry = GaugeMetricFamily(
-            "quorate_certificate_expiry_timestamp_seconds",
-            "Unix time at which the `peer` certificate in use or its `ca` expires; absent without TLS",
-            labels=["certificate"],
-        )
-        for name, expires_at in self._tls.expiry_times().items() if self._tls else ():
-            expiry.add_metric([name], expires_at.timestamp())
-        yield expiry
+        expiry = {name: at.timestamp() for name, at in self._tls.expiry_times().items()} if self._tls else {}
+        description = "Unix time at which the `peer` certificate in use or its `ca` expires; absent without TLS"
+        yield build_gauge("quorate_certificate_expiry_timestamp_seconds", description, ["certificate"], expiry)
 
     def _sizes(self) -> Iterator[Metric]:
         peer, machine, limits = self._peer, self._peer.machine, self._peer.machine.limits
@@ -97,7 +87,3 @@ class UsageMetrics(Collector):
             ("disk_free", "Free space on the data disk", peer.ports.disk.free_bytes()),
         ):
             yield GaugeMetricFamily(f"quorate_{name}_bytes", description, value=size)
-
-    def describe(self) -> list[Metric]:
-        """Return an empty list. Without this method, the Prometheus client would call `collect` on registration."""
-        return []

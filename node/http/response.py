@@ -1,6 +1,7 @@
 """Builds HTTP responses. This code runs for every request, so it does as little work as possible."""
 
 from collections.abc import Callable, Mapping, Sequence
+from http import HTTPStatus
 from typing import Final
 
 from aiohttp import web
@@ -103,16 +104,8 @@ def serialize_problem(problem: ProblemError) -> bytes:
     body = encode(problem.to_info())
     retry = f"Retry-After: {problem.retry_after_s}\r\n" if problem.retry_after_s else ""
     head = (
-        f"HTTP/1.1 {problem.status} {_PHRASES.get(problem.status, 'Refused')}\r\nServer: quorate\r\n"
+        f"HTTP/1.1 {problem.status} {HTTPStatus(problem.status).phrase}\r\nServer: quorate\r\n"
         f"Content-Type: {PROBLEM_JSON}\r\n"
         f"Content-Length: {len(body)}\r\n{retry}Connection: close\r\n\r\n"
     )
     return head.encode() + body
-
-
-_PHRASES: Final = {
-    408: "Request Timeout",
-    429: "Too Many Requests",
-    431: "Request Header Fields Too Large",
-    503: "Service Unavailable",
-}

@@ -164,7 +164,8 @@ class HttpServer:
         self._dashboard: Dashboard | None = None
         self.sweeper = Housekeeper(loop, self._sweep, self._is_busy)
         self._swept_index = 0
-        service.registry.register(PeerCollector(service.peer, self._request_metrics, service, self._limiter))
+        service.registry.register(self._request_metrics)
+        service.registry.register(PeerCollector(service, self._limiter))
         peer, started_at = service.peer, service.peer.now()
         task_metrics = TaskMetrics(
             peer.id, service.monitor.statistics, lambda: peer.wall_ms() - round((peer.now() - started_at) * 1000)

@@ -86,7 +86,7 @@ def test_example_config_has_no_problems(tmp_path: Path) -> None:
     path.write_text(EXAMPLE.read_text())
     findings = doctor.diagnose(path)
     assert [finding for finding in findings if finding.level == "failed"] == []
-    for subject in ("cluster file", "Python", "pysyncobj", "open-file limit", "files of peer b", "flush latency of"):
+    for subject in ("cluster file", "pysyncobj", "open-file limit", "files of peer b", "flush latency of"):
         assert any(finding.subject.startswith(subject) for finding in findings), subject
     assert sorted(item.name for item in tmp_path.iterdir()) == ["cluster.yaml"], (
         "the checks must not leave files behind"

@@ -1,28 +1,28 @@
 """`/metrics`: Prometheus metrics for the HTTP server, the cluster, and task and schedule events.
 
 Invariants:
-- Recording a request only increments counters. Metric families are built during a scrape.
+- Requests and events are counted as they happen. All other values are read during a scrape.
 - Labels never contain task IDs, which would make the number of series unbounded.
 - At most `MAX_QUEUES` queues have series of their own. The others are combined under the queue `other`.
 - The cardinality of task metrics is bounded by `MAX_SERIES` combinations of namespace, queue and handler, and by
   `MAX_ERROR_TYPES` error types. Further values are counted as `other`.
 """
 
-from bisect import bisect_left
-from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+import collections
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import cache, partial
 from heapq import nlargest
-from typing import Final
+from typing import Any, Final
 
 from aiohttp import web
-from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
+from prometheus_client import CollectorRegistry, Counter, Histogram
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.exposition import choose_encoder
 from prometheus_client.registry import Collector
 
 from quorate.api import cluster as api
 from quorate.consensus.execution.placement import NO_LOAD
 from quorate.consensus.fsm.store.store import PARKED_REASONS
-from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.events import OccurrenceEvent, TaskEvent
 from quorate.consensus.replica.reactor import IndexedEvent
 from quorate.node.http.connection_limits import ConnectionLimiter
@@ -36,7 +36,9 @@ from quorate.scheduling.placement.resources import SCALE
 
 OUTCOMES: Final = ("fired", "triggered", "skipped", "missed")
 
+REQUEST_BUCKETS_S: Final = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
 TASK_BUCKETS_S: Final = (0.01, 0.1, 1.0, 10.0, 60.0, 600.0, 3600.0)
+MAX_QUEUES: Final = 100
 MAX_SERIES: Final = 200
 MAX_ERROR_TYPES: Final = 50
 OTHER: Final = "other"
@@ -52,6 +54,37 @@ ATTEMPT_END_EVENTS: Final = FAILURE_EVENTS | {
     "handed_back",
 }
 Series = tuple[str, str, str]
+
+
+def build_gauge(name: str, description: str, labels: Sequence[str], values: Mapping[Any, float]) -> Metric:
+    """Return a gauge with one sample per key. A key is the value of the only label, or a tuple of label values."""
+    family = GaugeMetricFamily(name, description, labels=labels)
+    for key, value in values.items():
+        family.add_metric(key if isinstance(key, tuple) else [key], value)
+    return family
+
+
+def build_counter(name: str, description: str, label: str, values: Mapping[Any, float]) -> Metric:
+    """Return a counter with one sample for each value of `label`."""
+    family = CounterMetricFamily(name, description, labels=[label])
+    for key, value in values.items():
+        family.add_metric([key], value)
+    return family
+
+
+class _RecordedMetrics(Collector):
+    """Exports the metrics in `_registry` without their `_created` series.
+
+    The Prometheus client can disable those series only for the whole process, which may belong to an application.
+    """
+
+    def __init__(self) -> None:
+        self._registry = CollectorRegistry()
+
+    def collect(self) -> Iterator[Metric]:
+        for family in self._registry.collect():
+            family.samples = [sample for sample in family.samples if not sample.name.endswith("_created")]
+            yield family
 
 
 class OccurrenceMetrics(Collector):
@@ -72,40 +105,11 @@ class OccurrenceMetrics(Collector):
                 self._counts[event.kind] += event.count
 
     def collect(self) -> Iterator[Metric]:
-        family = CounterMetricFamily(
-            "quorate_schedule_occurrences",
-            "Schedule occurrences by outcome; every peer counts all of them",
-            labels=["outcome"],
-        )
-        for outcome, count in self._counts.items():
-            family.add_metric([outcome], count)
-        yield family
-
-    def describe(self) -> list[Metric]:
-        """Return an empty list. Without this method, the Prometheus client would call `collect` on registration."""
-        return []
+        description = "Schedule occurrences by outcome; every peer counts all of them"
+        yield build_counter("quorate_schedule_occurrences", description, "outcome", self._counts)
 
 
-class Histogram:
-    __slots__ = ("counts", "seconds")
-
-    def __init__(self) -> None:
-        self.counts = [0] * (len(TASK_BUCKETS_S) + 1)
-        self.seconds = 0.0
-
-    def add(self, seconds: float) -> None:
-        self.counts[bisect_left(TASK_BUCKETS_S, seconds)] += 1
-        self.seconds += seconds
-
-    def buckets(self) -> list[tuple[str, float]]:
-        total, buckets = 0, []
-        for bound, count in zip((*map(str, TASK_BUCKETS_S), "+Inf"), self.counts, strict=True):
-            total += count
-            buckets.append((bound, float(total)))
-        return buckets
-
-
-class TaskMetrics(Collector):
+class TaskMetrics(_RecordedMetrics):
     """Measures the attempts that this peer runs, and counts the finished tasks of the whole cluster.
 
     A task can finish without an attempt, or because its peer failed, so every peer counts all finished tasks.
@@ -117,16 +121,24 @@ class TaskMetrics(Collector):
 
         `started_ms` returns the Unix time at which the peer started, which changes if the clock is corrected.
         """
+        super().__init__()
         self._peer_id = peer_id
         self._statistics = statistics
         self._started_ms: Callable[[], int] | None = started_ms
         # Prometheus does not see the increase with which a series first appears, so these series start at zero.
         self._finished = dict.fromkeys(sorted(TERMINAL_STATES), 0)
-        self._wait_times: dict[Series, Histogram] = {}
-        self._run_times: dict[Series, Histogram] = {}
+        histogram = partial(Histogram, labelnames=_LABELS, registry=self._registry, buckets=TASK_BUCKETS_S)
+        waits = histogram("quorate_task_wait_seconds", "Time from ready to running for attempts on this peer")
+        runs = histogram("quorate_task_run_seconds", "Run time of attempts on this peer")
+        self._wait_times, self._run_times = cache(waits.labels), cache(runs.labels)
+        self._retries = Counter(
+            "quorate_task_retries",
+            "Failed attempts on this peer that will be retried",
+            _LABELS,
+            registry=self._registry,
+        )
         self._failures: dict[str, int] = {}
-        self._retries: dict[Series, int] = {}
-        self._series: dict[Series, Series] = {}
+        self._series: set[Series] = set()
 
     def on_events(self, events: Sequence[IndexedEvent]) -> None:
         peer_id, finished = self._peer_id, self._finished
@@ -148,13 +160,11 @@ class TaskMetrics(Collector):
 
     def _observe(self, event: TaskEvent) -> None:
         if event.kind == "running":
-            self._histogram_for(self._wait_times, event).add(
-                max(0, (event.stamp - event.record.ready_stamp) >> 16) / 1000
-            )
+            waited_ms = max(0, (event.stamp - event.record.ready_stamp) >> 16)
+            self._wait_times(*self._series_for(event)).observe(waited_ms / 1000)
         elif event.kind in ATTEMPT_END_EVENTS and event.record.started_stamp:
-            self._histogram_for(self._run_times, event).add(
-                max(0, (event.stamp - event.record.started_stamp) >> 16) / 1000
-            )
+            ran_ms = max(0, (event.stamp - event.record.started_stamp) >> 16)
+            self._run_times(*self._series_for(event)).observe(ran_ms / 1000)
             if event.kind in FAILURE_EVENTS:
                 self._observe_failure(event)
 
@@ -165,84 +175,47 @@ class TaskMetrics(Collector):
             kind = OTHER
         self._failures[kind] = self._failures.get(kind, 0) + 1
         if event.kind == "retrying":
-            series = self._series_for(event)
-            self._retries[series] = self._retries.get(series, 0) + 1
-
-    def _histogram_for(self, histograms: dict[Series, Histogram], event: TaskEvent) -> Histogram:
-        series = self._series_for(event)
-        found = histograms.get(series)
-        if found is None:
-            found = histograms[series] = Histogram()
-        return found
+            self._retries.labels(*self._series_for(event)).inc()
 
     def _series_for(self, event: TaskEvent) -> Series:
         series = (event.namespace, event.queue, event.handler)
-        known = self._series.get(series)
-        if known is None:
-            if len(self._series) >= MAX_SERIES:
-                return _OTHERS
-            known = self._series[series] = series
-        return known
+        if len(self._series) < MAX_SERIES:
+            self._series.add(series)
+        return series if series in self._series else _OTHERS
 
     def collect(self) -> Iterator[Metric]:
-        for name, description, histograms in (
-            ("quorate_task_wait_seconds", "Time from ready to running for attempts on this peer", self._wait_times),
-            ("quorate_task_run_seconds", "Run time of attempts on this peer", self._run_times),
-        ):
-            family = HistogramMetricFamily(name, description, labels=_LABELS)
-            for series, histogram in histograms.items():
-                family.add_metric(series, histogram.buckets(), histogram.seconds)
-            yield family
-        failures = CounterMetricFamily(
-            "quorate_task_failures", "Failed attempts on this peer, by error type", labels=["type"]
-        )
-        for kind, count in self._failures.items():
-            failures.add_metric([kind], count)
-        yield failures
-        retries = CounterMetricFamily(
-            "quorate_task_retries", "Failed attempts on this peer that will be retried", labels=_LABELS
-        )
-        for series, count in self._retries.items():
-            retries.add_metric(series, count)
-        yield retries
-        finished = CounterMetricFamily(
-            "quorate_tasks_finished", "Finished tasks by final state; every peer counts all of them", labels=["state"]
-        )
-        for state, count in self._finished.items():
-            finished.add_metric([state], count)
-        yield finished
-
-    def describe(self) -> list[Metric]:
-        """Return an empty list. Without this method, the Prometheus client would call `collect` on registration."""
-        return []
+        yield from super().collect()
+        description = "Failed attempts on this peer, by error type"
+        yield build_counter("quorate_task_failures", description, "type", self._failures)
+        description = "Finished tasks by final state; every peer counts all of them"
+        yield build_counter("quorate_tasks_finished", description, "state", self._finished)
 
 
-BUCKETS_S: Final = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
-MAX_QUEUES: Final = 100
-
-
-class RequestMetrics:
+class RequestMetrics(_RecordedMetrics):
     """Request counts and durations by operation name. Paths are not used, because they contain IDs."""
 
     def __init__(self) -> None:
-        self.by_status: dict[tuple[str, int], int] = {}
-        self.by_duration: dict[str, list[int]] = {}
-        self.seconds: dict[str, float] = {}
+        super().__init__()
+        counts = Counter(
+            "quorate_http_requests", "Completed HTTP requests", ["operation", "status"], registry=self._registry
+        )
+        durations = Histogram(
+            "quorate_http_request_seconds",
+            "HTTP request duration, including long polls",
+            ["operation"],
+            registry=self._registry,
+            buckets=REQUEST_BUCKETS_S,
+        )
+        self._counts, self._durations = cache(counts.labels), cache(durations.labels)
 
     def observe(self, operation: str, status: int, duration_s: float) -> None:
-        key = (operation, status)
-        self.by_status[key] = self.by_status.get(key, 0) + 1
-        buckets = self.by_duration.get(operation)
-        if buckets is None:
-            buckets = self.by_duration[operation] = [0] * (len(BUCKETS_S) + 1)
-        buckets[bisect_left(BUCKETS_S, duration_s)] += 1
-        self.seconds[operation] = self.seconds.get(operation, 0.0) + duration_s
+        self._counts(operation, status).inc()
+        self._durations(operation).observe(duration_s)
 
 
 class PeerCollector(Collector):
-    def __init__(self, peer: Peer, requests: RequestMetrics, service: HttpService, limiter: ConnectionLimiter) -> None:
-        self._peer = peer
-        self._requests = requests
+    def __init__(self, service: HttpService, limiter: ConnectionLimiter) -> None:
+        self._peer = service.peer
         self._service = service
         self._limiter = limiter
 
@@ -251,27 +224,7 @@ class PeerCollector(Collector):
         yield from self._overload()
         yield from self._cluster()
 
-    def describe(self) -> list[Metric]:
-        """Return an empty list. Without this method, the Prometheus client would call `collect` on registration."""
-        return []
-
     def _http(self) -> Iterator[Metric]:
-        requests = CounterMetricFamily(
-            "quorate_http_requests", "Completed HTTP requests", labels=["operation", "status"]
-        )
-        for (operation, status), count in self._requests.by_status.items():
-            requests.add_metric([operation, str(status)], count)
-        yield requests
-        durations = HistogramMetricFamily(
-            "quorate_http_request_seconds", "HTTP request duration, including long polls", labels=["operation"]
-        )
-        for operation, counts in self._requests.by_duration.items():
-            buckets, total = [], 0
-            for bound, count in zip((*map(str, BUCKETS_S), "+Inf"), counts, strict=True):
-                total += count
-                buckets.append((bound, total))
-            durations.add_metric([operation], buckets, self._requests.seconds[operation])
-        yield durations
         limiter = self._limiter
         yield GaugeMetricFamily("quorate_http_connections", "Open HTTP connections", value=len(limiter))
         yield GaugeMetricFamily(
@@ -302,12 +255,8 @@ class PeerCollector(Collector):
 
     def _overload(self) -> Iterator[Metric]:
         admission = self._service.admission
-        rejections = CounterMetricFamily(
-            "quorate_overload_rejections", "Requests rejected with 429 by admission control", labels=["cause"]
-        )
-        for cause, count in admission.rejections.items():
-            rejections.add_metric([cause], count)
-        yield rejections
+        description = "Requests rejected with 429 by admission control"
+        yield build_counter("quorate_overload_rejections", description, "cause", admission.rejections)
         yield GaugeMetricFamily("quorate_admission_waiting", "Requests waiting for their turn", value=admission.waiting)
         yield GaugeMetricFamily(
             "quorate_admission_work", "Units of admitted work that are not applied yet", value=admission.work
@@ -318,13 +267,9 @@ class PeerCollector(Collector):
 
     def _cluster(self) -> Iterator[Metric]:
         status = self._peer.status()
-        info = GaugeMetricFamily(
-            "quorate_peer_info",
-            "Always 1; the labels give this peer's cluster, ID and role",
-            labels=["cluster", "peer", "role"],
-        )
-        info.add_metric([status.cluster, status.peer, status.role], 1)
-        yield info
+        description = "Always 1; the labels give this peer's cluster, ID and role"
+        identity = (status.cluster, status.peer, status.role)
+        yield build_gauge("quorate_peer_info", description, ["cluster", "peer", "role"], {identity: 1})
         yield GaugeMetricFamily(
             "quorate_is_leader", "Whether this peer is the leader", value=float(status.leader == status.peer)
         )
@@ -389,122 +334,89 @@ class PeerCollector(Collector):
             "Whether this peer's state differs from the majority's",
             value=float(bool(status.quarantined)),
         )
-        checks = GaugeMetricFamily(
-            "quorate_check", "Result of each readiness check: 1 if it passes, 0 if it fails", labels=["check"]
-        )
-        for name, check in status.checks.items():
-            checks.add_metric([name], float(check.ok))
-        yield checks
+        checks = {name: check.ok for name, check in status.checks.items()}
+        description = "Result of each readiness check: 1 if it passes, 0 if it fails"
+        yield build_gauge("quorate_check", description, ["check"], checks)
         yield self._breakers()
         yield from self._coordination()
-        running = GaugeMetricFamily("quorate_attempts_running", "Running attempts on each live peer", labels=["peer"])
-        slots = GaugeMetricFamily("quorate_attempt_slots", "Worker slots of each live peer", labels=["peer"])
-        for peer, session in self._peer.machine.sessions.items():
-            running.add_metric([peer], session.running)
-            slots.add_metric([peer], session.slots)
-        yield running
-        yield slots
-        yield from self._placement()
+        yield from self._blocked_tasks()
+        yield from self._peers()
         yield from self._queues()
 
     def _queues(self) -> Iterator[Metric]:
         counts = self._peer.machine.counts()
         named = set(nlargest(MAX_QUEUES, counts, key=lambda queue: sum(counts[queue].values())))
-        totals: Counter[tuple[str, str]] = Counter()
+        totals: collections.Counter[tuple[str, str]] = collections.Counter()
         for queue, states in counts.items():
             for state, count in states.items():
                 totals[queue if queue in named else OTHER, state] += count
-        tasks = GaugeMetricFamily(
-            "quorate_tasks",
-            f"Unfinished tasks by queue and state; queues beyond the {MAX_QUEUES} largest are combined as `{OTHER}`",
-            labels=["queue", "state"],
+        description = (
+            f"Unfinished tasks by queue and state; queues beyond the {MAX_QUEUES} largest are combined as `{OTHER}`"
         )
-        for labels, count in totals.items():
-            tasks.add_metric(labels, count)
-        yield tasks
+        yield build_gauge("quorate_tasks", description, ["queue", "state"], totals)
         now_ms = self._peer.wall_ms()
-        waits_ms = {queue: 0 for queue, _ in totals}
+        waits_s = {queue: 0.0 for queue, _ in totals}
         for queue, ready_ms in self._peer.machine.oldest_ready_ms().items():
             label = queue if queue in named else OTHER
-            waits_ms[label] = max(waits_ms[label], now_ms - ready_ms)
-        oldest = GaugeMetricFamily(
-            "quorate_oldest_ready_task_seconds",
-            "Time for which the oldest ready task of each queue has waited to start; a lower bound in a large backlog",
-            labels=["queue"],
+            waits_s[label] = max(waits_s[label], (now_ms - ready_ms) / 1000)
+        description = (
+            "Time for which the oldest ready task of each queue has waited to start; a lower bound in a large backlog"
         )
-        for queue, wait_ms in waits_ms.items():
-            oldest.add_metric([queue], wait_ms / 1000)
-        yield oldest
+        yield build_gauge("quorate_oldest_ready_task_seconds", description, ["queue"], waits_s)
 
     def _coordination(self) -> Iterator[Metric]:
         coordination = self._peer.machine.coordination
-        sessions = len(coordination.sessions)
-        yield GaugeMetricFamily("quorate_client_sessions", "Open client sessions", value=sessions)
-        tickets = GaugeMetricFamily(
-            "quorate_lock_tickets",
-            "Holders and waiters of locks, semaphores, elections, memberships and rings",
-            labels=["kind", "state"],
-        )
-        for (kind, is_held), count in sorted(coordination.ticket_counts.items()):
-            tickets.add_metric([kind, "held" if is_held else "waiting"], count)
-        yield tickets
+        yield GaugeMetricFamily("quorate_client_sessions", "Open client sessions", value=len(coordination.sessions))
+        tickets = {
+            (kind, "held" if is_held else "waiting"): count
+            for (kind, is_held), count in sorted(coordination.ticket_counts.items())
+        }
+        description = "Holders and waiters of locks, semaphores, elections, memberships and rings"
+        yield build_gauge("quorate_lock_tickets", description, ["kind", "state"], tickets)
 
     def _breakers(self) -> Metric:
-        """Report the open and half-open circuit breakers.
+        """Report the open and half-open circuit breakers. Closed ones are omitted to limit the number of series."""
+        tripped = {
+            key: 1.0 if breaker.state == "open" else 0.5
+            for key, breaker in sorted(self._peer.machine.breakers.items())
+            if breaker.state != "closed"
+        }
+        return build_gauge("quorate_breaker_open", "Circuit breakers: 1 open, 0.5 half-open", ["kind", "name"], tripped)
 
-        Closed ones are omitted to limit the number of time series.
-        """
-        breakers = GaugeMetricFamily(
-            "quorate_breaker_open", "Circuit breakers: 1 open, 0.5 half-open", labels=["kind", "name"]
-        )
-        for (kind, name), breaker in sorted(self._peer.machine.breakers.items()):
-            if breaker.state != "closed":
-                breakers.add_metric([kind, name], 1.0 if breaker.state == "open" else 0.5)
-        return breakers
-
-    def _placement(self) -> Iterator[Metric]:
+    def _blocked_tasks(self) -> Iterator[Metric]:
         machine = self._peer.machine
-        waiting = GaugeMetricFamily(
-            "quorate_waiting_tasks", "Ready tasks that no peer can run, by reason", labels=["reason"]
-        )
-        counts = {"no_suitable_peer": 0, "no_free_peer": 0} | dict(machine.count_by_blocking_reason())
-        for reason in sorted(counts.keys() - {""}):
-            waiting.add_metric([reason], counts[reason])
-        yield waiting
-        stalled = GaugeMetricFamily(
-            "quorate_stalled_tasks", "Tasks and workflows that need an operator, by reason", labels=["reason"]
-        )
+        waiting = {"no_suitable_peer": 0, "no_free_peer": 0} | dict(machine.count_by_blocking_reason())
+        waiting.pop("", None)
+        yield build_gauge("quorate_waiting_tasks", "Ready tasks that no peer can run, by reason", ["reason"], waiting)
         parked = machine.count_parked(machine.live_namespaces)
-        for reason in sorted(PARKED_REASONS):
-            stalled.add_metric([reason], parked[reason])
-        yield stalled
-        capacity = GaugeMetricFamily(
-            "quorate_resource", "Resource capacity of each live peer", labels=["peer", "resource"]
-        )
-        held = GaugeMetricFamily(
-            "quorate_resource_held", "Resources reserved by running attempts on each peer", labels=["peer", "resource"]
-        )
-        busy = GaugeMetricFamily("quorate_peer_cpu", "CPU utilization of each peer, from 0 to 1", labels=["peer"])
-        rate = GaugeMetricFamily(
-            "quorate_peer_attempts_per_minute", "Attempts finished per minute on each peer", labels=["peer"]
-        )
-        failed = GaugeMetricFamily(
-            "quorate_peer_failed_ratio", "Fraction of recent attempts that failed with a handler error", labels=["peer"]
-        )
-        mean = GaugeMetricFamily(
-            "quorate_peer_mean_run_seconds", "Mean run time of recent attempts on each peer", labels=["peer"]
-        )
-        loads = self._peer.replica.peer_loads
+        stalled = {reason: parked[reason] for reason in sorted(PARKED_REASONS)}
+        description = "Tasks and workflows that need an operator, by reason"
+        yield build_gauge("quorate_stalled_tasks", description, ["reason"], stalled)
+
+    def _peers(self) -> Iterator[Metric]:
+        machine, loads = self._peer.machine, self._peer.replica.peer_loads
+        gauge = partial(GaugeMetricFamily, labels=["peer"])
+        running = gauge("quorate_attempts_running", "Running attempts on each live peer")
+        slots = gauge("quorate_attempt_slots", "Worker slots of each live peer")
+        busy = gauge("quorate_peer_cpu", "CPU utilization of each peer, from 0 to 1")
+        rate = gauge("quorate_peer_attempts_per_minute", "Attempts finished per minute on each peer")
+        failed = gauge("quorate_peer_failed_ratio", "Fraction of recent attempts that failed with a handler error")
+        mean = gauge("quorate_peer_mean_run_seconds", "Mean run time of recent attempts on each peer")
+        gauge = partial(GaugeMetricFamily, labels=["peer", "resource"])
+        capacity = gauge("quorate_resource", "Resource capacity of each live peer")
+        held = gauge("quorate_resource_held", "Resources reserved by running attempts on each peer")
         for peer, session in machine.sessions.items():
             load, holds = loads.get(peer, NO_LOAD), machine.held_by(peer)
             for name, amount in session.info.resources.items():
                 capacity.add_metric([peer, name], amount / SCALE)
                 held.add_metric([peer, name], holds.get(name, 0) / SCALE)
+            running.add_metric([peer], session.running)
+            slots.add_metric([peer], session.slots)
             busy.add_metric([peer], load.cpu / 1000)
             rate.add_metric([peer], load.per_minute)
             failed.add_metric([peer], load.failed / 1000)
             mean.add_metric([peer], load.mean_ms / 1000)
-        yield from (capacity, held, busy, rate, failed, mean)
+        yield from (running, slots, capacity, held, busy, rate, failed, mean)
 
 
 @route(api.METRICS)

@@ -1,6 +1,7 @@
 """The `quorate task bulk` commands, which act on all tasks that match a filter."""
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import click
@@ -134,14 +135,8 @@ def _print_report(connection: CliConnection, report: BulkReport) -> None:
 @with_connection
 def cancel(connection: CliConnection, reason: str, **options: Any) -> None:
     """Cancel matching tasks that have not finished."""
-    with connection.client() as client:
-        _execute(
-            connection,
-            "cancel",
-            lambda **selection: client.bulk.cancel(reason, **selection),
-            client.bulk.preview,
-            options,
-        )
+    client = connection.client()
+    _execute(connection, "cancel", partial(client.bulk.cancel, reason), client.bulk.preview, options)
 
 
 @bulk.command(epilog=examples("task bulk retry --error GatewayDown --yes 500"))
@@ -149,8 +144,8 @@ def cancel(connection: CliConnection, reason: str, **options: Any) -> None:
 @with_connection
 def retry(connection: CliConnection, **options: Any) -> None:
     """Retry matching failed tasks, oldest first."""
-    with connection.client() as client:
-        _execute(connection, "retry", client.bulk.retry, client.bulk.preview, options)
+    client = connection.client()
+    _execute(connection, "retry", client.bulk.retry, client.bulk.preview, options)
 
 
 @bulk.command(epilog=examples("task bulk ready --queue imports"))
@@ -158,8 +153,8 @@ def retry(connection: CliConnection, **options: Any) -> None:
 @with_connection
 def ready(connection: CliConnection, **options: Any) -> None:
     """Allow matching held tasks to run."""
-    with connection.client() as client:
-        _execute(connection, "ready", client.bulk.ready, client.bulk.preview, options)
+    client = connection.client()
+    _execute(connection, "ready", client.bulk.ready, client.bulk.preview, options)
 
 
 @bulk.command(epilog=examples("task bulk set-priority 50 --label customer=acme"))
@@ -171,14 +166,8 @@ def set_priority(connection: CliConnection, priority: int, **options: Any) -> No
 
     PRIORITY ranges from -100 to 100. Put -- before a negative value.
     """
-    with connection.client() as client:
-        _execute(
-            connection,
-            "priority",
-            lambda **selection: client.bulk.set_priority(priority, **selection),
-            client.bulk.preview,
-            options,
-        )
+    client = connection.client()
+    _execute(connection, "priority", partial(client.bulk.set_priority, priority), client.bulk.preview, options)
 
 
 @bulk.command(epilog=examples("task bulk purge --ended-before 3d"))
@@ -189,5 +178,5 @@ def purge(connection: CliConnection, **options: Any) -> None:
 
     The tasks are deleted on every peer, and their idempotency keys can be used again.
     """
-    with connection.client() as client:
-        _execute(connection, "purge", client.bulk.purge, client.bulk.preview, options)
+    client = connection.client()
+    _execute(connection, "purge", client.bulk.purge, client.bulk.preview, options)

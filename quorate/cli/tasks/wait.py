@@ -1,10 +1,9 @@
 """The `quorate task wait` command, and the helpers that it shares with `quorate submit --wait`."""
 
 import sys
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Iterable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -54,19 +53,15 @@ def wait(connection: CliConnection, tasks: tuple[str, ...], wait_timeout: float 
 def _wait_for_tasks(handles: Sequence["Handle[Any]"], timeout_s: float | None) -> list[TaskInfo]:
     """Return the finished tasks in their original order, or raise `CommandError` on timeout."""
     pending = {handle.id for handle in handles}
-    with _progress(len(handles)) as progress:
-        try:
-            for handle in as_completed(handles, timeout_s):
-                pending.discard(handle.id)
-                progress.advance(succeeded=handle.info().state is State.SUCCEEDED)
-        except TimeoutError:
-            message = (
-                f"Task {next(iter(pending))} has"
-                if len(pending) == 1
-                else f"{len(pending)} of {len(handles)} tasks have"
-            )
-            hint = "No tasks were cancelled. Run `quorate task why ID` to see what a task is waiting for."
-            raise CommandError(f"{message} not finished within {timeout_s:g} s.", hint, ExitCode.FAILED) from None
+    try:
+        for handle in _show_progress(as_completed(handles, timeout_s), len(handles)):
+            pending.discard(handle.id)
+    except TimeoutError:
+        message = (
+            f"Task {next(iter(pending))} has" if len(pending) == 1 else f"{len(pending)} of {len(handles)} tasks have"
+        )
+        hint = "No tasks were cancelled. Run `quorate task why ID` to see what a task is waiting for."
+        raise CommandError(f"{message} not finished within {timeout_s:g} s.", hint, ExitCode.FAILED) from None
     return [handle.info() for handle in handles]
 
 
@@ -99,46 +94,11 @@ def print_results(
         raise CommandError(message, "Run `quorate task show ID` for details.", ExitCode.FAILED)
 
 
-class _Progress(Protocol):
-    def advance(self, *, succeeded: bool) -> None: ...
-
-
-class _NoProgress:
-    def advance(self, *, succeeded: bool) -> None:
-        """Do nothing. No progress bar is shown for a single task, or when the output is not a terminal."""
-
-
-@contextmanager
-def _progress(count: int) -> Iterator[_Progress]:
+def _show_progress(ended: Iterable["Handle[Any]"], count: int) -> Iterable["Handle[Any]"]:
+    """Show a progress bar on a terminal while several tasks finish."""
     if count < 2 or not sys.stderr.isatty():
-        yield _NoProgress()
-        return
+        return ended
     from rich.console import Console
-    from rich.progress import (
-        BarColumn,
-        MofNCompleteColumn,
-        Progress,
-        TextColumn,
-        TimeElapsedColumn,
-        TimeRemainingColumn,
-    )
+    from rich.progress import track
 
-    columns = (
-        TextColumn("ended"),
-        BarColumn(),
-        MofNCompleteColumn(),
-        TextColumn("{task.fields[failed]}"),
-        TimeElapsedColumn(),
-        TimeRemainingColumn(),
-    )
-    with Progress(*columns, console=Console(stderr=True), transient=True) as shown:
-        bar = shown.add_task("", total=count, failed="")
-
-        class Bar:
-            failed = 0
-
-            def advance(self, *, succeeded: bool) -> None:
-                self.failed += not succeeded
-                shown.update(bar, advance=1, failed=f"[red]{self.failed} did not succeed" if self.failed else "")
-
-        yield Bar()
+    return track(ended, f"Waiting for {count:,} tasks", count, console=Console(stderr=True), transient=True)
