@@ -14,7 +14,6 @@ from bench.cases import BenchOptions
 from bench.cluster import BenchCluster, wait_until
 from bench.measurement import Measurement
 from bench.probes import cpu_s_of_tree, monitor_host
-from quorate.node.http.tasks.search import encode_cursor
 
 NOOP = {"handler": "builtin.noop"}
 WARM_UP = 2_000
@@ -74,7 +73,7 @@ def _required_pages(rows: int) -> Mapping[str, tuple[str, str]]:
     middle = history.task_id(rows // 2)
     return {
         "task list": ("tasks", history.task_id(rows)),
-        "deep page": (f"tasks?cursor={encode_cursor(rows // 2 + 1)}", middle),
+        "deep page": (f"tasks?cursor={rows // 2 + 1}", middle),
         "failed tasks": ("tasks?state=failed", history.task_id(rows - rows % history.FAILURE_EVERY)),
         "rare handler": (f"tasks?handler={history.RARE_HANDLER}", history.task_id(history.last_rare_handler(rows))),
         "small tenant": (f"tasks?namespace={history.TENANT}", history.task_id(history.last_of_tenant(rows))),

@@ -8,9 +8,8 @@ Invariants:
 """
 
 import asyncio
-import binascii
-from base64 import urlsafe_b64decode, urlsafe_b64encode
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+import re
+from collections.abc import Mapping, Sequence
 from typing import Final, Literal
 
 import msgspec
@@ -29,7 +28,6 @@ from quorate.api.endpoint import NDJSON
 from quorate.consensus.fsm import SeqRange, TaskFilter
 from quorate.consensus.protocol.commands import (
     Cancel,
-    Command,
     Done,
     MakeReady,
     PurgeTasks,
@@ -43,7 +41,7 @@ from quorate.node.http.route import prepare_read, route
 from quorate.node.http.serialization import encode
 from quorate.node.http.service import HttpService
 from quorate.node.http.tasks.search import build_filter, find_ended_tasks, find_live_tasks, matches_filter
-from quorate.scheduling.model.task import TERMINAL_STATES, State, Task
+from quorate.scheduling.model.task import TERMINAL_STATES, State, Task, TaskId
 
 MAX_LOOKUPS: Final = 3
 """Maximum tries to purge a batch.
@@ -61,7 +59,7 @@ _PURGE_MESSAGES: Final = {
     "changed": "task {} was retried during the purge; repeat the request",
     "not_found": "task {} has already been removed from the task history",
 }
-_CURSOR_BYTES: Final = 17
+_CURSOR: Final = re.compile(r"([a-z]+)\.([0-9]{1,18})\.([0-9]{1,18})")
 BATCH_SIZE: Final = 200
 WORK_PER_TASK: Final = 4
 """Each task needs a proposal of its own, which costs more than a task in a submission."""
@@ -100,39 +98,31 @@ class BulkExecutor:
         self._service = service
         self._body = body
         self.timeout_s = timeout_s
-        self._actions: Mapping[str, Callable[[Sequence[Task], int], Awaitable[Sequence[ActionResult]]]] = {
-            "cancel": self._cancel,
-            "retry": self._retry,
-            "ready": self._ready,
-            "priority": self._set_priority,
-            "purge": self._purge,
-        }
 
     async def apply(self, tasks: Sequence[Task], index: int) -> Sequence[ActionResult]:
         """Apply the action and return one result per task.
 
         `index` is the Raft log index at which the tasks were read.
         """
-        return await self._actions[self._body.action](tasks, index)
+        if self._body.action == "purge":
+            return await self._purge(tasks, index)
+        return await asyncio.gather(*[self._apply_to(task.id) for task in tasks])
 
-    async def _cancel(self, tasks: Sequence[Task], _index: int) -> Sequence[ActionResult]:
-        reason = self._body.reason
-        return await asyncio.gather(*[self._propose(Cancel(task.id, reason)) for task in tasks])
-
-    async def _ready(self, tasks: Sequence[Task], _index: int) -> Sequence[ActionResult]:
-        return await asyncio.gather(*[self._propose(MakeReady(task.id, None)) for task in tasks])
-
-    async def _set_priority(self, tasks: Sequence[Task], _index: int) -> Sequence[ActionResult]:
-        priority = self._body.priority or 0
-        return await asyncio.gather(*[self._propose(SetPriority(task.id, priority)) for task in tasks])
-
-    async def _retry(self, tasks: Sequence[Task], _index: int) -> Sequence[ActionResult]:
-        return await asyncio.gather(
-            *[_capture_problem(self._service.gateway.retry(task.id, self.timeout_s)) for task in tasks]
-        )
-
-    async def _propose(self, command: Command) -> ActionResult:
-        return await _capture_problem(self._service.gateway.propose(command, self.timeout_s))
+    async def _apply_to(self, task: TaskId) -> ActionResult:
+        gateway = self._service.gateway
+        try:
+            match self._body.action:
+                case "retry":
+                    await gateway.retry(task, self.timeout_s)
+                case "cancel":
+                    await gateway.propose(Cancel(task, self._body.reason), self.timeout_s)
+                case "ready":
+                    await gateway.propose(MakeReady(task, None), self.timeout_s)
+                case "priority":
+                    await gateway.propose(SetPriority(task, self._body.priority or 0), self.timeout_s)
+        except ProblemError as problem:
+            return problem
+        return None
 
     async def _purge(self, tasks: Sequence[Task], index: int) -> Sequence[ActionResult]:
         for _ in range(MAX_LOOKUPS):
@@ -151,53 +141,32 @@ class BulkExecutor:
         ] * len(tasks)
 
 
-async def _capture_problem(operation: Awaitable[object]) -> ActionResult:
-    try:
-        await operation
-    except ProblemError as problem:
-        return problem
-    return None
-
-
 def _purge_problem(task: Task, reason: str) -> ActionResult:
     if not reason:
         return None
     return ProblemError(404 if reason == "not_found" else 409, reason, _PURGE_MESSAGES[reason].format(task.id))
 
 
-class BulkCursor(msgspec.Struct, frozen=True):
-    """The range of task sequence numbers that a bulk action has yet to process.
+def _format_cursor(action: str, window: SeqRange) -> str:
+    """Encode the range of task sequence numbers that a bulk action has yet to process."""
+    return f"{action}.{window.above}.{window.below}"
 
-    The range never grows, so it excludes tasks that are submitted after the action started.
+
+def _parse_cursor(body: BulkRequest, last_seq: int) -> SeqRange:
+    """Decode where a bulk action resumes. Without a cursor, the range covers the tasks that exist now.
+
+    Raises:
+        ProblemError: The cursor is invalid or from another action.
     """
-
-    window: SeqRange
-
-    def advance_past(self, seq: int) -> "BulkCursor":
-        return BulkCursor(self.window.after(seq))
-
-    def encode(self, action: str) -> str:
-        number = list(ACTIONS).index(action)
-        data = number.to_bytes(1) + self.window.above.to_bytes(8) + self.window.below.to_bytes(8)
-        return urlsafe_b64encode(data).rstrip(b"=").decode()
-
-
-def parse_cursor(body: BulkRequest, last_seq: int) -> BulkCursor:
-    """Decode where a bulk action resumes. Raise `ProblemError` if the cursor is invalid or from another action."""
     order = ACTIONS[body.action].order
     if body.cursor is None:
-        return BulkCursor(SeqRange(0, last_seq + 1, order))
-    try:
-        data = urlsafe_b64decode(body.cursor.encode("ascii") + b"==")
-    except (binascii.Error, ValueError):
-        data = b""
-    if len(data) == _CURSOR_BYTES:
-        position = BulkCursor(SeqRange(int.from_bytes(data[1:9]), int.from_bytes(data[9:]), order))
-        if position.window.below < 1 << 62 and position.encode(body.action) == body.cursor:
-            return position
-    raise invalid_field(
-        "cursor", f"invalid cursor for bulk {body.action}; use a cursor returned by the same action, or omit it"
-    )
+        return SeqRange(0, last_seq + 1, order)
+    found = _CURSOR.fullmatch(body.cursor)
+    if found is None or found[1] != body.action:
+        raise invalid_field(
+            "cursor", f"invalid cursor for bulk {body.action}; use a cursor returned by the same action, or omit it"
+        )
+    return SeqRange(int(found[2]), int(found[3]), order)
 
 
 @route(api.APPLY)
@@ -210,10 +179,10 @@ async def post_bulk(service: HttpService, request: HttpRequest, body: BulkReques
         request.caller.check_permission("read", "dry_run")
     with service.reserve_task_stream():
         index = await prepare_read(service, request)
-        position = parse_cursor(body, service.peer.machine.last_seq)
+        window = _parse_cursor(body, service.peer.machine.last_seq)
         if body.dry_run:
-            return service.responses.json(encode(await _preview(service, body, task_filter, position)), index=index)
-        return await _BulkStream(service, request, body, task_filter, position).run(index)
+            return service.responses.json(encode(await _preview(service, body, task_filter, window)), index=index)
+        return await _BulkStream(service, request, body, task_filter, window).run(index)
 
 
 def _validate_request(body: BulkRequest, action: BulkScope) -> None:
@@ -253,18 +222,18 @@ async def _fetch_page(
 
 
 async def _preview(
-    service: HttpService, body: BulkRequest, task_filter: TaskFilter, position: BulkCursor
+    service: HttpService, body: BulkRequest, task_filter: TaskFilter, window: SeqRange
 ) -> BulkPreviewInfo:
     action = ACTIONS[body.action]
     matched = 0
     sample: list[Task] = []
     while matched <= body.limit:
-        found = await _fetch_page(service, action, task_filter, position.window, min(1_000, body.limit + 1 - matched))
+        found = await _fetch_page(service, action, task_filter, window, min(1_000, body.limit + 1 - matched))
         if not found:
             break
         matched += len(found)
         sample += found[: SAMPLE_SIZE - len(sample)]
-        position = position.advance_past(found[-1].seq)
+        window = window.after(found[-1].seq)
         await service.admission.background.yield_to_others()
     summaries = [TaskSummaryInfo(task.id, task.state, task.handler, task.namespace, task.queue) for task in sample]
     return BulkPreviewInfo(body.action, min(matched, body.limit), matched > body.limit, summaries)
@@ -277,13 +246,13 @@ class _BulkStream:
         request: HttpRequest,
         body: BulkRequest,
         task_filter: TaskFilter,
-        position: BulkCursor,
+        window: SeqRange,
     ) -> None:
         self._service = service
         self._request = request
         self._body = body
         self._filter = task_filter
-        self._position = position
+        self._window = window
         self._executor = BulkExecutor(service, body, request.timeout_s())
         self._counts = {"done": 0, "refused": 0, "unknown": 0}
         self._has_more = True
@@ -302,7 +271,7 @@ class _BulkStream:
             if lines:
                 await stream.write(b"".join(encode(line) + b"\n" for line in lines))
             stopped = self._stop_reason(lines)
-        cursor = self._position.encode(self._body.action) if self._has_more else None
+        cursor = _format_cursor(self._body.action, self._window) if self._has_more else None
         info = BulkSummaryInfo(sum(self._counts.values()), **self._counts, cursor=cursor, stopped=stopped)
         await stream.write(encode(BulkTrailerInfo(info)) + b"\n")
         await stream.write_eof()
@@ -314,7 +283,7 @@ class _BulkStream:
         remaining = self._body.limit - sum(self._counts.values())
         index = await service.gateway.read_index(self._executor.timeout_s)
         action = ACTIONS[self._body.action]
-        tasks = await _fetch_page(service, action, self._filter, self._position.window, min(BATCH_SIZE, remaining))
+        tasks = await _fetch_page(service, action, self._filter, self._window, min(BATCH_SIZE, remaining))
         if not tasks:
             self._has_more = False
             return ()
@@ -322,10 +291,10 @@ class _BulkStream:
             results = await self._executor.apply(tasks, index)
         lines = []
         for task, result in zip(tasks, results, strict=True):
-            self._position = self._position.advance_past(task.seq)
+            self._window = self._window.after(task.seq)
             outcome = "done" if result is None else result.to_info().outcome
             self._counts[outcome] += 1
-            cursor = self._position.encode(self._body.action)
+            cursor = _format_cursor(self._body.action, self._window)
             if result is None:
                 lines.append(BulkResultInfo(task.id, 200, outcome, cursor))
             else:

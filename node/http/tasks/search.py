@@ -9,8 +9,6 @@ Invariants:
 - A finished task that is retried between the two reads could be missed by both, so it is looked up separately.
 """
 
-import binascii
-from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections import Counter
 from collections.abc import Iterator, Sequence, Set
 from contextlib import contextmanager
@@ -29,7 +27,7 @@ from quorate.consensus.replica.reactor import IndexedEvent
 from quorate.node.admission.errors import invalid_field
 from quorate.node.admission.tasks import to_epoch_ms
 from quorate.node.history.reader import LIST_BYTES
-from quorate.node.http.parameters import fit_page, invalid_cursor
+from quorate.node.http.parameters import decode_number_cursor, fit_page
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
 from quorate.node.http.serialization import OMITTED
@@ -88,33 +86,17 @@ MAX_COUNTED: Final = 5_000
 COUNTED_PER_STEP: Final = 500
 
 
-def encode_cursor(seq: int) -> str:
-    return urlsafe_b64encode(seq.to_bytes(8)).rstrip(b"=").decode()
-
-
-def decode_cursor(cursor: str | None) -> int:
-    if cursor is None:
-        return LAST_SEQ
-    try:
-        data = urlsafe_b64decode(cursor.encode("ascii") + b"=")
-    except (binascii.Error, ValueError):
-        data = b""
-    if len(data) != 8 or encode_cursor(int.from_bytes(data)) != cursor:
-        raise invalid_cursor()
-    return int.from_bytes(data)
-
-
-@route(api.LIST, merge_shards("tasks", position_cursor=encode_cursor))
+@route(api.LIST, merge_shards("tasks", position_cursor=str))
 async def list_tasks(service: HttpService, request: HttpRequest, query: TaskListQuery) -> TaskListInfo:
     task_filter = build_filter(query, request.caller)
-    limit, before_seq = query.limit, decode_cursor(query.cursor)
+    limit, before_seq = query.limit, decode_number_cursor(query.cursor) or LAST_SEQ
     counts = await count_tasks(service, task_filter) if query.counts else OMITTED
     found = await find_tasks(service, task_filter, before_seq, limit + 1)
     if task_filter.state is None or task_filter.state in TERMINAL_STATES:
         service.require_history()
     page = fit_page(found[:limit], payload_bytes, service.settings.limits.page_bytes)
     tasks = [render_task(task, service.peer.machine, request.caller) for task in page]
-    cursor = encode_cursor(page[-1].seq) if len(found) > len(page) else None
+    cursor = str(page[-1].seq) if len(found) > len(page) else None
     return TaskListInfo(tasks, cursor, counts, positions=list_positions(service, request, page) or OMITTED)
 
 
