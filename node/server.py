@@ -61,10 +61,11 @@ from quorate.node.settings import (
 )
 from quorate.node.startup import CatchUpProgress, StartupReporter
 from quorate.node.system import plugins
-from quorate.node.system.clock import BootClock, SecureEntropy, load_zone
+from quorate.node.system.clock import BootClock, SecureEntropy
 from quorate.node.system.host import detect_resources, measure_usage
 from quorate.node.system.housekeeping import LAG_WINDOW_S, Housekeeper
 from quorate.node.system.logs import DEFAULT_LOGGING, LogSettings
+from quorate.node.system.zones import load_zone
 from quorate.node.task_logs.store import TaskLogStore, TelemetryExchange, is_obsolete
 from quorate.node.transport import PeerTls, Transport, TransportCallbacks
 from quorate.node.transport.handshake import HandshakeRejection

@@ -118,7 +118,7 @@ def _declare(handler: str, cron: object, request: RequestBuilder) -> ScheduleDec
 
 def _check_timing(schedule: ScheduleDeclaration) -> None:
     # Imported here, so that programs without schedules do not load the cron parser and the time zone database.
-    from quorate.node.system.clock import load_zone
+    from quorate.node.system.zones import load_zone
     from quorate.scheduling.cron.calendar import parse_rule
     from quorate.scheduling.cron.schedule import MAX_CATCH_UP, fits_window
 

@@ -1,19 +1,11 @@
-"""The system clock, the random number generator, and time zones from the system database or the tzdata package.
+"""The system clock and random number generator.
 
-Invariants:
-- A peer gets time and randomness only from here. The layers below `node` never read them from the OS.
-- Only the peer that validates a schedule and the leader that computes its occurrences read time zones. The results are
-  stored in the log, so peers with different tzdata versions cannot diverge.
+Invariant: a peer gets time and randomness only from here. The layers below `node` never read them from the OS.
 """
 
 import os
 import random
-import re
 import time
-from datetime import tzinfo
-from functools import lru_cache
-from typing import Final
-from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from quorate.platforms import boottime_s
 
@@ -64,17 +56,3 @@ class SecureEntropy(random.SystemRandom):
             self._block, self._offset = os.urandom(max(size, ENTROPY_BLOCK_BYTES)), 0
         start, self._offset = self._offset, self._offset + size
         return int.from_bytes(self._block[start : self._offset]) >> (size * 8 - k)
-
-
-_NAME: Final = re.compile(r"[A-Za-z][A-Za-z0-9_+-]*(?:/[A-Za-z0-9_+-]+){0,2}", re.ASCII)
-
-
-@lru_cache(maxsize=1_000)
-def load_zone(name: str) -> tzinfo | None:
-    """Load a zone by IANA name, such as `Europe/Berlin`. Return None if it is unknown."""
-    if not _NAME.fullmatch(name):
-        return None
-    try:
-        return ZoneInfo(name)
-    except (ZoneInfoNotFoundError, ValueError, OSError):
-        return None

@@ -43,8 +43,8 @@ from quorate.node.handlers.threads import track_handler_threads
 from quorate.node.http.serialization import encode
 from quorate.node.http.task_info import render_task
 from quorate.node.security.authorization import UNRESTRICTED, Caller
-from quorate.node.system.clock import load_zone
 from quorate.node.system.logs import configure_embedded_logging
+from quorate.node.system.zones import load_zone
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.task import Task, TaskId
 from quorate.scheduling.placement.constraints import CAPABILITY, LABEL, REGION

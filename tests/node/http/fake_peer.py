@@ -58,7 +58,7 @@ from quorate.consensus.status import MemberStatus, PeerStatus, ReadinessCheck
 from quorate.consensus.storage import backup_format
 from quorate.consensus.storage.snapshot import SnapshotHeader, SnapshotWriter
 from quorate.netsim.world.blobs import SimBlobFiles, SimBlobs
-from quorate.node.system.clock import load_zone
+from quorate.node.system.zones import load_zone
 from quorate.scheduling.model import ulid
 from quorate.scheduling.model.task import TERMINAL_STATES, NewTask, Task, TaskError, TaskId
 from quorate.scheduling.placement.score import PeerLoad

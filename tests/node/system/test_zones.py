@@ -4,7 +4,7 @@ from datetime import datetime, timedelta
 
 import pytest
 
-from quorate.node.system.clock import load_zone
+from quorate.node.system.zones import load_zone
 
 
 def test_zone_returns_utc_offset() -> None:
