@@ -226,6 +226,7 @@ TRACKED_QUEUES = frozenset(
         "timers.totals.head",
         "tombstone_expiry",
         "breaker_index.timers.head",
+        "idempotency_index.by_age",
     )
 )
 """The housekeeping queues whose earliest due time is cached in `TaskTimers.quiet_until`.

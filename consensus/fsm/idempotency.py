@@ -84,6 +84,7 @@ def _store_result(store: Store, key: str, digest: bytes, result: Done, principal
     )
     store.idempotency.put(key, record)
     store.idempotency_index.add(record)
+    store.timers.expect(record.until)
 
 
 def expire_one(store: Store) -> bool:

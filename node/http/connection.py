@@ -190,7 +190,7 @@ class HttpConnection(web.RequestHandler):
             raise _head_too_large(self._limits)
 
     def mark_established(self) -> None:
-        """Record that the client has sent a complete request or has authenticated."""
+        """Record that the client has sent a complete request or has authenticated, which lifts its deadline."""
         self._limiter.mark_established(self.slot)
 
     def certificate(self) -> dict[str, Any] | None:

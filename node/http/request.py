@@ -246,10 +246,6 @@ class HttpRequest:
         """Let this request finish even if it revokes the caller's own credential."""
         self.connection.token_hash = self.connection.client_certificate = self.connection.forwarded_certificate = None
 
-    def mark_established(self) -> None:
-        """Record that the whole request has arrived, so that the deadline for new connections no longer applies."""
-        self.connection.mark_established()
-
     async def json_body(self) -> bytes:
         """Read the body, enforcing the JSON content type and the size and time limits."""
         kind = self.content_type()
@@ -292,7 +288,7 @@ class HttpRequest:
 
     async def stream_body(self) -> AsyncIterator[bytes]:
         """Yield the body as it arrives, without keeping it. Whoever receives it must limit its size."""
-        self.mark_established()
+        self.connection.mark_established()
         if not self._unread:
             await self.send_continue()
         while self._unread:
@@ -323,7 +319,7 @@ class HttpRequest:
                 self._unread = [data]
                 raise _body_too_large(limit)
             self.permit.reserve_body(len(data))
-            self.mark_established()
+            self.connection.mark_established()
             return data
         await self._before_body(limit)
         chunks: list[bytes] = []
@@ -339,7 +335,7 @@ class HttpRequest:
                     chunks.append(chunk)
         except TimeoutError:
             raise _body_timeout(self._limits.body_s) from None
-        self.mark_established()
+        self.connection.mark_established()
         await self.permit.wait_for_turn()  # Many bodies can complete in the same iteration of the event loop.
         return b"".join(chunks)
 

@@ -101,9 +101,10 @@ def authorize_query(endpoint: Endpoint[Any], request: HttpRequest) -> Query:
 
 def _check_path(endpoint: Endpoint[Any], request: HttpRequest) -> None:
     for parameter, text in zip(endpoint.path_parameters, request.path_params, strict=True):
-        if parameter.kind is UlidString and not is_task_id(text):
+        if parameter.kind is not UlidString:
+            parse_parameter(parameter.field, text, parameter.kind)
+        elif not is_task_id(text):
             raise no_such_task(text)
-        parse_parameter(parameter.field, text, parameter.kind)
 
 
 async def prepare_read(service: HttpService, request: HttpRequest, consistency: str = "linearizable") -> int:

@@ -327,7 +327,7 @@ class HttpServer:
             if route.endpoint.name not in allowed:
                 raise problem_from_outcome(refusal)
         if principal != ANONYMOUS or not request.raw.can_read_body:
-            request.mark_established()
+            request.connection.mark_established()
         permit = self._service.admission.admit_request(route.endpoint)
         request.caller, request.permit = caller, permit
         status = INTERNAL_ERROR.status
@@ -363,14 +363,14 @@ class HttpServer:
     def _route(self, route: Route, request: HttpRequest) -> Awaitable[web.StreamResponse]:
         if self._service.shards.enabled:
             return route_to_shard(self._service, route, request)
-        if request.is_forwarded and request.shard:
+        if not request.shard:
+            return route.handler(self._service, request)
+        if request.is_forwarded:
             detail = (
                 f"peer {self._service.peer.id} is not in shard {request.shard[:64]!r}, because its file has no shards"
             )
             raise ProblemError(503, "wrong_shard", detail, retry_after_s=1)
-        if request.shard:
-            raise invalid_field(SHARD_HEADER, "this cluster has no shards; remove `--shard` or the header")
-        return route.handler(self._service, request)
+        raise invalid_field(SHARD_HEADER, "this cluster has no shards; remove `--shard` or the header")
 
     async def _authenticate(self, request: HttpRequest) -> Caller:
         connection = request.connection

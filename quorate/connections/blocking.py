@@ -31,6 +31,8 @@ from quorate.connections.tls_errors import explain_validity_error
 
 READ_BYTES = 64 * 1024
 MAX_SOCKET_TIMEOUT_S = 1_000_000.0
+_NO_RETRIES = urllib3.Retry(False)
+_LINE_BREAK = re.compile(r"[\r\n\0]")
 
 
 class Exchange:
@@ -62,7 +64,7 @@ class Exchange:
                 target,
                 body,
                 {name: _encode_header(name, value) for name, value in headers.items()},
-                retries=False,
+                retries=_NO_RETRIES,
                 redirect=False,
                 timeout=timeout,
                 preload_content=False,
@@ -159,9 +161,17 @@ class _Connection(HTTPConnection):
             self.connect()
         self._exchange: Exchange = body.exchange
         self._native_thread, self.timeout = threading.get_native_id(), self._exchange.attach(self.sock)
+        self._unsent: list[bytes] = []
+        super().request(method, url, body or None, *args, **kwargs)
+        parts, self._unsent = self._unsent, []
         # A server may respond to a large request and disconnect without reading all of it.
         with contextlib.suppress(ConnectionError, ssl.SSLEOFError):
-            super().request(method, url, body or None, *args, **kwargs)
+            for part in parts if len(body) > READ_BYTES else [b"".join(parts)]:
+                self.sock.sendall(part)
+
+    def send(self, data: Any) -> None:
+        """Collect the headers and the body. Sending a short request in one write wakes the server only once."""
+        self._unsent.append(data)
 
     @property
     def is_connected(self) -> bool:
@@ -191,7 +201,7 @@ def create_pool(endpoint: str, tls: ssl.SSLContext | None, size: int) -> urllib3
 
 def _encode_header(name: str, value: str) -> str:
     """Return the text that `http.client`, which uses Latin-1, sends as the UTF-8 encoding of `value`."""
-    if re.search(r"[\r\n\0]", value):
+    if _LINE_BREAK.search(value):
         raise ValueError(f"the value of the {name} header contains a line break or a null character")
     return value.encode(errors="surrogateescape").decode("latin-1")
 

@@ -155,7 +155,7 @@ async def _send(service: HttpService, request: HttpRequest, backup: BackupStream
             "Quorate-Index": str(backup.header.index),
         }
     )
-    request.mark_established()
+    request.connection.mark_established()
     await response.prepare(request.raw)
     for chunk in backup.chunks():
         await (response.write(chunk) if chunk else _fetch_blob(service, backup.next_blob))

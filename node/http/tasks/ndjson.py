@@ -208,7 +208,7 @@ class _SubmitStream:
         await self._response.write(data)
 
     async def _start(self) -> None:
-        self._request.mark_established()
+        self._request.connection.mark_established()
         self._response.headers.update(self._service.submission_headers(self._request))
         if self._index:
             self._response.headers["Quorate-Index"] = str(self._index)

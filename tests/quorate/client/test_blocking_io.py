@@ -197,6 +197,20 @@ def recorded_backend(response: bytes) -> Iterator[tuple[blocking_backend.Blockin
 NO_CONTENT = b"HTTP/1.1 204 No Content\r\n\r\n"
 
 
+def test_headers_and_short_body_are_sent_in_one_write(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    writes: list[bytes] = []
+    send_all = socket.socket.sendall
+
+    def record(connection: socket.socket, data: bytes) -> None:
+        writes.append(data)
+        send_all(connection, data)
+
+    monkeypatch.setattr(socket.socket, "sendall", record)
+    client.submit("builtin.noop")
+    (request,) = [data for data in writes if data.startswith(b"POST /v1/tasks ")]
+    assert b"builtin.noop" in request
+
+
 def test_request_without_response_is_not_repeated() -> None:
     with recorded_backend(b"") as (backend, url, requests), pytest.raises(ConnectionError, match="closed connection"):
         backend.run(exchange_once(backend, url))
