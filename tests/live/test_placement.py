@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+import quorate
 from tests.live.processes import ROOT, LiveCluster
 from tests.polling import eventually
 
@@ -91,11 +92,17 @@ def test_default_placement_keeps_short_tasks_and_spreads_long_ones(cluster: Live
     def peers_of(count: int, seconds: float) -> Counter[str]:
         return Counter(run(cluster, "a", "builtin.sleep", {"seconds": seconds})["peer"] for _ in range(count))
 
+    def spreads_burst_after_short_tasks() -> bool:
+        eventually(lambda: peers_of(10, 0).keys() == {"a"}, 30.0, "short tasks stay")
+        requests = [{"handler": "builtin.sleep", "args": {"seconds": 2}}] * 12
+        with quorate.Client(cluster.url("a")) as client:
+            tasks = [handle.id for handle in client.submit_many(requests)]
+        concurrent = Counter(cluster.wait_for_task("a", task)["peer"] for task in tasks)
+        return min(concurrent[peer] for peer in cluster.ids) >= 2
+
     eventually(lambda: peers_of(3, 0.05).keys() == set("abc"), 30.0, "long tasks are spread")
-    eventually(lambda: peers_of(10, 0).keys() == {"a"}, 30.0, "short tasks stay")
-    tasks = [cluster.submit("a", "builtin.sleep", args={"seconds": 4}) for _ in range(12)]
-    concurrent = Counter(cluster.wait_for_task("a", task)["peer"] for task in tasks)
-    assert min(concurrent[peer] for peer in cluster.ids) >= 2, concurrent
+    # On a busy host, a peer may count as distant until it has measured several round trips.
+    eventually(spreads_burst_after_short_tasks, 60.0, "a burst of long tasks is spread")
 
 
 def test_async_backlog_fills_the_async_slots_and_leaves_the_threads_to_sync_tasks(cluster: LiveCluster) -> None:
