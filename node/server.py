@@ -75,7 +75,7 @@ from quorate.node.workers.pool import OnDone, WorkerPool
 from quorate.scheduling.model import ulid
 from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.handler import Handler, HandlerDefinition
-from quorate.scheduling.model.hlc import format_rfc3339, wall_ms_of
+from quorate.scheduling.model.hlc import format_rfc3339
 from quorate.scheduling.model.task import AttemptOutcome, Stopping, Task, TaskError, TaskId
 
 if TYPE_CHECKING:
@@ -279,9 +279,8 @@ class Node:
         self._cleanups.append(self.blobs.close)
 
     def _clear_blob_inbox(self) -> None:
-        started = [wall_ms_of(task.started_stamp) for task in self.peer.machine.running_on(self.me.id)]
-        running_s = max(0, self.peer.wall_ms() - min(started)) / 1000 if started else 0
-        self.blobs.run(partial(self.blobs.files.clear_inbox, blobs.ABANDONED_S + running_s), lambda _result: None)
+        running = [task.id for task in self.peer.machine.running_on(self.me.id)]
+        self.blobs.run(partial(self.blobs.files.clear_inbox, blobs.ABANDONED_S, running), lambda _result: None)
 
     def _open_task_logs(self) -> None:
         self._task_logs = TaskLogStore(self.pool.settings.task_log_directory, self.config.limits)

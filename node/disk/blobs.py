@@ -12,7 +12,7 @@ import os
 import re
 import shutil
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
@@ -23,10 +23,13 @@ from quorate.node.system.private_files import create_private_directory, open_pri
 from quorate.platforms import flush_directory, flush_file
 
 DIRECTORY_NAME = "blobs"
+INBOX_NAME = "inbox"
+WRITTEN_SUFFIX = ".written"
+"""Follows a task's ID in the name of the file that lists the blobs that its running attempt has written."""
 READ_BYTES = 256 * 1024
 THREADS = 4
 ABANDONED_S = 600.0
-"""The age at which a file in the inbox is deleted, unless a running attempt may have written it."""
+"""The age at which a file in the inbox is deleted, unless a running attempt has written it."""
 
 T = TypeVar("T")
 
@@ -35,7 +38,7 @@ class BlobDirectory:
     """Implements `BlobFiles`. A write fails if it would leave less than `floor_bytes` free on the disk."""
 
     def __init__(self, path: Path, floor_bytes: int = 0) -> None:
-        self.path, self._inbox = path, path / "inbox"
+        self.path, self._inbox = path, path / INBOX_NAME
         self.floor_bytes = floor_bytes
 
     def prepare(self) -> None:
@@ -46,9 +49,14 @@ class BlobDirectory:
         flush_directory(self.path)  # An earlier process may have died between naming a file and flushing the name.
         self.clear_inbox(0)
 
-    def clear_inbox(self, age_s: float) -> None:
+    def clear_inbox(self, age_s: float, running: Iterable[str] = ()) -> None:
+        """Delete the old files in the inbox, except for those that the attempts of the `running` tasks have written."""
+        kept = set[str]()
+        for task in running:
+            with contextlib.suppress(FileNotFoundError):
+                kept.update([task + WRITTEN_SUFFIX, *(self._inbox / (task + WRITTEN_SUFFIX)).read_text().split()])
         for name, found_age_s in self._scan_inbox():
-            if not age_s or found_age_s > age_s:
+            if name not in kept and (not age_s or found_age_s > age_s):
                 self.discard(name)
 
     def list_inbox(self) -> list[BlobId]:
@@ -132,6 +140,29 @@ class BlobDirectory:
 
     def discard(self, blob: BlobId) -> None:
         (self._inbox / blob).unlink(missing_ok=True)
+
+
+class AttemptFiles:
+    """Gives one attempt access to the blobs, and keeps those that it writes for as long as it runs."""
+
+    __slots__ = ("_directory", "_has_written", "_task")
+
+    def __init__(self, directory: BlobDirectory, task: str) -> None:
+        self._directory, self._task, self._has_written = directory, task, False
+
+    def read(self, blob: BlobId, offset: int = 0, size: int = -1) -> bytes:
+        return self._directory.read(blob, offset, size)
+
+    def write(self, namespace: str, data: bytes) -> BlobId:
+        blob, self._has_written = self._directory.write(namespace, data), True
+        with open(self._directory.path / INBOX_NAME / (self._task + WRITTEN_SUFFIX), "a", opener=open_private) as file:
+            file.write(blob + "\n")
+        return blob
+
+    def close(self) -> None:
+        if self._has_written:
+            with contextlib.suppress(OSError):
+                self._directory.discard(self._task + WRITTEN_SUFFIX)
 
 
 def _is_intact(blob: BlobId, file: IO[bytes]) -> bool:

@@ -37,7 +37,7 @@ from quorate.consensus.protocol.commands import Refused, Unknown
 from quorate.consensus.protocol.handler_rpc import RPC_TIMEOUT_S, RpcRequest, RpcResponse
 from quorate.consensus.protocol.telemetry import LineLevel, Progress
 from quorate.conversion.blobs import REFERENCE_MARKER, find_blobs
-from quorate.node.disk.blobs import BlobDirectory
+from quorate.node.disk.blobs import AttemptFiles, BlobDirectory
 from quorate.node.handlers.context import Context, current_or_none, set_current
 from quorate.node.handlers.registry import HandlerModuleError, HandlerRegistry
 from quorate.node.handlers.signals import LeaseSignal
@@ -336,7 +336,7 @@ class AttemptRunner:
         if len(_namespaces) < 2:
             _namespaces.add(attempt.namespace)
         context.channel = context.recorder = channel = AttemptChannel(self, attempt)
-        context.blob_files = self._blob_files
+        context.blob_files = AttemptFiles(self._blob_files, attempt.task)
         context.hooks = self._registry.hooks
         context.find_handler = self._registry.get
         if attempt.fence:  # An attempt without a fencing token started without a lease.
@@ -402,6 +402,8 @@ class AttemptRunner:
             os._exit(0)  # The handler called `os.fork()` and returned in the child as well.
         active = self._active.pop(message.slot)
         active.context.recorder = active.channel.task = None
+        if isinstance(files := active.context.blob_files, AttemptFiles):
+            files.close()
         self._async_slots.discard(message.slot)
         try:
             self._send(message, batch)
