@@ -1,6 +1,7 @@
 """Tests for bulk actions through the client and the CLI."""
 
 import asyncio
+import time
 from collections.abc import AsyncIterator
 from datetime import UTC, datetime
 from typing import Any
@@ -14,11 +15,13 @@ from quorate.cli.app import quorate as command
 from quorate.cli.common.errors import ExitCode
 from quorate.client.aio import AsyncClient
 from quorate.client.blocking import Bulk
+from quorate.client.protocol.failover import Failover
 from quorate.client.protocol.filters import build_query
 from quorate.errors import RequestRejectedError
 from quorate.node.http.tasks import bulk
 from quorate.scheduling.model.task import State
 from tests.node.http.conftest import Site, open_site, site  # noqa: F401  # fixtures
+from tests.polling import wait_until
 
 ADDRESS = "http://127.0.0.1:{}"
 
@@ -43,9 +46,19 @@ async def test_report_counts_outcomes_and_lists_rejections(site: Site, client: A
 
 
 async def test_preview_of_a_long_history_outlasts_the_timeout(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:  # noqa: F811
-    async def fetch_slowly(*_arguments: object) -> list[Any]:
-        return await asyncio.sleep(2.5, [])
+    probed_at: list[float] = []
+    on_progress = Failover.on_progress
 
+    def record_probe(failover: Failover, *arguments: Any) -> None:
+        probed_at.append(time.monotonic())
+        on_progress(failover, *arguments)
+
+    async def fetch_slowly(*_arguments: object) -> list[Any]:
+        timeout_at = time.monotonic() + 2
+        await wait_until(lambda: probed_at and probed_at[-1] > timeout_at)
+        return []
+
+    monkeypatch.setattr(Failover, "on_progress", record_probe)
     monkeypatch.setattr(bulk, "_fetch_page", fetch_slowly)
     async with AsyncClient(ADDRESS.format(site.port), timeout=2) as client:
         assert (await client.bulk.preview("purge", all=True)).matched == 0

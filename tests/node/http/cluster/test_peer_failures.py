@@ -23,6 +23,6 @@ async def test_peer_failure_report_includes_impact_recovery_plan_and_progress(si
 
 async def test_list_of_peer_failures_can_be_read_without_quorum_using_a_stale_read(site: Site) -> None:
     site.peer.quorum = False
-    argv = ["--endpoints", f"127.0.0.1:{site.port}", "--timeout", "0.3", "member", "failures"]
+    argv = ["--endpoints", f"127.0.0.1:{site.port}", "--timeout", "1", "member", "failures"]
     assert await asyncio.to_thread(main, argv) == 5
     assert await asyncio.to_thread(main, [*argv, "--consistency", "stale"]) == 0

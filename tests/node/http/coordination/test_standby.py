@@ -213,7 +213,7 @@ async def test_active_instance_resigns_and_reraises_when_its_code_loses_an_unrel
     ("overrides", "message"),
     [
         ({"group": ""}, "group_id: got ''"),
-        ({"group": "a/b"}, "group_id: got 'a/b', expected a name without `/`"),
+        ({"group": "a/b"}, "group_id: got 'a/b', expected a name of 1 to 127 characters without `/`"),
         ({"task": "t" * 128}, "task_id"),
         ({"liveness_check_interval": 1}, "liveness_check_interval: got 1, expected 2 to"),
         ({"heartbeat_frequency": 29}, "heartbeat_frequency"),
