@@ -233,11 +233,12 @@ def two_disks_replaced_at_once() -> None:
     interceptor = MessageInterceptor(cluster.world)
     configs: dict[int, set[int]] = {}
 
-    def rule(_source: PeerId, _target: PeerId, message: Message) -> Message:
+    def rule(source: PeerId, _target: PeerId, message: Message) -> Message:
         if isinstance(message, AppendEntries):
             known = configs.setdefault(message.term, set())
             known |= {index for command, index, _ in message.entries if command[:1] == CONFIG}
-            open_ = sorted(index for index in known if index > message.commit)
+            # The commit index in a message lags behind the leader's own if the follower is not waiting for it.
+            open_ = sorted(index for index in known if index > cluster.peer(source).raft.commit_index)
             require(
                 len(open_) < 2,
                 "single_membership_change",
