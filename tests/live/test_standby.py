@@ -139,7 +139,7 @@ def test_election_does_not_postpone_takeover(tmp_path: Path) -> None:
     [
         (["billing", "invoices", "--", "sh", "-c", "exit 9"], 9, ""),
         (["billing", "invoices"], 1, "Put it after `--`"),
-        (["billing", "--", "true"], 1, "task_id: got nothing"),
+        (["billing", "--", "true"], 1, "task_id: required key is missing"),
         (["billing", "invoices", "--liveness-check-interval", "1", "--", "true"], 1, "expected 2 to"),
         (["billing", "invoices", "--grace", "60", "--", "true"], 1, "--grace"),
         (["billing", "unused", "--status"], 3, "No instances are running for billing/unused"),
