@@ -78,7 +78,8 @@ def test_clone_is_rejected_and_the_original_can_restart_or_move(cluster: LiveClu
     try:
         elsewhere.start("c")
         eventually(lambda: "peer_cloned" in elsewhere.log("c"), 30.0, "the clone is told what it is")
-        assert elsewhere.request("c", "GET", "/v1/health")[1]["problems"][0]["kind"] == "peer_rejected"
+        health = eventually(lambda: elsewhere.request("c", "GET", "/v1/health")[1], 30.0, "the clone serves HTTP")
+        assert health["problems"][0]["kind"] == "peer_rejected"
         status, problem = elsewhere.request("c", "POST", "/v1/tasks?accept=local", {"handler": "builtin.noop"})
         assert (status, "is a clone" in problem["detail"]) == (503, True)
         cluster.wait_for_task("c", cluster.submit("c", "builtin.noop"))
