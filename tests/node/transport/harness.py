@@ -2,7 +2,7 @@
 
 import random
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 
 from quorate.consensus.protocol.lineage import Lineage
 from quorate.consensus.protocol.messages import Hello
@@ -42,10 +42,8 @@ class TransportHarness:
 
 @asynccontextmanager
 async def running(*members: TransportHarness) -> AsyncIterator[None]:
-    for member in members:
-        await member.transport.start()
-    try:
-        yield
-    finally:
+    async with AsyncExitStack() as stack:
         for member in members:
-            await member.transport.close()
+            await member.transport.start()
+            stack.push_async_callback(member.transport.close)
+        yield
