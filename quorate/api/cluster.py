@@ -230,6 +230,7 @@ class PeerAddressInfo(msgspec.Struct):
     """The HTTP address that a cluster member announced.
 
     Attributes:
+        http: The address as `host:port`.
         incarnation: The peer's restart counter when it announced the address. A higher value means a newer address.
     """
 

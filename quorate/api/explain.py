@@ -224,6 +224,7 @@ class PlacementInfo(msgspec.Struct):
         id: Task ID.
         state: State of the task.
         reason: Why the task is in this state.
+        strategy: Distribution strategy that ranked the peers.
         recommended: Suitable peers, best first.
         unsuitable: All other peers.
         requires: Resources that each attempt reserves.

@@ -250,6 +250,7 @@ class OutboxInfo(msgspec.Struct):
 
     Attributes:
         waiting: Total number of undelivered entries in the caller's namespaces.
+        entries: The entries on this page.
         cursor: Cursor of the next page. Null on the last page.
     """
 
