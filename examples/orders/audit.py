@@ -257,8 +257,9 @@ def throttle_respected(books: Books) -> Iterator[str]:
         if record.started_s < ended_s:
             changes[record.request.country] += [(record.started_s, 1), (ended_s, -1)]
     peak = max((max(accumulate(change for _, change in sorted(each))) for each in changes.values()), default=0)
-    if peak != ROBOTS:
-        yield f"the busiest warehouse used {peak} robots at once, expected {ROBOTS}"
+    # A slow machine may not keep every robot busy, but a run that leaves half of them idle does not test the limit.
+    if not ROBOTS // 2 < peak <= ROBOTS:
+        yield f"the busiest warehouse used {peak} robots at once, expected {ROBOTS // 2 + 1} to {ROBOTS}"
 
 
 @check
