@@ -88,10 +88,10 @@ class ControlCommands:
             self._gc_ms = self._gc_sum_ms = 0.0
             return stats
         if command == "snapshot":
-            raft.snapshot_now()
+            raft.compaction.request_snapshot()
             self._node.driver.wake()
             return {"started": True}
-        return {"leader": raft.leader, "term": raft.term, "snapshots": raft.counters["snapshots_taken"]}
+        return {"leader": raft.leader, "term": raft.term, "snapshots": raft.counters.snapshots_taken}
 
 
 async def serve(file: Path, peer_id: str) -> None:

@@ -1,4 +1,4 @@
-"""One member of the cluster, composed of six components and driven from outside.
+"""One member of the cluster, composed of components and driven from outside.
 
 Invariants:
 
@@ -7,21 +7,38 @@ Invariants:
 - Each reply callback is invoked exactly once, from `step()` or from an input method.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
+from math import inf
 from typing import Any, get_args
 
 from msgspec.structs import replace
 
-from quorate.consensus.admin import Admin
+from quorate.consensus.admin.backup import BackupService
+from quorate.consensus.admin.clones import CloneGuard
+from quorate.consensus.admin.membership import MembershipManager
+from quorate.consensus.admin.supersession import SupersessionDetector
+from quorate.consensus.admin.upgrade import UpgradeManager
 from quorate.consensus.admin.validation import MessageValidator
-from quorate.consensus.execution import Execution
+from quorate.consensus.execution.attempts import AttemptManager
+from quorate.consensus.execution.drain import DrainDeadline
+from quorate.consensus.execution.handler_rpc import HandlerRpcService
+from quorate.consensus.execution.journals import JournalService
+from quorate.consensus.execution.placement import LoadMeter
+from quorate.consensus.execution.plugins import TaskAnnotator
+from quorate.consensus.execution.proctor import Proctor
 from quorate.consensus.fsm import StateMachine
-from quorate.consensus.intake import Intake
-from quorate.consensus.islands import Islands
+from quorate.consensus.intake.keepalive import KeepaliveBatcher
+from quorate.consensus.intake.tasks import Intake
+from quorate.consensus.islands.island_mode import Island
+from quorate.consensus.islands.outbox import Outbox
 from quorate.consensus.islands.runner import NO_FENCE
-from quorate.consensus.leader import Leadership
+from quorate.consensus.islands.upload import ResultUploader
+from quorate.consensus.leader.cron import CronScheduler
+from quorate.consensus.leader.leader import Leader
+from quorate.consensus.leader.status_reports import StatusReporter
+from quorate.consensus.leader.transfer import ManualTransfers
 from quorate.consensus.protocol import codec, messages
-from quorate.consensus.protocol.commands import Command, PeerDescriptor, Refused
+from quorate.consensus.protocol.commands import PeerDescriptor, Refused
 from quorate.consensus.protocol.lineage import Lineage
 from quorate.consensus.protocol.messages import Hello
 from quorate.consensus.protocol.ports import PeerId, Ports
@@ -29,15 +46,13 @@ from quorate.consensus.protocol.revocations import Certificate, is_certificate_r
 from quorate.consensus.raft import StartupRecovery
 from quorate.consensus.replica.proposer import Reply
 from quorate.consensus.replica.reactor import EventSink, Subscription, TaskCallback
-from quorate.consensus.replica.reads import ReadReply
 from quorate.consensus.replica.replica import Replica
 from quorate.consensus.replica.settings import PeerSettings
 from quorate.consensus.status import PeerStatus, status_of
 from quorate.scheduling.cron.schedule import define_schedules
 from quorate.scheduling.model import hlc
-from quorate.scheduling.model.task import TERMINAL_STATES, AttemptOutcome, NewTask, Stopping, Task, TaskId
+from quorate.scheduling.model.task import TERMINAL_STATES, AttemptOutcome, Stopping, TaskId
 
-NEVER = float("inf")
 WAITING_LINGER_S = 0.1
 """How long a peer continues to ask for immediate commits after a client has waited for one."""
 
@@ -58,10 +73,11 @@ class Peer:
         self.settings = settings
         self.ports = ports
         self.now = ports.clock.monotonic
-        self._hit = ports.failpoints.hit
-        self._waiting_until = -NEVER
-        self.replica = Replica(settings, ports, bootstrap=bootstrap, apply=self.apply, can_apply=self.can_apply)
+        self._waiting_until = -inf
+        self.replica = Replica(settings, ports, self.apply, self.can_apply, bootstrap=bootstrap)
         self.raft = self.replica.raft
+        self.cluster = settings.cluster
+        self.new_id, self.find, self.read = self.replica.new_id, self.replica.find, self.replica.read
         self.on_retired: Callable[[], None] = lambda: None
         """Called when this peer stops serving for good. See `Replica.retirement`."""
         self.on_waiting: Callable[[], None] = lambda: None
@@ -74,17 +90,60 @@ class Peer:
         replica = self.replica
         recovery = replica.open()
         self.blobs = replica.blobs
-        self.execution = Execution(replica)
-        self.intake = Intake(replica, self.execution)
-        self.leadership = Leadership(replica, self.execution.annotator.priority_offsets, self.execution.meter)
-        self.admin = Admin(replica, self.execution)
-        self.islands = Islands(replica, self.execution, self.intake)
+        self.annotator = TaskAnnotator(replica)
+        self.meter = LoadMeter(replica.now())
+        self.proctor = Proctor(replica)
+        self.attempts = AttemptManager(replica, self.proctor, self.meter, self.annotator)
+        self.drain = DrainDeadline(replica, self.attempts)
+        self.journals = JournalService(replica, self.attempts, self.annotator)
+        self.handler_rpc = HandlerRpcService(replica, self.journals)
+        self.intake = Intake(replica, self.attempts, self.annotator)
+        self.client_keepalives = KeepaliveBatcher(replica)
+        self.leader = Leader(replica)
+        self.cron = CronScheduler(replica, self.leader, self.annotator)
+        self.reporter = StatusReporter(replica, self.leader, self.meter)
+        self.transfers = ManualTransfers(replica, self.leader.transfer_policy)
+        self.upgrades = UpgradeManager(replica, self.proctor)
+        self.membership = MembershipManager(replica, self.upgrades)
+        self.backups = BackupService(replica)
+        self.clones = CloneGuard(replica)
+        self.supersession = SupersessionDetector(replica, self._stop_work)
+        self.outbox = Outbox(replica, self.intake)
+        self.island = Island(replica, self.proctor, self.attempts, self.outbox)
+        self.uploader = ResultUploader(replica, self.attempts, self.outbox, self.island)
+        self.submit, self.retry, self.propose = self.intake.submit, self.intake.retry, self.intake.propose
+        self.scheduling_ms = self.leader.scheduling_ms
+        self.on_flushed = self.raft.flushed
         self._validator = MessageValidator(replica)
         self._connect_callbacks()
-        self._register_ticks()
-        self._handlers = self._message_handlers()
-        self.admin.supersession.open()
-        if self.raft.contradiction:
+        replica.handlers = self._message_handlers()
+        replica.ticker.register(
+            first=(
+                self.proctor,
+                self.drain,
+                self.attempts,
+                self.intake,
+                self.outbox,
+                self.handler_rpc,
+                self.journals,
+                replica.backfill,
+                replica.blobs,
+                self.client_keepalives,
+                replica.keepalives,
+            ),
+            last=(
+                self.island,
+                self.uploader,
+                self.transfers,
+                self.backups,
+                self.reporter,
+                self.membership,
+                self.upgrades,
+                self.supersession,
+            ),
+        )
+        self.supersession.open()
+        if self.raft.forks.contradiction:
             self._on_contradicted()
         return recovery
 
@@ -93,70 +152,33 @@ class Peer:
 
         These callbacks cannot be constructor arguments, because their targets are built later.
         """
-        attempts = self.execution.attempts
-        self.replica.forwarder.send_to_local_leader = self.leadership.leader.accept_local
-        self.replica.keepalives.send_to_local_leader = self.leadership.leader.leases.on_keepalive
-        self.replica.proposer.wait_for_level = self.admin.upgrades.wait_for_level
-        self.replica.on_snapshot_installed = attempts.resync
-        self.execution.proctor.on_lease_lost = attempts.on_lease_lost
-        self.raft.set_waiting_check(self._sample_waiting)
-        attempts.island = self.islands.island
-        self.blobs.offline_blobs = self.islands.list_blobs
-        self.islands.outbox.island = self.islands.island
-        self.admin.supersession.on_superseded = self._stop_work
-        self.raft.when_contradicted(self._on_contradicted)
-        self.raft.when_reverted(self.execution.proctor.restart)
+        self.replica.proposer.wait_for_level = self.upgrades.wait_for_level
+        self.replica.on_snapshot_installed = self.attempts.resync
+        self.proctor.on_lease_lost = self.attempts.on_lease_lost
+        self.attempts.island = self.outbox.island = self.island
+        self.blobs.offline_blobs = self.island.list_blobs
+        self.raft.follower.is_waiting = self._sample_waiting
+        self.raft.forks.on_contradicted = self._on_contradicted
+        self.raft.rollback.on_reverted = self.proctor.restart
 
     def _on_contradicted(self) -> None:
-        self.replica.divergence.quarantined = self.raft.contradiction
-        self.replica.retire(Refused("quarantined", self.raft.contradiction))
-        for peer in sorted(self.raft.contacts):
-            self.raft.disconnect(peer)
+        self.replica.divergence.quarantined = self.raft.forks.contradiction
+        self.replica.retire(Refused("quarantined", self.raft.forks.contradiction))
+        self.raft.contacts.disconnect(self.raft.contacts.peers)
         self._stop_work()
 
     def _stop_work(self) -> None:
         """Take the leases from all running attempts, because this peer has left the cluster that granted them."""
-        self.execution.proctor.distrust(self.now())
-        self.islands.island.shut_down()
-        self.leadership.leader.on_connection_change()
+        self.proctor.distrust(self.now())
+        self.island.shut_down()
+        self.leader.on_connection_change()
         self.on_retired()
 
-    def _register_ticks(self) -> None:
-        self.replica.ticker.register(
-            first=(
-                self.execution.proctor,
-                self.execution.drain,
-                self.execution.attempts,
-                self.intake.submitter,
-                self.islands.outbox,
-                self.execution.handler_rpc,
-                self.execution.journals,
-                self.replica.backfill,
-                self.replica.blobs,
-                self.intake.keepalives,
-                self.replica.keepalives,
-            ),
-            last=(
-                self.islands.island,
-                self.islands.uploader,
-                self.leadership.transfers,
-                self.admin.backups,
-                self.leadership.reporter,
-                self.admin.membership,
-                self.admin.upgrades,
-                self.admin.supersession,
-            ),
-        )
-
     def _message_handlers(self) -> Mapping[type, Callable[[PeerId, Any], object]]:
-        replica, leader, transfers = self.replica, self.leadership.leader, self.leadership.transfers
-        membership = self.admin.membership
-
-        def on_forward_rejected(_sender: PeerId, message: messages.ForwardRejected) -> None:
-            replica.proposer.on_rejected(message.numbers, message.reason, self.now())
+        replica, leader, transfers, membership = self.replica, self.leader, self.transfers, self.membership
 
         def on_status_reply(sender: PeerId, message: messages.StatusReportReply) -> None:
-            self.execution.meter.record_round_trip(sender, self.now() - message.report_sent_at)
+            self.meter.record_round_trip(sender, self.now() - message.report_sent_at)
             leader.on_status_reply(sender, message)
 
         def on_telemetry(sender: PeerId, message: messages.TelemetryMessage) -> None:
@@ -165,7 +187,7 @@ class Peer:
         return dict.fromkeys(get_args(messages.RaftMessage), self.raft.receive) | {
             **dict.fromkeys(get_args(messages.TelemetryMessage), on_telemetry),
             messages.Forward: leader.on_forward,
-            messages.ForwardRejected: on_forward_rejected,
+            messages.ForwardRejected: leader.on_forward_rejected,
             messages.Keepalive: leader.leases.on_keepalive,
             messages.KeepaliveReply: replica.keepalives.on_reply,
             messages.HistoryRequest: replica.backfill.on_request,
@@ -174,27 +196,22 @@ class Peer:
             messages.BlobChunk: replica.blobs.transfers.on_chunk,
             messages.StatusReport: leader.on_status_report,
             messages.StatusReportReply: on_status_reply,
-            messages.ConfirmClaims: self.execution.attempts.delegated.on_confirmed,
+            messages.ConfirmClaims: self.attempts.delegated.on_confirmed,
             messages.TransferLeader: transfers.on_request,
             messages.TransferLeaderReply: transfers.on_reply,
             messages.ConfChangeRequest: membership.on_request,
-            messages.ConfChangeReply: lambda _, message: membership.on_reply(message),
+            messages.ConfChangeReply: membership.on_reply,
             messages.HashVerdict: replica.divergence.on_verdict,
             messages.ClusterSuperseded: lambda sender, message: self.on_lineage(sender, message.lineage),
-            messages.Ping: self.admin.clones.on_ping,
-            messages.IslandHeartbeat: self.islands.island.on_heartbeat,
+            messages.Ping: self.clones.on_ping,
+            messages.IslandHeartbeat: self.island.on_heartbeat,
         }
 
     # --- inputs from the driver
 
-    @property
-    def can_send_hello(self) -> bool:
-        """Whether this peer's new incarnation (its restart counter) is on disk. No message may be sent before that."""
-        return self.raft.can_send_hello
-
     def hello(self) -> Hello:
         """Build this peer's handshake."""
-        return self.admin.upgrades.annotate_hello(self.raft.hello())
+        return self.upgrades.annotate_hello(self.raft.hello())
 
     def on_hello(self, hello: Hello, certificate: Certificate | None = None) -> str | None:
         """Check another peer's handshake and, with TLS, its certificate. Return the reason to reject it, or None."""
@@ -205,40 +222,40 @@ class Peer:
         except codec.MalformedMessageError as error:
             return f"invalid handshake: {error}"
         self.replica.ticker.request_tick()  # The sender's address may have changed.
-        admin = self.admin
         return (
-            admin.supersession.check_hello(hello)
-            or self.raft.check_bootstrap_id(hello)  # A restored cluster reuses peer IDs, but its peers are not clones.
-            or admin.clones.check_hello(hello)
-            or admin.upgrades.check_hello(hello)
+            self.supersession.check_hello(hello)
+            # A restored cluster reuses peer IDs, but its peers are not clones.
+            or self.raft.bootstrap.check_hello(hello)
+            or self.clones.check_hello(hello)
+            or self.upgrades.check_hello(hello)
             or self.raft.on_hello(hello, certificate)
         )
 
     def on_lineage(self, peer: PeerId, lineage: Lineage, certificate: Certificate | None = None) -> None:
         """Examine the lineage that `peer` sent when it rejected a connection that this peer had dialled."""
         if certificate is None or not is_certificate_revoked(self.raft.config.revocations, certificate):
-            self.admin.supersession.on_lineage(peer, lineage)
+            self.supersession.on_lineage(peer, lineage)
 
     def on_rejected(self, peer: PeerId, reason: str, certificate: Certificate | None = None) -> None:
         """Examine the reason that `peer` gave when it rejected a connection that this peer had dialled."""
         if certificate is not None and is_certificate_revoked(self.raft.config.revocations, certificate):
             return
-        if self.admin.clones.accept_verdict(peer, reason):
+        if self.clones.accept_verdict(peer, reason):
             self.replica.retire(Refused("quarantined", reason))
             self._stop_work()
 
     def on_connected(self, peer: PeerId) -> None:
         if self.replica.retirement:
             return
-        self.admin.clones.on_connected(peer)
+        self.clones.on_connected(peer)
         self.raft.connected(peer)
-        self.leadership.leader.on_connection_change()
+        self.leader.on_connection_change()
 
     def on_disconnected(self, peer: PeerId) -> None:
         self.raft.disconnected(peer)
         if peer == self.raft.leader:
             self.replica.proposer.resend_all()
-        self.leadership.leader.on_connection_change()
+        self.leader.on_connection_change()
 
     def on_frame(self, peer: PeerId, frame: bytes) -> None:
         if self.replica.retirement:
@@ -251,18 +268,15 @@ class Peer:
         except codec.MalformedMessageError as error:
             self.replica.reject_frame(peer, str(error))
             return
-        self._handlers[type(message)](peer, message)
-
-    def on_flushed(self, ticket: int) -> None:
-        self.raft.flushed(ticket)
+        self.replica.handlers[type(message)](peer, message)
 
     def on_work_done(self, task: TaskId, fence: int, outcome: AttemptOutcome | Stopping) -> None:
         if isinstance(outcome, Stopping):
-            self.execution.attempts.on_stopping(task, fence, outcome)
+            self.attempts.on_stopping(task, fence, outcome)
         elif fence == NO_FENCE:
-            self.islands.island.on_work_done(task, fence, outcome)
+            self.island.runner.on_work_done(task, outcome)
         else:
-            self.execution.attempts.on_work_done(task, fence, outcome)
+            self.attempts.on_work_done(task, fence, outcome)
 
     def describe(self, info: PeerDescriptor) -> None:
         """Set or update the address, handlers and resources that this peer advertises.
@@ -277,46 +291,19 @@ class Peer:
             if shard_map is None or shard_map.shard_of(schedule.namespace) == self.settings.shard
         )
         declared = tuple([replace(handler, schedules=()) for handler in info.declared])
-        self.execution.proctor.describe(replace(info, declared=declared, schedules=schedules))
+        self.proctor.describe(replace(info, declared=declared, schedules=schedules))
 
     def set_slots(self, slots: int) -> None:
         """Set the number of attempts that this peer can hold, including prefetched ones."""
-        self.execution.attempts.slots = slots
-        self.execution.proctor.resize(slots)
+        self.attempts.slots = slots
+        self.proctor.resize(slots)
 
     def stop(self, deadline: float, reply: Reply) -> None:
         """Stop claiming tasks and close the session, which requeues the attempts that this peer still holds."""
         self.replica.stopping = True
-        self.execution.proctor.close(deadline, reply)
+        self.proctor.close(deadline, reply)
 
     # --- client requests
-
-    def new_id(self) -> TaskId:
-        """Generate a task ID."""
-        return self.replica.new_id()
-
-    def submit(self, tasks: Sequence[NewTask], deadline: float, reply: Reply, *, is_awaited: bool = False) -> None:
-        """Submit tasks atomically. The result lists their IDs, with the original ID for a repeated idempotency key.
-
-        `is_awaited` means that each task has a caller who is blocked on its result, which favors running it here.
-        """
-        self.intake.submit(tasks, deadline, reply, is_awaited=is_awaited)
-
-    def retry(self, task: TaskId, deadline: float, reply: Reply, key: str = "") -> None:
-        """Retry a failed task with a fresh retry budget. `key` is an optional idempotency key."""
-        self.intake.retry(task, deadline, reply, key)
-
-    def propose(self, command: Command, deadline: float, reply: Reply) -> None:
-        """Replicate a client command that needs no data from the history of finished tasks."""
-        self.intake.propose(command, deadline, reply)
-
-    def read(self, deadline: float, reply: ReadReply) -> None:
-        """Call `reply` with the applied index once reading `machine` is linearizable, or with None on failure."""
-        self.replica.read(deadline, reply)
-
-    def find(self, task: TaskId) -> Task | None:
-        """Look up an active or finished task in the local state and history."""
-        return self.replica.find(task)
 
     def wait(self, task: TaskId, callback: TaskCallback) -> Callable[[], None]:
         """Invoke `callback` once the task has ended, possibly immediately. Return a function that cancels the wait."""
@@ -334,37 +321,19 @@ class Peer:
         return self.replica.reactor.subscribe(after, sink)
 
     def status(self) -> PeerStatus:
-        return status_of(self.replica, self.execution, self.leadership, self.admin, self.islands)
+        return status_of(self.replica, self.proctor, self.leader, self.upgrades, self.island)
 
     def wall_ms(self) -> int:
         """Return the current Unix time in milliseconds, comparable with the timestamps of log entries.
 
         A wrong local clock does not affect it, and it is never earlier than the last applied log entry.
         """
-        return max(self.leadership.leader.wall_ms(), hlc.wall_ms_of(self.machine.stamp))
-
-    def scheduling_ms(self) -> int:
-        """Return the Unix time in milliseconds from which to compute the next occurrence of a schedule."""
-        return self.leadership.leader.scheduling_ms()
+        return max(self.leader.wall_ms(), hlc.wall_ms_of(self.machine.stamp))
 
     @property
     def machine(self) -> StateMachine:
         """The current state machine. Installing a snapshot replaces it."""
         return self.replica.machine
-
-    @property
-    def superseded(self) -> str:
-        """See `Replica.superseded`."""
-        return self.replica.superseded
-
-    @property
-    def retirement(self) -> Refused | None:
-        """See `Replica.retirement`."""
-        return self.replica.retirement
-
-    @property
-    def cluster(self) -> str:
-        return self.settings.cluster
 
     @property
     def isolated_s(self) -> float:
@@ -378,8 +347,8 @@ class Peer:
 
         Idle components are skipped with inline checks, because this is the hot path (see "Stepping" in `DESIGN.md`).
         """
-        raft, replica, leader = self.raft, self.replica, self.leadership.leader
-        ticker, reads, proposer, attempts = replica.ticker, replica.reads, replica.proposer, self.execution.attempts
+        raft, replica, leader = self.raft, self.replica, self.leader
+        ticker, reads, proposer, attempts = replica.ticker, replica.reads, replica.proposer, self.attempts
         if reads.open:
             reads.has_leader = raft.leader is not None
             reads.request_index(self.now())  # The following Raft step sends the request.
@@ -392,14 +361,15 @@ class Peer:
             leader.step(now)
         if now >= ticker.due:
             ticker.begin(now)
-        elif replica.machine.ready_count or attempts.busy or attempts.delegated.due != NEVER:
+        elif replica.machine.ready_count or attempts.busy or attempts.delegated.due != inf:
             attempts.step(now)
         if replica.machine.schedules.records:
-            self.leadership.cron.step(now)
+            self.cron.step(now)
         if reads.open:
-            replica.step_reads(leader_id, now)
+            reads.has_leader = leader_id is not None
+            reads.step(now, raft.applied_index if replica.history_complete else 0)  # Reads can ask for finished tasks.
         if proposer.pending and now >= proposer.due:
-            replica.forwarder.step(leader_id, now)
+            proposer.step(now, leader.accept_local if leader_id == self.id else leader.forward)
         if raft.leading:
             leader.append_batch(now)
         else:
@@ -409,14 +379,14 @@ class Peer:
 
     def wake_at(self) -> float:
         """Return the time at which `step()` must run if no input arrives."""
-        replica, attempts = self.replica, self.execution.attempts
-        wake = min(self.raft.wake_at(), self.leadership.leader.due, attempts.planner.due, attempts.delegated.due)
+        replica, attempts = self.replica, self.attempts
+        wake = min(self.raft.wake_at(), self.leader.due, attempts.planner.due, attempts.delegated.due)
         if replica.reads.open:
             wake = min(wake, replica.reads.wake_at())
         if replica.proposer.pending:
             wake = min(wake, replica.proposer.wake_at())
         if replica.machine.schedules.records:
-            wake = min(wake, self.leadership.cron.wake_at())
+            wake = min(wake, self.cron.wake_at())
         return min(wake, replica.ticker.wake_at()) if replica.ticker.due < wake else wake
 
     def skip_time(self, skipped_s: Mapping[PeerId, float]) -> None:
@@ -425,9 +395,9 @@ class Peer:
         Args:
             skipped_s: The skipped time on the clock of each peer, including this one.
         """
-        self.leadership.leader.skip_time(skipped_s)
-        self.islands.island.runner.skip_time(skipped_s[self.id])
-        self.islands.outbox.skip_time(skipped_s[self.id])
+        self.leader.skip_time(skipped_s)
+        self.island.runner.skip_time(skipped_s[self.id])
+        self.outbox.skip_time(skipped_s[self.id])
         if self.isolated_s > self.settings.island_after_s:
             self.raft.backdate_leader_contact(skipped_s[self.id])
         self.replica.ticker.request_tick()
@@ -442,9 +412,8 @@ class Peer:
         applied = machine.apply(index, term, entry)
         if machine.level != level:
             replica.ticker.request_tick()
-        me, incarnation = self.id, replica.proposer.incarnation
         if applied.ended:
-            self._hit("apply.history")
+            self.ports.failpoints.hit("apply.history")
             self.ports.history.append(index, applied.ended)
             replica.backfill.on_rows_appended(index, machine.elapsed)
         if applied.purged:
@@ -453,31 +422,31 @@ class Peer:
             replica.blobs.on_changed(applied.changed_blobs)
         if applied.changed_peers or applied.changed_clients:
             replica.renewals.on_sessions_changed(applied.changed_clients, replica.now())
-            self.leadership.leader.on_applied(applied)
-        self.execution.attempts.on_events(applied.events)
-        if replica.waiters.by_request:
+            self.leader.on_applied(applied)
+        self.attempts.on_events(applied.events)
+        if replica.waiters:
             replica.waiters.on_events(applied.events)
-        for peer, peer_incarnation, number, outcome in applied.results:
-            if peer == me and peer_incarnation == incarnation:
-                self._hit("batch.reply")
+        for peer, incarnation, number, outcome in applied.results:
+            if peer == self.id and incarnation == replica.proposer.incarnation:
+                self.ports.failpoints.hit("batch.reply")
                 replica.proposer.on_applied(number, outcome, index)
         replica.reactor.publish(index, applied.events)
         self.ports.history.advance(index)
         replica.divergence.on_applied(before, index, machine)
         replica.compact_if_state_shrank()
         if self.raft.leading and (machine.ready_count or machine.stopping or not machine.was_routine):
-            self.raft.expedite()  # Any peer may have to claim a task, stop a handler or enforce a change.
-        if self.execution.journals.polls:
-            self.execution.journals.step(self.now())
+            self.raft.replication.expedite(None)  # Any peer may have to claim, stop or enforce something.
+        if self.journals.polls:
+            self.journals.step(self.now())
         if machine.pauses:
-            self.execution.drain.step(self.now())
+            self.drain.step(self.now())
 
     def _sample_waiting(self) -> bool:
         """Return whether anything but an attempt's completion is waiting for a commit here, or did so recently."""
         replica, now, pending = self.replica, self.now(), len(self.replica.proposer.pending)
-        has_requests = (pending and pending > self.execution.attempts.finishing) or replica.reads.open
-        has_waiters = replica.reactor.waiting or replica.reactor.streams or replica.waiters.by_request
-        if has_requests or has_waiters or self.execution.journals.polls:
+        has_requests = (pending and pending > self.attempts.finishing) or replica.reads.open
+        has_waiters = replica.reactor.waiters or replica.reactor.streams or replica.waiters
+        if has_requests or has_waiters or self.journals.polls:
             self._waiting_until = now + WAITING_LINGER_S
         return now < self._waiting_until
 
@@ -486,4 +455,4 @@ class Peer:
 
         It cannot if it does not support the cluster's feature level, or if its writes to the task history lag too far.
         """
-        return self.admin.upgrades.supports_cluster_level and self.replica.backfill.can_apply()
+        return self.upgrades.supports_cluster_level and self.replica.backfill.can_apply()

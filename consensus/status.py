@@ -4,11 +4,11 @@ from math import isinf
 
 import msgspec
 
-from quorate.consensus.admin import Admin
-from quorate.consensus.execution import Execution
+from quorate.consensus.admin.upgrade import UpgradeManager
 from quorate.consensus.execution.drain import peer_state
-from quorate.consensus.islands import Islands
-from quorate.consensus.leader import Leadership
+from quorate.consensus.execution.proctor import Proctor
+from quorate.consensus.islands.island_mode import Island
+from quorate.consensus.leader.leader import Leader
 from quorate.consensus.raft import Raft
 from quorate.consensus.replica.replica import Replica
 
@@ -85,20 +85,19 @@ LAG_READY = 10_000
 
 
 def status_of(
-    replica: Replica, execution: Execution, leadership: Leadership, admin: Admin, islands: Islands
+    replica: Replica, proctor: Proctor, leader: Leader, upgrades: UpgradeManager, island: Island
 ) -> PeerStatus:
     raft, machine = replica.raft, replica.machine
-    connected = set(raft.connected_peers())
     silent_s = max(0.0, replica.now() - raft.leader_contact)
     members = []
-    links = leadership.leader.known_links()
+    links = leader.known_links()
     config = raft.config.members
     for member in config or replica.settings.voters:
         session = machine.sessions.get(member)
         members.append(
             MemberStatus(
                 id=member,
-                connected=member == replica.settings.me or member in connected,
+                connected=raft.is_reachable(member),
                 voter=raft.is_voter(member),
                 role=config[member].role if member in config else "",
                 session="open" if session else "",
@@ -109,40 +108,28 @@ def status_of(
                 running=session.running if session else 0,
                 version=session.info.version if session else "",
                 address=raft.address_of(member),
-                replication_lag=leadership.leader.replication_lag.get(member),
+                replication_lag=leader.replication_lag.get(member),
                 state=peer_state(machine, member, raft.leader),
-                levels=admin.upgrades.peer_levels.get(member),
+                levels=upgrades.peer_levels.get(member),
                 unreachable=links.get(member),
             )
         )
     lag = raft.commit_index - raft.applied_index
-    session_ok = execution.proctor.trusted(replica.now())
+    session_ok = proctor.trusted(replica.now())
+    quarantined = replica.divergence.quarantined
+    hung = f"a write to the data disk has not completed for {raft.flush_ms / 1000:,.1f} s"
+    history = "complete" if replica.history_complete else "missing task history is being fetched from another peer"
     checks = {
-        "quorum": _check_quorum(raft, silent_s, islands.island.members),
-        "member": _check_membership(
-            replica.settings.me,
-            removed=raft.removed,
-            member=replica.settings.me in config or not raft.bootstrapped,
-            superseded=replica.superseded,
-        ),
+        "quorum": _check_quorum(raft, silent_s, island.members),
+        "member": _check_membership(raft, replica.superseded),
         "applied": ReadinessCheck(lag < LAG_READY, f"{lag} committed log entries are not applied yet"),
         "session": ReadinessCheck(session_ok, "trusted" if session_ok else "this peer has no valid session"),
-        "version": ReadinessCheck(admin.upgrades.supports_cluster_level, admin.upgrades.describe()),
-        "state": ReadinessCheck(
-            not replica.divergence.quarantined,
-            replica.divergence.quarantined or "this peer's state matches the majority's",
-        ),
+        "version": ReadinessCheck(upgrades.supports_cluster_level, upgrades.describe()),
+        "state": ReadinessCheck(not quarantined, quarantined or "this peer's state matches the majority's"),
         "flush": ReadinessCheck(
-            not raft.is_disk_hung,
-            f"a write to the data disk has not completed for {raft.flush_ms / 1000:,.1f} s"
-            if raft.is_disk_hung
-            else "the data disk is completing writes",
+            not raft.is_disk_hung, hung if raft.is_disk_hung else "the data disk is completing writes"
         ),
-        "history": ReadinessCheck(
-            replica.history_complete,
-            replica.ports.history.unavailable_reason()
-            or ("complete" if replica.history_complete else "missing task history is being fetched from another peer"),
-        ),
+        "history": ReadinessCheck(replica.history_complete, replica.ports.history.unavailable_reason() or history),
     }
     return PeerStatus(
         peer=replica.settings.me,
@@ -156,15 +143,15 @@ def status_of(
         disk_id=raft.disk_id,
         voters=tuple(sorted(raft.config.voters)),
         members=tuple(members),
-        skew_ms=leadership.leader.skew_ms,
+        skew_ms=leader.skew_ms,
         stale_s=round(replica.age_s(), 3),
-        quarantined=replica.divergence.quarantined,
+        quarantined=quarantined,
         history_complete=replica.history_complete,
         live_tasks=len(machine.tasks),
         checks=checks,
-        island=islands.island.members,
+        island=island.members,
         level=machine.level,
-        next_level=admin.upgrades.highest_common_level(),
+        next_level=upgrades.highest_common_level(),
     )
 
 
@@ -173,22 +160,21 @@ def _check_quorum(raft: Raft, silent_s: float, island: tuple[str, ...]) -> Readi
     contact = f"leader {leader or 'unknown'}, " + (
         "no contact yet" if isinf(silent_s) else f"last contact {silent_s:.1f} s ago"
     )
-    if raft.rollback_witness and not raft.is_voter(raft.me):
+    if raft.rollback.witness and not raft.is_voter(raft.me):
         contact += "; this peer's data directory was reverted, so it cannot vote until a leader has promoted it"
-    elif leader is None and raft.voter_ahead:
-        contact += f"; peer {raft.voter_ahead} has committed entries that this peer lacks"
+    elif leader is None and raft.forks.voter_ahead:
+        contact += f"; peer {raft.forks.voter_ahead} has committed entries that this peer lacks"
     if island:
         return ReadinessCheck(False, f"no quorum; in a minority partition of {', '.join(island)}; {contact}")
     return ReadinessCheck(leader is not None and silent_s < STALE_READY_S, contact)
 
 
-def _check_membership(me: str, *, removed: bool, member: bool, superseded: str) -> ReadinessCheck:
+def _check_membership(raft: Raft, superseded: str) -> ReadinessCheck:
+    command = f"quorate member add {raft.me}"
     if superseded:
         return ReadinessCheck(False, superseded)
-    if removed:
-        return ReadinessCheck(
-            False, f"removed from this cluster; stop this peer, or add it again with: quorate member add {me}"
-        )
-    return ReadinessCheck(
-        member, "member of this cluster" if member else f"not a member yet; add it with: quorate member add {me}"
-    )
+    if raft.removed:
+        return ReadinessCheck(False, f"removed from this cluster; stop this peer, or add it again with: {command}")
+    if raft.bootstrapped and raft.me not in raft.config.members:
+        return ReadinessCheck(False, f"not a member yet; add it with: {command}")
+    return ReadinessCheck(True, "member of this cluster")

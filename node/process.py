@@ -18,7 +18,7 @@ from quorate.connections.tls_errors import UntrustedCertificateError
 from quorate.consensus.fsm.snapshot import CorruptStateError
 from quorate.consensus.raft.core.identity import ForeignDataDirError
 from quorate.consensus.raft.core.pysyncobj_adapter import UnauditedEngineError
-from quorate.consensus.raft.recovery import MissingSnapshotError
+from quorate.consensus.raft.core.recovery import MissingSnapshotError
 from quorate.consensus.storage.snapshot import InvalidSnapshotError
 from quorate.consensus.storage.wal_recovery import CorruptWalError, ForeignWalError
 from quorate.node.config import ClusterConfig

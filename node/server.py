@@ -228,11 +228,11 @@ class Node:
         self._cleanups.append(self.driver.stop)
         self.peer.on_waiting = self.driver.wake
         self.history.on_repaired = self._on_history_repaired
-        self.peer.execution.proctor.on_lease_changed = self.pool.supervisor.set_lease
-        self.peer.execution.attempts.on_effects_rejected = self._on_effects_rejected
-        self.peer.leadership.cron.on_missed = _log_missed_occurrences
+        self.peer.proctor.on_lease_changed = self.pool.supervisor.set_lease
+        self.peer.attempts.on_effects_rejected = self._on_effects_rejected
+        self.peer.cron.on_missed = _log_missed_occurrences
         self._open_task_logs()
-        self.peer.islands.outbox.on_delivery = self.pool.report_outbox_delivery
+        self.peer.outbox.on_delivery = self.pool.report_outbox_delivery
         self.pool.request_listener = self._on_handler_request
         self.pool.manifest_listener = self._advertise_handlers
         self._advertise_handlers()
@@ -245,7 +245,7 @@ class Node:
         self.metrics.register(UsageMetrics(self.peer, self.history, self.pool.supervisor, self._tls))
         self._cleanups.append(lambda: self.http.stop(0.0))
         self.peer.on_retired = self._on_retired
-        if self.peer.retirement:
+        if self.peer.replica.retirement:
             self._on_retired()
         if self.config.tls is not None or self.config.tokens is not None:
             self.http.revocation_sync.start(is_new_peer=recovery.kind in ("fresh", "learner"))
@@ -346,7 +346,7 @@ class Node:
         """Return the readiness checks that the consensus layer cannot perform, such as disk space and loop lag."""
         free, floor = self.disk.free_bytes(), self.config.limits.free_disk_bytes
         lag_ms = self._housekeeper.repeated_lag_ms
-        rejection = self.peer.admin.clones.verdict or self.transport.rejection_reason
+        rejection = self.peer.clones.verdict or self.transport.rejection_reason
         return {
             "start": self.startup.check,
             "admitted": check_admitted(rejection, is_leader=self.peer.raft.leading),
@@ -371,7 +371,7 @@ class Node:
         Other peers must not see the number earlier, because a crash could then cause it to be used twice.
         """
         self.driver.wake()
-        while not self.peer.can_send_hello:
+        while not self.peer.raft.can_send_hello:
             self._durable.clear()
             durable = asyncio.create_task(self._durable.wait())
             futures: list[asyncio.Future[object]] = [durable, self._failure]  # type: ignore[list-item]  # read only
@@ -434,12 +434,12 @@ class Node:
         self.pool.log_failure(LogFailure(task.id, task.handler, task.attempt, error, task.trace))
 
     def _on_handler_request(self, request: RpcRequest, reply: Callable[[RpcResponse], None]) -> None:
-        self.peer.execution.handler_rpc.handle(request, reply)
+        self.peer.handler_rpc.handle(request, reply)
         self.driver.wake()
 
     def _update_slots(self) -> None:
         slots = self._slot_filter.update(min(self.pool.slots, MAX_SLOTS))
-        if slots != self.peer.execution.attempts.slots or slots != self.peer.execution.proctor.slots:
+        if slots != self.peer.attempts.slots or slots != self.peer.proctor.slots:
             self.peer.set_slots(slots)
             self.driver.wake()
 
@@ -463,7 +463,7 @@ class Node:
         self.startup.poll()
         if now - self._usage_sampled_at >= usage_interval_s:
             self._usage_sampled_at, used = now, measure_usage(self.host)
-            self.peer.execution.meter.record_host_usage(used.cpu, used.memory)
+            self.peer.meter.record_host_usage(used.cpu, used.memory)
         if now - self._inbox_cleared_at >= blobs.ABANDONED_S / 2:
             self._inbox_cleared_at = now
             self._clear_blob_inbox()
@@ -476,7 +476,7 @@ class Node:
         return CatchUpProgress(self.peer.isolated_s if raft.bootstrapped else None, raft.snapshot_download)
 
     def _report_replaced_state(self) -> None:
-        installed = self.peer.raft.counters["snapshots_installed"]
+        installed = self.peer.raft.counters.snapshots_installed
         if installed > self._snapshots_installed:
             self._snapshots_installed = installed
             self.on_state_replaced()
@@ -504,7 +504,7 @@ class Node:
             log.info("disk_recovered")
 
     def _log_rollback(self) -> None:
-        witness = self.peer.raft.rollback_witness
+        witness = self.peer.raft.rollback.witness
         if witness and not self._rollback_logged:
             self._rollback_logged = True
             log.error(
@@ -517,14 +517,14 @@ class Node:
             )
 
     def _on_retired(self) -> None:
-        if self.peer.superseded:
+        if self.peer.replica.superseded:
             log.error(
                 "cluster_superseded",
-                reason=self.peer.superseded,
-                outbox_waiting=self.peer.islands.outbox.waiting,
+                reason=self.peer.replica.superseded,
+                outbox_waiting=self.peer.outbox.waiting,
                 hint="this peer no longer serves requests; see docs/operations/recovery.md",
             )
-        elif reason := self.peer.admin.clones.verdict:
+        elif reason := self.peer.clones.verdict:
             log.error("peer_cloned", reason=reason, hint="it serves no requests; see docs/operations/restarts.md")
         self.http.end_waiting_requests()
 
@@ -576,7 +576,7 @@ class Node:
         log.info("stopped", peer=self.me.id)
 
     async def _close_session(self, timeout_s: float) -> None:
-        if self.peer.raft.removed or self.peer.retirement:
+        if self.peer.raft.removed or self.peer.replica.retirement:
             return  # Such a peer has no session, and no member would respond.
         closed = self._loop.create_future()
 

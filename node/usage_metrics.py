@@ -83,7 +83,7 @@ class UsageMetrics(Collector):
             ("event_buffer", "Large payloads in the buffer of recent events", peer.replica.reactor.buffered_bytes),
             ("history_backlog", "Finished tasks that are not yet written to disk", self._history.backlog_bytes()),
             ("history_disk", "Size of the history database and its write-ahead log", self._history.disk_bytes()),
-            ("snapshot", "Size of the newest Raft snapshot", peer.raft.newest_snapshot[2]),
+            ("snapshot", "Size of the newest Raft snapshot", peer.raft.compaction.newest[2]),
             ("disk_free", "Free space on the data disk", peer.ports.disk.free_bytes()),
         ):
             yield GaugeMetricFamily(f"quorate_{name}_bytes", description, value=size)

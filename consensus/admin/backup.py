@@ -4,14 +4,16 @@ Invariant: a backup contains everything that this peer had applied when the back
 """
 
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 
 import msgspec
 
 from quorate.consensus.fsm import SnapshotRestore, StateMachine
-from quorate.consensus.fsm.snapshot import CorruptStateError
 from quorate.consensus.protocol.messages import BlobChunk
 from quorate.consensus.replica.replica import Replica
+from quorate.consensus.replica.ticker import Wait, WaitList
 from quorate.consensus.storage import backup_format
+from quorate.consensus.storage.backup_format import VERSION, BackupHeader, InvalidBackupError
 from quorate.consensus.storage.snapshot import InvalidSnapshotError, SnapshotHeader, SnapshotParser, snapshot_name
 from quorate.conversion.blobs import size_of
 from quorate.scheduling.model.task import Task
@@ -20,7 +22,7 @@ from quorate.scheduling.model.task import Task
 class BackupContents(msgspec.Struct, frozen=True):
     """The contents of a verified backup."""
 
-    header: backup_format.BackupHeader
+    header: BackupHeader
     snapshot: SnapshotHeader
     machine: StateMachine
     ended_tasks: int
@@ -41,22 +43,22 @@ def verify_backup(file: backup_format.Readable) -> BackupContents:
     Raises:
         InvalidBackupError: The backup is incomplete or corrupt.
     """
-    header: backup_format.BackupHeader | None = None
+    header: BackupHeader | None = None
     parser, restore, end_seqs = SnapshotParser(), SnapshotRestore(), []
     try:
         for part in backup_format.read(file):
-            if isinstance(part, backup_format.BackupHeader):
+            if isinstance(part, BackupHeader):
                 header = part
-            elif isinstance(part, backup_format.BackupState):
-                for chunk in parser.feed(part.data):
+            elif isinstance(part, bytes):
+                for chunk in parser.feed(part):
                     restore.feed(chunk)
-            elif isinstance(part, backup_format.BackupRows):
-                end_seqs += [row.end_seq for row in part.rows]
+            elif isinstance(part, list):
+                end_seqs += [row.end_seq for row in part]
         snapshot, machine = parser.finish(), restore.finish()
-    except (InvalidSnapshotError, CorruptStateError) as error:
-        raise backup_format.InvalidBackupError(f"the snapshot inside the backup is invalid: {error}") from error
+    except InvalidSnapshotError as error:
+        raise InvalidBackupError(f"the snapshot inside the backup is invalid: {error}") from error
     if header is None:
-        raise backup_format.InvalidBackupError("the backup has no header")
+        raise InvalidBackupError("the backup has no header")
     return BackupContents(header, snapshot, machine, sum(end <= machine.end_seq for end in end_seqs))
 
 
@@ -68,28 +70,20 @@ SLICE_BYTES = 256 * 1024
 class BackupStream:
     """A backup that is ready to stream. Read it once and then close it."""
 
-    def __init__(self, replica: Replica, index: int, size: int, close: Callable[[], None]) -> None:
+    def __init__(self, replica: Replica) -> None:
         self._replica = replica
-        self._name = snapshot_name(index)
-        settings, wall_ms = replica.settings, replica.ports.clock.wall_ms()
-        self.header = backup_format.BackupHeader(
-            backup_format.VERSION,
-            settings.version,
-            settings.group_name,
-            settings.me,
-            wall_ms,
-            index,
-            size,
-            replica.raft.lineage,
-        )
-        self._close = close
+        raft, version, wall_ms = replica.raft, replica.settings.version, replica.ports.clock.wall_ms()
+        index, _, size = raft.compaction.newest
+        self.header = BackupHeader(VERSION, version, raft.cluster, raft.me, wall_ms, index, size, raft.lineage)
+        self._release = raft.compaction.hold(index)
         self._blobs = sorted(replica.blobs.local | replica.machine.blobs.records.keys())
         self.next_blob = ""
         """The blob that the reader must fetch and verify when `chunks` has yielded an empty chunk."""
 
     def close(self) -> None:
         """Release the snapshot file that this backup reads, so that log compaction may delete it."""
-        self._close()
+        self._replica.blobs.backups -= 1
+        self._release()
 
     def chunks(self) -> Iterator[bytes]:
         """Yield the bytes of the backup file. Reading can raise `OSError`."""
@@ -98,7 +92,7 @@ class BackupStream:
     def _state(self) -> Iterator[bytes]:
         for offset in range(0, self.header.state_bytes, SLICE_BYTES):
             size = min(SLICE_BYTES, self.header.state_bytes - offset)
-            yield self._replica.ports.disk.read_at(self._name, offset, size)
+            yield self._replica.ports.disk.read_at(snapshot_name(self.header.index), offset, size)
 
     def _blob_chunks(self) -> Iterator[BlobChunk]:
         replica = self._replica
@@ -125,51 +119,31 @@ class BackupStream:
 BackupCallback = Callable[[BackupStream | None], None]
 
 
-class BackupService:
+class BackupService(WaitList):
+    """Holds each backup request until a snapshot includes the entries that were applied when it arrived."""
+
     def __init__(self, replica: Replica) -> None:
+        super().__init__(replica.ticker)
         self._replica = replica
-        self._pending: list[tuple[int, float, BackupCallback]] = []
-        """The backup requests that wait for a snapshot: (log index that it must include, deadline, callback)."""
-        self._open = 0
 
     def request(self, deadline: float, reply: BackupCallback) -> None:
         """Request a backup. `reply` receives None if too many backups are open or the deadline passes."""
-        if len(self._pending) + self._open >= MAX_OPEN_BACKUPS:
+        replica, index = self._replica, self._replica.raft.applied_index
+
+        def time_out() -> None:
+            replica.blobs.backups -= 1
+            reply(None)
+
+        if replica.blobs.backups >= MAX_OPEN_BACKUPS:
             reply(None)
             return
-        self._replica.blobs.backups += 1
-        self._pending.append((self._replica.raft.applied_index, deadline, reply))
-        self._replica.ticker.request_tick()
+        replica.blobs.backups += 1
+        self.add(Wait(partial(self._has_snapshot, index), deadline, lambda: reply(BackupStream(replica)), time_out))
+
+    def _has_snapshot(self, index: int) -> bool:
+        return self._replica.raft.compaction.newest[0] >= index
 
     def step(self, now: float) -> None:
-        if not self._pending:
-            return
-        self._replica.ticker.request_tick()
-        index, _, size = self._replica.raft.newest_snapshot
-        waiting = []
-        for request in self._pending:
-            min_index, deadline, reply = request
-            if index >= min_index:
-                reply(self._open_stream(index, size))
-            elif now >= deadline:
-                self._replica.blobs.backups -= 1
-                reply(None)
-            else:
-                waiting.append(request)
-        self._pending = waiting
-        if waiting and not self._replica.raft.taking_snapshot:
-            self._replica.raft.snapshot_now()
-
-    def _open_stream(self, index: int, size: int) -> BackupStream:
-        release = self._replica.raft.hold_snapshot(index)
-        self._open += 1
-
-        def close() -> None:
-            self._open -= 1
-            self._replica.blobs.backups -= 1
-            release()
-
-        return BackupStream(self._replica, index, size, close)
-
-    def wake_at(self) -> float:
-        return min([deadline for _, deadline, _ in self._pending]) if self._pending else float("inf")
+        super().step(now)
+        if self.waits and self._replica.raft.compaction.in_progress is None:
+            self._replica.raft.compaction.request_snapshot()

@@ -40,10 +40,10 @@ class CloneGuard:
             return f"this copy of peer {self._raft.me!r} is out of service, because another process has the same ID"
         if (peer, hello.incarnation) in self._clones:
             return _describe_clone(peer)
-        if not self._raft.is_reachable(peer) or self._raft.incarnation_of(peer) == hello.incarnation:
+        if not self._raft.is_reachable(peer) or self._raft.eligibility.identities[peer][1] == hello.incarnation:
             return None
         if now - self._unanswered_since.setdefault(peer, now) > ANSWER_TIMEOUTS * self._raft.settings.election_max_s:
-            self._raft.disconnect(peer)
+            self._raft.contacts.disconnect([peer])
         else:
             self._replica.send(peer, Ping(hello.incarnation, is_reply=False))
         return f"another process is still connected as peer {peer!r}; checking whether it responds"

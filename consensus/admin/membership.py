@@ -9,16 +9,19 @@ Invariants:
 - A removed peer fails its pending requests immediately, so that clients can try another peer.
 """
 
-from collections.abc import Callable
+from math import inf
 from typing import NamedTuple
+
+import msgspec
 
 from quorate.consensus.admin.upgrade import UpgradeManager
 from quorate.consensus.execution.drain import is_drained
-from quorate.consensus.protocol.commands import Done, Outcome, Refused, Resume, Unknown
+from quorate.consensus.protocol.commands import Done, Refused, Resume, Unknown
 from quorate.consensus.protocol.members import ConfChange, ConfChangeRejection
 from quorate.consensus.protocol.messages import ConfChangeReply, ConfChangeRequest
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.protocol.revocations import RevocationChange
+from quorate.consensus.replica.proposer import Reply, ignore
 from quorate.consensus.replica.replica import Replica
 
 RESUME_TIMEOUT_S = 10.0
@@ -51,15 +54,9 @@ class RemovedPeerCleanup:
         self.removed = frozenset([peer for peer in self.removed if ("peer", peer) in pauses])
         if self.removed and raft.ready_to_serve:
             for peer in sorted(self.removed):
-                self._replica.propose(Resume("peer", peer), self._replica.now() + RESUME_TIMEOUT_S, _ignore)
+                # If this proposal fails, an operator must resume the peer.
+                self._replica.propose(Resume("peer", peer), self._replica.now() + RESUME_TIMEOUT_S, ignore)
             self.removed = frozenset()
-
-
-def _ignore(_outcome: Outcome, _index: int) -> None:
-    """Ignore the outcome of a proposal to clear a removed peer's paused status.
-
-    If the proposal failed, the next leader or an operator clears the status.
-    """
 
 
 REPLACE_CHECK_S = 0.5
@@ -78,28 +75,25 @@ class VoterReplacer:
     def __init__(self, replica: Replica, upgrades: UpgradeManager) -> None:
         self._replica = replica
         self._upgrades = upgrades
-        self._after_s = replica.settings.replace_voter_after_s
-        self.enabled = bool(self._after_s)
-        self._check_at = float("-inf")
+        self.after_s = replica.settings.replace_voter_after_s
+        self._check_at = -inf
         self._offline_since: dict[PeerId, float] = {}
         """For each offline voter, the time at which this leader first noticed that the voter had no session."""
 
     def step(self, now: float) -> None:
-        """Check for offline voters. Call this only on the leader."""
-        if not self._after_s or now < self._check_at:
+        if not self._replica.raft.ready_to_serve:
+            self._offline_since.clear()
+            return
+        if not self.after_s or now < self._check_at:
             return
         self._check_at = now + REPLACE_CHECK_S
         sessions = self._replica.machine.sessions
         offline = sorted(peer for peer in self._replica.raft.config.voters if peer not in sessions)
         self._offline_since = {peer: self._offline_since.get(peer, now) for peer in offline}
         for peer, since in self._offline_since.items():
-            if now - since >= self._after_s:
+            if now - since >= self.after_s:
                 self._replace(peer)
                 return
-
-    def reset(self) -> None:
-        """Forget how long each voter has been offline. This is called when this peer is not the leader."""
-        self._offline_since.clear()
 
     def _replace(self, offline_voter: PeerId) -> None:
         raft = self._replica.raft
@@ -138,13 +132,16 @@ class _ProposedChange(NamedTuple):
     """For a removal or revocation, the time until which the leader waits for all connected members."""
 
 
-class _PendingChange:
-    def __init__(self, change: Change, deadline: float, reply: Callable[[Outcome, int], None]) -> None:
-        self.change = change
-        self.deadline = deadline
-        self.reply = reply
-        self.times_sent = 0
-        self.resend_at = float("-inf")
+class _PendingChange(msgspec.Struct):
+    change: Change
+    deadline: float
+    reply: Reply
+    times_sent: int = 0
+    resend_at: float = -inf
+
+
+_UNANSWERED = Unknown("the leader did not respond before the timeout; check the member list or retry")
+_NOT_SENT = Refused("no_quorum", "no leader was reachable before the timeout; the membership is unchanged")
 
 
 class MembershipManager:
@@ -152,7 +149,6 @@ class MembershipManager:
 
     def __init__(self, replica: Replica, upgrades: UpgradeManager) -> None:
         self._replica = replica
-        self._me = replica.settings.me
         self._pending: dict[int, _PendingChange] = {}
         self._number = replica.proposer.incarnation << 16
         """The number of the last membership request that this peer sent.
@@ -169,12 +165,7 @@ class MembershipManager:
         self._replacer = VoterReplacer(replica, upgrades)
         self._cleanup = RemovedPeerCleanup(replica)
 
-    @property
-    def version(self) -> int:
-        """The log index of the current configuration, which increases with every change."""
-        return self._replica.raft.config.index
-
-    def change(self, change: Change, deadline: float, reply: Callable[[Outcome, int], None]) -> None:
+    def change(self, change: Change, deadline: float, reply: Reply) -> None:
         """Request a membership change or a revocation. `reply` is called exactly once."""
         if len(self._pending) >= MAX_PENDING:
             reply(Refused("overloaded", f"{MAX_PENDING} membership changes are already pending; retry later"), 0)
@@ -185,64 +176,41 @@ class MembershipManager:
 
     def step(self, now: float) -> None:
         raft = self._replica.raft
-        if raft.contacts_version != self._contacts_version:
-            self._contacts_version = raft.contacts_version
+        if raft.contacts.version != self._contacts_version:
+            self._contacts_version = raft.contacts.version
             self._update_connections()
         if raft.removed:
-            self._replica.proposer.expire_requests()
-            self._replica.reads.expire(float("inf"))
+            self._replica.proposer.abandon_all(keep_reserved=True)
+            self._replica.reads.expire(inf)
         if self._awaiting_commit:
             self._reply_to_committed()
         self._cleanup.step()
-        if raft.ready_to_serve:
-            self._replacer.step(now)
-        else:
-            self._replacer.reset()
-        if self._has_work():
+        self._replacer.step(now)
+        has_requests = self._pending or self._awaiting_commit or self._cleanup.removed
+        if has_requests or raft.removed or raft.applied_index < raft.config.index or self._replacer.after_s:
             self._replica.ticker.request_tick()
         for number, pending in list(self._pending.items()):
             if now >= pending.deadline or (raft.removed and not pending.times_sent):
                 del self._pending[number]
-                pending.reply(self._timeout_outcome(pending), 0)
+                pending.reply(_UNANSWERED if pending.times_sent else _NOT_SENT, 0)
             elif now >= pending.resend_at:
                 pending.resend_at = now + RESEND_S
-                self._send(number, pending)
+                pending.times_sent += 1  # The local leader replies at once.
+                if raft.leader is None or not self._replica.send(
+                    raft.leader, ConfChangeRequest(number, pending.change)
+                ):
+                    pending.times_sent -= 1
 
     def _update_connections(self) -> None:
         raft, network = self._replica.raft, self._replica.ports.network
-        peers = {peer: raft.address_of(peer) for peer in sorted(raft.contacts)}
-        if closing := raft.take_disconnects():
+        peers = {peer: raft.address_of(peer) for peer in sorted(raft.contacts.peers)}
+        if closing := raft.contacts.take_disconnects():
             # They may reconnect, for example with a new certificate after a revocation.
             network.set_peers({peer: address for peer, address in peers.items() if peer not in closing})
         network.set_peers(peers)
 
-    def _has_work(self) -> bool:
-        raft = self._replica.raft
-        return (
-            bool(self._pending or self._awaiting_commit or self._cleanup.removed)
-            or raft.removed
-            or raft.applied_index < raft.config.index
-            or self._replacer.enabled
-        )
-
-    def _send(self, number: int, pending: _PendingChange) -> None:
-        leader = self._replica.raft.leader
-        if leader == self._me:
-            pending.times_sent += 1
-            self.on_request(self._me, ConfChangeRequest(number, pending.change))
-        elif leader is not None and self._replica.send(leader, ConfChangeRequest(number, pending.change)):
-            pending.times_sent += 1
-
-    @staticmethod
-    def _timeout_outcome(pending: _PendingChange) -> Outcome:
-        if pending.times_sent:
-            return Unknown("the leader did not respond before the timeout; check the member list or retry")
-        return Refused("no_quorum", "no leader was reachable before the timeout; the membership is unchanged")
-
     def wake_at(self) -> float:
-        if not self._pending:
-            return float("inf")
-        return min([min(pending.resend_at, pending.deadline) for pending in self._pending.values()])
+        return min([min(pending.resend_at, pending.deadline) for pending in self._pending.values()], default=inf)
 
     # --- on the leader
 
@@ -252,7 +220,7 @@ class MembershipManager:
             return
         response = raft.change(message.change)
         if isinstance(response, ConfChangeRejection):
-            self._reply(sender, ConfChangeReply(message.number, 0, response))
+            self._replica.send(sender, ConfChangeReply(message.number, 0, response))
         elif response is not None:
             revokes = isinstance(message.change, RevocationChange) or message.change.role is None
             wait_until = self._replica.now() + REVOCATION_WAIT_S if revokes else None
@@ -270,25 +238,17 @@ class MembershipManager:
                 continue
             pending: tuple[PeerId, ...] = ()
             if wait_until is not None:
-                pending = tuple([peer for peer in raft.config.members if not self._has_stored(peer, index)])
-                can_wait = raft.is_voter(self._me) and self._replica.now() < wait_until
+                others = [peer for peer in raft.config.members if peer != raft.me]
+                pending = tuple([peer for peer in others if raft.match_index(peer) < index])
+                can_wait = raft.is_voter(raft.me) and self._replica.now() < wait_until
                 if can_wait and any(map(raft.is_reachable, pending)):
                     continue
             del self._awaiting_commit[sender, number]
-            self._reply(sender, ConfChangeReply(number, index, None, pending))
-
-    def _has_stored(self, peer: PeerId, index: int) -> bool:
-        return peer == self._me or self._replica.raft.match_index(peer) >= index
-
-    def _reply(self, sender: PeerId, response: ConfChangeReply) -> None:
-        if sender == self._me:
-            self.on_reply(response)
-        else:
-            self._replica.send(sender, response)
+            self._replica.send(sender, ConfChangeReply(number, index, None, pending))
 
     # --- on the requesting peer
 
-    def on_reply(self, message: ConfChangeReply) -> None:
+    def on_reply(self, _sender: PeerId, message: ConfChangeReply) -> None:
         pending = self._pending.pop(message.number, None)
         if pending is None:
             return

@@ -17,28 +17,22 @@ from msgspec.structs import replace
 
 from quorate.consensus.protocol.codec import encode_recovery_entry
 from quorate.consensus.protocol.lineage import Lineage
-from quorate.consensus.protocol.members import RaftConfig, RaftMember, directory_of
+from quorate.consensus.protocol.members import Members, RaftConfig, RaftMember
 from quorate.consensus.protocol.ports import Disk, DiskOp, PeerId, Rename, Sync, Write
 from quorate.consensus.raft.core.identity import RECOVERED, RESTORED, DiskIdentity, write_identity
 from quorate.consensus.raft.core.log import REGULAR, RaftLog, encode_config
-from quorate.consensus.raft.core.state import RaftCounters, RaftState
-from quorate.consensus.raft.recovery import read_data_dir
+from quorate.consensus.raft.core.recovery import read_data_dir
+from quorate.consensus.raft.core.state import RaftState
 from quorate.consensus.storage.snapshot import SnapshotHeader, SnapshotParser, SnapshotWriter, snapshot_name
 from quorate.consensus.storage.wal import EMPTY, WriteAheadLog
 
 SEGMENT_BYTES = 1024 * 1024
 
 
-def _single_voter_members(
-    me: PeerId, disk: str, members: Iterable[PeerId], known: dict[PeerId, RaftMember]
-) -> dict[PeerId, RaftMember]:
+def _single_voter_members(me: PeerId, disk: str, members: Iterable[PeerId], known: Members) -> Members:
     # The learners keep their old disk IDs, by which this cluster recognizes a later recovery from one of those disks.
     learners = {peer: replace(known.get(peer, RaftMember("")), role="learner") for peer in members}
     return dict(sorted({**learners, me: RaftMember(disk, "voter")}.items()))
-
-
-def _voter_disks(members: dict[PeerId, RaftMember]) -> dict[PeerId, str]:
-    return {peer: member.disk if member.role == "voter" else "" for peer, member in members.items()}
 
 
 def last_entry(disk: Disk, identity: DiskIdentity) -> tuple[int, int, tuple[PeerId, ...]]:
@@ -46,19 +40,12 @@ def last_entry(disk: Disk, identity: DiskIdentity) -> tuple[int, int, tuple[Peer
 
     After the quorum is lost, the surviving peer with the highest (term, index) has the most complete log.
     """
-    state = RaftState()
-    log, _ = _open_log(disk, identity, state)
-    return log.last_term, state.last_index, tuple(log.config.voters)
+    log = _open_log(disk, identity)
+    return log.last_term, log[-1][1], tuple(log.config.voters)
 
 
-def _open_log(disk: Disk, identity: DiskIdentity, state: RaftState) -> tuple[RaftLog, WriteAheadLog]:
-    contents = read_data_dir(disk, identity, fresh=False)
-    recovered = contents.log
-    wal = WriteAheadLog(identity.cluster, directory_of(identity.disk), SEGMENT_BYTES, recovered.tail)
-    if contents.reset and contents.snapshot is not None:
-        wal.reset(contents.snapshot.index, contents.snapshot.term)
-    base = recovered.base_index, recovered.base_term
-    return RaftLog(wal, state, RaftCounters(), base, recovered.entries, contents.config), wal
+def _open_log(disk: Disk, identity: DiskIdentity) -> RaftLog:
+    return read_data_dir(disk, identity, fresh=False).open_log(identity, RaftState(), SEGMENT_BYTES)
 
 
 def force_new_cluster(disk: Disk, identity: DiskIdentity, nonce: str, wall_ms: int) -> Iterator[list[DiskOp]]:
@@ -67,23 +54,16 @@ def force_new_cluster(disk: Disk, identity: DiskIdentity, nonce: str, wall_ms: i
     Each batch must be durable before the next one starts. `nonce` is 128 random bits in hex, and `wall_ms` is
     the current Unix time.
     """
-    state = RaftState()
-    log, wal = _open_log(disk, identity, state)
+    log = _open_log(disk, identity)
     me, known = identity.peer, log.config.members
     members = _single_voter_members(me, identity.disk, known, known)
-    bootstrap_id = f"{RECOVERED}-{nonce}"
-    disks, lineage = _voter_disks(members), identity.lineage.descendant(wall_ms, me, identity.disk)
-    identity = replace(identity, marks={}, contradiction="")
+    lineage = identity.lineage.descendant(wall_ms, me, identity.disk)
     # Change the bootstrap ID first, so that peers of the old cluster are rejected before this peer becomes the only
     # voter and can commit entries alone.
-    yield write_identity(
-        replace(identity, bootstrap_id=bootstrap_id, disks=disks, role="voter", config_index=0, lineage=lineage)
-    )
-    term = max(log.term, log.last_term) + 1
-    log.save_hard_state(term, None)
-    log.add(_recovery_entry(lineage), state.last_index + 1, term)
-    log.add(encode_config(members, log.config.revocations), state.last_index + 1, term)
-    yield _with_syncs(wal.take())
+    yield _write_founder(replace(identity, marks={}, contradiction=""), f"{RECOVERED}-{nonce}", members, lineage)
+    term = _begin_term(log, lineage)
+    log.add(encode_config(members, log.config.revocations), log[-1][1] + 1, term)
+    yield _with_syncs(log.wal.take())
 
 
 def restore_from_backup(
@@ -106,12 +86,8 @@ def restore_from_backup(
         nonce: 128 random bits in hex, for the new bootstrap ID.
         wall_ms: The current Unix time.
     """
-    members = _single_voter_members(
-        identity.peer,
-        identity.disk,
-        listed,
-        {peer: RaftMember(member.disk) for peer, member in header.config.members.items()},
-    )
+    known = {peer: RaftMember(member.disk) for peer, member in header.config.members.items()}
+    members = _single_voter_members(identity.peer, identity.disk, listed, known)
     lineage = identity.lineage.descendant(wall_ms, identity.peer, "")
     name, writer, parser = snapshot_name(header.index), SnapshotWriter(), SnapshotParser()
     config = RaftConfig(header.index, members, header.config.revocations)
@@ -126,20 +102,24 @@ def restore_from_backup(
     yield [*write(writer.end()), Sync(f"{name}.tmp"), Rename(f"{name}.tmp", name)]
     wal = WriteAheadLog(identity.cluster, identity.disk, SEGMENT_BYTES, EMPTY)
     wal.reset(header.index, header.term)
-    log = RaftLog(wal, RaftState(), RaftCounters(), (header.index, header.term), [], config)
-    log.save_hard_state(header.term + 1, None)
-    log.add(_recovery_entry(lineage), header.index + 1, header.term + 1)
+    _begin_term(RaftLog(wal, RaftState(), (header.index, header.term), [], config), lineage)
     yield _with_syncs(wal.take())
-    disks = _voter_disks(members)
-    yield write_identity(
-        replace(
-            identity, bootstrap_id=f"{RESTORED}-{nonce}", disks=disks, role="voter", config_index=0, lineage=lineage
-        )
-    )
+    yield _write_founder(identity, f"{RESTORED}-{nonce}", members, lineage)
 
 
-def _recovery_entry(lineage: Lineage) -> bytes:
-    return REGULAR + encode_recovery_entry(lineage.recoveries[-1].at_ms)
+def _begin_term(log: RaftLog, lineage: Lineage) -> int:
+    """Start the new cluster's first term with the entry that raises the fencing tokens, and return that term."""
+    term = max(log.wal.term, log.last_term) + 1
+    log.wal.save_hard_state(term, None)
+    log.add(REGULAR + encode_recovery_entry(lineage.recoveries[-1].at_ms), log[-1][1] + 1, term)
+    return term
+
+
+def _write_founder(old: DiskIdentity, bootstrap_id: str, members: Members, lineage: Lineage) -> list[DiskOp]:
+    """Write the identity of the new cluster's only voter."""
+    disks = {peer: member.disk if member.role == "voter" else "" for peer, member in members.items()}
+    new = replace(old, bootstrap_id=bootstrap_id, disks=disks, role="voter", config_index=0, lineage=lineage)
+    return write_identity(new)
 
 
 def _with_syncs(ops: list[DiskOp]) -> list[DiskOp]:

@@ -16,6 +16,7 @@ Invariants:
 """
 
 from collections.abc import Callable
+from math import inf
 
 from quorate.consensus.protocol import codec
 from quorate.consensus.protocol.commands import Refused
@@ -31,13 +32,11 @@ NOTIFY_INTERVAL_S = 1.0
 class SupersessionDetector:
     """Compares the lineages of other peers with this peer's, and notifies the rest of a superseded cluster."""
 
-    on_superseded: Callable[[], None]
-    """Called once, to stop all work. `Peer` sets the callback after construction."""
-
-    def __init__(self, replica: Replica) -> None:
+    def __init__(self, replica: Replica, stop_work: Callable[[], None]) -> None:
+        self._stop_work = stop_work
         self._replica = replica
         self._raft = replica.raft
-        self._notify_at = float("inf")
+        self._notify_at = inf
 
     def open(self) -> None:
         """Stay out of service if the data directory records that the cluster was superseded."""
@@ -92,9 +91,9 @@ class SupersessionDetector:
             f"cluster, and restart {me} with an empty data directory to let it join"
         )
         self._replica.retire(Refused("cluster_superseded", reason))
-        self._notify_at = float("-inf")
+        self._notify_at = -inf
         self._replica.ticker.request_tick()
-        self.on_superseded()
+        self._stop_work()
 
     def step(self, now: float) -> None:
         """Notify the peers that are still connected. All others find out in their next handshake."""
@@ -102,7 +101,7 @@ class SupersessionDetector:
             return
         self._notify_at = now + NOTIFY_INTERVAL_S
         frame = codec.encode_message(ClusterSuperseded(self._raft.lineage))
-        for peer in sorted(self._raft.contacts):
+        for peer in sorted(self._raft.contacts.peers):
             self._replica.ports.network.send(peer, frame)
 
     def wake_at(self) -> float:

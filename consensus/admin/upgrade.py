@@ -11,17 +11,19 @@ Invariants:
 """
 
 from collections.abc import Callable
-from typing import NamedTuple
+from functools import partial
+from math import inf
 
 from msgspec import structs
 
 from quorate.consensus.execution.proctor import Proctor
-from quorate.consensus.protocol.commands import Outcome, RaiseLevel, Refused
+from quorate.consensus.protocol.commands import RaiseLevel, Refused
 from quorate.consensus.protocol.levels import OLDEST
 from quorate.consensus.protocol.messages import Hello
 from quorate.consensus.protocol.ports import PeerId
-from quorate.consensus.replica.proposer import Reply
+from quorate.consensus.replica.proposer import Reply, ignore
 from quorate.consensus.replica.replica import Replica
+from quorate.consensus.replica.ticker import Wait, WaitList
 
 CHECK_INTERVAL_S = 0.1
 """The interval at which the leader checks whether the cluster's feature level can be raised."""
@@ -31,24 +33,19 @@ NEW_CLUSTER_MS = 3_000
 MAX_WAITING = 256
 
 
-class _WaitingCommand(NamedTuple):
-    level: int
-    deadline: float
-    retry: Callable[[], None]
-    reply: Reply
+class UpgradeManager(WaitList):
+    """Raises the feature level, and holds the commands that wait for it."""
 
-
-class UpgradeManager:
     def __init__(self, replica: Replica, proctor: Proctor) -> None:
+        super().__init__(replica.ticker)
         self._replica = replica
         self._proctor = proctor
         settings = replica.settings
         self.peer_levels: dict[PeerId, tuple[int, int]] = {settings.me: settings.levels}
         """The range of supported feature levels that each peer reported when it last connected."""
         self._newest = settings.levels[1]
-        self._raise_at = float("-inf")
+        self._raise_at = -inf
         self._seen = OLDEST
-        self._waiting: list[_WaitingCommand] = []
 
     @property
     def supports_cluster_level(self) -> bool:
@@ -57,11 +54,10 @@ class UpgradeManager:
 
     def describe(self) -> str:
         """Return the readiness check message that says whether this peer supports the cluster's feature level."""
-        settings = self._replica.settings
-        return (
-            _incompatibility(settings.me, settings.levels, self._replica.machine.level)
-            or "supports the cluster's feature level"
-        )
+        return self._own_incompatibility(self._replica.machine.level) or "supports the cluster's feature level"
+
+    def _own_incompatibility(self, level: int) -> str | None:
+        return _incompatibility(self._replica.settings.me, self._replica.settings.levels, level)
 
     # --- handshake
 
@@ -71,10 +67,7 @@ class UpgradeManager:
     def check_hello(self, hello: Hello) -> str | None:
         """Return the reason to reject a connection if either side is too old or too new for the cluster."""
         level = max(hello.level, self._level())
-        settings = self._replica.settings
-        reason = _incompatibility(hello.peer, hello.levels, level) or _incompatibility(
-            settings.me, settings.levels, level
-        )
+        reason = _incompatibility(hello.peer, hello.levels, level) or self._own_incompatibility(level)
         if reason is None:
             self.peer_levels[hello.peer] = hello.levels
         return reason
@@ -87,13 +80,17 @@ class UpgradeManager:
 
     def wait_for_level(self, level: int, deadline: float, retry: Callable[[], None], reply: Reply) -> bool:
         """Call `retry` once the cluster has reached `level`. Return False if that is not expected to happen soon."""
+
+        def is_decided() -> bool:
+            return level <= self._replica.machine.level or not self._expects_level(level)
+
         if not self._expects_level(level):
             return False
-        if len(self._waiting) >= MAX_WAITING:
+        if len(self.waits) >= MAX_WAITING:
             reply(Refused("overloaded", "too many requests are waiting for the cluster to start; retry later"), 0)
         else:
-            self._waiting.append(_WaitingCommand(level, deadline, retry, reply))
-            self._replica.ticker.request_tick()
+            detail = f"the cluster did not reach feature level {level} before the timeout; retry later"
+            self.add(Wait(is_decided, deadline, retry, partial(reply, Refused("no_quorum", detail), 0)))
         return True
 
     def _expects_level(self, level: int) -> bool:
@@ -105,29 +102,11 @@ class UpgradeManager:
         is_new = replica.cluster_time.elapsed() < NEW_CLUSTER_MS
         return replica.settings.auto_raise_level and (is_new or self.highest_common_level() >= level)
 
-    def _resume_waiting(self, now: float) -> None:
-        waiting, self._waiting = self._waiting, []
-        for command in waiting:
-            if now < command.deadline:
-                if command.level > self._replica.machine.level and self._expects_level(command.level):
-                    self._waiting.append(command)
-                else:
-                    command.retry()
-            else:
-                detail = f"the cluster did not reach feature level {command.level} before the timeout; retry later"
-                command.reply(Refused("no_quorum", detail), 0)
-
     # --- raising the level
-
-    def wake_at(self) -> float:
-        """Return the next deadline of a waiting command. Raft heartbeats wake the leader often enough for upgrades."""
-        return min([command.deadline for command in self._waiting]) if self._waiting else float("inf")
 
     def step(self, now: float) -> None:
         replica = self._replica
-        if self._waiting:
-            self._resume_waiting(now)
-            replica.ticker.request_tick()
+        super().step(now)
         if replica.machine.level != self._seen:
             self._seen = replica.machine.level
             self._proctor.resend_descriptor()
@@ -144,7 +123,7 @@ class UpgradeManager:
         self._raise_at = now + CHECK_INTERVAL_S
         if to > replica.machine.level:
             self._raise_at = now + RAISE_TIMEOUT_S
-            replica.propose_reserved(RaiseLevel(to), now + RAISE_TIMEOUT_S, _ignore)
+            replica.propose_reserved(RaiseLevel(to), now + RAISE_TIMEOUT_S, ignore)
 
     def highest_common_level(self) -> int:
         """Return the highest feature level that all voters and connected learners support.
@@ -165,9 +144,7 @@ class UpgradeManager:
         return peer in self.peer_levels and self.peer_levels[peer][1] >= self._replica.machine.level
 
     def _is_connected(self, peer: PeerId) -> bool:
-        return peer == self._replica.settings.me or (
-            peer in self.peer_levels and peer in self._replica.raft.connected_peers()
-        )
+        return peer in self.peer_levels and self._replica.raft.is_reachable(peer)
 
     def raise_level(self, to: int, deadline: float, reply: Reply) -> None:
         """Raise the cluster's feature level to `to`, or as far as possible if `to` is 0.
@@ -206,7 +183,3 @@ def _incompatibility(peer: PeerId, levels: tuple[int, int], level: int) -> str |
             "first"
         )
     return None
-
-
-def _ignore(_outcome: Outcome, _index: int) -> None:
-    """Ignore the outcome of a proposal to raise the feature level. The leader repeats it if it is still needed."""

@@ -13,15 +13,14 @@ Invariants:
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
+from math import inf
 from typing import Protocol
 
-from quorate.consensus.execution.delegation import NEVER, DelegatedClaims
-from quorate.consensus.execution.load import LoadMeter
-from quorate.consensus.execution.placement import NO_LOAD, is_distant
-from quorate.consensus.execution.planner import Planner, UrgentQueue
-from quorate.consensus.execution.plugins import RecoveryPlanner, TaskAnnotator
+from quorate.consensus.execution.delegation import DelegatedClaims
+from quorate.consensus.execution.placement import NO_LOAD, LoadMeter, is_distant
+from quorate.consensus.execution.planner import Planner, UrgentQueue, find_successors
+from quorate.consensus.execution.plugins import DEFAULT_OPTIONS, TaskAnnotator, plan_recovery
 from quorate.consensus.execution.proctor import Proctor
-from quorate.consensus.execution.successors import find_successors
 from quorate.consensus.fsm import PeerSession, StateMachine
 from quorate.consensus.fsm.records.sort_keys import sort_priority
 from quorate.consensus.protocol.commands import (
@@ -44,8 +43,9 @@ from quorate.consensus.protocol.events import Event, TaskEvent
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.replica.batch import ENTRY_WORK
 from quorate.consensus.replica.lookup import HISTORY_INCOMPLETE, READ_FAILED, SubmissionLookup, look_up_current
-from quorate.consensus.replica.proposer import Reply
+from quorate.consensus.replica.proposer import Reply, ignore
 from quorate.consensus.replica.replica import Replica
+from quorate.consensus.replica.ticker import Tickable
 from quorate.scheduling.model.hlc import clock_offset_ms
 from quorate.scheduling.model.journal import Restart, WorkflowOutcome
 from quorate.scheduling.model.options import OnPartition
@@ -86,7 +86,7 @@ def can_run_offline(task: NewTask) -> bool:
 
 def build_attempt(machine: StateMachine, task: Task, fence: int, now: float) -> Attempt:
     """Build the description that the workers need to run a task whose claim was applied at the monotonic time `now`."""
-    options = task.options
+    options, runtime = task.options or DEFAULT_OPTIONS, task.runtime
     return Attempt(
         task=task.id,
         handler=task.current_handler,
@@ -103,15 +103,15 @@ def build_attempt(machine: StateMachine, task: Task, fence: int, now: float) -> 
         trace=task.trace,
         seq=task.seq,
         priority=sort_priority(task),
-        failure=_failure_handled_by(task),
-        checkpoint_interval_ms=0 if options is None else options.checkpoint_interval_ms,
-        schedule="" if options is None else options.schedule,
-        occurrence_ms=0 if options is None else options.occurrence_ms,
+        failure=task.error if runtime is not None and runtime.failing else None,
+        checkpoint_interval_ms=options.checkpoint_interval_ms,
+        schedule=options.schedule,
+        occurrence_ms=options.occurrence_ms,
         checkpoints=machine.kv.resume_candidates(task.id),
         on_partition=on_partition(task),
-        version="" if task.runtime is None else task.runtime.version,
-        rollouts=() if task.runtime is None else task.runtime.rollouts,
-        isolated=task.runtime is not None and task.runtime.isolated,
+        version="" if runtime is None else runtime.version,
+        rollouts=() if runtime is None else runtime.rollouts,
+        isolated=runtime is not None and runtime.isolated,
         clock_offset_ms=clock_offset_ms(machine.scheduling_ms, now),
         id_key=machine.id_key,
         timeline=task.timeline,
@@ -130,12 +130,10 @@ def _find_producers(machine: StateMachine, task: Task) -> dict[TaskId, tuple[str
     return producers
 
 
-def _failure_handled_by(task: Task) -> TaskError | None:
-    """Return the error to pass to the task's failure handler, which runs after the task has used up its retries.
-
-    Return None if this attempt runs the task's normal handler.
-    """
-    return task.error if task.runtime is not None and task.runtime.failing else None
+def staging_error(refused: Refused) -> TaskError:
+    """Build the error for an attempt whose handler submitted a task that was rejected."""
+    message = f"a staged submission was rejected: {refused.reason}: {refused.detail}"
+    return TaskError("StagedRefused", message, refused.reason)
 
 
 FINISH_DEADLINE_S = 3_600.0
@@ -153,19 +151,10 @@ MAX_UNAWAITED_SHORT = 2
 MAX_STOPPING = 1_000
 """A peer claims no tasks while this many of its handlers have not stopped, which bounds the replicated records."""
 
+Ops = tuple[FinishOp, ...]
+Claims = list[tuple[TaskId, int, str]]
+"""The ID, the number of attempts so far and the handler of each task to claim."""
 ProposeFunction = Callable[[Command, float, Reply], None]
-
-
-def _must_resend(outcome: Outcome) -> bool:
-    return isinstance(outcome, Unknown) or (isinstance(outcome, Refused) and outcome.reason in TRANSIENT_REJECTIONS)
-
-
-def _ignore_outcome(_outcome: Outcome) -> None:
-    """Ignore the outcome of a proposal."""
-
-
-def _noop() -> None:
-    """Do nothing."""
 
 
 class IslandHooks(Protocol):
@@ -188,7 +177,7 @@ class IslandHooks(Protocol):
         """
 
 
-class AttemptManager:
+class AttemptManager(Tickable):
     """Tracks the attempts of this peer from claim to commit."""
 
     island: IslandHooks
@@ -214,7 +203,6 @@ class AttemptManager:
         self._urgent = UrgentQueue()
         self._claim_in_flight = False
         """Whether this peer is still waiting for the outcome of its last claim for ready tasks."""
-        self._recovery_planner = RecoveryPlanner(settings.recoveries)
         self._held: dict[TaskId, int] = {}
         """The fencing token of each task that the workers have started and not yet finished."""
         self._stopping: dict[TaskId, int] = {}
@@ -242,17 +230,18 @@ class AttemptManager:
 
         This is limited both by the free local worker slots and by the free slots of the peer's replicated session.
         """
-        session = self._replica.machine.sessions.get(self._settings.me)
-        if session is None or session.incarnation != self._replica.proposer.incarnation or not self._replica.serving:
-            return 0
-        if not self._proctor.trusted(self._replica.now()) or len(self._stopping) >= MAX_STOPPING:
+        session = self._replica.own_session()
+        if session is None or not self._may_start() or len(self._stopping) >= MAX_STOPPING:
             return 0
         local = self.slots - len(self._held) - len(self.delegated.unconfirmed)
         granted = session.slots - max(0, session.running - len(self._finishing))
         return min(local, granted) - self.planner.claiming
 
+    def _may_start(self) -> bool:
+        return self._replica.serving and self._proctor.trusted(self._replica.now())
+
     def step(self, now: float) -> None:
-        if self.delegated.due != NEVER:
+        if self.delegated.due != inf:
             self.delegated.step(now)
         if self._finish_retries:
             retries, self._finish_retries = self._finish_retries, []
@@ -276,10 +265,7 @@ class AttemptManager:
         if chosen:
             self._claim_in_flight = True
             claims = [(task.id, task.started_attempts, task.current_handler) for task in chosen]
-            self._claim(self._settings.me, claims, self._replica.propose_reserved, self._on_claim_resolved)
-
-    def _on_claim_resolved(self) -> None:
-        self._claim_in_flight = False
+            self._claim(self._settings.me, claims, self._replica.propose_reserved, True)
 
     def _retry_finish(self, finish: Callable[[], None]) -> None:
         self._finish_retries.append(finish)
@@ -372,14 +358,8 @@ class AttemptManager:
         if tasks:
             self._claim(me, [(task.id, 0, task.handler) for task in tasks], self._replica.propose)
 
-    def _claim(
-        self,
-        peer: PeerId,
-        claims: list[tuple[TaskId, int, str]],
-        propose: ProposeFunction,
-        then: Callable[[], None] = _noop,
-    ) -> None:
-        """Propose a `Claim` command for `peer`. Each task is given as (task ID, attempts so far, handler).
+    def _claim(self, peer: PeerId, claims: Claims, propose: ProposeFunction, is_planned: bool = False) -> None:
+        """Propose a `Claim` command for `peer`.
 
         A claim for a task that was just submitted uses the same proposal queue as the submission, so that it cannot
         overtake the submission. Other claims use reserved queue space, so that a flood of submissions cannot block
@@ -394,17 +374,16 @@ class AttemptManager:
         def on_outcome(_outcome: Outcome, _index: int) -> None:
             for task, _, _ in claims:
                 self.planner.on_claim_resolved(task)
-            then()
+            if is_planned:
+                self._claim_in_flight = False
 
         versions = self._version_overrides(peer, claims) if machine.rollouts else {}
         delegated = peer != self._settings.me
         incarnation = machine.sessions[peer].incarnation if delegated else self._replica.proposer.incarnation
-        command = Claim(
-            peer, incarnation, tuple([(task, attempts) for task, attempts, _ in claims]), delegated, versions
-        )
+        command = Claim(peer, incarnation, tuple([claim[:2] for claim in claims]), delegated, versions)
         propose(command, self._replica.now() + CLAIM_DEADLINE_S, on_outcome)
 
-    def _version_overrides(self, peer: PeerId, claims: list[tuple[TaskId, int, str]]) -> dict[TaskId, str]:
+    def _version_overrides(self, peer: PeerId, claims: Claims) -> dict[TaskId, str]:
         machine = self._replica.machine
         routes = {task: machine.router.route(machine.tasks[task]) for task, _, _ in claims if task in machine.tasks}
         return {task: route[peer] for task, route in routes.items() if route and route.get(peer)}
@@ -419,14 +398,11 @@ class AttemptManager:
                 continue
             if event.kind == "running" and event.record.delegated:
                 self.delegated.on_granted(event.record, event.fence, event.peer, event.incarnation)
-                continue
-            if event.kind == "running" and event.peer == me and event.incarnation == incarnation:
+            elif event.kind == "running" and event.peer == me and event.incarnation == incarnation:
                 self._start(event.record, event.fence)
+            elif (old := held.get(event.task)) is None or (event.state is State.RUNNING and event.fence == old):
                 continue
-            old = held.get(event.task)
-            if old is None or (event.state is State.RUNNING and event.fence == old):
-                continue
-            if event.kind == "cancelled" or not self.island.is_continued(event.task, old):
+            elif event.kind == "cancelled" or not self.island.is_continued(event.task, old):
                 self._ports.work.cancel(event.task, old)
         if self._replica.machine.stopping:
             self._report_stopped()
@@ -441,14 +417,18 @@ class AttemptManager:
     def _report_if_stopped(self, task: TaskId, fence: int) -> None:
         if fence not in (self._held.get(task), self._stopping.get(task)) and fence not in self._reported_stops:
             self._reported_stops.add(fence)
-            self._report_stop(ReportStop(task, fence, "", True))
+            self._commit(ReportStop(task, fence, "", True), lambda _outcome: self._reported_stops.discard(fence))
 
-    def _report_stop(self, command: ReportStop) -> None:
+    def _commit(self, command: Finish | ReportStop, then: Callable[[Outcome], None]) -> None:
+        """Propose a command until the state machine has answered it, and pass that answer to `then`."""
+
         def on_outcome(outcome: Outcome, _index: int) -> None:
-            if _must_resend(outcome):
-                self._retry_finish(partial(self._report_stop, command))
-            elif command.has_stopped:
-                self._reported_stops.discard(command.fence)
+            if isinstance(outcome, Unknown) or (
+                isinstance(outcome, Refused) and outcome.reason in TRANSIENT_REJECTIONS
+            ):
+                self._retry_finish(partial(self._commit, command, then))
+            else:
+                then(outcome)
 
         self._replica.propose_reserved(command, self._replica.now() + FINISH_DEADLINE_S, on_outcome)
 
@@ -461,7 +441,7 @@ class AttemptManager:
         if self._held.get(task) != fence or self.island.is_continued(task, fence):
             return
         if self._is_stopping(task, fence):
-            self._report_stop(ReportStop(task, fence, report.stack, False))
+            self._commit(ReportStop(task, fence, report.stack, False), ignore)
         elif report.timeout is not None:
             self._finish(task, fence, self._operations(task, report.timeout), is_running=True)
         else:
@@ -472,34 +452,27 @@ class AttemptManager:
 
     def _start_delegated(self, task: Task) -> None:
         """Start an attempt that another peer claimed for this one, or withdraw the claim if it cannot start now."""
-        if (
-            self._replica.serving
-            and self._proctor.trusted(self._replica.now())
-            and len(self._held) < min(self.slots, self._ports.work.slots_for(task.current_handler))
-        ):
+        if self._may_start() and len(self._held) < min(self.slots, self._ports.work.slots_for(task.current_handler)):
             self._start(task, task.fence)
         else:
             self.delegated.withdraw(task.id, task.fence, f"peer {self._settings.me} had no free worker")
 
     def _start(self, task: Task, fence: int) -> None:
         self._hit("claim.grant")
-        if not self._replica.serving or not self._proctor.trusted(self._replica.now()):
+        if not self._may_start():
             self._finish(task.id, fence, (Requeue("the peer was stopping or its lease had expired"),))
-            return
-        old = self._held.get(task.id) or self._stopping.get(task.id)
-        if old is not None:
+        elif (old := self._held.get(task.id) or self._stopping.get(task.id)) is not None:
             # A revoked attempt of this task still occupies a worker. Contexts are keyed by task, so a second attempt
             # cannot run here at the same time.
             self._ports.work.cancel(task.id, old)
             self._finish(task.id, fence, (Requeue("an earlier attempt is still running on this peer"),))
-            return
-        if not self._replica.machine.router.allows(task, self._settings.me):
+        elif not self._replica.machine.router.allows(task, self._settings.me):
             # A declaration changed after the claim was made.
             self._finish(task.id, fence, (Requeue("the peer's handler does not accept the arguments"),))
-            return
-        self._hit("work.start")
-        self._held[task.id] = fence
-        self._ports.work.start(build_attempt(self._replica.machine, task, fence, self._replica.now()))
+        else:
+            self._hit("work.start")
+            self._held[task.id] = fence
+            self._ports.work.start(build_attempt(self._replica.machine, task, fence, self._replica.now()))
 
     def on_work_done(self, task: TaskId, fence: int, result: AttemptOutcome) -> None:
         """Commit the outcome of an attempt. The workers call this exactly once per started attempt."""
@@ -560,21 +533,15 @@ class AttemptManager:
 
     def _fail_staged(self, task: TaskId, fence: int, refused: Refused) -> None:
         """Fail an attempt with a `StagedRefused` error, because a task that its handler submitted was rejected."""
-        message = f"a staged submission was rejected: {refused.reason}: {refused.detail}"
-        operations = self._operations(task, Failed(TaskError("StagedRefused", message, refused.reason)))
+        operations = self._operations(task, Failed(staging_error(refused)))
         self._finish(task, fence, operations, lambda _outcome: self._report_rejected_effects(task, fence))
 
     def _report_rejected_effects(self, task: TaskId, fence: int) -> None:
         record = self._replica.find(task)
-        if (
-            record is not None
-            and record.fence == fence
-            and record.error is not None
-            and record.error.type == "StagedRefused"
-        ):
+        if record is not None and record.fence == fence and record.error and record.error.type == "StagedRefused":
             self.on_effects_rejected(record, record.error)
 
-    def _operations(self, task: TaskId, result: AttemptOutcome) -> tuple[FinishOp, ...]:
+    def _operations(self, task: TaskId, result: AttemptOutcome) -> Ops:
         if isinstance(result, Succeeded):
             return (*result.effects, SetResult(result.result))
         if isinstance(result, Returned):
@@ -585,41 +552,30 @@ class AttemptManager:
             return (SnoozeAttempt(result.delay_ms, result.reason),)
         if isinstance(result, WorkflowOutcome):
             return (result,)
-        record = self._replica.machine.tasks.get(task)
-        plan = None if record is None else self._recovery_planner.plan(self._replica.machine, record, result)
+        machine = self._replica.machine
+        record = machine.tasks.get(task)
+        plan = None if record is None else plan_recovery(self._settings.recoveries, machine, record, result)
         return (SetError(result.error, None, plan),)
 
     def _finish(
-        self,
-        task: TaskId,
-        fence: int,
-        ops: tuple[FinishOp, ...],
-        then: Callable[[Outcome], None] = _ignore_outcome,
-        *,
-        is_running: bool = False,
+        self, task: TaskId, fence: int, ops: Ops, then: Callable[[Outcome], None] = ignore, *, is_running: bool = False
     ) -> None:
         self._hit("work.finish")
-        attempt = (task, fence)
-        self._finishing.add(attempt)
+        self._finishing.add((task, fence))
 
-        def on_outcome(outcome: Outcome, _index: int) -> None:
-            if _must_resend(outcome):
-                self._retry_finish(partial(self._finish, task, fence, ops, then, is_running=is_running))
-                return
-            self._finishing.discard(attempt)
+        def on_outcome(outcome: Outcome) -> None:
+            self._finishing.discard((task, fence))
             if isinstance(outcome, Refused) and outcome.reason in BLOB_REJECTIONS:
                 error = TaskError("ValueNotStored", f"cannot store a large value: {outcome.detail}", outcome.reason)
                 retry = Returned("a large value was deleted before it was stored")
-                self._finish(
-                    task, fence, self._operations(task, retry if outcome.reason == "unknown_blob" else Failed(error))
-                )
+                result = retry if outcome.reason == "unknown_blob" else Failed(error)
+                self._finish(task, fence, self._operations(task, result))
                 return
             if isinstance(outcome, Done) and outcome.value and outcome.value[0] == "staged_refused":
                 self._report_rejected_effects(task, fence)
             then(outcome)
 
-        command = Finish(task, fence, ops, is_running)
-        self._replica.propose_reserved(command, self._replica.now() + FINISH_DEADLINE_S, on_outcome)
+        self._commit(Finish(task, fence, ops, is_running), on_outcome)
 
     def requeue_all(self, reason: str) -> None:
         """Requeue every task that is running on this peer. This does not count as a failure."""
@@ -664,7 +620,3 @@ class AttemptManager:
             else:
                 self._start(task, task.fence)
         self._report_stopped()
-
-    def wake_at(self) -> float:
-        """Request no wake-up, because this class has no timers of its own."""
-        return float("inf")

@@ -13,7 +13,8 @@ Invariants:
 - A withdrawn attempt has therefore never started, and the task can move to another peer before the lease expires.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
+from math import inf
 from typing import NamedTuple
 
 from quorate.consensus.protocol.bounds import MAX_ITEMS
@@ -30,7 +31,6 @@ CONFIRM_HEARTBEATS = 4
 MAX_APPLY_LAG = 100
 """The number of log entries by which a peer may be behind in applying the log and still get a confirmation."""
 WITHDRAW_DEADLINE_S = 60.0
-NEVER = float("inf")
 
 
 class DelegatedClaim(NamedTuple):
@@ -58,13 +58,13 @@ class DelegatedClaims:
         self._start = start
         self._unacknowledged: dict[int, DelegatedClaim] = {}
         """The claims that this peer must confirm or withdraw because it appended them, by fencing token."""
-        self.unconfirmed: dict[int, DelegatedClaim] = {}
-        """The claims made for this peer that the leader has not confirmed yet, by fencing token."""
+        self.unconfirmed: dict[int, tuple[TaskId, float]] = {}
+        """The task and deadline of each claim for this peer that the leader has not confirmed, by fencing token."""
         self._early_confirmations: dict[int, float] = {}
         """The expiry time of each confirmation that arrived before this peer applied the claim, by fencing token."""
         self._withdrawing: set[int] = set()
         self._withdraw_retries: list[tuple[TaskId, int, str]] = []
-        self.due = NEVER
+        self.due = inf
         """The earliest deadline. `step` must run in every step of the peer while this is finite."""
 
     def on_granted(self, task: Task, fence: int, peer: PeerId, incarnation: int) -> None:
@@ -86,26 +86,21 @@ class DelegatedClaims:
         """Wait for the leader to confirm a claim that was made for this peer."""
         if fence in self.unconfirmed or fence in self._withdrawing:
             return
-        replica = self._replica
-        deadline = replica.now() + CONFIRM_HEARTBEATS * self._heartbeat_s
-        self.unconfirmed[fence] = DelegatedClaim(
-            task, self._me, replica.proposer.incarnation, replica.machine.index, deadline
-        )
+        deadline = self._replica.now() + CONFIRM_HEARTBEATS * self._heartbeat_s
+        self.unconfirmed[fence] = task, deadline
         self.due = min(self.due, deadline)
 
     def on_confirmed(self, _leader: PeerId, message: ConfirmClaims) -> None:
         for fence in message.fences:
-            claim = self.unconfirmed.pop(fence, None)
-            if claim is not None:
-                self._start_if_current(claim.task, fence)
+            if fence in self.unconfirmed:
+                self._start_if_current(self.unconfirmed.pop(fence)[0], fence)
             elif len(self._early_confirmations) < MAX_ITEMS:
                 expiry = self._replica.now() + CONFIRM_HEARTBEATS * self._heartbeat_s
                 self._early_confirmations[fence] = expiry
                 self.due = min(self.due, expiry)
 
     def _start_if_current(self, task_id: TaskId, fence: int) -> None:
-        task = self._current(task_id, fence)
-        if task is not None:
+        if (task := self._current(task_id, fence)) is not None:
             self._start(task)
 
     def _current(self, task_id: TaskId, fence: int) -> Task | None:
@@ -114,10 +109,9 @@ class DelegatedClaims:
 
     def step(self, now: float) -> None:
         """Confirm the claims that have been acknowledged, and withdraw those that are overdue."""
-        if self._withdraw_retries:
-            retries, self._withdraw_retries = self._withdraw_retries, []
-            for task, fence, reason in retries:
-                self.withdraw(task, fence, reason)
+        retries, self._withdraw_retries = self._withdraw_retries, []
+        for task, fence, reason in retries:
+            self.withdraw(task, fence, reason)
         if self._unacknowledged:
             self._decide(now)
         if now >= self.due:
@@ -136,7 +130,7 @@ class DelegatedClaims:
                 continue
             del self._unacknowledged[fence]
         for peer, fences in confirmed.items():
-            self._confirm(peer, fences)
+            self._replica.send(peer, ConfirmClaims(tuple(fences)))
 
     def _is_acknowledged(self, claim: DelegatedClaim) -> bool:
         """Return whether the process that holds the session has stored the claim and is about to apply it."""
@@ -149,25 +143,21 @@ class DelegatedClaims:
             and progress.identity[1] <= claim.incarnation
         )
 
-    def _confirm(self, peer: PeerId, fences: Sequence[int]) -> None:
-        self._replica.send(peer, ConfirmClaims(tuple(fences)))
-
     def _expire(self, now: float) -> None:
-        for fence, claim in list(self.unconfirmed.items()):
-            if now >= claim.deadline:
+        for fence, (task, deadline) in list(self.unconfirmed.items()):
+            if now >= deadline:
                 del self.unconfirmed[fence]
-                self.withdraw(claim.task, fence, "the leader did not confirm the claim")
-        self._early_confirmations = {
-            fence: expiry for fence, expiry in self._early_confirmations.items() if now < expiry
-        }
+                self.withdraw(task, fence, "the leader did not confirm the claim")
+        self._early_confirmations = {fence: at for fence, at in self._early_confirmations.items() if now < at}
 
     def _next_deadline(self, now: float) -> float:
-        due = now + self._heartbeat_s if self._withdraw_retries else NEVER
+        due = now + self._heartbeat_s if self._withdraw_retries else inf
         # Each table is in the order of its deadlines.
-        for claims in (self._unacknowledged, self.unconfirmed):
-            if claims:
-                due = min(due, next(iter(claims.values())).deadline)
-        return min(due, next(iter(self._early_confirmations.values()), NEVER))
+        if self._unacknowledged:
+            due = min(due, next(iter(self._unacknowledged.values())).deadline)
+        if self.unconfirmed:
+            due = min(due, next(iter(self.unconfirmed.values()))[1])
+        return min(due, next(iter(self._early_confirmations.values()), inf))
 
     def withdraw(self, task: TaskId, fence: int, reason: str) -> None:
         """Return a task to the queue. The caller guarantees that its attempt has not started and never will."""

@@ -10,6 +10,7 @@ from quorate.consensus.execution.attempts import AttemptManager
 from quorate.consensus.fsm import StateMachine
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.replica.replica import Replica
+from quorate.consensus.replica.ticker import Tickable
 
 
 def is_drained(machine: StateMachine, peer: PeerId) -> bool:
@@ -18,8 +19,8 @@ def is_drained(machine: StateMachine, peer: PeerId) -> bool:
     return paused is not None and paused.drain_deadline is not None
 
 
-class DrainDeadline:
-    """Requeues this peer's attempts once its drain deadline has passed."""
+class DrainDeadline(Tickable):
+    """Requeues this peer's attempts once its drain deadline has passed. Status reports cause a tick every second."""
 
     def __init__(self, replica: Replica, attempts: AttemptManager) -> None:
         self._replica = replica
@@ -31,10 +32,6 @@ class DrainDeadline:
         deadline = None if paused is None else paused.drain_deadline
         if deadline is not None and replica.cluster_time.elapsed() >= deadline:
             self._attempts.requeue_all("the peer is drained")
-
-    def wake_at(self) -> float:
-        """Return no timer, because the status reports cause a tick every second."""
-        return float("inf")
 
 
 def peer_state(machine: StateMachine, peer: PeerId, leader: PeerId | None) -> str:

@@ -9,12 +9,13 @@ Invariants:
 
 from collections import deque
 from collections.abc import Callable
+from math import inf
 from typing import NamedTuple
 
 import msgspec
 
 from quorate.consensus.execution.journals import JournalService
-from quorate.consensus.protocol.commands import AppendJournal, Done, Outcome, Refused
+from quorate.consensus.protocol.commands import AppendJournal, Done, Refused
 from quorate.consensus.protocol.handler_rpc import (
     GRANT_POLL_S,
     RPC_TIMEOUT_S,
@@ -53,34 +54,21 @@ class HandlerRpcService:
     def handle(self, request: RpcRequest, reply: Callable[[RpcResponse], None]) -> None:
         """Handle a request. `reply` is called exactly once."""
         deadline = self._replica.now() + RPC_TIMEOUT_S
+        replica = self._replica
         if isinstance(request, GetValue):
-            self._replica.read(deadline, lambda index: reply(_NO_QUORUM if index is None else self._get_value(request)))
-            return
-
-        if isinstance(request, AwaitGrant):
+            replica.read(deadline, lambda index: reply(_NO_QUORUM if index is None else self._get_value(request)))
+        elif isinstance(request, AwaitGrant):
             self._await_grant(request.request, reply)
-            return
-
-        if isinstance(request, FetchBlob):
-            self._replica.blobs.fetch(request.blob, deadline, lambda outcome, _index: reply(outcome), verify=True)
-            return
-
-        if isinstance(request, GetDefaults):
+        elif isinstance(request, FetchBlob):
+            replica.blobs.fetch(request.blob, deadline, lambda outcome, _index: reply(outcome), verify=True)
+        elif isinstance(request, GetDefaults):
             reply(self._get_defaults(request))
-            return
-
-        if isinstance(request, ReadJournal):
+        elif isinstance(request, ReadJournal):
             self._journals.read(request, reply)
-            return
-
-        if isinstance(request, AppendJournal):
+        elif isinstance(request, AppendJournal):
             self._journals.append(request, reply)
-            return
-
-        def on_outcome(outcome: Outcome, _index: int) -> None:
-            reply(outcome)
-
-        self._replica.propose_reserved(request, deadline, on_outcome)
+        else:
+            replica.propose_reserved(request, deadline, lambda outcome, _index: reply(outcome))
 
     def _await_grant(self, request: int, reply: Callable[[RpcResponse], None]) -> None:
         unanswered = [reply]
@@ -107,7 +95,7 @@ class HandlerRpcService:
             respond(_STILL_WAITING)
 
     def wake_at(self) -> float:
-        return self._polls[0].until if self._polls else float("inf")
+        return self._polls[0].until if self._polls else inf
 
     def _get_defaults(self, request: GetDefaults) -> DefaultsReply:
         machine = self._replica.machine

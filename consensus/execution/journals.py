@@ -11,6 +11,7 @@ Invariants:
 import re
 from collections.abc import Callable
 from functools import partial
+from math import inf
 from typing import NamedTuple
 
 import msgspec
@@ -80,7 +81,7 @@ class JournalService:
                 self.polls.append(poll)
 
     def wake_at(self) -> float:
-        return min([poll.until for poll in self.polls], default=float("inf"))
+        return min([poll.until for poll in self.polls], default=inf)
 
     def _slot_demand(self) -> tuple[bool, int]:
         """Return whether other work waits for a thread of this peer, and how many workflows may keep theirs anyway."""
@@ -136,13 +137,11 @@ class JournalService:
         def on_outcome(outcome: Outcome, _index: int) -> None:
             if isinstance(outcome, Done):
                 respond(self._page(request.task, request.status.seen))
-            elif isinstance(outcome, Refused) and outcome.reason == "stale_lookup":
+            elif not isinstance(outcome, Refused):
+                respond(outcome)
+            elif outcome.reason == "stale_lookup":
                 self.append(request, respond)
-            elif (
-                isinstance(outcome, Refused)
-                and DELAYING_REASONS.fullmatch(outcome.reason)
-                and outcome.code != "quota.blobs"
-            ):
+            elif DELAYING_REASONS.fullmatch(outcome.reason) and outcome.code != "quota.blobs":
                 respond(Refused("delayed", outcome.detail))
             else:
                 respond(outcome)
@@ -151,8 +150,7 @@ class JournalService:
         has_tasks = lookup.new_tasks or lookup.duplicates
         stage = StageTasks(lookup.new_tasks, replica.machine.index, lookup.found) if has_tasks else None
         history = {old.id: msgspec.msgpack.encode(old) for old in map(replica.find, repeated) if old is not None}
-        replica.propose_reserved(
-            replace(request, tasks=stage, history=history), replica.now() + RPC_TIMEOUT_S, on_outcome
-        )
+        command = replace(request, tasks=stage, history=history)
+        replica.propose_reserved(command, replica.now() + RPC_TIMEOUT_S, on_outcome)
         if lookup.new_tasks:
             self._attempts.claim_with_submission(lookup.new_tasks)

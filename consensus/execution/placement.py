@@ -1,21 +1,25 @@
-"""Rank the peers that could run a task, and explain that ranking to users.
+"""Measure this peer's load, rank the peers that could run a task, and explain that ranking to users.
 
-Invariant: these functions only read their arguments. The explanation is computed by the same code that chooses and
-validates claims, so it matches what the peers actually do.
+Invariants:
+
+- The explanation is computed by the same code that chooses and validates claims, so it matches what the peers do.
+- Load only influences which peer is preferred for a task. It never decides a task's state.
 """
 
+import math
+from collections import deque
 from collections.abc import Mapping
-from typing import Protocol
 
 import msgspec
 from msgspec.structs import replace
 
-from quorate.consensus.fsm import PeerEligibility, TaskExplanation
+from quorate.consensus.execution.plugins import DEFAULT_OPTIONS
+from quorate.consensus.fsm import PeerEligibility, StateMachine
 from quorate.consensus.fsm.records.core import PeerSession
 from quorate.consensus.fsm.records.resources import RolloutRecord
 from quorate.consensus.fsm.store.capacity import SlotUsage, is_suitable
 from quorate.scheduling.model.rollout import select_variant
-from quorate.scheduling.model.task import State, Task
+from quorate.scheduling.model.task import AttemptOutcome, Failed, State, Succeeded, Task
 from quorate.scheduling.placement.resources import free_resources
 from quorate.scheduling.placement.score import Candidate, PeerLoad, PlacementRequest, Score, score_candidates
 from quorate.scheduling.placement.strategies import SPREAD, PlacementPolicy, by_affinity
@@ -99,7 +103,7 @@ def candidate_of(
 
 
 def placement_request_of(task: Task) -> PlacementRequest:
-    options = task.options
+    options = task.options or DEFAULT_OPTIONS
     return PlacementRequest(
         id=task.id,
         seq=task.seq,
@@ -107,47 +111,23 @@ def placement_request_of(task: Task) -> PlacementRequest:
         namespace=task.namespace,
         queue=task.queue,
         priority=task.priority,
-        requires=options.requires if options is not None else {},
-        where=options.where if options is not None else (),
-        prefer=options.prefer if options is not None else (),
-        origin=options.origin if options is not None else "",
+        requires=options.requires,
+        where=options.where,
+        prefer=options.prefer,
+        origin=options.origin,
     )
 
 
 UNSUITABLE = frozenset({"no_handler", "no_suitable_peer"})
 
 
-class PlacementState(Protocol):
-    """The state machine queries that are needed to explain which peers can run a task."""
-
-    @property
-    def sessions(self) -> Mapping[str, PeerSession]: ...
-
-    @property
-    def rollouts(self) -> Mapping[str, RolloutRecord]: ...
-
-    def peer_eligibility(self, task: Task) -> tuple[PeerEligibility, ...]: ...
-
-    def explain(self, task: Task) -> TaskExplanation: ...
-
-    def held_by(self, peer: str) -> Mapping[str, int]: ...
-
-    def expected_ms(self, handler: str) -> int: ...
-
-    def is_async(self, handler: str, peer: str) -> bool: ...
-
-    def slot_usage(self, session: PeerSession, for_async: bool) -> SlotUsage: ...
-
-
 class RecommendedPeer(msgspec.Struct, frozen=True):
-    """A peer that is suitable for a task. `blocking_reason` says why the task cannot start there now, if it cannot."""
+    """A peer that is suitable for a task. `eligibility` says why the task cannot start there now, if it cannot."""
 
-    peer: str
+    eligibility: PeerEligibility
     region: str
     score: Score
     free_slots: int
-    blocking_reason: str
-    missing: tuple[str, ...]
 
 
 class PlacementAdvice(msgspec.Struct, frozen=True):
@@ -165,7 +145,7 @@ class PlacementAdvice(msgspec.Struct, frozen=True):
 
 
 def explain_placement(
-    machine: PlacementState, task: Task, policy: PlacementPolicy, loads: Mapping[str, PeerLoad]
+    machine: StateMachine, task: Task, policy: PlacementPolicy, loads: Mapping[str, PeerLoad]
 ) -> PlacementAdvice:
     policy = placement_policy_for(task, machine.rollouts, policy)
     eligibility = {entry.peer: entry for entry in machine.peer_eligibility(task)}
@@ -183,14 +163,7 @@ def explain_placement(
     if is_spread(task, policy):
         ranked = tuple(sorted(ranked, key=lambda peer: usage[peer].running / max(1, usage[peer].workers)))
     recommended = [
-        RecommendedPeer(
-            peer,
-            suitable[peer].info.region,
-            score[peer],
-            max(0, usage[peer].free),
-            eligibility[peer].blocking_reason,
-            eligibility[peer].missing,
-        )
+        RecommendedPeer(eligibility[peer], suitable[peer].info.region, score[peer], max(0, usage[peer].free))
         for peer in ranked
     ]
     run_ms = machine.expected_ms(task.current_handler)
@@ -213,7 +186,61 @@ def _starts_in_ms(recommended: list[RecommendedPeer], slots: int, ahead: int | N
     """
     if ahead is None or not slots:
         return None
-    is_free = any(not peer.blocking_reason for peer in recommended)
+    is_free = any(not peer.eligibility.blocking_reason for peer in recommended)
     if is_free and ahead == 0:
         return 0
     return (ahead // slots + (not is_free)) * run_ms if run_ms else None
+
+
+DECAY_S = 60.0
+PERMILLE = 1_000
+RTT_SAMPLES = 10
+"""The number of round trips that are retained. Their minimum excludes the time that a busy peer takes to respond."""
+
+
+class LoadMeter:
+    """Keeps exponential moving averages over about one minute, which a peer reports to the leader every second."""
+
+    def __init__(self, now: float) -> None:
+        self._decayed_at = now
+        self._ended = 0.0
+        self._failed = 0.0
+        self._ran_ms = 0.0
+        self._cpu = 0
+        self._memory = 0
+        self._rtt_leader: str | None = None
+        self._rtts_ms: deque[int] = deque(maxlen=RTT_SAMPLES)
+
+    def record_attempt(self, outcome: AttemptOutcome) -> None:
+        """Count a finished attempt. Requeued, snoozed and suspended attempts are ignored."""
+        if not isinstance(outcome, Succeeded | Failed):
+            return
+        self._ended += 1.0
+        self._failed += isinstance(outcome, Failed)
+        self._ran_ms += outcome.ran_ms
+
+    def record_host_usage(self, cpu: float, memory: float) -> None:
+        """Record the host's CPU and memory utilization, each from 0 to 1."""
+        self._cpu, self._memory = _permille(cpu), _permille(memory)
+
+    def record_round_trip(self, leader: str, rtt_s: float) -> None:
+        """Record the duration of a round trip to the leader."""
+        if leader != self._rtt_leader:
+            self._rtt_leader = leader
+            self._rtts_ms.clear()
+        self._rtts_ms.append(max(0, round(rtt_s * 1000)))
+
+    def load(self, now: float, leader: str | None = None) -> PeerLoad:
+        rtt_ms = min(self._rtts_ms, default=0) if leader == self._rtt_leader else 0
+        decay = math.exp(-max(0.0, now - self._decayed_at) / DECAY_S)
+        self._decayed_at = now
+        self._ended, self._failed, self._ran_ms = self._ended * decay, self._failed * decay, self._ran_ms * decay
+        load = PeerLoad(cpu=self._cpu, memory=self._memory, leader_rtt_ms=rtt_ms)
+        if self._ended < 0.01:
+            return load
+        failed, mean_ms = _permille(self._failed / self._ended), max(1, round(self._ran_ms / self._ended))
+        return replace(load, per_minute=round(self._ended), failed=failed, mean_ms=mean_ms)
+
+
+def _permille(share: float) -> int:
+    return max(0, min(PERMILLE, round(share * PERMILLE)))

@@ -14,6 +14,7 @@ from collections import Counter, deque
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import cache
 from heapq import merge
+from math import inf
 
 import msgspec
 
@@ -81,7 +82,7 @@ class UrgentQueue:
         return taken
 
 
-NEVER = float("inf")
+Loads = Mapping[PeerId, PeerLoad]
 NO_RESOURCES: Mapping[str, int] = {}
 AVOID_S = 30.0
 LOOK_AHEAD = 64
@@ -102,14 +103,14 @@ class ObservedTask(msgspec.Struct, frozen=True, gc=False):
 class SlotLedger:
     """Tracks the slots of each peer for one kind of handler, sync or async, while tasks are assigned."""
 
-    def __init__(self, machine: StateMachine, for_async: bool, loads: Mapping[PeerId, PeerLoad]) -> None:
+    def __init__(self, machine: StateMachine, for_async: bool, loads: Loads) -> None:
         usage = {peer: machine.slot_usage(session, for_async) for peer, session in machine.sessions.items()}
         self.free = {peer: slots.free if machine.takes_tasks(peer) else 0 for peer, slots in usage.items()}
         self.running = {peer: slots.running for peer, slots in usage.items()}
         self.workers = {peer: slots.workers for peer, slots in usage.items()}
         self._avoided = {peer for peer, session in machine.sessions.items() if session.missed_claim}
         self._distant = {peer for peer, load in loads.items() if is_distant(load)}
-        self.bound = NEVER
+        self.bound = inf
         """A peer whose load exceeds this value gets a task only if no other peer can take it."""
 
     def assign(self, peer: PeerId, count: int = 1) -> None:
@@ -137,7 +138,7 @@ class SlotLedger:
         A distant peer keeps the tasks that hash to it, but is the last resort for the others. So is a peer that has
         just missed a claim.
         """
-        if self.bound == NEVER and not self._avoided:
+        if self.bound == inf and not self._avoided:
             return peers
         last = self._avoided | (self._distant - {peers[0]}) if self._distant else self._avoided
         return sorted(peers, key=lambda peer: (peer in last, max(self.load(peer), self.bound)))
@@ -195,12 +196,7 @@ class PendingClaim(msgspec.Struct, frozen=True, gc=False):
 
 class Planner:
     def __init__(
-        self,
-        me: PeerId,
-        steal_delay_s: float,
-        policy: PlacementPolicy,
-        slots_for: Callable[[str], int],
-        loads: Mapping[PeerId, PeerLoad],
+        self, me: PeerId, steal_delay_s: float, policy: PlacementPolicy, slots_for: Callable[[str], int], loads: Loads
     ) -> None:
         self._me = me
         self._steal_delay_s = steal_delay_s
@@ -223,9 +219,10 @@ class Planner:
         self._last_chosen: dict[PeerId, int] = {}
         """For each peer, the value of `_choices` when it last got a new task. Equally loaded peers take turns."""
         self._choices = 0
-        self._handler_cache: dict[PeerId, tuple[PeerDescriptor, frozenset[str]]] = {}
-        self._kinds: tuple[PeerDescriptor, dict[bool, frozenset[str]]] | None = None
-        self.due = NEVER
+        self._handlers: dict[PeerId, frozenset[str]] = {}
+        self._kinds: dict[bool, frozenset[str]] = {}
+        """This peer's handlers, keyed by whether they are async."""
+        self.due = inf
         """The earliest time at which this peer may claim a task that a better-ranked peer has left unclaimed."""
         self._last_empty_plan: tuple[int, int, int, int] | None = None
         """The inputs of the last planning pass that found nothing to claim.
@@ -250,7 +247,7 @@ class Planner:
         """Return True, and clear the caches, if every ready task is already being claimed."""
         if self.has_backlog(machine):
             return False
-        self.due = NEVER
+        self.due = inf
         self._last_empty_plan = None
         self._seen.clear()
         return True
@@ -265,7 +262,7 @@ class Planner:
         inputs = (machine.index, free, len(held), int(now))
         if inputs == self._last_empty_plan and now < self.due:
             return []
-        self.due = NEVER
+        self.due = inf
         session = machine.sessions.get(self._me)
         if session is None:
             self._seen.clear()
@@ -278,12 +275,11 @@ class Planner:
     def _plan(
         self, machine: StateMachine, session: PeerSession, held: Collection[TaskId], free: int, now: float
     ) -> list[Task]:
-        infos = self._refresh_peers(machine)
-        handlers = {peer: self._handlers_of(peer, info) for peer, info in infos.items()}
-        me = self._me
+        self._refresh_peers(machine)
+        me, handlers = self._me, self._handlers
         capacity = CapacityLedger(machine, me, self._pending_resources.values())
-        candidates, ledgers = self._find_candidates(machine, session, handlers, free)
-        async_handlers = self._handlers_by_kind(machine, session).get(True, ())
+        candidates, ledgers = self._find_candidates(machine, session, free)
+        async_handlers = self._kinds.get(True, ())
         slots_for = cache(self._slots_for)
         taken = {kind: len(held) + self._claim_counts[PendingClaim(me, kind)] for kind in ledgers}
         chosen: list[Task] = []
@@ -333,16 +329,16 @@ class Planner:
         return chosen
 
     def _find_candidates(
-        self, machine: StateMachine, session: PeerSession, handlers: Mapping[PeerId, frozenset[str]], free: int
+        self, machine: StateMachine, session: PeerSession, free: int
     ) -> tuple[Iterable[Task], dict[bool, SlotLedger]]:
         """Return the ready tasks to consider, and a ledger for each kind of handler that this peer has slots for.
 
         Each kind is looked up separately, so that a backlog of one kind does not hide the tasks of the other.
         """
-        me = self._me
+        me, handlers = self._me, self._handlers
         found: list[list[Task]] = []
         ledgers: dict[bool, SlotLedger] = {}
-        for kind, names in self._handlers_by_kind(machine, session).items():
+        for kind, names in self._kinds.items():
             own_free = self._own_free_slots(machine, session, kind, free)
             if own_free <= 0:
                 continue
@@ -379,20 +375,10 @@ class Planner:
     def _slot_ledger(self, machine: StateMachine, kind: bool) -> SlotLedger:
         """Return the slots of all peers for one kind of handler, after the claims that this peer has sent."""
         slots = SlotLedger(machine, kind, self._loads)
-        if self._claiming:
-            for claim, count in self._claim_counts.items():
-                if claim.is_async == kind and claim.peer in slots.free:
-                    slots.assign(claim.peer, count)
+        for claim, count in self._claim_counts.items():
+            if count and claim.is_async == kind and claim.peer in slots.free:
+                slots.assign(claim.peer, count)
         return slots
-
-    def _handlers_by_kind(self, machine: StateMachine, session: PeerSession) -> dict[bool, frozenset[str]]:
-        """Return this peer's handlers, keyed by whether they are async."""
-        if self._kinds is None or self._kinds[0] is not session.info:
-            names = frozenset(session.info.handlers)
-            async_names = frozenset([name for name in names if machine.is_async(name, self._me)])
-            kinds = {False: names - async_names, True: async_names}
-            self._kinds = (session.info, {kind: members for kind, members in kinds.items() if members})
-        return self._kinds[1]
 
     def _observe(
         self, task: Task, machine: StateMachine, capacity: CapacityLedger, slots: SlotLedger, now: float
@@ -430,7 +416,7 @@ class Planner:
             handler = task.handler
             if handler in full:
                 continue
-            serving = [peer for peer in peers if handler in self._handlers_of(peer, sessions[peer].info)]
+            serving = [peer for peer in peers if handler in sessions[peer].info.handlers]
             kind = bool(serving) and machine.is_async(handler, serving[0])
             slots = ledgers.get(kind)
             if slots is None:
@@ -465,11 +451,7 @@ class Planner:
         rank = {peer: position for position, peer in enumerate(preferred)}
         placed: dict[PeerId, Task | NewTask] = {}
         for task in tasks:
-            serving = [
-                peer
-                for peer, session in machine.sessions.items()
-                if task.handler in self._handlers_of(peer, session.info)
-            ]
+            serving = [peer for peer, session in machine.sessions.items() if task.handler in session.info.handlers]
             if not serving or not self.can_claim_immediately(task, machine):
                 return {}
             slots = self._slot_ledger(machine, machine.is_async(task.handler, serving[0]))
@@ -483,18 +465,18 @@ class Planner:
             placed[best] = task
         return placed
 
-    def _refresh_peers(self, machine: StateMachine) -> dict[PeerId, PeerDescriptor]:
-        """Return the handlers and capacity that each peer advertises.
-
-        If these or any rollout have changed since the last call, also discard the cached peer rankings.
-        """
+    def _refresh_peers(self, machine: StateMachine) -> None:
+        """Rebuild the caches if a rollout, or the handlers or capacity that any peer advertises, has changed."""
         infos = {peer: session.info for peer, session in machine.sessions.items()}
         rollouts = {name: rollout.steps for name, rollout in machine.rollouts.items()}
         is_redescribed = any(info is not self._infos.get(peer) for peer, info in infos.items())
         if is_redescribed or len(infos) != len(self._infos) or rollouts != self._rollouts:
             self._infos, self._rollouts = infos, rollouts
             self._seen.clear()
-        return infos
+            self._handlers = {peer: frozenset(info.handlers) for peer, info in infos.items()}
+            async_names = frozenset([name for name in self._handlers[self._me] if machine.is_async(name, self._me)])
+            kinds = {False: self._handlers[self._me] - async_names, True: async_names}
+            self._kinds = {kind: names for kind, names in kinds.items() if names}
 
     def can_claim_immediately(self, task: Task | NewTask, machine: StateMachine) -> bool:
         """Return whether only the load of the peers decides where a task runs, so it can be placed in advance."""
@@ -508,16 +490,8 @@ class Planner:
         )
         return self._policy.default == SPREAD and not in_rollout and not machine.router.is_mixed(task.handler)
 
-    def _handlers_of(self, peer: PeerId, info: PeerDescriptor) -> frozenset[str]:
-        known = self._handler_cache.get(peer)
-        if known is None or known[0] is not info:
-            known = self._handler_cache[peer] = (info, frozenset(info.handlers))
-        return known[1]
-
     def on_claim_sent(self, task: TaskId, peer: PeerId, is_async: bool) -> None:
-        if task in self._claiming:
-            self._forget_claim(task)
-        self._last_empty_plan = None
+        self._forget_claim(task)
         claim = self._claiming[task] = PendingClaim(peer, is_async)
         self._claim_counts[claim] += 1
         self.claiming += peer == self._me
@@ -528,7 +502,49 @@ class Planner:
 
     def _forget_claim(self, task: TaskId) -> None:
         self._last_empty_plan = None
-        claim = self._claiming.pop(task, None)
-        if claim is not None:
+        if (claim := self._claiming.pop(task, None)) is not None:
             self._claim_counts[claim] -= 1
             self.claiming -= claim.peer == self._me
+
+
+MAX_INSPECTED = 64
+"""The successors of a task with more dependents and children than this are left to the planners."""
+
+
+def find_successors(machine: StateMachine, task: TaskId, children: Sequence[NewTask]) -> list[Task | NewTask]:
+    """Return the tasks that become ready when `task` succeeds and submits `children`, highest priority first.
+
+    The list is empty unless these tasks may start at once without overtaking any other task. The peer that ran the
+    attempt proposes claims for them directly after its `Finish` command. Both normally share one log entry, so each
+    link of a chain needs one Raft commit instead of two.
+
+    A wrong prediction is harmless. The state machine checks these claims like any other, and the planners claim the
+    tasks that were missed.
+    """
+    if machine.ready_count or (record := machine.tasks.get(task)) is None:
+        return []
+    parent = None if record.lineage is None else machine.workflows.suspended_parent(record)
+    if not 0 < machine.dependent_count(task) + len(children) + (parent is not None) <= MAX_INSPECTED:
+        return []
+    if record.throttle is not None:
+        return []  # The end of a throttled attempt can admit a task that has waited longer.
+    unblocked = [
+        dependent
+        for dependent in machine.dependents_of(task)
+        if dependent.state is State.BLOCKED and dependent.pending_dependencies == 1
+    ]
+    if any(dependent.attempt for dependent in unblocked):
+        return []  # After a manual retry, an earlier attempt may still occupy a worker.
+    siblings = {child.id for child in children}
+    startable = [
+        child
+        for child in children
+        if not (child.held or child.delay_ms)
+        and not any(other != task and (other in siblings or other in machine.tasks) for other in child.after)
+    ]
+    successors: list[Task | NewTask] = [*unblocked, *startable, *([] if parent is None else [parent])]
+    if any(successor.not_before_ms > machine.scheduling_ms for successor in successors):
+        return []
+    if any(successor.options is not None and successor.options.on_failure is not None for successor in successors):
+        return []  # If `task` fails after all, the claim would start a failure handler that the peer may not have.
+    return sorted(successors, key=lambda successor: -successor.priority)

@@ -27,6 +27,7 @@ from quorate.scheduling.policy.recovery import (
     PRECOMPUTED_ACTIONS,
     DefaultRecovery,
     FailureContext,
+    FailureType,
     RecoveryAction,
     RecoveryDecision,
     RecoveryStrategy,
@@ -37,38 +38,85 @@ STRATEGY_NAME_CHARS = 100
 DEFAULT_RECOVERY = DefaultRecovery()
 
 
-class RecoveryPlanner:
-    """Classifies a failed attempt and asks the strategy for that failure type what to do next."""
+DEFAULT_OPTIONS: Final = TaskOptions()
 
-    def __init__(self, strategies: Mapping[str, RecoveryStrategy]) -> None:
-        self._strategies = strategies
+ERROR_TYPES: Final[Mapping[StateMachineFailure, str]] = {
+    "peer_lost": "PeerLost",
+    "poison": "PeerLost",
+    "dependency": "DependencyFailed",
+    "deadline": "TotalTimeout",
+}
 
-    def plan(self, machine: StateMachine, task: Task, outcome: Failed) -> PlannedRecovery:
-        context = self._describe_failure(machine, task, outcome)
-        strategy = self._strategies.get(context.failure)
-        if strategy is None:
-            return _to_plan(context, DEFAULT_RECOVERY.decide(context), BUILT_IN)
-        decision, name = call_strategy(strategy, context)
-        return _to_plan(context, decision or DEFAULT_RECOVERY.decide(context), name)
+Strategies = Mapping[str, RecoveryStrategy]
 
-    def _describe_failure(self, machine: StateMachine, task: Task, outcome: Failed) -> FailureContext:
-        in_failure_handler = task.runtime is not None and task.runtime.failing
-        return FailureContext(
-            failure=classify(outcome.error),
-            task=task.id,
-            handler=task.current_handler,
-            namespace=task.namespace,
-            attempt=task.attempt,
-            failures=task.failures + 1,
-            error=outcome.error,
-            retry_override=outcome.retry_override,
-            delay_ms=outcome.delay_ms,
-            retry=task.retry,
-            has_failure_handler=task.options is not None and task.options.on_failure is not None,
-            in_failure_handler=in_failure_handler,
-            dependents=machine.dependent_count(task.id),
-            ran_ms=outcome.ran_ms,
-        )
+
+def plan_recovery(strategies: Strategies, machine: StateMachine, task: Task, outcome: Failed) -> PlannedRecovery:
+    """Classify a failed attempt, and ask the strategy for that failure type what to do next."""
+    context = _describe_failure(task, classify(outcome.error), outcome, machine.dependent_count(task.id))
+    strategy = strategies.get(context.failure)
+    decision, name = (None, BUILT_IN) if strategy is None else call_strategy(strategy, context)
+    decision = decision or DEFAULT_RECOVERY.decide(context)
+    recovery_ms, is_retriable = _recovery_ms(decision, context), outcome.retry_override != "fail"
+    return PlannedRecovery(context.failure, decision.action, name, decision.delay_ms, recovery_ms, is_retriable)
+
+
+def precompute_recovery(strategies: Strategies, machine: StateMachine, task: NewTask) -> NewTask:
+    """Store in a task's options what the recovery plugins decide for failures that have not happened yet.
+
+    The state machine itself detects lost peers, failed dependencies and total timeouts, and it cannot call plugins. The
+    peer that receives the submission therefore asks the plugins about these failures in advance.
+    """
+    failures = [failure for failure in PRECOMPUTED_ACTIONS if failure in strategies]
+    if not failures:
+        return task
+    run_ms = machine.expected_ms(task.handler)
+    decisions = [
+        _precompute(strategies[failure], task, failure, run_ms) for failure in failures if _can_occur(task, failure)
+    ]
+    return replace(task, options=replace(task.options or DEFAULT_OPTIONS, precomputed_recovery=tuple(decisions)))
+
+
+def _can_occur(task: NewTask, failure: StateMachineFailure) -> bool:
+    if failure == "dependency":
+        return bool(task.after) and not task.run_after_failure
+    if failure == "deadline":
+        return task.options is not None and bool(task.options.total_timeout_ms)
+    return True
+
+
+def _precompute(
+    strategy: RecoveryStrategy, task: NewTask, failure: StateMachineFailure, run_ms: int
+) -> PrecomputedRecovery:
+    context = _describe_failure(task, failure, Failed(TaskError(ERROR_TYPES[failure], ""), ran_ms=run_ms), 0)
+    decision, name = call_strategy(strategy, context, PRECOMPUTED_ACTIONS[failure])
+    if decision is None:
+        return PrecomputedRecovery(failure, "", name)
+    return PrecomputedRecovery(failure, decision.action, name, decision.delay_ms, _recovery_ms(decision, context))
+
+
+def _describe_failure(task: Task | NewTask, failure: FailureType, outcome: Failed, dependents: int) -> FailureContext:
+    """Describe the failure of an attempt, or a hypothetical failure of a task that is being submitted."""
+    return FailureContext(
+        failure=failure,
+        task=task.id,
+        handler=task.current_handler if isinstance(task, Task) else task.handler,
+        namespace=task.namespace,
+        attempt=task.attempt if isinstance(task, Task) else 0,
+        failures=task.failures + 1 if isinstance(task, Task) else 0,
+        error=outcome.error,
+        retry_override=outcome.retry_override,
+        delay_ms=outcome.delay_ms,
+        retry=task.retry,
+        has_failure_handler=task.options is not None and task.options.on_failure is not None,
+        in_failure_handler=isinstance(task, Task) and task.runtime is not None and task.runtime.failing,
+        dependents=dependents,
+        ran_ms=outcome.ran_ms,
+    )
+
+
+def _recovery_ms(decision: RecoveryDecision, context: FailureContext) -> int:
+    """Return the plugin's estimate or, for a retry without one, the delay plus the duration of the attempt."""
+    return decision.recovery_ms or (decision.delay_ms + max(0, context.ran_ms) if decision.action == "retry" else 0)
 
 
 def call_strategy(
@@ -96,202 +144,69 @@ def _is_valid_decision(decision: Any, actions: Sequence[RecoveryAction]) -> bool
     return all(isinstance(ms, int) and 0 <= ms <= DELAY_MAX_MS for ms in times)
 
 
-def _to_plan(context: FailureContext, decision: RecoveryDecision, strategy: str) -> PlannedRecovery:
-    recovery_ms = decision.recovery_ms
-    if not recovery_ms and decision.action == "retry":
-        recovery_ms = decision.delay_ms + max(0, context.ran_ms)
-    return PlannedRecovery(
-        context.failure, decision.action, strategy, decision.delay_ms, recovery_ms, context.retry_override != "fail"
-    )
-
-
-DEFAULT_OPTIONS: Final = TaskOptions()
-ERROR_TYPES: Final[Mapping[StateMachineFailure, str]] = {
-    "peer_lost": "PeerLost",
-    "poison": "PeerLost",
-    "dependency": "DependencyFailed",
-    "deadline": "TotalTimeout",
-}
-
-
-class RecoveryPrecomputer:
-    """Precomputes recovery decisions when a task is submitted.
-
-    The state machine itself detects lost peers, failed dependencies and total timeouts, and it cannot call plugins. The
-    peer that receives the submission therefore asks the plugins about these failures in advance and stores the
-    decisions in the task's options.
-    """
-
-    def __init__(self, strategies: Mapping[str, RecoveryStrategy]) -> None:
-        self._strategies = {failure: strategies[failure] for failure in PRECOMPUTED_ACTIONS if failure in strategies}
-
-    def annotate(self, tasks: Sequence[NewTask], machine: StateMachine) -> tuple[NewTask, ...]:
-        """Return the tasks with the recovery plugins' decisions for possible future failures added to their options."""
-        if not self._strategies:
-            return tuple(tasks)
-        return tuple([self._annotate_task(task, machine) for task in tasks])
-
-    def annotate_command(self, command: Command, machine: StateMachine) -> Command:
-        """Add the recovery plugins' decisions to the task template of a `SetSchedule` command.
-
-        Any other command is returned unchanged.
-        """
-        if not self._strategies or not isinstance(command, SetSchedule):
-            return command
-        return replace(command, spec=replace(command.spec, task=self._annotate_task(command.spec.task, machine)))
-
-    def _annotate_task(self, task: NewTask, machine: StateMachine) -> NewTask:
-        options = task.options or DEFAULT_OPTIONS
-        run_ms = machine.expected_ms(task.handler)
-        decisions = [
-            _precompute(strategy, failure, _hypothetical_failure(task, failure, run_ms))
-            for failure, strategy in self._strategies.items()
-            if _can_occur(task, failure)
-        ]
-        return replace(task, options=replace(options, precomputed_recovery=tuple(decisions)))
-
-
-def _can_occur(task: NewTask, failure: StateMachineFailure) -> bool:
-    if failure == "dependency":
-        return bool(task.after) and not task.run_after_failure
-    if failure == "deadline":
-        return task.options is not None and bool(task.options.total_timeout_ms)
-    return True
-
-
-def _hypothetical_failure(task: NewTask, failure: StateMachineFailure, run_ms: int) -> FailureContext:
-    return FailureContext(
-        failure=failure,
-        task=task.id,
-        handler=task.handler,
-        namespace=task.namespace,
-        attempt=0,
-        failures=0,
-        error=TaskError(ERROR_TYPES[failure], ""),
-        retry_override="",
-        delay_ms=0,
-        retry=task.retry,
-        has_failure_handler=task.options is not None and task.options.on_failure is not None,
-        in_failure_handler=False,
-        dependents=0,
-        ran_ms=run_ms,
-    )
-
-
-def _precompute(
-    strategy: RecoveryStrategy, failure: StateMachineFailure, context: FailureContext
-) -> PrecomputedRecovery:
-    decision, name = call_strategy(strategy, context, PRECOMPUTED_ACTIONS[failure])
-    if decision is None:
-        return PrecomputedRecovery(failure, "", name)
-    recovery_ms = decision.recovery_ms
-    if not recovery_ms and decision.action == "retry":
-        recovery_ms = decision.delay_ms + context.ran_ms
-    return PrecomputedRecovery(failure, decision.action, name, decision.delay_ms, recovery_ms)
-
-
-class PriorityOffsets:
-    """Applies a priority policy plugin to the tasks that this peer accepts.
-
-    Args:
-        policy: The default policy, or None for the built-in one.
-        policies: The installed policies by name, for use by rollouts.
-    """
-
-    def __init__(self, policy: PriorityPolicy | None, policies: Mapping[str, PriorityPolicy]) -> None:
-        self._policy = policy
-        self._policies = policies
-
-    def annotate(self, tasks: Sequence[NewTask], machine: StateMachine, now_ms: int) -> tuple[NewTask, ...]:
-        """Return the tasks with the priority plugin's decision on how far each one moves forward in its queue."""
-        if self._policy is None and not machine.rollouts:
-            return tuple(tasks)
-        return tuple([self._annotate_task(task, machine, now_ms) for task in tasks])
-
-    def for_occurrence(
-        self, schedule: ScheduleRecord, created: TaskId, machine: StateMachine, now_ms: int
-    ) -> int | None:
-        """Return the priority offset of a schedule's next task, or None if the built-in priority policy applies."""
-        spec = schedule.spec
-        deadline_ms = now_ms + spec.deadline_after_ms if spec.deadline_after_ms else 0
-        task = replace(spec.task, id=created, namespace=schedule.namespace, deadline_ms=deadline_ms)
-        return self._offset_for(task, machine, now_ms)
-
-    def annotate_command(self, command: Command, machine: StateMachine, now_ms: int) -> Command:
-        """Add the priority offset to a `SetPriority` or `TriggerSchedule` command. Return other commands unchanged."""
-        if isinstance(command, TriggerSchedule):
-            schedule = machine.schedules.get(command.namespace, command.name)
-            if schedule is None:
-                return command
-            return replace(command, priority_offset_ms=self.for_occurrence(schedule, command.task, machine, now_ms))
-        if not isinstance(command, SetPriority):
-            return command
-        task = machine.tasks.get(command.task)
-        policy = None if task is None else self._policy_for(task, machine)
-        if task is None or policy is None:
-            return command
-        inputs = PriorityInputs(
-            task.current_handler,
-            task.namespace,
-            task.queue,
-            command.priority,
-            now_ms,
-            task.deadline_ms,
-            run_ms=machine.expected_ms(task.current_handler),
-            failures=task.failures,
-        )
-        return SetPriority(command.task, command.priority, _evaluate_safely(policy, inputs))
-
-    def _annotate_task(self, task: NewTask, machine: StateMachine, now_ms: int) -> NewTask:
-        offset_ms = self._offset_for(task, machine, now_ms)
-        if offset_ms is None:
-            return task
-        return replace(task, options=replace(task.options or DEFAULT_OPTIONS, priority_offset_ms=offset_ms))
-
-    def _offset_for(self, task: NewTask, machine: StateMachine, now_ms: int) -> int | None:
-        policy = self._policy_for(task, machine)
-        if policy is None:
-            return None
-        inputs = PriorityInputs(
-            task.handler,
-            task.namespace,
-            task.queue,
-            task.priority,
-            now_ms,
-            now_ms + task.deadline_in_ms if task.deadline_in_ms else task.deadline_ms,
-            run_ms=machine.expected_ms(task.handler),
-        )
-        return _evaluate_safely(policy, inputs)
-
-    def _policy_for(self, task: NewTask | Task, machine: StateMachine) -> PriorityPolicy | None:
-        for rollout in machine.rollouts.values():
-            if rollout.kind == "policy" and select_variant(rollout, task, "") == rollout.new:
-                return self._policies.get(rollout.new, self._policy)
-        return self._policy
-
-
-def _evaluate_safely(policy: PriorityPolicy, inputs: PriorityInputs) -> int | None:
-    try:
-        return evaluate_policy(policy, inputs)
-    # A faulty plugin must not cause a submission to be rejected.
-    except Exception:  # noqa: BLE001
-        return None
-
-
 class TaskAnnotator:
     """Adds the decisions of this peer's recovery and priority plugins to tasks and commands."""
 
     def __init__(self, replica: Replica) -> None:
-        settings = replica.settings
         self._replica = replica
-        self._recovery = RecoveryPrecomputer(settings.recoveries)
-        self.priority_offsets = PriorityOffsets(settings.policy, settings.policies)
+        self._settings = replica.settings
 
     def annotate(self, tasks: Sequence[NewTask]) -> tuple[NewTask, ...]:
-        machine, now_ms = self._replica.machine, self._replica.scheduling_ms()
-        return self.priority_offsets.annotate(self._recovery.annotate(tasks, machine), machine, now_ms)
+        if not (self._settings.recoveries or self._settings.policy is not None or self._replica.machine.rollouts):
+            return tuple(tasks)
+        now_ms = self._replica.scheduling_ms()
+        return tuple([self._annotate_task(task, now_ms) for task in tasks])
+
+    def _annotate_task(self, task: NewTask, now_ms: int) -> NewTask:
+        task = precompute_recovery(self._settings.recoveries, self._replica.machine, task)
+        if (offset_ms := self._priority_offset_ms(task, task.priority, now_ms)) is None:
+            return task
+        return replace(task, options=replace(task.options or DEFAULT_OPTIONS, priority_offset_ms=offset_ms))
 
     def annotate_command(self, command: Command) -> Command:
-        machine, now_ms = self._replica.machine, self._replica.scheduling_ms()
-        command = self._recovery.annotate_command(command, machine)
-        return self.priority_offsets.annotate_command(command, machine, now_ms)
+        """Annotate a `SetSchedule`, `TriggerSchedule` or `SetPriority` command. Return any other unchanged."""
+        machine = self._replica.machine
+        if isinstance(command, SetSchedule):
+            template = precompute_recovery(self._settings.recoveries, machine, command.spec.task)
+            return replace(command, spec=replace(command.spec, task=template))
+        if isinstance(command, TriggerSchedule) and (
+            schedule := machine.schedules.get(command.namespace, command.name)
+        ):
+            offset_ms = self.offset_for_occurrence(schedule, command.task, self._replica.scheduling_ms())
+            return replace(command, priority_offset_ms=offset_ms)
+        if isinstance(command, SetPriority) and (task := machine.tasks.get(command.task)):
+            offset_ms = self._priority_offset_ms(task, command.priority, self._replica.scheduling_ms())
+            return command if offset_ms is None else SetPriority(command.task, command.priority, offset_ms)
+        return command
+
+    def offset_for_occurrence(self, schedule: ScheduleRecord, created: TaskId, now_ms: int) -> int | None:
+        """Return the priority offset of a schedule's next task, or None if the built-in priority policy applies."""
+        spec = schedule.spec
+        deadline_ms = now_ms + spec.deadline_after_ms if spec.deadline_after_ms else 0
+        task = replace(spec.task, id=created, namespace=schedule.namespace, deadline_ms=deadline_ms)
+        return self._priority_offset_ms(task, task.priority, now_ms)
+
+    def _priority_offset_ms(self, task: NewTask | Task, priority: int, now_ms: int) -> int | None:
+        """Return how far the priority plugin moves a task forward in its queue, or None for the built-in policy."""
+        if (policy := self._policy_for(task)) is None:
+            return None
+        if isinstance(task, Task):
+            handler, failures, deadline_ms = task.current_handler, task.failures, task.deadline_ms
+        else:
+            handler, failures = task.handler, 0
+            deadline_ms = now_ms + task.deadline_in_ms if task.deadline_in_ms else task.deadline_ms
+        run_ms = self._replica.machine.expected_ms(handler)
+        inputs = PriorityInputs(
+            handler, task.namespace, task.queue, priority, now_ms, deadline_ms, run_ms=run_ms, failures=failures
+        )
+        try:
+            return evaluate_policy(policy, inputs)
+        # A faulty plugin must not cause a submission to be rejected.
+        except Exception:  # noqa: BLE001
+            return None
+
+    def _policy_for(self, task: NewTask | Task) -> PriorityPolicy | None:
+        for rollout in self._replica.machine.rollouts.values():
+            if rollout.kind == "policy" and select_variant(rollout, task, "") == rollout.new:
+                return self._settings.policies.get(rollout.new, self._settings.policy)
+        return self._settings.policy

@@ -11,10 +11,10 @@ Invariants:
 """
 
 from collections.abc import Callable
+from math import inf
 
 from msgspec.structs import replace
 
-from quorate.consensus.fsm.records.core import PeerSession
 from quorate.consensus.protocol.commands import (
     CloseSession,
     Command,
@@ -33,6 +33,12 @@ RETRY_S = 0.1
 """The delay before retrying a failed attempt to open the session."""
 TIMEOUT_TTLS = 2
 """The timeout of a keepalive or command, in TTLs. It exceeds one TTL so that retries cannot keep a stuck peer alive."""
+JUMP_BITS = 16
+"""The size, in bits, of the random amount that is added to a peer's restart counter if it is too low.
+
+The peer may have used counter values before its disk was replaced that the cluster has not seen yet. A large random
+jump makes it unlikely that one of them is reused.
+"""
 
 
 class Proctor:
@@ -46,17 +52,17 @@ class Proctor:
         self._settings = replica.settings
         self.on_lease_changed: Callable[[float], None] = lambda _valid_until: None
         """Called with the monotonic time until which the lease can be relied on, so that workers can watch it too."""
-        self._incarnation = IncarnationAdvancer(replica)
+        self._chosen_incarnation = replica.proposer.incarnation
         self.had_session = False
         """Whether this process has opened a session, which shows that it has caught up with the log."""
         self._open = False
         self._in_flight = False
         self._closing = False
-        self._trusted_until = float("-inf")
+        self._trusted_until = -inf
         self._was_trusted = False
-        self._next_at = float("-inf")
-        self._info: PeerDescriptor | None = None
-        self._slots = 0
+        self._next_at = -inf
+        self.info: PeerDescriptor | None = None
+        self.slots = 0
         self._updating = False
         self._has_grown = False
         """Whether the number of slots has increased since the session was last compared with it."""
@@ -66,12 +72,12 @@ class Proctor:
 
     def describe(self, info: PeerDescriptor) -> None:
         """Set the address, handlers and capacity that this peer advertises. A change is proposed immediately."""
-        if info == self._info:
+        if info == self.info:
             return
-        self._info = info
-        self._slots = info.slots
+        self.info = info
+        self.slots = info.slots
         self._open = False
-        self._next_at = float("-inf")
+        self._next_at = -inf
         self._replica.ticker.request_tick()
 
     def resend_descriptor(self) -> None:
@@ -79,24 +85,24 @@ class Proctor:
 
         The previous proposal omitted any fields that the old feature level did not support.
         """
-        if self._info is not None and (self._info.declared or self._info.versions or self._info.threads):
+        if self.info is not None and (self.info.declared or self.info.versions or self.info.threads):
             # Copy the descriptor, so that `_on_renewal` sees a different object and sends it again even if a proposal
             # is already in flight.
-            self._info = replace(self._info)
+            self.info = replace(self.info)
             self._open = False
-            self._next_at = float("-inf")
-
-    @property
-    def info(self) -> PeerDescriptor | None:
-        return self._info
+            self._next_at = -inf
 
     def distrust(self, now: float) -> None:
         """Treat the lease as lost until the next successful renewal."""
         self._trusted_until = min(self._trusted_until, now)
         self.on_lease_changed(self._trusted_until)
-        if self._was_trusted:
+        self._check_lease(now)
+
+    def _check_lease(self, now: float) -> None:
+        if self._was_trusted and now >= self._trusted_until:
             self._was_trusted = False
-            self._notify_lease_lost()
+            self._replica.ports.failpoints.hit("session.lost")
+            self.on_lease_lost()
 
     def restart(self, incarnation: int) -> None:
         """Give up the session as a restart would, and open another with a new incarnation that is already on disk."""
@@ -106,25 +112,19 @@ class Proctor:
         self._replica.proposer.change_incarnation(incarnation)
         self._replica.ticker.request_tick()
 
-    @property
-    def slots(self) -> int:
-        return self._slots
-
     def resize(self, slots: int) -> None:
         """Set how many tasks this peer can hold at once.
 
         The cluster is informed of an increase immediately, and of a decrease at the time of the next keepalive.
         """
-        if slots > self._slots:
+        if slots > self.slots:
             self._has_grown = True
             self._replica.ticker.request_tick()
-        self._slots = slots
+        self.slots = slots
 
     def step(self, now: float) -> None:
-        if self._was_trusted and now >= self._trusted_until:
-            self._was_trusted = False
-            self._notify_lease_lost()
-        if self._closing or self._info is None:
+        self._check_lease(now)
+        if self._closing or self.info is None:
             return
         is_due = now >= self._next_at and not self._in_flight
         deadline = now + TIMEOUT_TTLS * self._settings.session_ttl_s
@@ -137,7 +137,7 @@ class Proctor:
         if self._open:
             self._send_keepalive(now, deadline)
         else:
-            self._open_session(self._info, now, deadline)
+            self._open_session(self.info, now, deadline)
 
     def _open_session(self, info: PeerDescriptor, now: float, deadline: float) -> None:
         replica = self._replica
@@ -152,33 +152,41 @@ class Proctor:
         def on_outcome(outcome: Outcome, _index: int) -> None:
             self._on_renewal(now, info, is_renewed=isinstance(outcome, Done))
             if isinstance(outcome, Refused) and outcome.reason == "superseded" and not self.had_session:
-                self._incarnation.advance()
+                self._advance_incarnation()
 
         self._propose(command, deadline, on_outcome)
 
+    def _advance_incarnation(self) -> None:
+        """Raise this peer's incarnation (its restart counter) above the highest that the cluster has seen.
+
+        A new data directory derives its first incarnation from the wall clock. If that clock is or was wrong, the
+        state machine rejects the peer as an outdated process. The number is raised only if this process has never had
+        a session, so an old process cannot displace a newer one. It is written to disk before it is used.
+        """
+        replica = self._replica
+        newest = replica.machine.latest_incarnation(replica.proposer.me)
+        if newest > max(self._chosen_incarnation, replica.proposer.incarnation):  # Otherwise, it is being flushed.
+            chosen = self._chosen_incarnation = newest + (1 << JUMP_BITS) + replica.ports.entropy.getrandbits(JUMP_BITS)
+            replica.raft.advance_incarnation(chosen, lambda: replica.proposer.change_incarnation(chosen))
+
     def _send_keepalive(self, now: float, deadline: float) -> None:
-        info = self._info
+        info = self.info
 
         def on_done(result: KeepaliveResult) -> None:
-            self._on_renewal(now, info, is_renewed=result == "confirmed" and self._session() is not None)
+            self._on_renewal(now, info, is_renewed=result == "confirmed" and self._replica.own_session() is not None)
 
         self._replica.ports.failpoints.hit("session.renew")
         self._replica.keepalives.send(self._replica.proposer.incarnation, (), deadline, on_done)
 
-    def _session(self) -> PeerSession | None:
-        """Return the session of this process in the local state."""
-        session = self._replica.machine.sessions.get(self._settings.me)
-        return session if session is not None and session.incarnation == self._replica.proposer.incarnation else None
-
     def _update_session(self, deadline: float) -> None:
         """Propose an update if the number of slots has changed or the cluster doubts that this peer is responsive."""
-        session = self._session()
+        session = self._replica.own_session()
         if session is None or self._updating:
             return
         self._has_grown = False
-        if session.slots != self._slots or session.missed_claim or self._replica.machine.awaits_activity(session.peer):
+        if session.slots != self.slots or session.missed_claim or self._replica.machine.awaits_activity(session.peer):
             self._updating = True
-            self._propose(UpdateSession(session.peer, session.incarnation, self._slots), deadline, self._on_updated)
+            self._propose(UpdateSession(session.peer, session.incarnation, self.slots), deadline, self._on_updated)
 
     def _on_updated(self, _outcome: Outcome, _index: int) -> None:
         self._updating = False
@@ -189,14 +197,10 @@ class Proctor:
         self._replica.ports.failpoints.hit("session.renew")
         self._replica.propose_reserved(command, deadline, reply)
 
-    def _notify_lease_lost(self) -> None:
-        self._replica.ports.failpoints.hit("session.lost")
-        self.on_lease_lost()
-
     def _on_renewal(self, sent_at: float, sent_info: PeerDescriptor | None, *, is_renewed: bool) -> None:
         self._in_flight = False
         if is_renewed:
-            self._open = sent_info is self._info  # Reopen if the descriptor has changed in the meantime.
+            self._open = sent_info is self.info  # Reopen if the descriptor has changed in the meantime.
             lease_s = self._settings.session_ttl_s * (1.0 - self._settings.clock_rate_percent / 100)
             self._trusted_until = max(self._trusted_until, sent_at + lease_s)
             self.on_lease_changed(self._trusted_until)
@@ -215,38 +219,7 @@ class Proctor:
         self._propose(CloseSession(self._settings.me, self._replica.proposer.incarnation), deadline, reply)
 
     def wake_at(self) -> float:
-        if self._info is None or self._closing:
-            return float("inf")
-        wake = float("inf") if self._in_flight else self._next_at
+        if self.info is None or self._closing:
+            return inf
+        wake = inf if self._in_flight else self._next_at
         return self._trusted_until if self._was_trusted and self._trusted_until < wake else wake
-
-
-JUMP_BITS = 16
-"""The size, in bits, of the random amount that is added to a peer's restart counter if it is too low.
-
-The peer may have used counter values before its disk was replaced that the cluster has not seen yet. A large random
-jump makes it unlikely that one of them is reused.
-"""
-
-
-class IncarnationAdvancer:
-    """Raises this peer's incarnation (its restart counter) if the cluster has already seen a higher one.
-
-    A new data directory derives its first incarnation from the wall clock. If that clock is or was wrong, the number
-    can be lower than an earlier one, and the state machine rejects the peer as an outdated process.
-
-    The number is raised only if this process has never had a session, so an old process cannot use this mechanism to
-    displace a newer process of the same peer. The new number is written to disk before it is used.
-    """
-
-    def __init__(self, replica: Replica) -> None:
-        self._replica = replica
-        self._chosen = replica.proposer.incarnation
-
-    def advance(self) -> None:
-        replica = self._replica
-        newest = replica.machine.latest_incarnation(replica.proposer.me)
-        if newest <= max(self._chosen, replica.proposer.incarnation):
-            return  # The new incarnation is still being flushed.
-        chosen = self._chosen = newest + (1 << JUMP_BITS) + replica.ports.entropy.getrandbits(JUMP_BITS)
-        replica.raft.advance_incarnation(chosen, lambda: replica.proposer.change_incarnation(chosen))

@@ -39,6 +39,7 @@ from quorate.consensus.fsm.resources.kv import index_value
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.tables import AnyTable, Tables, encode
 from quorate.consensus.protocol.levels import NEWEST, structs_in
+from quorate.consensus.storage.snapshot import InvalidSnapshotError
 from quorate.scheduling.model.task import Count, Task
 
 SCHEMA_HASH_BYTES = 4
@@ -61,7 +62,7 @@ def schema_hash() -> bytes:
 VERSION = 2
 
 
-class CorruptStateError(Exception):
+class CorruptStateError(InvalidSnapshotError):
     """A snapshot is corrupt, incomplete or in a format that this version cannot read."""
 
 

@@ -13,18 +13,18 @@ Invariants:
 from functools import partial
 from heapq import heappop, heappush
 from itertools import count, islice
+from math import inf
 from typing import NamedTuple
 
 import msgspec
 
-from quorate.consensus.protocol.commands import Done, Outcome, Refused, RenewClientSessions, Unknown
+from quorate.consensus.protocol.commands import Done, Outcome, Refused, RenewClientSessions
 from quorate.consensus.protocol.commands.coordination import MAX_KEEPALIVES, SessionId
 from quorate.consensus.replica.keepalives import KeepaliveResult
-from quorate.consensus.replica.proposer import Reply
+from quorate.consensus.replica.proposer import UNANSWERED, Reply
 from quorate.consensus.replica.replica import Replica
 
 NOT_SENT = Refused("no_quorum", "no quorum before the timeout; the session was not renewed")
-UNANSWERED = Unknown("the cluster did not respond before the timeout")
 
 
 class PendingKeepalive(NamedTuple):
@@ -36,7 +36,6 @@ class PendingKeepalive(NamedTuple):
 class KeepaliveBatcher:
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
-        self._hit = replica.ports.failpoints.hit
         self._numbers = count()
         self._waiting: dict[int, PendingKeepalive] = {}
         """The keepalives that will be sent in the next message, in arrival order."""
@@ -47,7 +46,7 @@ class KeepaliveBatcher:
 
     def renew(self, session: str, deadline: float, reply: Reply) -> None:
         """Renew a client session. The request is rejected with `no_session` if the session has ended."""
-        if self._replica.reject_write_if_unavailable(reply):
+        if self._replica.reject_if_unavailable(reply):
             return
         if not _is_session_id(session):
             reply(_no_session(session), 0)  # The leader would reject the whole message.
@@ -72,10 +71,10 @@ class KeepaliveBatcher:
                 self._in_flight.pop(number).reply(UNANSWERED, 0)
 
     def wake_at(self) -> float:
-        return self._deadlines[0][0] if self._deadlines else float("inf")
+        return self._deadlines[0][0] if self._deadlines else inf
 
     def _send(self) -> None:
-        self._hit("keepalive.send")
+        self._replica.ports.failpoints.hit("keepalive.send")
         replica = self._replica
         self._in_flight = {number: self._waiting.pop(number) for number in list(islice(self._waiting, MAX_KEEPALIVES))}
         self._in_flight_deadline = max(keepalive.deadline for keepalive in self._in_flight.values())

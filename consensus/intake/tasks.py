@@ -6,14 +6,25 @@ replicated state, the lookup may have missed it. The state machine then rejects 
 lookup is repeated.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
-from typing import NamedTuple
 
 import msgspec
 
 from quorate.consensus.execution.attempts import AttemptManager
-from quorate.consensus.protocol.commands import Done, IdempotentCommand, Outcome, Refused, RetryTask, Submit
+from quorate.consensus.execution.plugins import TaskAnnotator
+from quorate.consensus.protocol.commands import (
+    Command,
+    Done,
+    IdempotentCommand,
+    Outcome,
+    Refused,
+    Release,
+    RetryTask,
+    Submit,
+    Withdraw,
+)
+from quorate.consensus.protocol.commands.coordination import CloseClientSession
 from quorate.consensus.replica.lookup import (
     HISTORY_INCOMPLETE,
     READ_FAILED,
@@ -24,132 +35,125 @@ from quorate.consensus.replica.lookup import (
 )
 from quorate.consensus.replica.proposer import Reply
 from quorate.consensus.replica.replica import Replica
+from quorate.consensus.replica.ticker import Wait, WaitList
 from quorate.scheduling.model.task import NewTask, TaskId
 
 MAX_DEFERRED = 1_000
 """The maximum number of requests that can wait while this peer fetches missing task history from other peers."""
 
 
-class DeferredRequest(NamedTuple):
-    deadline: float
-    proceed: Callable[[], None]
-    reply: Reply
+RELEASE_COMMANDS = (Release, Withdraw, CloseClientSession)
+"""Commands that free resources. They use reserved space in the proposal queue, so overload cannot block them."""
 
 
-class TaskSubmitter:
-    def __init__(self, replica: Replica, attempts: AttemptManager) -> None:
+class Intake(WaitList):
+    """Accepts client writes, adds plugin decisions and data from the history, and proposes them.
+
+    Requests that need the history wait here until it is complete.
+    """
+
+    def __init__(self, replica: Replica, attempts: AttemptManager, annotator: TaskAnnotator) -> None:
+        super().__init__(replica.ticker)
         self._replica = replica
         self._attempts = attempts
-        self._deferred: list[DeferredRequest] = []
+        self._annotator = annotator
 
-    def step(self, now: float) -> None:
-        if not self._deferred:
-            return
-        if self._replica.history_complete:
-            deferred, self._deferred = self._deferred, []
-            for item in deferred:
-                item.proceed()
-            return
-        expired = [item for item in self._deferred if item.deadline <= now]
-        self._deferred = [item for item in self._deferred if item.deadline > now]
-        self._replica.ticker.request_tick()
-        for item in expired:
-            item.reply(HISTORY_INCOMPLETE, 0)
-
-    def wake_at(self) -> float:
-        return min([item.deadline for item in self._deferred]) if self._deferred else float("inf")
+    def propose(self, command: Command, deadline: float, reply: Reply) -> None:
+        """Replicate a client command that needs no data from the history of finished tasks."""
+        replica = self._replica
+        if not replica.reject_if_unavailable(reply):
+            propose = replica.propose_reserved if isinstance(command, RELEASE_COMMANDS) else replica.propose
+            propose(self._annotator.annotate_command(command), deadline, reply)
 
     def _with_history(self, deadline: float, reply: Reply, proceed: Callable[[], None]) -> None:
         """Call `proceed` once the local history is complete, or reject the request at its deadline."""
         if self._replica.history_complete:
             proceed()
-        elif len(self._deferred) >= MAX_DEFERRED:
+        elif len(self.waits) >= MAX_DEFERRED:
             reply(HISTORY_INCOMPLETE, 0)
         else:
-            self._deferred.append(DeferredRequest(deadline, proceed, reply))
-            self._replica.ticker.request_tick()
+            self.add(
+                Wait(lambda: self._replica.history_complete, deadline, proceed, partial(reply, HISTORY_INCOMPLETE, 0))
+            )
+
+    def _repeat_if_stale(self, deadline: float, repeat: Callable[[], None], reply: Reply) -> Reply:
+        """Return a callback that calls `repeat` instead of `reply` if the command's lookup was outdated."""
+
+        def on_outcome(outcome: Outcome, index: int) -> None:
+            if isinstance(outcome, Refused) and outcome.reason == "stale_lookup" and self._replica.now() < deadline:
+                repeat()
+            else:
+                reply(outcome, index)
+
+        return on_outcome
 
     # --- submissions
 
-    def submit(self, tasks: tuple[NewTask, ...], deadline: float, reply: Reply, *, is_awaited: bool = False) -> None:
-        if self._replica.settings.shard and self._replica.machine.shards.local is None:
-            reply(_SHARD_UNKNOWN, 0)  # The state machine cannot check the ownership of namespaces yet.
-            return
-        if any(task.key or task.after for task in tasks):
-            then = partial(self._submit_looked_up, tasks, deadline, reply, is_awaited)
-            self._with_history(deadline, reply, partial(look_up_current, self._replica, tasks, deadline, then))
-            return
-        self._replica.propose(Submit(tasks), deadline, reply)
-        self._attempts.claim_with_submission(tasks, is_awaited=is_awaited)
+    def submit(self, tasks: Sequence[NewTask], deadline: float, reply: Reply, *, is_awaited: bool = False) -> None:
+        """Submit tasks atomically. The result lists their IDs, with the original ID for a repeated idempotency key.
 
-    def _submit_looked_up(
-        self,
-        tasks: tuple[NewTask, ...],
-        deadline: float,
-        reply: Reply,
-        is_awaited: bool,
-        lookup: SubmissionLookup | Refused,
-    ) -> None:
-        if isinstance(lookup, Refused):
-            reply(lookup, 0)
-            return
-        if lookup.missing:
-            reply(reject_unknown_dependency(lookup.missing), 0)
-            return
-        if not lookup.new_tasks:
-            # After a restart, the history can be ahead of the state machine, which starts from a snapshot.
-            known_index = max(self._replica.machine.index, self._replica.ports.history.readable_index())
-            reply(Done([lookup.duplicates[task.id] for task in tasks]), known_index)
+        `is_awaited` means that each task has a caller who is blocked on its result, which favors running it here.
+        """
+        if not self._replica.reject_if_unavailable(reply, needs_space=True):
+            self.deliver(self._annotator.annotate(tasks), deadline, reply, is_awaited)
+
+    def deliver(self, tasks: tuple[NewTask, ...], deadline: float, reply: Reply, is_awaited: bool = False) -> None:
+        """Propose tasks that this peer has already accepted."""
+        replica = self._replica
+        if replica.settings.shard and replica.machine.shards.local is None:
+            # The state machine cannot check the ownership of namespaces yet.
+            reply(Refused("no_quorum", "this peer has not yet caught up with its shard; retry the request"), 0)
             return
 
-        def on_outcome(outcome: Outcome, index: int) -> None:
-            if isinstance(outcome, Refused) and outcome.reason == "stale_lookup" and self._replica.now() < deadline:
-                self.submit(tasks, deadline, reply)
+        def on_lookup(lookup: SubmissionLookup | Refused) -> None:
+            if isinstance(lookup, Refused) or lookup.missing:
+                reply(lookup if isinstance(lookup, Refused) else reject_unknown_dependency(lookup.missing), 0)
                 return
-            if isinstance(outcome, Done) and lookup.duplicates:
-                ids = dict(zip((task.id for task in lookup.new_tasks), outcome.value, strict=True))
-                outcome = Done([lookup.duplicates.get(task.id) or ids[task.id] for task in tasks])
-            reply(outcome, index)
 
-        submit = Submit(lookup.new_tasks, self._replica.machine.index, lookup.found)
-        self._replica.propose(submit, deadline, on_outcome)
-        self._attempts.claim_with_submission(lookup.new_tasks, is_awaited=is_awaited)
+            def on_outcome(outcome: Outcome, index: int) -> None:
+                if isinstance(outcome, Done) and lookup.duplicates:
+                    ids = dict(zip((task.id for task in lookup.new_tasks), outcome.value, strict=True))
+                    outcome = Done([lookup.duplicates.get(task.id) or ids[task.id] for task in tasks])
+                reply(outcome, index)
+
+            if not lookup.new_tasks:
+                # After a restart, the history can be ahead of the state machine, which starts from a snapshot.
+                on_outcome(Done(), max(replica.machine.index, replica.ports.history.readable_index()))
+                return
+            on_applied = self._repeat_if_stale(deadline, partial(self.deliver, tasks, deadline, reply), on_outcome)
+            replica.propose(Submit(lookup.new_tasks, replica.machine.index, lookup.found), deadline, on_applied)
+            self._attempts.claim_with_submission(lookup.new_tasks, is_awaited=is_awaited)
+
+        if any(task.key or task.after for task in tasks):
+            self._with_history(deadline, reply, partial(look_up_current, replica, tasks, deadline, on_lookup))
+        else:
+            replica.propose(Submit(tasks), deadline, reply)
+            self._attempts.claim_with_submission(tasks, is_awaited=is_awaited)
 
     # --- manual retries
 
-    def retry(self, task: TaskId, key: str, deadline: float, reply: Reply) -> None:
-        self._with_history(deadline, reply, partial(self._look_up_and_retry, task, key, deadline, reply))
+    def retry(self, task: TaskId, deadline: float, reply: Reply, key: str = "") -> None:
+        """Retry a failed task with a fresh retry budget. `key` is an optional idempotency key."""
+        replica = self._replica
 
-    def _look_up_and_retry(
-        self, task: TaskId, key: str, deadline: float, reply: Reply, *, has_caught_up: bool = False
-    ) -> None:
-        def on_read(index: int | None) -> None:
-            if index is None:
-                reply(READ_FAILED, 0)
+        def look_up() -> None:
+            if replica.find(task) is None:
+                replica.read(deadline, lambda index: reply(READ_FAILED, 0) if index is None else propose())
             else:
-                self._look_up_and_retry(task, key, deadline, reply, has_caught_up=True)
+                propose()
 
-        record = self._replica.find(task)
-        if record is None and not has_caught_up:
-            self._replica.read(deadline, on_read)
-            return
-        if record is None:
-            reply(Refused("not_found", f"task {task} does not exist"), 0)
-            return
-
-        def on_outcome(outcome: Outcome, index: int) -> None:
-            if isinstance(outcome, Refused) and outcome.reason == "stale_lookup" and self._replica.now() < deadline:
-                self.retry(task, key, deadline, reply)
+        def propose() -> None:
+            if (record := replica.find(task)) is None:
+                reply(Refused("not_found", f"task {task} does not exist"), 0)
                 return
-            reply(outcome, index)
+            tombstone = replica.machine.tombstones.get(task)
+            known = task in replica.machine.tasks or (tombstone is not None and tombstone.packed)
+            data = b"" if known else msgspec.msgpack.encode(record)
+            found, _missing = look_up_ended(replica, record.after)  # `apply` reports missing tasks.
+            retry = RetryTask(task, data, replica.machine.index, found)
+            command = IdempotentCommand(key, msgspec.msgpack.encode(retry)) if key else retry
+            replica.propose(command, deadline, self._repeat_if_stale(deadline, start, reply))
 
-        tombstone = self._replica.machine.tombstones.get(task)
-        known = task in self._replica.machine.tasks or (tombstone is not None and tombstone.packed)
-        data = b"" if known else msgspec.msgpack.encode(record)
-        found, _missing = look_up_ended(self._replica, record.after)  # `apply` reports missing tasks.
-        retry = RetryTask(task, data, self._replica.machine.index, found)
-        command = IdempotentCommand(key, msgspec.msgpack.encode(retry)) if key else retry
-        self._replica.propose(command, deadline, on_outcome)
-
-
-_SHARD_UNKNOWN = Refused("no_quorum", "this peer has not yet caught up with its shard; retry the request")
+        start = partial(self._with_history, deadline, reply, look_up)
+        if not replica.reject_if_unavailable(reply):
+            start()

@@ -1,5 +1,7 @@
 """Detect that this peer is in a minority partition (an island) and coordinate offline work.
 
+Continued attempts were already running when the peer lost the quorum (`on_partition: finish` or `continue`).
+
 Invariants:
 
 - A peer enters island mode after `island_after_s` without a quorum, unless the peers it can reach could elect a leader.
@@ -11,31 +13,44 @@ Invariants:
 - A pause in the local log holds even if this peer has not learned that it was committed. A resume does not count until
   it is applied.
 - A result is durable before it is reported, and results are uploaded in order (see `upload.py`).
+- The handlers of continued attempts are notified of the lost lease at the same time as all other handlers.
+- The successful result of a continued attempt is stored locally and uploaded after the network partition heals. A
+  continued attempt without a result is requeued or failed under its fencing token as usual.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
+from math import inf
 
 import msgspec
 
-from quorate.consensus.execution.attempts import AttemptManager, can_run_offline
+from quorate.consensus.execution.attempts import AttemptManager, build_attempt, can_run_offline, on_partition
 from quorate.consensus.execution.proctor import Proctor
-from quorate.consensus.fsm import StateMachine
 from quorate.consensus.fsm.codec import read_command, read_entry
 from quorate.consensus.fsm.resources.blobs import blobs_in
 from quorate.consensus.fsm.resources.pauses import pause_scopes
 from quorate.consensus.islands.offline_log import OfflineLog
 from quorate.consensus.islands.outbox import Outbox
-from quorate.consensus.islands.runner import NO_FENCE, ContinuedAttempts, OfflineJob, OfflineRunner, job_for
+from quorate.consensus.islands.runner import NO_FENCE, PREFETCH, OfflineJob, OfflineRunner, job_for, success_operations
 from quorate.consensus.protocol.commands import Done, Outcome, Pause, PeerDescriptor, SetError
 from quorate.consensus.protocol.commands.reconciliation import OfflineResult
 from quorate.consensus.protocol.members import majority_of
 from quorate.consensus.protocol.messages import IslandHeartbeat
-from quorate.consensus.protocol.ports import PeerId, Ports
+from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.replica.replica import Replica
-from quorate.scheduling.model import hlc
-from quorate.scheduling.model.task import Attempt, AttemptOutcome, HlcTimestamp, NewTask, TaskError, TaskId
+from quorate.conversion.blobs import BlobId
+from quorate.scheduling.model.options import OnPartition
+from quorate.scheduling.model.task import (
+    Attempt,
+    AttemptOutcome,
+    Failed,
+    NewTask,
+    Succeeded,
+    TaskError,
+    TaskId,
+)
 from quorate.scheduling.policy.priority import LocalQueue
+from quorate.scheduling.policy.retry import next_retry_ms
 
 NO_TASKS: frozenset[TaskId] = frozenset()
 QUORUM_SUSPECT_S = 1.0
@@ -71,7 +86,8 @@ class Island:
         self.offline_log = OfflineLog(
             replica.ports.disk, replica.raft, lambda: replica.machine.reconciliation.latest_partition_ms(self._me)
         )
-        self.continued = ContinuedAttempts(self._me, self)
+        self._continued: dict[tuple[TaskId, int], OnPartition] = {}
+        """The `on_partition` mode of each attempt that outlived its lease, by task ID and fencing token."""
         self._heartbeats: dict[PeerId, tuple[float, IslandHeartbeat]] = {}
         """The latest heartbeat of each peer, with its time of arrival."""
         self._queue: LocalQueue[NewTask] = LocalQueue()
@@ -83,11 +99,10 @@ class Island:
         self._first_with_key: dict[tuple[str, str], TaskId] = {}
         self._duplicates: dict[TaskId, TaskId] = {}
         """Maps each task that was skipped to the task with the same idempotency key that ran instead."""
-        self.runner = OfflineRunner(self._me, self, self._on_job_done)
-        self._stamp: HlcTimestamp = 0
+        self.runner = OfflineRunner(replica, self._on_job_done)
         self._pauses: set[tuple[str, str]] = set()
         """The kind and name of each paused scope. The log does not change during island mode."""
-        self._check_at = float("-inf")
+        self._check_at = -inf
 
     # --- used by the other components of the peer
 
@@ -99,7 +114,7 @@ class Island:
     @property
     def has_pending_work(self) -> bool:
         """Whether any task that was started during a network partition may still produce a result."""
-        return bool(self.runner.jobs or self.continued.running or self._dispatched)
+        return bool(self.runner.jobs or self._continued or self._dispatched)
 
     def tasks(self) -> AbstractSet[TaskId]:
         """Return the tasks that are running without a quorum or have results to upload."""
@@ -126,29 +141,54 @@ class Island:
     def on_lease_lost(self, held: Mapping[TaskId, int]) -> None:
         """Start recording a network partition. `held` maps this peer's running tasks to their fencing tokens."""
         self.offline_log.begin(self._replica.ports.clock.wall_ms() - round(self.without_quorum_s * 1000))
-        self.continued.on_lease_lost(held)
+        for task, fence in held.items():
+            record = self._replica.machine.tasks.get(task)
+            if record is not None and record.fence == fence and on_partition(record) != "stop":
+                self._continued[task, fence] = on_partition(record)
         self._replica.ticker.request_tick()
 
     def is_continued(self, task: TaskId, fence: int) -> bool:
         """Return whether an attempt may keep running although its lease was lost."""
-        return (task, fence) in self.continued.running
+        return (task, fence) in self._continued
 
     def on_work_done(self, task: TaskId, fence: int, outcome: AttemptOutcome) -> bool:
-        """Handle the outcome of an attempt that started or kept running without a quorum.
+        """Handle the end of an attempt that outlived its lease: store its result, or retry the task locally.
 
-        Return False for any other attempt.
+        Return False if neither applies, in which case the caller reports the outcome as usual.
         """
-        if fence == NO_FENCE:
-            self.runner.on_work_done(task, outcome)
+        if (mode := self._continued.pop((task, fence), None)) is None:
+            return False
+        machine, now = self._replica.machine, self._replica.now()
+        record = machine.tasks.get(task)
+        if isinstance(outcome, Succeeded):
+            ended, ops = self.runner.stamp(), success_operations(outcome)
+            started = ended if record is None else record.started_stamp
+            self._record_result(OfflineResult(task, None, fence, self._me, 1, started, ended, ops))
             return True
-        return self.continued.on_work_done(task, fence, outcome)
+        if not isinstance(outcome, Failed) or mode != "continue" or record is None or not self.active:
+            return False
+        failures = record.failures + 1
+        delay_ms = next_retry_ms(record.retry, task, failures, outcome.error)
+        if delay_ms is None or outcome.retry_override == "fail" or record.current_handler != record.handler:
+            return False
+        attempt, not_before = build_attempt(machine, record, NO_FENCE, now), now + delay_ms / 1000
+        job = OfflineJob(attempt, record.retry, None, fence, 1, failures, record.started_stamp, not_before)
+        self.runner.jobs.setdefault(task, job)
+        return True
+
+    def list_blobs(self) -> set[BlobId]:
+        """Return the blobs of the submissions and results that have not reached the cluster."""
+        entries = [entry for entry in self._outbox.entries.values() if entry.state == "waiting"]
+        results = [result for episode in self.offline_log.episodes.values() for result in episode.results]
+        tasks = [task for entry in entries for task in entry.tasks]
+        return set(blobs_in(*results, *tasks, *[entry.remote.body for entry in entries if entry.remote]))
 
     def shut_down(self) -> None:
         """End island mode permanently, and cancel the attempts that would otherwise keep running without a lease."""
         self._leave()
-        self._check_at = float("inf")
+        self._check_at = inf
         offline = [(job.task, NO_FENCE) for job in self.runner.jobs.values() if job.running]
-        for task, fence in (*self.continued.running, *offline):
+        for task, fence in (*self._continued, *offline):
             self._replica.ports.work.cancel(task, fence)
 
     # --- steps
@@ -158,7 +198,9 @@ class Island:
             self._check_quorum(now)
         if self.active:
             self._dispatch()
-        self.runner.step(now, on_island=self.active)
+            self.runner.start_due(now, self._free_slots(), self._is_paused)
+        else:
+            self.runner.abandon_waiting()
         if self.active or self.runner.jobs:
             self._replica.ticker.request_tick()
 
@@ -182,7 +224,7 @@ class Island:
             self.members = self._reachable(now)
             self.offline_log.record_members(self.members)
         heartbeat = IslandHeartbeat(self._heard(now))
-        for peer in sorted(self._replica.raft.contacts - {self._me}):
+        for peer in sorted(self._replica.raft.contacts.peers - {self._me}):
             self._replica.send(peer, heartbeat)
         self._check_at = now + HEARTBEAT_S
         if not self.active and without_quorum_s < after_s:
@@ -209,11 +251,11 @@ class Island:
 
     def _enter(self, now: float) -> None:
         self.active = True
-        self._pauses = {*self.machine.pauses, *_pauses_in(self._replica.raft.unapplied_entries())}
+        self._pauses = {*self._replica.machine.pauses, *_pauses_in(self._replica.raft.unapplied_entries())}
         self._proctor.distrust(now)
         self.offline_log.begin(self._replica.ports.clock.wall_ms() - round(self.without_quorum_s * 1000))
         self._queued_for, self._duplicates = None, {}
-        started = [task for task in self._outbox.waiting_tasks() if self._has_started(task.id)]
+        started = [task for task in self._outbox.tasks.values() if self._has_started(task.id)]
         self._first_with_key = {(task.namespace, task.key): task.id for task in started}
 
     def _leave(self) -> None:
@@ -231,8 +273,8 @@ class Island:
         if info is not self._queued_for:
             self._queued_for = info
             self._queue.clear()
-            self.on_accepted(self._outbox.waiting_tasks())
-        while self._queue and self.runner.free_slots:
+            self.on_accepted(self._outbox.tasks.values())
+        while self._queue and len(self.runner.jobs) < self._free_slots() + PREFETCH:
             task = self._queue.pop()
             if task.handler not in info.handlers or not self._is_runnable(task):
                 continue
@@ -242,55 +284,34 @@ class Island:
                 continue
             self._first_with_key[task.namespace, task.key] = task.id
             self._dispatched.add(task.id)
-            self.runner.enqueue(job_for(task))
+            self.runner.jobs.setdefault(task.id, job_for(task))
 
     def _has_started(self, task: TaskId) -> bool:
         """Return whether the runner has a task, or has produced a result that is not uploaded yet."""
         return task in self._dispatched or task in self.offline_log.results
 
     def _is_runnable(self, task: NewTask) -> bool:
-        if self._has_started(task.id) or self._outbox.waiting_task(task.id) is None:
+        if self._has_started(task.id) or task.id not in self._outbox.tasks:
             return False
-        if task.deadline_ms and task.deadline_ms <= self.scheduling_ms():
+        if task.deadline_ms and task.deadline_ms <= self._replica.scheduling_ms():
             return False
-        if self.machine.router.prefers_other_peer(task.handler, task.args, self._me):
+        if self._replica.machine.router.prefers_other_peer(task.handler, task.args, self._me):
             return False
         return self._pauses.isdisjoint(pause_scopes(task.namespace, task.queue, task.handler))
 
-    # --- used by the runner and continued attempts
+    # --- attempts
 
-    @property
-    def machine(self) -> StateMachine:
-        return self._replica.machine
-
-    @property
-    def ports(self) -> Ports:
-        return self._replica.ports
-
-    def now(self) -> float:
-        return self._replica.now()
-
-    def stamp(self) -> HlcTimestamp:
-        wall_ms = self._replica.cluster_time.check_wall_ms(self._replica.ports.clock.wall_ms())
-        if hlc.wall_ms_of(self._stamp) - wall_ms > self._replica.cluster_time.tolerance_ms:
-            self._stamp = 0  # It was taken from a clock that has been corrected since.
-        self._stamp = hlc.next_stamp(max(self._stamp, self._replica.machine.stamp), wall_ms)
-        return self._stamp
-
-    def scheduling_ms(self) -> int:
-        return self._replica.scheduling_ms()
-
-    def free_slots(self) -> int:
+    def _free_slots(self) -> int:
         """Return the number of worker slots that are available for running tasks without a quorum."""
         if not self._replica.serving:
             return 0
         return max(0, min(self._attempts.slots - self._attempts.held, self.offline_log.capacity))
 
-    def is_paused(self, attempt: Attempt) -> bool:
+    def _is_paused(self, attempt: Attempt) -> bool:
         scopes = pause_scopes(attempt.namespace, attempt.queue, attempt.handler)
         return not self._pauses.isdisjoint((*scopes, ("peer", self._me)))
 
-    def record_result(self, result: OfflineResult) -> None:
+    def _record_result(self, result: OfflineResult) -> None:
         hit = self._replica.ports.failpoints.hit
         hit("offline.write")
 
@@ -299,16 +320,15 @@ class Island:
             self._dispatched.discard(result.task)
 
         def on_kept(outcome: Outcome, _index: int) -> None:
-            self.offline_log.append(
-                result if isinstance(outcome, Done) else without_values(result, outcome.detail), written
-            )
+            kept = result if isinstance(outcome, Done) else without_values(result, outcome.detail)
+            self.offline_log.append(kept, written)
             self._replica.ticker.request_tick()
 
         self._replica.blobs.keep(blobs_in(*result.ops), self._replica.now() + KEEP_BLOBS_S, on_kept)
 
     def _on_job_done(self, job: OfflineJob, result: OfflineResult | None) -> None:
         if result is not None:
-            self.record_result(result)
+            self._record_result(result)
         elif job.new is not None:
             self._dispatched.discard(job.task)
             self.on_accepted([job.new])

@@ -10,21 +10,25 @@ Invariants:
 - The log is bounded. Callers check `capacity` before they start a task.
 """
 
+import struct
 from collections.abc import Callable, Collection, Iterable, Sequence
-from typing import NamedTuple, Protocol
+from typing import Protocol
 from zlib import crc32
 
 import msgspec
 
+from quorate.consensus.protocol.codec import DECODE_ERRORS
 from quorate.consensus.protocol.commands.reconciliation import OfflineResult, PartitionEpisode
 from quorate.consensus.protocol.ports import Create, Disk, DiskOp, PeerId, Remove, Sync, Write
+from quorate.consensus.replica.proposer import ignore
 from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.task import TaskId
 
 PREFIX = "island-"
 MAX_RESULTS = 20_000
 MAX_BYTES = 64 << 20
-HEADER_BYTES = 8
+HEADER = struct.Struct("<II")
+"""The size and checksum of a record."""
 
 
 class OfflineRecord(msgspec.Struct, frozen=True, array_like=True):
@@ -33,13 +37,6 @@ class OfflineRecord(msgspec.Struct, frozen=True, array_like=True):
     result: OfflineResult | None = None
     seen: tuple[PeerId, ...] = ()
     healed_ms: int = 0
-
-
-class WritePosition(NamedTuple):
-    """The file and offset of the next record."""
-
-    name: str
-    offset: int
 
 
 class EpisodeLog:
@@ -59,7 +56,8 @@ class EpisodeLog:
         """Whether the final batch of results from this network partition has been proposed."""
         self.size_bytes = 0
         self.files: list[str] = []
-        self.position: WritePosition | None = None
+        self.offset = 0
+        """The offset of the next record in the last file, or 0 if this process has not written to the episode."""
 
     def describe(self, peer: PeerId) -> PartitionEpisode:
         return PartitionEpisode(
@@ -159,7 +157,7 @@ class OfflineLog:
     def _write_metadata(self, episode: EpisodeLog, record: OfflineRecord) -> None:
         """Write a network partition's metadata, or keep it in memory until the first result creates the log file."""
         if episode.files:
-            self._write(episode, record, _noop)
+            self._write(episode, record, ignore)
         else:
             self._apply_record(episode, record, 0)
 
@@ -170,20 +168,18 @@ class OfflineLog:
             if self.results.get(result.task) is result:
                 del self.results[result.task]
         if episode.files:
-            self._writer.write_durably([Remove(name) for name in episode.files], _noop)
+            self._writer.write_durably([Remove(name) for name in episode.files], ignore)
 
     def _write(self, episode: EpisodeLog, record: OfflineRecord, on_durable: Callable[[], None]) -> None:
         payload = msgspec.msgpack.encode(record)
-        data = len(payload).to_bytes(4, "little") + crc32(payload).to_bytes(4, "little") + payload
+        data = HEADER.pack(len(payload), crc32(payload)) + payload
         ops: list[DiskOp] = []
-        if episode.position is None:
+        if not (offset := episode.offset):
             # Do not append to a file from before the last restart, because its last record may be incomplete.
-            episode.position = WritePosition(f"{PREFIX}{episode.started_ms:015}-{len(episode.files):05}", 0)
-            episode.files.append(episode.position.name)
-            ops.append(Create(episode.position.name, 0))
-        name, offset = episode.position
+            episode.files.append(f"{PREFIX}{episode.started_ms:015}-{len(episode.files):05}")
+            ops.append(Create(episode.files[-1], 0))
+        name, episode.offset = episode.files[-1], offset + len(data)
         self._apply_record(episode, record, len(data))
-        episode.position = WritePosition(name, offset + len(data))
         self._writer.write_durably([*ops, Write(name, offset, data), Sync(name)], on_durable)
 
     def _apply_record(self, episode: EpisodeLog, record: OfflineRecord, size: int) -> None:
@@ -197,20 +193,12 @@ class OfflineLog:
 def _read_records(data: bytes) -> Iterable[tuple[OfflineRecord, int]]:
     """Yield each record with its size, stopping at the first incomplete or corrupt one."""
     offset = 0
-    while offset + HEADER_BYTES <= len(data):
-        size = int.from_bytes(data[offset : offset + 4], "little")
-        payload = data[offset + HEADER_BYTES : offset + HEADER_BYTES + size]
-        if not size or len(payload) < size or crc32(payload) != int.from_bytes(data[offset + 4 : offset + 8], "little"):
+    while offset + HEADER.size <= len(data):
+        size, check = HEADER.unpack_from(data, offset)
+        start, offset = offset + HEADER.size, offset + HEADER.size + size
+        if not size or offset > len(data) or crc32(data[start:offset]) != check:
             return
         try:
-            yield _decode(payload), HEADER_BYTES + size
-        except (msgspec.MsgspecError, ValueError):
+            yield msgspec.msgpack.decode(data[start:offset], type=OfflineRecord), HEADER.size + size
+        except DECODE_ERRORS:
             return
-        offset += HEADER_BYTES + size
-
-
-_decode = msgspec.msgpack.Decoder(OfflineRecord).decode
-
-
-def _noop() -> None:
-    """Do nothing."""

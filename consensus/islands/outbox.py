@@ -14,18 +14,20 @@ Invariants:
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Sequence
 from itertools import chain
+from math import inf
+from operator import attrgetter
 from typing import Literal, Protocol
-from zlib import crc32
 
 import msgspec
 
 from quorate.consensus.fsm.resources.blobs import blobs_in
-from quorate.consensus.intake.tasks import TaskSubmitter
+from quorate.consensus.intake.tasks import Intake
 from quorate.consensus.protocol.commands import Done, Outcome, Refused, Unknown
-from quorate.consensus.protocol.ports import Create, Disk, DiskOp, Remove, Rename, Sync, Write
+from quorate.consensus.protocol.ports import Disk, DiskOp, Remove
 from quorate.consensus.replica.lookup import check_dependency_scopes
-from quorate.consensus.replica.proposer import Reply
+from quorate.consensus.replica.proposer import Reply, ignore
 from quorate.consensus.replica.replica import Replica
+from quorate.consensus.storage.files import decode_checked, encode_checked, write_atomically
 from quorate.scheduling.model.hlc import to_datetime
 from quorate.scheduling.model.hooks import OutboxDelivery
 from quorate.scheduling.model.task import NewTask, TaskId
@@ -47,8 +49,6 @@ SAVE_BATCH = 16
 SEND_TIMEOUT_S = 10.0
 PAUSE_S = 0.5
 """The delay before retrying when nothing could be delivered."""
-MAX_LEADER_SILENCE_S = 1.0
-"""The outbox delivers submissions only if this peer heard from a leader or quorum within this many seconds."""
 TRANSIENT_REJECTIONS = frozenset(
     {
         "blobs_full",
@@ -72,6 +72,8 @@ TRANSIENT_REJECTIONS = frozenset(
 
 QUOTA_REJECTIONS = frozenset({"quota", "quota_rate"})
 """Rejection codes for an exceeded namespace quota. Submissions to other namespaces are still delivered."""
+
+_fingerprint = attrgetter("namespace", "key", "digest")
 
 OutboxState = Literal["waiting", "delivered", "refused", "unreadable"]
 
@@ -126,9 +128,9 @@ class Outbox:
     island: OutboxHooks
     """The callbacks for tasks that may run during a network partition. `Peer` sets them after construction."""
 
-    def __init__(self, replica: Replica, submitter: TaskSubmitter) -> None:
+    def __init__(self, replica: Replica, intake: Intake) -> None:
         self._replica = replica
-        self._submitter = submitter
+        self._intake = intake
         self.on_delivery: Callable[[OutboxDelivery], None] = lambda _delivery: None
         """Called for each task that the cluster has accepted or rejected."""
         self.on_remote_entry: Callable[[OutboxEntry], None] = lambda _entry: None
@@ -136,17 +138,16 @@ class Outbox:
         self.entries: dict[int, OutboxEntry] = {}
         """All entries by number, oldest first."""
         self._sizes: dict[int, int] = {}
-        self._waiting: list[int] = []
-        self._accepted_at: dict[int, float] = {}
-        """The monotonic time at which each entry in `_waiting` was accepted, estimated after a restart."""
+        self._waiting: dict[int, float] = {}
+        """The monotonic time at which each entry for this shard was accepted, estimated after a restart."""
         self.remote: dict[int, OutboxEntry] = {}
         """The entries that are waiting for other shards, oldest first."""
         self.sending_remote: set[int] = set()
         """The numbers of the entries in `remote` that are being sent, and therefore cannot be deleted."""
         self.maybe_delivered: set[int] = set()
         """The numbers of the waiting entries that were sent with an unknown outcome, or possibly before a restart."""
-        self._tasks: dict[TaskId, NewTask] = {}
-        """The tasks that are still waiting in the outbox, by ID."""
+        self.tasks: dict[TaskId, NewTask] = {}
+        """The tasks that are still waiting in the outbox, by ID and in arrival order."""
         self._reconciled: set[TaskId] = set()
         """The outbox tasks that the cluster already knows, because their results were uploaded after a partition."""
         self._sending = 0
@@ -168,7 +169,7 @@ class Outbox:
     def _read(self, disk: Disk, name: str) -> None:
         data = disk.read(name)
         number = int(name.removeprefix(PREFIX))
-        entry = _decode_entry(data) or OutboxEntry(
+        entry = decode_checked(MAGIC, data, OutboxEntry) or OutboxEntry(
             number, 0, (), (), "unreadable", reason="the file of this outbox entry is corrupt"
         )
         self.entries[number], self._sizes[number] = entry, len(data)
@@ -181,28 +182,19 @@ class Outbox:
             self.remote[entry.number] = entry
             self.on_remote_entry(entry)
             return
-        self._waiting.append(entry.number)
         age_ms = max(0, self._replica.ports.clock.wall_ms() - entry.accepted_ms)
-        self._accepted_at[entry.number] = self._replica.now() - age_ms / 1000
+        self._waiting[entry.number] = self._replica.now() - age_ms / 1000
         self._replica.ticker.request_tick()
-        self._tasks.update({task.id: task for task in entry.tasks})
+        self.tasks.update({task.id: task for task in entry.tasks})
 
     def _dequeue(self, entry: OutboxEntry) -> None:
         self.maybe_delivered.discard(entry.number)
         if self.remote.pop(entry.number, None) is not None:
             return
-        self._waiting.remove(entry.number)
-        del self._accepted_at[entry.number]
+        del self._waiting[entry.number]
         for task in entry.tasks:
-            del self._tasks[task.id]
+            del self.tasks[task.id]
             self._reconciled.discard(task.id)
-
-    def waiting_task(self, task: TaskId) -> NewTask | None:
-        return self._tasks.get(task)
-
-    def waiting_tasks(self) -> list[NewTask]:
-        """Return the undelivered tasks in arrival order."""
-        return list(self._tasks.values())
 
     @property
     def waiting(self) -> int:
@@ -222,28 +214,24 @@ class Outbox:
         """
 
         def on_kept(outcome: Outcome, _index: int) -> None:
-            if isinstance(outcome, Done):
-                self._accept(tasks, reply, remote, was_sent=was_sent)
-            else:
+            if not isinstance(outcome, Done):
                 reply(outcome, 0)
+            # A dependency that this replica does not know is checked on delivery.
+            elif rejection := replica.blobs.check_unregistered(blobs) or check_dependency_scopes(
+                replica, tasks, allow_unknown=True
+            ):
+                reply(rejection, 0)
+            else:
+                self._store(tasks, reply, remote, was_sent=was_sent)
 
-        if not self._replica.reject_submission_if_unavailable(reply):
-            self._replica.blobs.keep(
-                blobs_in(*tasks, remote and remote.body), self._replica.now() + SEND_TIMEOUT_S, on_kept
-            )
+        replica, blobs = self._replica, blobs_in(*tasks, remote and remote.body)
+        if not replica.reject_if_unavailable(reply, needs_space=True):
+            replica.blobs.keep(blobs, replica.now() + SEND_TIMEOUT_S, on_kept)
 
-    def _accept(
+    def _store(
         self, tasks: Sequence[NewTask], reply: Reply, remote: RemoteSubmission | None, *, was_sent: bool
     ) -> None:
-        if (rejection := self._replica.blobs.check_unregistered(blobs_in(*tasks, remote and remote.body))) is not None:
-            reply(rejection, 0)
-            return
-        # A dependency that this replica does not know is checked on delivery.
-        if (rejection := check_dependency_scopes(self._replica, tasks, allow_unknown=True)) is not None:
-            reply(rejection, 0)
-            return
-        duplicate = self._find_duplicate(tasks)
-        if duplicate is not None:
+        if (duplicate := self._find_duplicate(tasks)) is not None:
             if was_sent:
                 self._record_unknown_outcome(duplicate)
             self._replica.raft.write_durably([], lambda: reply(Done([str(duplicate)]), 0))
@@ -252,7 +240,7 @@ class Outbox:
         ids = tuple([task.id for task in keyed])
         entry = OutboxEntry(self._last + 1, self._replica.ports.clock.wall_ms(), keyed, ids, remote=remote)
         entry.principal, entry.namespaces = tasks[0].principal, tuple(sorted({task.namespace for task in tasks}))
-        data = _encode_entry(entry)
+        data = encode_checked(MAGIC, entry)
         if self.waiting >= MAX_WAITING or self.size_bytes + len(data) > MAX_BYTES:
             detail = f"the outbox is full ({self.waiting:,} requests, {self.size_bytes:,} bytes); retry later"
             reply(Refused("outbox_full", detail), 0)
@@ -279,24 +267,20 @@ class Outbox:
         """
         if not all(task.key for task in tasks):
             return None
-        fingerprint = [(task.namespace, task.key, task.digest) for task in tasks]
         for number in chain(self._waiting, self.remote):
             stored = self.entries[number].tasks
-            if (
-                stored[0].key == tasks[0].key
-                and [(other.namespace, other.key, other.digest) for other in stored] == fingerprint
-            ):
+            if stored[0].key == tasks[0].key and list(map(_fingerprint, stored)) == list(map(_fingerprint, tasks)):
                 return number
         return None
 
     # --- delivering
-    def record_sending(self, number: int, on_durable: Callable[[], None] = lambda: None) -> None:
+    def record_sending(self, number: int, on_durable: Callable[[], None] = ignore) -> None:
         """Record on disk that an entry may be sent. Send it only after that has been flushed."""
         ops: list[DiskOp] = []
         if number > self._last_sent:
             # A long backlog shares these writes, although a restart then leaves a few unsent entries in doubt.
             self._last_sent = min(self._last, number + (SAVE_BATCH if self.waiting > SAVE_BATCH else 0))
-            ops = _write_atomically(SENT, str(self._last_sent).encode())
+            ops = write_atomically(SENT, str(self._last_sent).encode())
         self._replica.raft.write_durably(ops, on_durable)
 
     def _record_unknown_outcome(self, number: int) -> None:
@@ -306,11 +290,8 @@ class Outbox:
     def step(self, now: float) -> None:
         if self._sending or not self._waiting or now < self._pause_until:
             return
-        if self._replica.raft.leader is None or now - self._replica.raft.leader_contact > MAX_LEADER_SILENCE_S:
-            self._pause_until = now + PAUSE_S
-            return
-        number = next((number for number in self._waiting if self._can_send(self.entries[number], now)), None)
-        if number is None:
+        sendable = (number for number in self._waiting if self._can_send(self.entries[number], now))
+        if not self._replica.has_responsive_leader(now) or (number := next(sendable, None)) is None:
             self._pause_until = now + PAUSE_S
             return
         entry = self.entries[number]
@@ -321,19 +302,19 @@ class Outbox:
             self._replica.ticker.request_tick()
             if isinstance(outcome, Unknown):
                 self.maybe_delivered.add(number)
-            if isinstance(outcome, Refused) and outcome.reason in QUOTA_REJECTIONS:
-                self._back_off_namespaces(entry)
-            elif isinstance(outcome, Unknown) or (
-                isinstance(outcome, Refused) and outcome.reason in TRANSIENT_REJECTIONS
-            ):
-                self._pause_until = self._replica.now() + PAUSE_S
+            reason, now = outcome.reason if isinstance(outcome, Refused) else "", self._replica.now()
+            if reason in QUOTA_REJECTIONS:
+                self._full_until = {name: until for name, until in self._full_until.items() if until > now}
+                self._full_until.update({task.namespace: now + PAUSE_S for task in entry.tasks})
+            elif isinstance(outcome, Unknown) or reason in TRANSIENT_REJECTIONS:
+                self._pause_until = now + PAUSE_S
             else:
                 self.settle(entry, outcome)
 
-        waited_ms = min(MAX_MS, round((now - self._accepted_at[number]) * 1000))
+        waited_ms = min(MAX_MS, round((now - self._waiting[number]) * 1000))
         tasks = tuple([msgspec.structs.replace(task, waited_ms=max(1, waited_ms)) for task in entry.tasks])
         self.record_sending(
-            number, lambda: self._submitter.submit(tasks, self._replica.now() + SEND_TIMEOUT_S, on_outcome)
+            number, lambda: self._intake.deliver(tasks, self._replica.now() + SEND_TIMEOUT_S, on_outcome)
         )
 
     def _can_send(self, entry: OutboxEntry, now: float) -> bool:
@@ -341,24 +322,19 @@ class Outbox:
             return False
         return not self.island.holds_back(entry.ids)
 
-    def _back_off_namespaces(self, entry: OutboxEntry) -> None:
-        now = self._replica.now()
-        self._full_until = {name: until for name, until in self._full_until.items() if until > now}
-        self._full_until.update({task.namespace: now + PAUSE_S for task in entry.tasks})
-
     def skip_time(self, skipped_s: float) -> None:
         """Count idle time that a simulator has hidden from the monotonic clock."""
-        self._accepted_at = {number: at - skipped_s for number, at in self._accepted_at.items()}
+        self._waiting = {number: at - skipped_s for number, at in self._waiting.items()}
 
     def wake_at(self) -> float:
-        return self._pause_until if self._waiting and not self._sending else float("inf")
+        return self._pause_until if self._waiting and not self._sending else inf
 
     def mark_reconciled(self, tasks: Collection[TaskId]) -> None:
         """Record that the cluster already has these tasks, because their results were uploaded.
 
         An outbox entry that contains only such tasks is marked as delivered.
         """
-        self._reconciled.update([task for task in tasks if task in self._tasks])
+        self._reconciled.update([task for task in tasks if task in self.tasks])
         if not self._reconciled:
             return
         for number in list(self._waiting):
@@ -375,28 +351,13 @@ class Outbox:
             entry.state, entry.task_ids = "delivered", tuple(map(TaskId, outcome.value))
         else:
             entry.state, entry.reason = "refused", f"{outcome.reason}: {outcome.detail}"
-        self._report(entry)
+        times = to_datetime(entry.accepted_ms), to_datetime(entry.settled_ms)
+        delivery = (self._replica.settings.me, entry.number, *times, entry.reason)
+        for task, task_id in zip(entry.tasks, entry.task_ids or entry.ids, strict=False):
+            self.on_delivery(OutboxDelivery(task_id, task.handler, task.namespace, task.queue, task.trace, *delivery))
         entry.tasks, entry.remote = (), None
         self._unsaved.append(entry.number)
         self._save()
-
-    def _report(self, entry: OutboxEntry) -> None:
-        accepted_at, settled_at = to_datetime(entry.accepted_ms), to_datetime(entry.settled_ms)
-        for task, task_id in zip(entry.tasks, entry.task_ids or entry.ids, strict=False):
-            self.on_delivery(
-                OutboxDelivery(
-                    task_id,
-                    task.handler,
-                    task.namespace,
-                    task.queue,
-                    task.trace,
-                    self._replica.settings.me,
-                    entry.number,
-                    accepted_at,
-                    settled_at,
-                    entry.reason,
-                )
-            )
 
     def _save(self) -> None:
         """Record on disk which outbox entries were delivered or rejected.
@@ -408,9 +369,8 @@ class Outbox:
             return
         ops: list[DiskOp] = []
         for number in [self._unsaved.popleft() for _ in range(min(SAVE_BATCH, len(self._unsaved)))]:
-            entry = self.entries.get(number)
-            if entry is not None:
-                data = _encode_entry(entry)
+            if (entry := self.entries.get(number)) is not None:
+                data = encode_checked(MAGIC, entry)
                 self._sizes[number] = len(data)
                 ops += _write_entry(number, data)
         self._saving = True
@@ -444,12 +404,12 @@ class Outbox:
             if (number not in self._waiting and number not in self.remote) or self.island.holds_back(entry.ids):
                 return False
             self._dequeue(entry)
-        self._replica.raft.write_durably(self._delete(number), _noop)
+        self._replica.raft.write_durably(self._delete(number), ignore)
         return True
 
     def _delete(self, number: int) -> list[DiskOp]:
         del self.entries[number], self._sizes[number]
-        save_last = _write_atomically(LAST, str(number).encode()) if number == self._last else []
+        save_last = write_atomically(LAST, str(number).encode()) if number == self._last else []
         return [*save_last, Remove(_name(number))]
 
 
@@ -463,30 +423,4 @@ def _name(number: int) -> str:
 
 
 def _write_entry(number: int, data: bytes) -> list[DiskOp]:
-    return _write_atomically(_name(number), data)
-
-
-def _write_atomically(name: str, data: bytes) -> list[DiskOp]:
-    return [Create(f"{name}.tmp", 0), Write(f"{name}.tmp", 0, data), Sync(f"{name}.tmp"), Rename(f"{name}.tmp", name)]
-
-
-def _encode_entry(entry: OutboxEntry) -> bytes:
-    payload = msgspec.msgpack.encode(entry)
-    return MAGIC + crc32(payload).to_bytes(4, "little") + payload
-
-
-def _decode_entry(data: bytes) -> OutboxEntry | None:
-    payload = data[len(MAGIC) + 4 :]
-    if not data.startswith(MAGIC) or crc32(payload) != int.from_bytes(data[len(MAGIC) : len(MAGIC) + 4], "little"):
-        return None
-    try:
-        return _decode(payload)
-    except (msgspec.MsgspecError, ValueError):
-        return None
-
-
-_decode = msgspec.msgpack.Decoder(OutboxEntry).decode
-
-
-def _noop() -> None:
-    """Do nothing."""
+    return write_atomically(_name(number), data)

@@ -8,11 +8,12 @@ Invariants:
 """
 
 from collections.abc import Sequence
+from math import inf
 
 import msgspec
 from msgspec.structs import replace
 
-from quorate.consensus.execution.attempts import AttemptManager
+from quorate.consensus.execution.attempts import AttemptManager, staging_error
 from quorate.consensus.fsm.resources.blobs import blobs_in
 from quorate.consensus.islands.island_mode import Island, without_values
 from quorate.consensus.islands.offline_log import EpisodeLog
@@ -23,7 +24,6 @@ from quorate.consensus.replica.lookup import find_finished, look_up_submission
 from quorate.consensus.replica.proposer import MAX_OP_BYTES
 from quorate.consensus.replica.replica import Replica
 from quorate.conversion.blobs import BlobId, namespace_of, size_of
-from quorate.scheduling.model.task import TaskError
 
 BATCH_RESULTS = 250
 """The maximum number of results per command. Applying one result blocks every peer's event loop for about 0.1 ms."""
@@ -32,8 +32,6 @@ MAX_RESULT_BYTES = MAX_OP_BYTES - (64 << 10)
 """The maximum size of one result, leaving space for the rest of the command."""
 UPLOAD_TIMEOUT_S = 10.0
 PAUSE_S = 0.5
-MAX_LEADER_SILENCE_S = 1.0
-"""Uploads start only if a leader or quorum was heard from within this time."""
 
 
 class ResultUploader:
@@ -43,7 +41,7 @@ class ResultUploader:
         self._outbox = outbox
         self._island = island
         self._in_flight = False
-        self._pause_until = float("-inf")
+        self._pause_until = -inf
         self.last_rejection = ""
         """The reason why the last upload was rejected, or ""."""
 
@@ -51,21 +49,12 @@ class ResultUploader:
         offline_log = self._island.offline_log
         if self._in_flight or not offline_log.episodes or now < self._pause_until:
             return
-        raft = self._replica.raft
-        if (
-            raft.leader is None
-            or now - raft.leader_contact > MAX_LEADER_SILENCE_S
-            or not self._replica.history_complete
-        ):
+        can_upload = self._replica.has_responsive_leader(now) and self._replica.history_complete
+        if not (can_upload and any(self._upload(episode, now) for episode in list(offline_log.episodes.values()))):
             self._pause_until = now + PAUSE_S
-            return
-        for episode in list(offline_log.episodes.values()):
-            if self._upload(episode, now):
-                return
-        self._pause_until = now + PAUSE_S
 
     def wake_at(self) -> float:
-        return self._pause_until if self._island.offline_log.episodes and not self._in_flight else float("inf")
+        return self._pause_until if self._island.offline_log.episodes and not self._in_flight else inf
 
     def _upload(self, episode: EpisodeLog, now: float) -> bool:
         """Propose the next batch of results from a network partition.
@@ -78,7 +67,6 @@ class ResultUploader:
             if is_over:
                 island.offline_log.delete(episode)
             return False
-        lookup_index = self._replica.machine.index
         prepared = self._batch(episode.results[episode.uploaded : episode.durable])
         results = episode.results[episode.uploaded : episode.uploaded + len(prepared)]
         last = is_over and episode.uploaded + len(results) == len(episode.results)
@@ -95,9 +83,8 @@ class ResultUploader:
 
         header = episode.describe(self._replica.settings.me)
         self._replica.ports.failpoints.hit("offline.upload")
-        self._replica.propose(
-            Reconcile(header, episode.uploaded, prepared, last, lookup_index), now + UPLOAD_TIMEOUT_S, on_outcome
-        )
+        command = Reconcile(header, episode.uploaded, prepared, last, self._replica.machine.index)
+        self._replica.propose(command, now + UPLOAD_TIMEOUT_S, on_outcome)
         return True
 
     def _on_outcome(
@@ -140,9 +127,8 @@ class ResultUploader:
             result_bytes = len(msgspec.msgpack.encode(prepared))
             # As in normal operation, a result and its staged side effects must fit in one command.
             if result_bytes > MAX_RESULT_BYTES:
-                prepared = replace(
-                    prepared, ops=(_staging_error("too_large", f"the result is too large ({result_bytes:,} bytes)"),)
-                )
+                error = staging_error(Refused("too_large", f"the result is too large ({result_bytes:,} bytes)"))
+                prepared = replace(prepared, ops=(SetError(error, None),))
             size += result_bytes
             if batch and size > BATCH_BYTES:
                 break
@@ -156,14 +142,12 @@ class ResultUploader:
         return replace(result, ops=self._resolve_staged(result.ops), record=packed)
 
     def _resolve_staged(self, ops: tuple[FinishOp, ...]) -> tuple[FinishOp, ...]:
-        if not any(isinstance(op, StageTasks) for op in ops):
-            return ops
         resolved: list[FinishOp] = []
         for op in ops:
             if isinstance(op, StageTasks):
                 lookup = look_up_submission(self._replica, op.tasks)
                 if isinstance(lookup, Refused):
-                    return (_staging_error(lookup.reason, lookup.detail),)
+                    return (SetError(staging_error(lookup), None),)
                 resolved.append(StageTasks(lookup.new_tasks, self._replica.machine.index, lookup.found))
             else:
                 resolved.append(op)
@@ -178,8 +162,3 @@ def _without_blobs(result: OfflineResult, blobs: set[BlobId], problem: str) -> O
         result = replace(result, new=replace(result.new, args=b"{}", options=options))
         is_failed |= not any(isinstance(op, SetResult) for op in result.ops)
     return without_values(result, problem) if is_failed else result
-
-
-def _staging_error(reason: str, detail: str) -> SetError:
-    """Build the error for an attempt whose handler submitted a task that was rejected."""
-    return SetError(TaskError("StagedRefused", f"a staged submission was rejected: {reason}: {detail}", reason), None)

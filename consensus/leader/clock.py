@@ -16,6 +16,7 @@ Invariants:
 """
 
 from collections.abc import Mapping
+from math import inf
 
 from msgspec.structs import replace
 
@@ -169,7 +170,7 @@ class SkewTracker:
 
     def from_median_ms(self, peer: PeerId, own_wall_ms: int, now: float, voters: int) -> int:
         """Return how far another peer's wall clock is ahead of the median, or 0 without a recent sample."""
-        at, origin = self._origins.get(peer, (float("-inf"), 0))
+        at, origin = self._origins.get(peer, (-inf, 0))
         if now - at >= SAMPLE_TTL_S:
             return 0
         return origin - origin_ms(own_wall_ms, now) + self.own_from_median_ms(own_wall_ms, now, voters)

@@ -12,12 +12,14 @@ Invariants:
 """
 
 from collections.abc import Callable
-from functools import lru_cache
+from functools import lru_cache, partial
+from math import inf
 
-from quorate.consensus.execution.plugins import PriorityOffsets
+from quorate.consensus.execution.plugins import TaskAnnotator
 from quorate.consensus.fsm.records.schedules import Address, ScheduleRecord
 from quorate.consensus.leader.leader import Leader
 from quorate.consensus.protocol.commands import Done, ExpireDeclarations, FireSchedule, Outcome, Refused
+from quorate.consensus.replica.proposer import ignore
 from quorate.consensus.replica.replica import Replica
 from quorate.scheduling.cron.calendar import ScheduleRule, first_occurrences, jitter_ms, parse_rule
 from quorate.scheduling.cron.calendar import next_ms as next_occurrence_ms
@@ -40,17 +42,13 @@ POLL_S = 0.25
 _parse_cached = lru_cache(maxsize=1_000)(parse_rule)
 
 
-class UnknownZoneError(ValueError):
-    """The time zone is not in this peer's database."""
-
-
 class CronScheduler:
     """Proposes the due occurrences of schedules while this peer is the leader."""
 
-    def __init__(self, replica: Replica, leader: Leader, priority_offsets: PriorityOffsets) -> None:
+    def __init__(self, replica: Replica, leader: Leader, annotator: TaskAnnotator) -> None:
         self._replica = replica
         self._leader = leader
-        self._priority_offsets = priority_offsets
+        self._annotator = annotator
         self._in_flight: set[Address] = set()
         """The schedules that have an unanswered proposal."""
         self._backoffs: dict[Address, tuple[float, float]] = {}
@@ -64,16 +62,17 @@ class CronScheduler:
         """Called with a schedule's name, the first of the occurrences that this leader dropped, and their number."""
 
     def step(self, now: float) -> None:
-        self._now = now
-        if now >= self._retry_stalled_at and self._replica.raft.leading:
+        self._now, schedules = now, self._replica.machine.schedules
+        if not self._replica.raft.leading:
+            return
+        if now >= self._retry_stalled_at:
             self._retry_stalled_at = now + STALLED_RETRY_S
-            self._compute_next(self._replica.machine.schedules.stalled(), now)
+            self._compute_next(schedules.stalled(), now)
             self._expire_declarations(now)
-        schedules = self._replica.machine.schedules
-        if schedules.uncomputed and self._replica.raft.leading and now >= self._poll_at:
+        if schedules.uncomputed and now >= self._poll_at:
             self._compute_next([schedules.records[address] for address in sorted(schedules.uncomputed)], now)
         due_ms = self._replica.machine.schedules.next_ms()
-        if due_ms is None or not self._replica.raft.leading or now < self._poll_at:
+        if due_ms is None or now < self._poll_at:
             return
         if due_ms > self._leader.scheduling_ms() or len(self._in_flight) >= MAX_IN_FLIGHT:
             return
@@ -82,15 +81,14 @@ class CronScheduler:
             return
         now_ms = self._leader.scheduling_ms()  # The clock check may have changed the skew correction.
         due = []
-        for schedule in self._replica.machine.schedules.due(now_ms):
-            if schedule.address not in self._in_flight and self._backoff_until(schedule.address) <= now:
+        for schedule in schedules.due(now_ms):
+            if schedule.address not in self._in_flight and self._backoffs.get(schedule.address, (0.0,))[0] <= now:
                 due.append(schedule)
             if len(due) + len(self._in_flight) >= MAX_IN_FLIGHT:
                 break
         if self._backoffs:
             self._poll_at = now + POLL_S
-            records = self._replica.machine.schedules.records
-            self._backoffs = {address: backoff for address, backoff in self._backoffs.items() if address in records}
+            self._backoffs = {key: backoff for key, backoff in self._backoffs.items() if key in schedules.records}
         for schedule in due:
             self._propose(schedule, now_ms, now)
 
@@ -101,22 +99,13 @@ class CronScheduler:
         """
         due_ms = self._replica.machine.schedules.next_ms()
         if not self._replica.raft.leading:
-            return float("inf")
+            return inf
         if self._replica.machine.schedules.uncomputed and not self._in_flight:
             return max(self._now, self._poll_at)
-        return min(self._retry_stalled_at, self._next_at(due_ms))
-
-    def _next_at(self, due_ms: int | None) -> float:
-        if due_ms is None:
-            return float("inf")
-        wait_ms = due_ms - self._leader.scheduling_ms()
+        wait_ms = inf if due_ms is None else due_ms - self._leader.scheduling_ms()
         if wait_ms <= 0 and self._in_flight:
-            return float("inf")
-        return max(self._now + max(0, wait_ms) / 1000, self._poll_at)
-
-    def _backoff_until(self, address: Address) -> float:
-        backoff = self._backoffs.get(address)
-        return 0.0 if backoff is None else backoff[0]
+            return self._retry_stalled_at
+        return min(self._retry_stalled_at, max(self._now + max(0, wait_ms) / 1000, self._poll_at))
 
     def _back_off(self, address: Address) -> None:
         _, last_s = self._backoffs.get(address, (0.0, INITIAL_BACKOFF_S / 2))
@@ -189,36 +178,24 @@ class CronScheduler:
         self._offline_since = {key: self._offline_since.get(key, now) for key in sorted(offline)}
         for (_, peer), since in self._offline_since.items():
             if now - since >= DECLARATION_GRACE_S:
-                self._replica.propose(ExpireDeclarations(peer, peer in members), now + PROPOSAL_TIMEOUT_S, _ignore)
+                self._replica.propose(ExpireDeclarations(peer, peer in members), now + PROPOSAL_TIMEOUT_S, ignore)
 
     def _build_command(self, schedule: ScheduleRecord, now_ms: int) -> FireSchedule:
-        spec, (namespace, name) = schedule.spec, schedule.address
+        spec, task = schedule.spec, self._replica.new_id()
+        fire = partial(FireSchedule, *schedule.address, schedule.generation, schedule.next_ms, task=task)
         try:
             rule: ScheduleRule = _parse_cached(spec.rule)
             zone = self._replica.ports.zones(spec.zone)
             if zone is None:
-                raise UnknownZoneError(f"time zone {spec.zone!r} is unknown on peer {self._replica.proposer.me}")
+                raise ValueError(f"time zone {spec.zone!r} is unknown on peer {self._replica.proposer.me}")
             decision = decide(spec, rule, zone, schedule.next_ms, now_ms)
         except ValueError as error:
-            due_ms, problem = schedule.next_ms, f"cannot compute the next occurrence: {error}"[:500]
-            return FireSchedule(
-                namespace, name, schedule.generation, due_ms, due_ms, 0, self._replica.new_id(), problem=problem
-            )
+            return fire(schedule.next_ms, 0, problem=f"cannot compute the next occurrence: {error}"[:500])
         delay_ms = jitter_ms(schedule.full_name, decision.fires_ms, spec.jitter_ms)
-        task = self._replica.new_id()
-        return FireSchedule(
-            namespace,
-            name,
-            schedule.generation,
-            schedule.next_ms,
+        return fire(
             decision.fires_ms,
             decision.next_ms,
-            task,
             not_before_ms=decision.fires_ms + delay_ms if delay_ms else 0,
             missed=decision.missed,
-            priority_offset_ms=self._priority_offsets.for_occurrence(schedule, task, self._replica.machine, now_ms),
+            priority_offset_ms=self._annotator.offset_for_occurrence(schedule, task, now_ms),
         )
-
-
-def _ignore(_outcome: Outcome, _index: int) -> None:
-    """Ignore the outcome of a proposal that the leader repeats for as long as it is needed."""

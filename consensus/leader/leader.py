@@ -10,30 +10,34 @@ Invariants:
 
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import chain, repeat
+from math import inf
+
+import msgspec
 
 from quorate.consensus.fsm.machine import ApplyResult
 from quorate.consensus.leader.clock import LeaderClock, SkewTracker
 from quorate.consensus.leader.leases import LeaseTracker
 from quorate.consensus.leader.pacing import BulkPacer, CommitDelay
-from quorate.consensus.leader.transfer import LeaderHealth, TransferPolicy
+from quorate.consensus.leader.transfer import TransferPolicy
 from quorate.consensus.protocol import codec
-from quorate.consensus.protocol.commands import Limits, Outcome, SetLimits
+from quorate.consensus.protocol.commands import Limits, SetLimits
 from quorate.consensus.protocol.commands.entry import Expiry
 from quorate.consensus.protocol.messages import Forward, ForwardRejected, StatusReport, StatusReportReply
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.replica.batch import OpBatch, QueuedOp
-from quorate.consensus.replica.proposer import PendingOp
+from quorate.consensus.replica.proposer import PendingOp, ignore
 from quorate.consensus.replica.replica import Replica
 from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.placement.score import PeerLoad
 
+FORWARD_BYTES = 512 * 1024
+"""The target size of a `Forward` frame, small enough not to delay a heartbeat."""
 SET_LIMITS_TIMEOUT_S = 60.0
 CLOCK_CHECKPOINT_MS = 300_000
 """How often an idle leader logs the cluster monotonic time while a timeout or delay is running.
 
 This limits the time that such a timer loses if all peers restart.
 """
-NEVER = float("inf")
 
 
 class Leader:
@@ -50,15 +54,15 @@ class Leader:
         self.leader_id: PeerId | None = None
         self.term = -1
         """The term in which `leader_id` was last observed."""
-        self.due = NEVER
+        self.due = inf
         """The time of the next state machine timer or session expiry.
 
         Timers fire only when a log entry is applied, so an idle leader appends an empty entry at this time.
         """
-        self._check_at = -NEVER
+        self._check_at = -inf
         """The time of the next check of leases, clocks and health, which need not run for every entry."""
         self._should_check_timestamps = False
-        self._expiry_at = NEVER
+        self._expiry_at = inf
         """A lower bound of the time at which the next session expires."""
         self._clock: LeaderClock | None = None
         """The clock of this term, or None unless this peer is a confirmed leader."""
@@ -81,12 +85,13 @@ class Leader:
         self._replica.proposer.set_leader(leader if reached else None, term)
         if self._replica.raft.leading and (self._clock is None or self._clock_term == term):
             return
-        self.due = NEVER
+        self.due = inf
         self.transfer_policy.reset()
         if self._clock is not None:
+            batch, self._batch = self._batch, OpBatch()
             self._clock, self._bulk, self._delay = None, BulkPacer(), CommitDelay()
             self.leases.end_term()
-            self._reject(self._batch.drain(), "not_leader")
+            self._reject(chain(batch.reserved.ops, batch.regular.ops, batch.bulk.ops), "not_leader")
 
     def on_connection_change(self) -> None:
         """Make the next step call `on_leader_change`."""
@@ -118,18 +123,17 @@ class Leader:
         if raft.propose(self._encode_entry(clock, [], first_of_term=True)):
             self._clock, self._clock_term, self._limits = clock, raft.term, None
             self.leases.begin_term(now)
-            self._check_at = -NEVER
+            self._check_at = -inf
 
     def on_applied(self, applied: ApplyResult) -> None:
         """React to a log entry that opened or ended sessions."""
         replica = self._replica
-        session = None if replica.cluster_time.is_measured else replica.machine.sessions.get(self._me)
-        if session is not None and session.incarnation == replica.proposer.incarnation:
+        if not replica.cluster_time.is_measured and replica.own_session() is not None:
             # This process proposed the entry, so its time is current. The first status reply may be a second away.
             replica.cluster_time.observe(replica.machine.term, replica.machine.elapsed)
         if self._clock is not None:
             self.leases.on_sessions_changed(applied.changed_peers, applied.changed_clients)
-            self._expiry_at = -NEVER
+            self._expiry_at = -inf
 
     def _sync_limits(self, now: float) -> None:
         """Propose the limits in the leader's configuration file for the whole cluster, at most once per term."""
@@ -138,7 +142,7 @@ class Leader:
         if self._limits_term == term or self._limits == limits:
             return
         self._limits_term = term
-        self._replica.propose_reserved(SetLimits(limits), now + SET_LIMITS_TIMEOUT_S, _ignore)
+        self._replica.propose_reserved(SetLimits(limits), now + SET_LIMITS_TIMEOUT_S, ignore)
 
     # --- accepting operations
 
@@ -149,10 +153,8 @@ class Leader:
         self._hit("batch.accept")
         refused = []
         for pending in unsent:
-            queued = QueuedOp(self._me, pending.number, pending.data, pending.work)
-            taken = self._batch.add_reserved(queued) if pending.reserved else self._batch.add(queued)
             self._replica.proposer.mark_sent(pending, now)
-            if not taken:
+            if not self._batch.add(QueuedOp(self._me, pending.number, pending.data, pending.work), pending.reserved):
                 refused.append(pending.number)
         if refused:
             self._replica.proposer.on_rejected(refused, "full", now)
@@ -166,8 +168,7 @@ class Leader:
             self._reject(ops, "not_leader")
             return
         self._hit("batch.accept")
-        add = self._batch.add_reserved if message.reserved else self._batch.add
-        self._reject([queued for queued in ops if not add(queued)], "full")
+        self._reject([queued for queued in ops if not self._batch.add(queued, message.reserved)], "full")
 
     def _reject(self, ops: Iterable[QueuedOp], reason: str) -> None:
         numbers: dict[PeerId, list[int]] = {}
@@ -175,10 +176,36 @@ class Leader:
             numbers.setdefault(queued.origin, []).append(queued.number)
         for origin, rejected in numbers.items():
             self._hit("batch.reject")
-            if origin == self._me:
-                self._replica.proposer.on_rejected(rejected, reason, self._replica.now())
-            else:
-                self._replica.send(origin, ForwardRejected(rejected, reason))
+            self._replica.send(origin, ForwardRejected(rejected, reason))
+
+    # --- forwarding operations to another leader
+
+    def forward(self, unsent: Sequence[PendingOp], now: float) -> None:
+        """Send operations in numeric order, stopping at the first frame that cannot be queued.
+
+        Those for the reserved queue travel first, in separate messages.
+        """
+        assert self.leader_id is not None
+        for reserved in (True, False):
+            members = [pending for pending in unsent if pending.reserved is reserved]
+            frame: list[PendingOp] = []
+            size = 0
+            for pending in members:
+                frame.append(pending)
+                size += len(pending.data)
+                if pending is not members[-1] and size < FORWARD_BYTES:
+                    continue
+                self._hit("op.send")
+                message = Forward([msgspec.Raw(op.data) for op in frame], reserved, tuple([op.work for op in frame]))
+                if not self._replica.send(self.leader_id, message):
+                    self._replica.proposer.pause(now)
+                    return
+                for sent in frame:
+                    self._replica.proposer.mark_sent(sent, now)
+                frame, size = [], 0
+
+    def on_forward_rejected(self, _sender: PeerId, message: ForwardRejected) -> None:
+        self._replica.proposer.on_rejected(message.numbers, message.reason, self._replica.now())
 
     # --- appending entries
 
@@ -188,14 +215,14 @@ class Leader:
         Nothing is appended until the previous entry is flushed to disk. Writing a snapshot does not prevent appending.
         """
         clock, raft, batch = self._clock, self._replica.raft, self._batch
-        self.due = NEVER  # A pending flush or leadership transfer triggers a step when it completes.
+        self.due = inf  # A pending flush or leadership transfer triggers a step when it completes.
         if batch.regular.ops:
             self._delay.on_request(raft.commit_index)
         if clock is None or raft.flushed_index != raft.last_index or not raft.accepting:
             return
         if now >= self._expiry_at:
             self._expiry_at = self.leases.next_expiry(now)
-        expiry_at, bulk_at = self._expiry_at, self._bulk.next_at if batch.bulk.ops else NEVER
+        expiry_at, bulk_at = self._expiry_at, self._bulk.next_at if batch.bulk.ops else inf
         is_bulk, reserved = now >= bulk_at, len(batch.reserved.ops)
         queued = reserved + len(batch.regular.ops)
         if not (is_bulk or queued or now >= expiry_at or self._is_due(clock, now)):
@@ -235,7 +262,7 @@ class Leader:
             self._should_check_timestamps = False
             if self._are_timestamps_stale(clock, elapsed, self.wall_ms()):
                 return True
-        wait_ms = NEVER if elapsed_due is None else elapsed_due - elapsed
+        wait_ms = inf if elapsed_due is None else elapsed_due - elapsed
         if scheduling_due is not None:
             wait_ms = min(wait_ms, scheduling_due - self.wall_ms() + clock.adjustments.setback_ms)
         if wait_ms <= 0:
@@ -277,7 +304,7 @@ class Leader:
     def skip_time(self, skipped_s: Mapping[PeerId, float]) -> None:
         """Advance cluster monotonic time and the known wall clocks. See `Peer.skip_time`."""
         own_s = skipped_s[self._me]
-        self._check_at = -NEVER
+        self._check_at = -inf
         self._skew.skip_time(skipped_s)
         self._replica.cluster_time.skip_time(own_s)
         if self._clock is not None:
@@ -298,9 +325,8 @@ class Leader:
 
     def _is_clock_in_sync(self, other: PeerId) -> bool:
         replica = self._replica
-        skew_ms = self._skew.from_median_ms(
-            other, replica.ports.clock.wall_ms(), replica.now(), len(replica.raft.voters)
-        )
+        wall_ms, voters = replica.ports.clock.wall_ms(), len(replica.raft.voters)
+        skew_ms = self._skew.from_median_ms(other, wall_ms, replica.now(), voters)
         return abs(skew_ms) <= replica.settings.max_skew_ms
 
     def _can_stamp(self, now: float) -> bool:
@@ -313,10 +339,10 @@ class Leader:
 
     # --- status reports
 
-    def on_own_report(self, health: LeaderHealth, load: PeerLoad, now: float) -> None:
+    def on_own_report(self, flush_ms: int, loop_lag_ms: int, load: PeerLoad, now: float) -> None:
         """Record this leader's own status, and check its wall clock, which an idle leader does not otherwise use."""
-        self.transfer_policy.record_health(self._me, health, now)
-        self._record_load(self._me, load)
+        self.transfer_policy.record_health(self._me, flush_ms, loop_lag_ms, now)
+        self._record_loads({self._me: load})
         self._observe_own_clock(now)
         if self._clock is not None and self._replica.raft.accepting:
             self._transfer_if_skewed()
@@ -329,11 +355,9 @@ class Leader:
         self._replica.cluster_time.observe(self._clock_term, elapsed)
         return self._clock_term, elapsed
 
-    def _record_load(self, peer: PeerId, load: PeerLoad) -> None:
-        self._set_loads({**self._replica.peer_loads, peer: load})
-
-    def _set_loads(self, loads: Mapping[PeerId, PeerLoad]) -> None:
+    def _record_loads(self, loads: Mapping[PeerId, PeerLoad]) -> None:
         members, known = self._replica.raft.config.members, self._replica.peer_loads
+        loads = {**known, **loads}
         known.clear()
         known.update({peer: load for peer, load in loads.items() if peer in members})
 
@@ -342,13 +366,13 @@ class Leader:
         now = self._replica.now()
         if peer in self._replica.raft.voters:
             self._skew.record(peer, message.wall_ms, now)
-        self.transfer_policy.record_health(peer, LeaderHealth(message.flush_ms, message.loop_lag_ms), now)
+        self.transfer_policy.record_health(peer, message.flush_ms, message.loop_lag_ms, now)
         skew_ms = message.wall_ms - own + self.skew_ms
         self._unreachable[peer] = message.unreachable
         self._unreachable = self.known_links()
         broken = {member: peers for member, peers in self._unreachable.items() if peers}
         lag = self._replica.raft.replication_lag()
-        self._record_load(peer, message.load)
+        self._record_loads({peer: message.load})
         term, elapsed = self._observe_own_clock(now)
         loads, renewals = self._replica.peer_loads, self._replica.renewals.since(message.renewals_since)
         reply = StatusReportReply(skew_ms, lag, message.sent_at, broken, loads, term, elapsed, renewals)
@@ -362,7 +386,7 @@ class Leader:
         self._replication_lag = message.replication_lag
         self._unreachable = message.unreachable
         if sender == replica.raft.leader and message.term == replica.raft.term:
-            self._set_loads({**replica.peer_loads, **message.loads})
+            self._record_loads(message.loads)
             replica.cluster_time.observe(message.term, message.elapsed)
             replica.renewals.record(message.renewals)
 
@@ -379,7 +403,3 @@ class Leader:
     def replication_lag(self) -> Mapping[PeerId, int]:
         """The number of entries by which each member trails the leader, as last reported by the leader."""
         return self._replica.raft.replication_lag() if self._replica.raft.leading else self._replication_lag
-
-
-def _ignore(_outcome: Outcome, _index: int) -> None:
-    """Ignore the outcome of proposing the cluster-wide limits. The next leader proposes them again if necessary."""

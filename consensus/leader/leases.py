@@ -21,7 +21,7 @@ Invariants:
 
 from collections.abc import Iterable, Mapping
 from heapq import heapify, heappop, heappush, heapreplace
-from math import ceil
+from math import ceil, inf
 
 from quorate.consensus.fsm.records.coordination import ClientSession
 from quorate.consensus.fsm.records.core import PeerSession
@@ -30,7 +30,6 @@ from quorate.consensus.protocol.messages import Keepalive, KeepaliveReply
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.replica.replica import Replica
 
-NEVER = float("inf")
 STALL_HEARTBEATS = 3
 """A leader steps at least once per heartbeat. A gap between two steps counts for at most this many heartbeats."""
 MIN_HEAP_SIZE = 64
@@ -66,7 +65,6 @@ class LeaseTimers:
 
     def __init__(self, sessions: Mapping[str, PeerSession | ClientSession], now: float) -> None:
         self._deadlines = {name: _deadline(session, now) for name, session in sessions.items()}
-        self._heap: list[tuple[float, str]] = []
         self._rebuild()
 
     def _rebuild(self) -> None:
@@ -104,7 +102,7 @@ class LeaseTimers:
                 heappop(heap)
             else:
                 heapreplace(heap, (deadline, name))
-        return NEVER
+        return inf
 
     def take_overdue(self, now: float, limit: int) -> list[str]:
         """Remove and return up to `limit` sessions whose deadline has passed, earliest first."""
@@ -125,6 +123,9 @@ class LeaseTracker:
         self._stepped_at = 0.0
         self._stalled_s = 0.0
         """The total time during which the leader did not run. Deadlines are monotonic times minus this value."""
+        self.end_term()
+
+    def end_term(self) -> None:
         self._expiry_index = 0
         """The index of the latest log entry with an expiry that this leader has appended in its term."""
         self._peers = LeaseTimers({}, 0.0)
@@ -152,11 +153,6 @@ class LeaseTracker:
             passed_s = min(passed_s, _silence_interval_s(session) + MAX_ELECTION_S)
             self._clients.start(name, now + session.left_ms / 1000 - passed_s)
             self._silences.start(name, now)
-
-    def end_term(self) -> None:
-        self._peers, self._clients, self._expiry_index = LeaseTimers({}, 0.0), LeaseTimers({}, 0.0), 0
-        self._silences, self._revocations = LeaseTimers({}, 0.0), LeaseTimers({}, 0.0)
-        self._last_keepalives.clear()
 
     def _running_time(self, now: float) -> float:
         """Return the monotonic time without the stalls of this leader."""
@@ -206,13 +202,8 @@ class LeaseTracker:
 
         def on_confirmed(index: int | None) -> None:
             # A deposed leader passes its waiting reads to the new leader, which has not seen this keepalive.
-            if index is None or not raft.leading or raft.term != term:
-                return
-            reply = KeepaliveReply(message.incarnation, message.number, max(index, expiry_index))
-            if sender == raft.me:
-                replica.keepalives.on_reply(sender, reply)
-            else:
-                replica.send(sender, reply)
+            if index is not None and raft.leading and raft.term == term:
+                replica.send(sender, KeepaliveReply(message.incarnation, message.number, max(index, expiry_index)))
 
         raft.read_index(on_confirmed)
 

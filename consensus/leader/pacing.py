@@ -7,6 +7,8 @@ Invariant: at most one bulk operation is in the log but not applied, and the nex
 took. Peers therefore have about half of their time for heartbeats and other requests.
 """
 
+from math import inf
+
 from quorate.consensus.replica.batch import MAX_BULK_WORK
 
 MAX_PAUSE_S = 1.0
@@ -28,14 +30,14 @@ class BulkPacer:
     def __init__(self) -> None:
         self.index = 0
         """The log index of the bulk operation that is not applied yet, or 0."""
-        self.next_at = float("-inf")
+        self.next_at = -inf
         """The time at which the next bulk operation may be appended."""
         self.max_queued_work = MAX_BULK_WORK
         self._work = 0
         self._pending_at = 0.0
 
     def on_appended(self, index: int, work: int, now: float) -> None:
-        self.index, self._work, self._pending_at, self.next_at = index, work, now, float("inf")
+        self.index, self._work, self._pending_at, self.next_at = index, work, now, inf
 
     def observe(self, applied_index: int, now: float) -> None:
         """Check the pending operation. Call this after every Raft step while `index` is set."""
@@ -58,10 +60,10 @@ class CommitDelay:
     """
 
     def __init__(self) -> None:
-        self.until = float("inf")
+        self.until = inf
         """The end of the current delay."""
         self._expects_request = False
-        self._resume_at = float("-inf")
+        self._resume_at = -inf
         self._hits = 0
         """The number of delays that a request has ended since the last one that expired."""
         self._completions_index = 0
@@ -87,8 +89,8 @@ class CommitDelay:
         return False
 
     def on_appended(self, index: int, ops: int, reserved_ops: int) -> None:
-        self._hits += ops > reserved_ops and self.until < float("inf")
-        self.until = float("inf")
+        self._hits += ops > reserved_ops and self.until < inf
+        self.until = inf
         if ops == reserved_ops > 0:
             self._completions_index = index
         elif reserved_ops:

@@ -1,8 +1,9 @@
 """Report this peer's wall clock, disk latency, event-loop lag, load and broken links to the leader once per second."""
 
-from quorate.consensus.execution.load import LoadMeter
+from math import inf
+
+from quorate.consensus.execution.placement import LoadMeter
 from quorate.consensus.leader.leader import Leader
-from quorate.consensus.leader.transfer import LeaderHealth
 from quorate.consensus.protocol.messages import StatusReport
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.replica.replica import Replica
@@ -16,8 +17,8 @@ class StatusReporter:
         self._local_leader = local_leader
         self._meter = meter
         self._leader: PeerId | None = None
-        self._due = float("-inf")
-        self._next_at = float("-inf")
+        self._due = -inf
+        self._next_at = -inf
 
     def step(self, now: float) -> None:
         """Send a status report when one is due or the leader has changed.
@@ -31,14 +32,14 @@ class StatusReporter:
         self._leader, self._due, self._next_at = leader, now + REPORT_INTERVAL_S, now + REPORT_INTERVAL_S
         if leader is None:
             return
-        health = LeaderHealth(self._replica.raft.sustained_flush_ms, int(lag_s * 1000))
+        flush_ms, lag_ms = self._replica.raft.sustained_flush_ms, int(lag_s * 1000)
         load = self._meter.load(now, leader)
         if leader == self._replica.settings.me:
-            self._local_leader.on_own_report(health, load, now)
+            self._local_leader.on_own_report(flush_ms, lag_ms, load, now)
             return
         wall_ms, unreachable = self._replica.ports.clock.wall_ms(), self._replica.raft.unreachable_members()
         since = self._replica.cluster_time.last_reported()
-        report = StatusReport(wall_ms, health.flush_ms, health.loop_lag_ms, now, unreachable, load, since)
+        report = StatusReport(wall_ms, flush_ms, lag_ms, now, unreachable, load, since)
         if not self._replica.send(leader, report):
             self._next_at = now + self._replica.settings.heartbeat_s
 

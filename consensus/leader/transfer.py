@@ -12,6 +12,7 @@ Invariants:
 """
 
 from collections.abc import Callable, Iterable
+from math import inf
 from typing import NamedTuple
 
 import msgspec
@@ -35,13 +36,6 @@ MAX_SUCCESSOR_LAG = 1_000
 """The maximum replication lag of a successor, in entries. Writes are blocked while it catches up."""
 
 
-class LeaderHealth(msgspec.Struct, frozen=True):
-    """A peer's disk latency and event-loop lag in milliseconds, which show whether it is fast enough to lead."""
-
-    flush_ms: int = 0
-    loop_lag_ms: int = 0
-
-
 class HealthSample(NamedTuple):
     slowness: float
     """The larger of two ratios: disk latency to its threshold, and event-loop lag to its threshold.
@@ -62,7 +56,7 @@ class TransferPolicy:
         self._rules = replica.settings.leadership
         self._samples: dict[PeerId, HealthSample] = {}
         self._leads_since: float | None = None
-        self._check_at = float("-inf")
+        self._check_at = -inf
         self._was_leaving = False
 
     @property
@@ -71,17 +65,17 @@ class TransferPolicy:
         replica = self._replica
         return replica.stopping or (bool(replica.machine.pauses) and is_drained(replica.machine, replica.settings.me))
 
-    def record_health(self, peer: PeerId, health: LeaderHealth, now: float) -> None:
-        """Record a status report from any peer, including this one."""
+    def record_health(self, peer: PeerId, flush_ms: int, loop_lag_ms: int, now: float) -> None:
+        """Record the disk latency and event-loop lag of any peer, including this one."""
         rules, before = self._rules, self._samples.get(peer)
-        slowness = max(health.flush_ms / rules.max_fsync_ms, health.loop_lag_ms / rules.max_loop_lag_ms)
+        slowness = max(flush_ms / rules.max_fsync_ms, loop_lag_ms / rules.max_loop_lag_ms)
         unchanged = before is not None and now - before.at < REPORT_TTL_S and (before.slowness < 1) == (slowness < 1)
         self._samples[peer] = HealthSample(slowness, before.since if before is not None and unchanged else now, now)
 
     def reset(self) -> None:
         """Reset the timer that measures how long this peer has led. This is called when it is not the leader."""
         self._leads_since = None
-        self._check_at = float("-inf")
+        self._check_at = -inf
 
     def step(self, now: float) -> None:
         """Start a transfer if one is warranted. Call this only on the leader."""
@@ -91,9 +85,8 @@ class TransferPolicy:
         self._was_leaving = leaving
         if self._leads_since is None:
             self._leads_since = now
-        self._check_at = now + CHECK_INTERVAL_S
+        self._check_at = now + (LEAVING_RETRY_S if leaving else CHECK_INTERVAL_S)
         if leaving:
-            self._check_at = now + LEAVING_RETRY_S
             self.transfer(now)
         elif now - self._leads_since >= self._rules.min_tenure_s:
             self._transfer_if_better_exists(now)
@@ -110,34 +103,20 @@ class TransferPolicy:
         return [peer for peer in connected if raft.last_index - raft.match_index(peer) <= MAX_SUCCESSOR_LAG]
 
     def _transfer_if_better_exists(self, now: float) -> None:
-        me = self._replica.settings.me
-        own = self._samples.get(me)
-        if own is None:
+        me, samples = self._replica.settings.me, self._samples
+        if (own := samples.get(me)) is None:
             return
-        if own.slowness >= 1:
-            if now - own.since >= STABLE_S:
-                threshold = own.slowness / MIN_IMPROVEMENT
-                healthier = [
-                    peer
-                    for peer in self._healthy_candidates(now, STABLE_S)
-                    if self._samples[peer].slowness <= threshold
-                ]
-                self._transfer_to_best(healthier)
-            return
-        rank = self._region_rank(me)
-        preferred = [
-            peer for peer in self._healthy_candidates(now, self._rules.min_tenure_s) if self._region_rank(peer) < rank
-        ]
-        self._transfer_to_best(preferred)
+        if own.slowness < 1:
+            healthy = self._healthy_candidates(now, self._rules.min_tenure_s)
+            self._transfer_to_best([peer for peer in healthy if self._region_rank(peer) < self._region_rank(me)])
+        elif now - own.since >= STABLE_S:
+            healthy, threshold = self._healthy_candidates(now, STABLE_S), own.slowness / MIN_IMPROVEMENT
+            self._transfer_to_best([peer for peer in healthy if samples[peer].slowness <= threshold])
 
     def _healthy_candidates(self, now: float, for_s: float) -> list[PeerId]:
         """Return the candidates that have been healthy for at least `for_s` seconds."""
-        samples = self._samples
-        return [
-            peer
-            for peer in filter(self._is_clock_in_sync, self.candidates())
-            if peer in samples and not self._is_slow(peer, now) and now - samples[peer].since >= for_s
-        ]
+        healthy = [peer for peer in self.candidates() if self._is_clock_in_sync(peer) and not self._is_slow(peer, now)]
+        return [peer for peer in healthy if now - self._samples[peer].since >= for_s]
 
     def _is_slow(self, peer: PeerId, now: float) -> bool:
         """Return whether a peer is slow or has stopped reporting."""
@@ -163,17 +142,16 @@ RESEND_S = 0.1
 """The delay before retrying a request that reached a peer that was not the leader."""
 
 
-class PendingTransfer:
-    def __init__(self, to: PeerId, previous_leader: PeerId | None, deadline: float, reply: Reply) -> None:
-        self.to = to
-        """The target peer, or "" for the best candidate."""
-        self.previous_leader = previous_leader
-        """The leader at the time of the request."""
-        self.deadline = deadline
-        self.reply = reply
-        self.sent_to: tuple[PeerId, int] | None = None
-        """The leader and term to which the request was sent."""
-        self.check_at = float("-inf")
+class PendingTransfer(msgspec.Struct):
+    to: PeerId
+    """The target peer, or "" for the best candidate."""
+    previous_leader: PeerId | None
+    """The leader at the time of the request."""
+    deadline: float
+    reply: Reply
+    sent_to: tuple[PeerId, int] | None = None
+    """The leader and term to which the request was sent."""
+    check_at: float = -inf
 
 
 class ManualTransfers:
@@ -198,17 +176,15 @@ class ManualTransfers:
         self._replica.ticker.request_tick()
 
     def step(self, now: float) -> None:
-        if not self._pending:
-            return
-        self._replica.ticker.request_tick()
         for number, pending in list(self._pending.items()):
+            self._replica.ticker.request_tick()
             outcome = self._advance(number, pending, now)
             if outcome is not None and self._pending.pop(number, None) is not None:
                 pending.reply(outcome, self._replica.raft.applied_index)
 
     def wake_at(self) -> float:
         if not self._pending:
-            return float("inf")
+            return inf
         if self._replica.raft.leader is None:  # The election of a leader triggers a step.
             return min([pending.deadline for pending in self._pending.values()])
         return min([min(pending.check_at, pending.deadline) for pending in self._pending.values()])
@@ -220,22 +196,16 @@ class ManualTransfers:
         if leader is not None and (leader == pending.to or (not pending.to and leader != pending.previous_leader)):
             return Done([leader])
         if now >= pending.deadline:
-            return (
-                Unknown("the leadership transfer did not finish before the timeout")
-                if pending.sent_to
-                else Refused("no_quorum", "the cluster has no leader")
-            )
+            unknown = Unknown("the leadership transfer did not finish before the timeout")
+            return unknown if pending.sent_to else Refused("no_quorum", "the cluster has no leader")
         if leader is None or now < pending.check_at:
             return None
         if pending.sent_to == (leader, term):
             return Unknown(f"{leader} is still the leader after the transfer request")
         pending.check_at = now + 2 * self._replica.settings.election_max_s
         pending.sent_to = (leader, term)
-        if leader != self._replica.settings.me:
-            self._replica.send(leader, TransferLeader(number, pending.to))
-            return None
-        reason = self._begin(pending.to, now)
-        return Refused("cannot_take_over", reason, "to") if reason else None
+        self._replica.send(leader, TransferLeader(number, pending.to))
+        return None
 
     # --- on the leader
 

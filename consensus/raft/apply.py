@@ -8,20 +8,16 @@ Invariants:
 
 from collections.abc import Callable
 
-from quorate.consensus.raft.core.context import RaftContext
+from quorate.consensus.raft.core.context import RaftComponent, RaftCore
 from quorate.consensus.raft.core.log import REGULAR
 
+Apply = Callable[[int, int, bytes], None]
+"""Receives the index, term and data of a committed entry."""
 
-class Applier:
-    def __init__(
-        self, core: RaftContext, apply: Callable[[int, int, bytes], None], can_apply: Callable[[], bool]
-    ) -> None:
-        self._settings = core.settings
-        self._monotonic = core.clock.monotonic
-        self._state = core.state
-        self._log = core.log
-        self._counters = core.counters
-        self._hit = core.failpoints.hit
+
+class Applier(RaftComponent):
+    def __init__(self, core: RaftCore, apply: Apply, can_apply: Callable[[], bool]) -> None:
+        super().__init__(core)
         self._apply = apply
         self._can_apply = can_apply
         self.running: int | None = None
@@ -29,16 +25,15 @@ class Applier:
         self._position = (0, 0)
         """The index and term of the entry being applied."""
         self._postponed = 0
-        self._engine = core.engine
         core.engine.when_applied(self._replicated)
 
     def apply_committed(self) -> None:
         """Apply committed entries for at most one heartbeat interval, so that the peer stays responsive."""
-        state, settings, hit = self._state, self._settings, self._hit
+        state, settings, hit = self._state, self._settings, self._failpoints.hit
         index = state.applied_index
         last = min(state.commit_index, index + settings.apply_entries)
         left_bytes = settings.apply_bytes
-        until = self._monotonic() + settings.heartbeat_s
+        until = self._clock.monotonic() + settings.heartbeat_s
         while index < last and left_bytes > 0 and self._can_apply():
             command, index, term = self._log.entry(index + 1)
             if len(command) > settings.apply_bytes and self._postponed != index:
@@ -52,8 +47,7 @@ class Applier:
             self._run(command, index, term)
             hit("apply.after")
             self.running = None
-            self._counters.applied += 1
-            if index < last and self._monotonic() > until:
+            if index < last and self._clock.monotonic() > until:
                 return
 
     def _run(self, command: bytes, index: int, term: int) -> None:

@@ -12,40 +12,31 @@ Invariants:
 """
 
 import hashlib
+from math import inf
 
 from quorate.consensus.protocol.lineage import Lineage
 from quorate.consensus.protocol.members import initial_config, majority_of
 from quorate.consensus.protocol.messages import BootstrapStatus, Hello
 from quorate.consensus.protocol.ports import PeerId
-from quorate.consensus.raft.core.context import RaftContext
+from quorate.consensus.raft.core.context import RaftComponent, RaftCore
 from quorate.consensus.raft.core.voters import role_in
 
 
-class Bootstrap:
-    """Agrees on the initial configuration with the peers `listed` in the cluster file."""
+class Bootstrap(RaftComponent):
+    """Agrees on the initial configuration with the peers in the cluster file."""
 
-    def __init__(self, core: RaftContext, listed: tuple[PeerId, ...], *, force: bool) -> None:
-        self._listed = listed
-        self._others = tuple(peer for peer in sorted(listed) if peer != core.voters.me)
-        self._settings = core.settings
-        self._log = core.log
-        self._voters = core.voters
-        self._gate = core.gate
-        self._failpoints = core.failpoints
+    def __init__(self, core: RaftCore, *, force: bool) -> None:
+        super().__init__(core)
+        self._others = tuple(peer for peer in sorted(core.listed) if peer != core.me)
         self._force = force
         self._opened_at = core.clock.monotonic()
-        self._announce_at = float("-inf")
-        identity = core.voters.identity
-        self._disks: dict[PeerId, str] = {identity.peer: identity.disk}
+        self._announce_at = -inf
+        self._disks = {core.me: core.disk_id}
         self._reported_disks: dict[PeerId, dict[PeerId, str]] = {}
-
-    @property
-    def done(self) -> bool:
-        return bool(self._voters.identity.bootstrap_id)
 
     def disks(self) -> dict[PeerId, str]:
         """Return the disk ID of each initial member or, before bootstrap, of each peer discovered so far."""
-        return self._voters.identity.disks if self.done else dict(self._disks)
+        return self._voters.identity.disks if self._state.bootstrapped else dict(self._disks)
 
     def check_hello(self, hello: Hello) -> str | None:
         """Return the reason to reject a handshake if the sender was bootstrapped separately."""
@@ -57,15 +48,12 @@ class Bootstrap:
             f"expected {own})"
         )
 
-    def on_hello(self, hello: Hello) -> None:
-        self._record_status(hello.peer, hello)
-
     def on_status(self, sender: PeerId, message: BootstrapStatus) -> None:
         if message.disk == self._voters.disk_of(sender):
-            self._record_status(sender, message)
+            self.record_status(sender, message)
 
-    def _record_status(self, peer: PeerId, status: Hello | BootstrapStatus) -> None:
-        if self.done:
+    def record_status(self, peer: PeerId, status: Hello | BootstrapStatus) -> None:
+        if self._state.bootstrapped:
             if not status.bootstrap_id:
                 self._send_status(peer)
         elif status.bootstrap_id:
@@ -74,31 +62,31 @@ class Bootstrap:
             self._reported_disks[peer] = status.disks
             if self._disks.get(peer) != status.disk:
                 self._disks[peer] = status.disk
-                self._announce_at = float("-inf")
+                self._announce_at = -inf
 
     def _send_status(self, peer: PeerId) -> None:
         identity = self._voters.identity
         self._gate.send(peer, BootstrapStatus(identity.bootstrap_id, identity.disk, self.disks(), identity.lineage))
 
     def connected(self, peer: PeerId) -> None:
-        if not self.done:
+        if not self._state.bootstrapped:
             self._send_status(peer)
 
     def disconnected(self, peer: PeerId) -> None:
         """Discard what a disconnected peer reported, because it may return with another disk."""
-        if not self.done and peer in self._disks:
+        if not self._state.bootstrapped and peer in self._disks:
             del self._disks[peer]
             self._reported_disks.pop(peer, None)
-            self._announce_at = float("-inf")
+            self._announce_at = -inf
 
     def step(self, now: float) -> None:
-        if self.done:
+        if self._state.bootstrapped:
             return
         if now >= self._announce_at:
             self._announce_at = now + 5 * self._settings.heartbeat_s
             for peer in self._others:
                 self._send_status(peer)
-        listed = set(self._listed)
+        listed = set(self._state.listed)
         agreed = all(self._reported_disks.get(peer) == self._disks for peer in self._others)
         if self._disks.keys() == listed and agreed:
             self._bootstrap_with(dict(self._disks))
@@ -123,4 +111,4 @@ class Bootstrap:
             self._send_status(peer)
 
     def wake_at(self) -> float:
-        return float("inf") if self.done else self._announce_at
+        return inf if self._state.bootstrapped else self._announce_at

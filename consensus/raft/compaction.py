@@ -10,12 +10,12 @@ Invariants:
 """
 
 from collections.abc import Callable
+from math import inf
 from typing import Protocol
 
 from quorate.consensus.protocol.ports import Remove, Rename, Sync, Write
-from quorate.consensus.raft.core.context import RaftContext
+from quorate.consensus.raft.core.context import RaftComponent, RaftCore
 from quorate.consensus.storage.snapshot import SnapshotHeader, SnapshotWriter, snapshot_name
-from quorate.consensus.storage.wal import WriteAheadLog
 
 PAUSE_FACTOR = 4
 """How long to pause after encoding a snapshot chunk, as a multiple of the time that the encoding took.
@@ -35,7 +35,6 @@ SNAPSHOT_BYTES_PER_ENTRY = 1_024
 
 A stream of small entries would otherwise rewrite a large state every `snapshot_entries` entries.
 """
-NEVER = float("inf")
 
 
 class SnapshotSource(Protocol):
@@ -59,25 +58,12 @@ class _PendingSnapshot:
         """The earliest time for the next chunk."""
 
 
-class Compaction:
+class Compaction(RaftComponent):
     def __init__(
-        self,
-        core: RaftContext,
-        wal: WriteAheadLog,
-        begin_snapshot: Callable[[], SnapshotSource],
-        needed: Callable[[], list[int]],
+        self, core: RaftCore, begin_snapshot: Callable[[], SnapshotSource], needed: Callable[[], list[int]]
     ) -> None:
         """Create the compactor. `needed` returns the indexes of the snapshots that are being sent to followers."""
-        self._cluster = core.cluster
-        self._settings = core.settings
-        self._monotonic = core.clock.monotonic
-        self._state = core.state
-        self._log = core.log
-        self._forks = core.forks
-        self._wal = wal
-        self._gate = core.gate
-        self._counters = core.counters
-        self._failpoints = core.failpoints
+        super().__init__(core)
         self._begin_snapshot = begin_snapshot
         self._needed = needed
         self.in_progress: _PendingSnapshot | None = None
@@ -102,15 +88,10 @@ class Compaction:
             self.newest = (header.index, header.term, size)
         self._plan()
 
-    @property
-    def log_bytes(self) -> int:
-        """The number of WAL bytes written since the last snapshot."""
-        return self._wal.written_bytes - self._written_before
-
     def wake_at(self) -> float:
         """Return when the next chunk is due, or infinity while the previous write is being flushed."""
         pending = self.in_progress
-        return pending.next_at if pending is not None and self._is_written else NEVER
+        return pending.next_at if pending is not None and self._is_written else inf
 
     def hold(self, index: int) -> Callable[[], None]:
         """Protect a snapshot from deletion until the returned function is called."""
@@ -129,9 +110,11 @@ class Compaction:
 
     def step(self) -> None:
         if self.in_progress is None:
-            if self._state.applied_index >= self._due_index or self._wal.written_bytes >= self._due_bytes:
-                self._start_if_advanced()
-        elif self._is_written and self._monotonic() >= self.in_progress.next_at:
+            applied = self._state.applied_index
+            is_due = applied >= self._due_index or self._log.wal.written_bytes >= self._due_bytes
+            if is_due and applied > max(self.newest[0], 1) and self._log.has(applied):
+                self._start()
+        elif self._is_written and self._clock.monotonic() >= self.in_progress.next_at:
             self._write_chunk(self.in_progress)
         if self._drop_due:
             self._drop()
@@ -142,17 +125,12 @@ class Compaction:
         self._due_index = 0 if self._requested else (index or 1) + self._settings.snapshot_entries + extra_entries
         self._due_bytes = self._written_before + max(size, self._settings.snapshot_bytes)
 
-    def _start_if_advanced(self) -> None:
-        applied = self._state.applied_index
-        if applied > max(self.newest[0], 1) and self._log.has(applied):
-            self._start()
-
     def _start(self) -> None:
         index = self._state.applied_index
-        header = SnapshotHeader(self._cluster, index, self._log.term_at(index), self._log.config_at(index))
-        self.in_progress = _PendingSnapshot(header, self._begin_snapshot(), self._monotonic())
+        header = SnapshotHeader(self._state.cluster, index, self._log.term_at(index), self._log.config_at(index))
+        self.in_progress = _PendingSnapshot(header, self._begin_snapshot(), self._clock.monotonic())
         self._state.busy = True
-        self._written_before = self._wal.written_bytes
+        self._written_before = self._log.wal.written_bytes
         self._requested = False
         self._plan()
         self._failpoints.hit("snapshot.begin")
@@ -168,7 +146,7 @@ class Compaction:
         self._is_written = True
 
     def _write_chunk(self, pending: _PendingSnapshot) -> None:
-        started = self._monotonic()
+        started = self._clock.monotonic()
         chunk = pending.source.chunk(self._settings.snapshot_step_bytes)
         if chunk is None:
             self._end(pending)
@@ -180,7 +158,7 @@ class Compaction:
         pending.unwritten.append(pending.writer.chunk(chunk))
         if len(pending.unwritten) >= CHUNKS_PER_WRITE:
             self._write(pending)
-        now = self._monotonic()
+        now = self._clock.monotonic()
         pending.next_at = now + min(MAX_PAUSE_S, PAUSE_FACTOR * (now - started))
 
     def _end(self, pending: _PendingSnapshot) -> None:
@@ -194,7 +172,7 @@ class Compaction:
 
     def _on_taken(self, header: SnapshotHeader, size: int) -> None:
         self._failpoints.hit("snapshot.taken")
-        self._counters.snapshots_taken += 1
+        self._state.counters.snapshots_taken += 1
         self.on_durable(header, size)
 
     def abandon(self) -> None:
@@ -230,10 +208,9 @@ class Compaction:
         if floor <= self._log.base_index:
             return
         self._failpoints.hit("compaction.trim")
-        self._forks.keep_anchors(floor)
+        self._state.forks.keep_anchors(floor)
         self._log.compact_to(floor)
-        removals = self._wal.drop_to(floor)
-        if removals:
+        if removals := self._log.wal.drop_to(floor):
             self._gate.write(removals)
 
     def _is_worth_replaying(self, index: int) -> bool:

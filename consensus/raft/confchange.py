@@ -15,29 +15,22 @@ Invariants:
 """
 
 from collections.abc import Callable, Mapping
+from math import inf
 
 from msgspec.structs import replace
 
 from quorate.consensus.protocol.members import ConfChange, ConfChangeRejection, RaftMember, apply_change, majority_of
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.protocol.revocations import MAX_CREDENTIALS, RevocationChange, with_change, with_removal
-from quorate.consensus.raft.core.context import RaftContext
+from quorate.consensus.raft.core.context import RaftComponent, RaftCore
 from quorate.consensus.raft.core.log import encode_config
-from quorate.consensus.raft.progress import FollowerProgress
-from quorate.consensus.raft.replication import Replication
+from quorate.consensus.raft.replication import FollowerProgress, Replication
 from quorate.consensus.raft.transfer import LeadershipTransfer
 
 
-class ConfChanger:
-    def __init__(self, core: RaftContext, replication: Replication, transfer: LeadershipTransfer) -> None:
-        self._core = core
-        self._settings = core.settings
-        self._engine = core.engine
-        self._log = core.log
-        self._state = core.state
-        self._roster = core.roster
-        self._voters = core.voters
-        self._failpoints = core.failpoints
+class ConfChanger(RaftComponent):
+    def __init__(self, core: RaftCore, replication: Replication, transfer: LeadershipTransfer) -> None:
+        super().__init__(core)
         self._replication = replication
         self._transfer = transfer
         self._goal = self._next_goal = 0
@@ -45,18 +38,18 @@ class ConfChanger:
 
         The target moves forward periodically: at the time `goal_until`, `_next_goal` becomes the new `_goal`.
         """
-        self.goal_until = float("-inf")
+        self.goal_until = -inf
         self._began_at = 0.0
         self.allows_voters: Callable[[Mapping[PeerId, str]], bool] = lambda _voters: True
 
     def begin_term(self, now: float) -> None:
-        self.goal_until = float("-inf")
+        self.goal_until = -inf
         self._began_at = now
 
     def step(self, now: float, commit_index: int) -> None:
         """Promote learners that have caught up, and give up leadership if this peer is no longer a voter."""
         if now >= self.goal_until:
-            first_check = self.goal_until == float("-inf")
+            first_check = self.goal_until == -inf
             # A new leader may not know the commit index yet, so it assumes that all earlier entries are committed.
             committed = max(commit_index, self._state.first_of_term - 1)
             self._goal = committed if first_check else self._next_goal
@@ -100,7 +93,7 @@ class ConfChanger:
         return replace(member, disk=disk, role="learner" if member.role == "voter" else "voter")
 
     def _transfer_leadership(self, now: float) -> None:
-        if not self._transfer.in_progress and not self._transfer.begin(None, now):
+        if self._transfer.target is None and not self._transfer.begin(None, now):
             self._engine.step_down()
 
     def request(self, change: ConfChange, commit_index: int, now: float) -> int | ConfChangeRejection | None:
@@ -112,10 +105,8 @@ class ConfChanger:
         if after == before.members:
             return before.index
         if change.address and (other := self._member_at(change.address, change.peer)):
-            return ConfChangeRejection(
-                "address_taken",
-                (f"{other} already uses {change.address}; give {change.peer} another address, or remove {other} first"),
-            )
+            advice = f"give {change.peer} another address, or remove {other} first"
+            return ConfChangeRejection("address_taken", f"{other} already uses {change.address}; {advice}")
         if not self.may_change(commit_index):
             return None
         voters = {peer for peer, member in after.items() if member.role == "voter"}
@@ -135,10 +126,8 @@ class ConfChanger:
         if after is None:
             return ConfChangeRejection(
                 "too_many_revocations",
-                (
-                    f"at most {MAX_CREDENTIALS:,} tokens and certificates can be revoked; delete the revocations of "
-                    "expired certificates and deleted tokens with `quorate cluster revocations delete`"
-                ),
+                f"at most {MAX_CREDENTIALS:,} tokens and certificates can be revoked; delete the revocations of "
+                "expired certificates and deleted tokens with `quorate cluster revocations delete`",
             )
         if after == before.revocations:
             return before.index
@@ -148,11 +137,8 @@ class ConfChanger:
         return self._roster.config.index
 
     def _member_at(self, address: str, excluded: PeerId) -> PeerId | None:
-        """Return the member that uses an address. An address from a handshake overrides the configured one."""
-        for peer, member in self._roster.config.members.items():
-            if peer != excluded and address == (self._voters.addresses.get(peer) or member.address):
-                return peer
-        return None
+        others = [peer for peer in self._roster.config.members if peer != excluded]
+        return next((peer for peer in others if self._state.address_of(peer) == address), None)
 
     def _lacks_majority(self, voters: set[PeerId], now: float) -> ConfChangeRejection | None:
         since = now - self._settings.election_max_s
@@ -161,18 +147,16 @@ class ConfChanger:
             return None
         return ConfChangeRejection(
             "no_majority",
-            (
-                f"the change would leave voters {', '.join(sorted(voters))} without a quorum, because "
-                f"{', '.join(silent)} cannot be reached; restart or remove the unreachable peers first"
-            ),
+            f"the change would leave voters {', '.join(sorted(voters))} without a quorum, because "
+            f"{', '.join(silent)} cannot be reached; restart or remove the unreachable peers first",
         )
 
     def _is_responsive(self, peer: PeerId, since: float) -> bool:
-        return self._replication.counts(peer) and self._engine.last_response_at(peer) >= since
+        return self._replication.counts(peer) and self._engine.response_times[peer] >= since
 
     def _propose(self, members: dict[PeerId, RaftMember]) -> None:
         before = self._roster.config
         revocations = before.revocations
         for removed in sorted(before.members.keys() - members.keys()):
-            revocations = with_removal(revocations, removed, self._core.clock.wall_ms())
+            revocations = with_removal(revocations, removed, self._clock.wall_ms())
         self._log.propose(encode_config(dict(sorted(members.items())), revocations))

@@ -14,28 +14,23 @@ Invariants:
 """
 
 from collections.abc import Callable
+from math import inf
 
 from quorate.consensus.protocol.messages import TimeoutNow
-from quorate.consensus.raft.core.context import RaftContext
+from quorate.consensus.raft.core.context import RaftComponent, RaftCore
 from quorate.consensus.raft.replication import Replication
 
 HUNG_TIMEOUTS = 2
 MIN_SPEEDUP = 4
 """How many times faster than the leader's disk a follower's must be to count as healthy."""
-NEVER = float("inf")
 
 
-class DiskWatchdog:
-    def __init__(self, core: RaftContext, replication: Replication) -> None:
-        self._settings = core.settings
-        self._state = core.state
-        self._gate = core.gate
-        self._engine = core.engine
-        self._roster = core.roster
-        self._wire = core.wire
+class DiskWatchdog(RaftComponent):
+    def __init__(self, core: RaftCore, replication: Replication) -> None:
+        super().__init__(core)
         self._replication = replication
-        self._checked_at = self._resumed_at = -NEVER
-        self.other_write_due_at: Callable[[], float] = lambda: NEVER
+        self._checked_at = self._resumed_at = -inf
+        self.other_write_due_at: Callable[[], float] = lambda: inf
         """Returns the time from which an unfinished write outside Raft counts as outstanding, or infinity."""
 
     def check(self, now: float) -> None:
@@ -58,7 +53,7 @@ class DiskWatchdog:
             for peer in self._roster.others
             if self._replication.counts(peer)
             and progress[peer].flush_ms * MIN_SPEEDUP <= stalled_s * 1000
-            and now - self._engine.last_response_at(peer) < self._settings.election_max_s
+            and now - self._engine.response_times[peer] < self._settings.election_max_s
         ]
         if len(healthy) < self._roster.majority:
             return False

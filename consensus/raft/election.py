@@ -10,31 +10,23 @@ Invariants:
 - A higher term is always adopted.
 """
 
+from math import inf
+
 from quorate.consensus.protocol.messages import PreVote, PreVoteReply, RequestVote, RequestVoteReply, TimeoutNow
 from quorate.consensus.protocol.ports import PeerId
-from quorate.consensus.raft.core.context import RaftContext
+from quorate.consensus.raft.core.context import RaftComponent, RaftCore
 
 
-class ElectionManager:
-    def __init__(self, core: RaftContext) -> None:
-        self._settings = core.settings
-        self._clock = core.clock
-        self._engine = core.engine
-        self._state = core.state
-        self._log = core.log
-        self._voters = core.voters
-        self._forks = core.forks
-        self._gate = core.gate
-        self._wire = core.wire
-        self._roster = core.roster
-        self._failpoints = core.failpoints
+class ElectionManager(RaftComponent):
+    def __init__(self, core: RaftCore) -> None:
+        super().__init__(core)
         self._round: set[PeerId] = set()
         self._round_term = 0
-        self._retry_at = float("-inf")
+        self._retry_at = -inf
         self._won_term = 0
         self._vote_terms: dict[PeerId, int] = {}
         """The latest term in which each voter's vote was delivered to PySyncObj."""
-        self.heard_leader_at = float("-inf")
+        self.heard_leader_at = -inf
         self.withdrawn = False
         """Whether this peer has stopped campaigning until its next restart."""
 
@@ -61,10 +53,10 @@ class ElectionManager:
         if now < self._retry_at or not self._is_fit_to_lead:
             return
         self._retry_at = now + self._engine.random_timeout()
-        if self._forks.voter_ahead_of(self._log.last_term, state.last_index):
+        if self._state.forks.voter_ahead:
             return
         self._round_term = state.term + 1
-        self._round = {self._voters.me} if self._voters.voter else set()
+        self._round = {self._roster.me} if self._voters.voter else set()
         last, voters = (self._state.last_index, self._log.last_term), self._roster.config.voters
         for peer in self._roster.others:
             self._wire.send(peer, PreVote(self._round_term, *last, voters[peer]))
@@ -73,9 +65,8 @@ class ElectionManager:
     def wake_at(self) -> float:
         """Return the next election timeout of a peer that is not the leader."""
         if not self._is_fit_to_lead:
-            return float("inf")
-        election_at = self._state.election_at
-        return election_at if election_at > self._retry_at else self._retry_at
+            return inf
+        return max(self._state.election_at, self._retry_at)
 
     def _count_round(self) -> None:
         if self._round_term == self._state.term + 1 and len(self._round) >= self._roster.majority:
@@ -110,7 +101,7 @@ class ElectionManager:
     def on_request_vote(self, sender: PeerId, message: RequestVote) -> None:
         state = self._state
         # PySyncObj does not repeat its vote for the same candidate (defect L3).
-        repeated = message.term == state.term and self._log.vote == sender
+        repeated = message.term == state.term and self._log.wal.vote == sender
         if self._may_support(sender, message) and (repeated or self._engine.on_request_vote(sender, message)):
             self._failpoints.hit("vote.grant")
             self._gate.send(sender, RequestVoteReply(message.term, granted=True))
@@ -118,7 +109,7 @@ class ElectionManager:
             self._wire.send(sender, RequestVoteReply(state.term, granted=False))
 
     def _may_support(self, candidate: PeerId, message: PreVote | RequestVote) -> bool:
-        is_behind = self._forks.voter_ahead_of(message.last_term, message.last_index) is not None
+        is_behind = self._state.forks.voter_ahead_of(message.last_term, message.last_index) is not None
         return not is_behind and self._voters.should_answer(message.disk, candidate)
 
     def on_vote(self, sender: PeerId, message: RequestVoteReply) -> None:

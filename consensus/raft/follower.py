@@ -4,7 +4,7 @@ PySyncObj follows the leader, checks that an append fits the log, stores its ent
 
 Invariants:
 
-- An append has passed `validation.py`, so its entries are consecutive.
+- An append has passed `admin/validation.py`, so its entries are consecutive.
 - The commit index advances only over entries verified against the current leader's log.
 - Acknowledgements are cumulative. They cover only verified, flushed entries and are sent only once the current term is
   on disk.
@@ -13,10 +13,11 @@ Invariants:
 """
 
 from collections.abc import Callable
+from math import inf
 
 from quorate.consensus.protocol.messages import AppendEntries, AppendEntriesReply, EntryId
 from quorate.consensus.protocol.ports import PeerId
-from quorate.consensus.raft.core.context import RaftContext
+from quorate.consensus.raft.core.context import RaftComponent, RaftCore
 from quorate.consensus.raft.core.log import CommittedConflictError
 from quorate.consensus.raft.election import ElectionManager
 
@@ -24,22 +25,12 @@ KEEPALIVE_AFTER_HEARTBEATS = 2
 """How many heartbeats a follower leaves unanswered during a disk flush before it replies to show that it is alive."""
 
 
-class RaftFollower:
-    def __init__(
-        self, core: RaftContext, elections: ElectionManager, state_hash: Callable[[], tuple[int, bytes]]
-    ) -> None:
+class RaftFollower(RaftComponent):
+    def __init__(self, core: RaftCore, elections: ElectionManager, state_hash: Callable[[], tuple[int, bytes]]) -> None:
+        super().__init__(core)
         self._quiet_s = core.settings.heartbeat_s / 2
         self._keepalive_s = core.settings.heartbeat_s * KEEPALIVE_AFTER_HEARTBEATS
-        self._engine = core.engine
-        self._state = core.state
-        self._log = core.log
-        self._roster = core.roster
         self._elections = elections
-        self._gate = core.gate
-        self._forks = core.forks
-        self._wire = core.wire
-        self._counters = core.counters
-        self._failpoints = core.failpoints
         self._state_hash = state_hash
         self.is_waiting: Callable[[], bool] = lambda: True
         """A function that returns whether this peer needs to learn of each commit at once."""
@@ -51,10 +42,10 @@ class RaftFollower:
         self._probe = 0
         self._acked_probe = 0
         self._acked_epoch = -1
-        self._acked_at = float("-inf")
-        self.leader_commit = float("inf")
+        self._acked_at = -inf
+        self.leader_commit = inf
         """The commit index in the leader's last append, or infinity if it is unknown."""
-        self.commit_heard_at = float("inf")
+        self.commit_heard_at = inf
         """The latest time at which `leader_commit` is known to have been current."""
         self.ack_pending = False
         """Whether the leader is owed an acknowledgement."""
@@ -65,7 +56,7 @@ class RaftFollower:
         """Return whether the sender of a snapshot chunk is the valid leader of `term`, and follow it if so."""
         if not self._admit(sender, term):
             return False
-        self.leader_commit = float("inf")
+        self.leader_commit = inf
         self._engine.on_leader_message(sender, term)
         return True
 
@@ -73,13 +64,13 @@ class RaftFollower:
         """Return whether a message from a leader may reach PySyncObj."""
         state = self._state
         if term < state.term:  # PySyncObj would not tell the old leader about the new term (defect L2).
-            self._counters.stale_terms += 1
+            self._state.counters.stale_terms += 1
             self._wire.send(sender, self._reply(ok=False, match=0, epoch=0, probe=0))
             return False
         if term > state.term:
             self._failpoints.hit("term.adopt")
         elif state.leader not in (None, sender):
-            self._counters.two_leaders += 1  # This violates election safety, so ignore the message.
+            self._state.counters.two_leaders += 1  # This violates election safety, so ignore the message.
             return False
         if term != self._term:  # The log must be verified again against the log of a new leader.
             self._term, self._verified = term, 0
@@ -103,8 +94,8 @@ class RaftFollower:
         try:
             accepted, index = self._append(sender, message, commit)
         except CommittedConflictError:
-            self._counters.committed_conflicts += 1
-            self._forks.contradict(f"the leader, {sender}")
+            self._state.counters.committed_conflicts += 1
+            self._state.forks.contradict(f"the leader, {sender}")
             return
         if not accepted:
             # After a conflict, PySyncObj would go back by only one entry per round trip.
@@ -135,7 +126,6 @@ class RaftFollower:
 
     def _reject(self, sender: PeerId, resume_after: int) -> None:
         """Reject an append and tell the leader where to resume: the end of this log or the commit index."""
-        self._counters.rejects += 1
         self.ack_pending = self.is_deferred = False
         self._failpoints.hit("send.reject")
         reply = self._reply(ok=False, match=resume_after, epoch=self._epoch, probe=self._probe)

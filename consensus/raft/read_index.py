@@ -8,36 +8,30 @@ Invariants:
 """
 
 from collections.abc import Callable
+from math import inf
+from typing import NamedTuple
 
 from quorate.consensus.protocol.messages import ReadIndexReply, ReadIndexRequest
-from quorate.consensus.protocol.ports import Entropy, PeerId
-from quorate.consensus.raft.core.context import RaftContext
+from quorate.consensus.protocol.ports import PeerId
+from quorate.consensus.raft.core.context import RaftComponent, RaftCore
 from quorate.consensus.raft.replication import Replication
 
 IndexReply = Callable[[int | None], None]
 
 
-class _ReadRound:
+class _ReadRound(NamedTuple):
     """Reads that share one round of heartbeats on the leader, or one ReadIndex request on a follower."""
 
-    __slots__ = ("deadline", "index", "number", "replies")
-
-    def __init__(self, number: int, index: int, deadline: float, replies: list[IndexReply]) -> None:
-        self.number = number
-        self.index = index
-        self.deadline = deadline
-        self.replies = replies
+    number: int
+    commit_index: int
+    deadline: float
+    replies: list[IndexReply]
 
 
-class ReadIndexTracker:
-    def __init__(self, core: RaftContext, entropy: Entropy, replication: Replication) -> None:
-        self._settings = core.settings
-        self._clock = core.clock
-        self._state = core.state
+class ReadIndexTracker(RaftComponent):
+    def __init__(self, core: RaftCore, replication: Replication) -> None:
+        super().__init__(core)
         self._replication = replication
-        self._wire = core.wire
-        self._failpoints = core.failpoints
-        self._counters = core.counters
         self.busy = False
         """Whether any read is pending or was pending at the last step."""
         self._waiting: list[IndexReply] = []
@@ -45,11 +39,11 @@ class ReadIndexTracker:
         self._rounds: list[_ReadRound] = []
         self._request: _ReadRound | None = None
         self._request_leader: PeerId | None = None
-        self._next_request = entropy.getrandbits(48) << 12
+        self._next_request = core.entropy.getrandbits(48) << 12
 
     def read_index(self, reply: IndexReply) -> None:
         """Request a read index. `reply` receives None if leadership could not be confirmed."""
-        self._counters.reads += 1
+        self._state.counters.reads += 1
         if self._state.leader is None or len(self._waiting) >= self._settings.waiting_reads:
             reply(None)
             return
@@ -63,11 +57,11 @@ class ReadIndexTracker:
             self._drop_request()
             self._step_leader(now)
         else:
-            if self._rounds:
-                self._drop_rounds()
+            while self._rounds:
+                _answer(self._rounds.pop(0).replies, None)
             self._step_follower(now)
         if self._waiting and now > self._since + self._settings.election_max_s:
-            self._fail(self._take_waiting())
+            _answer(self._take_waiting(), None)
         self.busy = bool(self._waiting or self._rounds) or self._request is not None
 
     # --- on the leader
@@ -84,10 +78,9 @@ class ReadIndexTracker:
         while self._rounds and self._rounds[0].number <= confirmed:
             self._failpoints.hit("read.confirm")
             done = self._rounds.pop(0)
-            for reply in done.replies:
-                reply(done.index)
+            _answer(done.replies, done.commit_index)
         while self._rounds and self._rounds[0].deadline < now:
-            self._fail(self._rounds.pop(0).replies)
+            _answer(self._rounds.pop(0).replies, None)
 
     def on_request(self, sender: PeerId, message: ReadIndexRequest) -> None:
         def respond(index: int | None) -> None:
@@ -98,18 +91,13 @@ class ReadIndexTracker:
         else:
             respond(None)
 
-    def _drop_rounds(self) -> None:
-        rounds, self._rounds = self._rounds, []
-        for dropped in rounds:
-            self._fail(dropped.replies)
-
     # --- on a follower
 
     def _step_follower(self, now: float) -> None:
         leader = self._state.leader
         if leader is None:
             self._drop_request()
-            self._fail(self._take_waiting())
+            _answer(self._take_waiting(), None)
             return
         request = self._request
         if request is not None and (self._request_leader != leader or request.deadline < now):
@@ -126,13 +114,12 @@ class ReadIndexTracker:
         if request is None or sender != self._request_leader or message.request != request.number:
             return
         self._request = None
-        for reply in request.replies:
-            reply(message.index or None)
+        _answer(request.replies, message.index or None)
 
     def _drop_request(self) -> None:
         request, self._request = self._request, None
         if request is not None:
-            self._fail(request.replies)
+            _answer(request.replies, None)
 
     def disconnected(self, peer: PeerId) -> None:
         """Fail the request in flight if its reply may have been lost with the connection."""
@@ -145,23 +132,14 @@ class ReadIndexTracker:
         waiting, self._waiting = self._waiting, []
         return waiting
 
-    @staticmethod
-    def _fail(replies: list[IndexReply]) -> None:
-        for reply in replies:
-            reply(None)
-
     def wake_at(self) -> float:
-        wake = self._rounds[0].deadline if self._rounds else float("inf")
-        if self._request is not None and self._request.deadline < wake:
-            wake = self._request.deadline
-        if self._waiting:
-            wake = min(
-                wake, self._clock.monotonic() if self._can_send() else self._since + self._settings.election_max_s
-            )
-        return wake
+        wake = min(self._rounds[0].deadline if self._rounds else inf, self._request.deadline if self._request else inf)
+        if not self._waiting:
+            return wake
+        can_ask = self._state.ready_to_serve if self._state.leading else self._request is None
+        return min(wake, self._clock.monotonic() if can_ask else self._since + self._settings.election_max_s)
 
-    def _can_send(self) -> bool:
-        """Return whether the next step can ask for confirmation of leadership on behalf of the waiting reads."""
-        if self._state.leading:
-            return self._state.commit_index >= self._state.first_of_term
-        return self._request is None
+
+def _answer(replies: list[IndexReply], index: int | None) -> None:
+    for reply in replies:
+        reply(index)

@@ -18,45 +18,105 @@ Invariants:
 The rules on rejections and replies correct PySyncObj's defects L1 and S14, which `consensus/DESIGN.md` describes.
 """
 
+from collections import deque
 from itertools import count
+from math import inf
 from operator import attrgetter, itemgetter
 from typing import TypeVar
 
+import msgspec
+
 from quorate.consensus.protocol.messages import AppendEntries, AppendEntriesReply, SnapshotReply
 from quorate.consensus.protocol.ports import PeerId
-from quorate.consensus.raft.core.context import RaftContext
-from quorate.consensus.raft.core.log import Entry
+from quorate.consensus.raft.compaction import Compaction
+from quorate.consensus.raft.core.context import RaftComponent, RaftCore
+from quorate.consensus.raft.core.pysyncobj_adapter import Engine
 from quorate.consensus.raft.election import ElectionManager
-from quorate.consensus.raft.progress import FollowerProgress
-from quorate.consensus.raft.snapshot_send import SnapshotSender
+from quorate.consensus.raft.snapshot_send import STALLED_S, SnapshotTransfer
+from quorate.consensus.storage.wal_recovery import Entry
 
 T = TypeVar("T", int, float)
+Answer = AppendEntriesReply | SnapshotReply
 
-NEVER = float("inf")
 _by_rank, _command_of = attrgetter("rank"), itemgetter(0)
 
 
-class Replication:
-    def __init__(self, core: RaftContext, elections: ElectionManager, snapshots: SnapshotSender) -> None:
-        self._settings = core.settings
-        self._clock = core.clock
-        self._engine = core.engine
-        self._state = core.state
-        self._log = core.log
-        self._voters = core.voters
+class FollowerProgress(msgspec.Struct, eq=False):
+    """The replication progress of one follower. PySyncObj stores its match and next index.
+
+    Attributes:
+        epoch: Increases when the next index is corrected or the connection is replaced. Rejections from older
+            epochs are ignored (see defect L1 in `consensus/DESIGN.md`).
+        floor: The first epoch of this connection and term. All older replies are dropped.
+        confirmed: Whether the follower has accepted an append in this epoch, which enables pipelining.
+        is_waiting: Whether the follower needs every update at once.
+        rank: Sorts the followers by their acknowledged index, and then by who acknowledged it first.
+        flush_ms: The disk latency that the follower last reported in this term and connection, or infinity.
+    """
+
+    peer: PeerId
+    engine: Engine
+    epoch: int = 0
+    floor: int = 0
+    confirmed: bool = False
+    connected: bool = False
+    voter: bool = False
+    is_waiting: bool = True
+    rank: tuple[int, int] = (0, 0)
+    flush_ms: float = inf
+    inflight: deque[tuple[int, int]] = msgspec.field(default_factory=deque)
+    """The last index and the size of each unacknowledged append."""
+    inflight_bytes: int = 0
+    commit_sent: int = -1
+    probe_sent: int = 0
+    probe_echoed: int = 0
+    applied: int = 0
+    identity: tuple[str, int] | None = None
+    """The follower's disk ID and restart counter, which reveal whether it has restarted or lost its data."""
+    transfer: SnapshotTransfer | None = None
+
+    @property
+    def match(self) -> int:
+        """The highest index that the follower has verified and flushed."""
+        return self.engine.match_index[self.peer]
+
+    @property
+    def is_known(self) -> bool:
+        """Whether the follower has acknowledged an entry or a part of a snapshot, so that `match` describes its log."""
+        return self.match > 0 or (self.transfer is not None and self.transfer.acknowledged > 0)
+
+    def new_epoch(self) -> None:
+        self.epoch += 1
+        self.confirmed = False
+        self.inflight.clear()
+        self.inflight_bytes = 0
+        self.commit_sent = -1
+        self.probe_sent = 0
+
+    def restart(self, last_index: int) -> None:
+        """Discard everything in flight after a new connection or term."""
+        self.transfer = None
+        self.flush_ms, self.rank = inf, (0, 0)
+        self.engine.next_index[self.peer] = last_index + 1
+        self.new_epoch()
+        self.floor = self.epoch
+
+    def acknowledged(self, match: int) -> None:
+        """Release the appends up to `match` from the window."""
+        while self.inflight and self.inflight[0][0] <= match:
+            self.inflight_bytes -= self.inflight.popleft()[1]
+
+
+class Replication(RaftComponent):
+    def __init__(self, core: RaftCore, elections: ElectionManager, compaction: Compaction) -> None:
+        super().__init__(core)
         self._elections = elections
-        self._wire = core.wire
-        self._gate = core.gate
-        self._roster = core.roster
-        self._contacts = core.contacts
-        self._snapshots = snapshots
-        self._counters = core.counters
-        self._failpoints = core.failpoints
+        self._compaction = compaction
         self.progress: dict[PeerId, FollowerProgress] = {}
         """The progress of every member and of recently removed peers."""
-        self.heartbeat_at = float("-inf")
+        self.heartbeat_at = -inf
         """The time of the next heartbeat."""
-        self.hedge_at = NEVER
+        self.hedge_at = inf
         """The time at which all followers get the entries up to `_hedged_index`, unless those are committed by then."""
         self._hedged_index = 0
         self._urgent_index = self._urgent_commit = 0
@@ -68,13 +128,13 @@ class Replication:
         """Whether a learner or nonvoter has replied in this term."""
         self._last_broadcast: tuple[int, int, int] | None = None
         """The log index, commit index and ReadIndex round that `send` has handled, or None if it must run again."""
-        core.contacts.when_changed(self._sync_contacts)
+        core.contacts.listeners.append(self._sync_contacts)
 
     def _sync_contacts(self) -> None:
         """Rebuild `progress` in sorted order, which keeps the send order deterministic."""
         self._last_broadcast = None
         before, self.progress = self.progress, {}
-        peers = sorted(self._contacts.peers)
+        peers = sorted(self._state.contacts.peers)
         self._engine.set_followers(peers)
         for peer in peers:
             self.progress[peer] = before.get(peer) or FollowerProgress(peer, self._engine)
@@ -87,7 +147,7 @@ class Replication:
         progress = self.progress.get(peer)
         if progress is None:
             return
-        progress.identity = self._voters.identity_of(peer)
+        progress.identity = self._voters.identities.get(peer)
         self._engine.match_index[peer] = 0  # Even the same process may have been reverted, together with its disk.
         self._last_broadcast = None
         progress.connected = True
@@ -104,7 +164,7 @@ class Replication:
             progress.voter = False
             progress.probe_echoed = 0
             progress.restart(self._state.last_index)
-        self.heartbeat_at, self.hedge_at = -NEVER, NEVER
+        self.heartbeat_at, self.hedge_at = -inf, inf
         self.learners = False
 
     # --- sending
@@ -122,13 +182,13 @@ class Replication:
         """Send pending entries, commit updates, read probes and heartbeats."""
         last_index, commit_index = self._state.last_index, self._state.commit_index
         if commit_index >= self._hedged_index:
-            self.hedge_at = NEVER
+            self.hedge_at = inf
         if heartbeat := now >= self.heartbeat_at:
             self.heartbeat_at = now + self._settings.heartbeat_s
             self._urgent_index = last_index + 1  # All followers race for the next entry, which ranks them again.
             self.expedite(None)
         if now >= self.hedge_at:
-            self.hedge_at, self._last_broadcast = NEVER, None
+            self.hedge_at, self._last_broadcast = inf, None
             self._urgent_index = max(self._urgent_index, last_index)
         if (last_index, commit_index, self.probe) == self._last_broadcast:
             return
@@ -146,9 +206,7 @@ class Replication:
             if not progress.connected:
                 continue
             if progress.transfer is not None or next_index <= self._log.base_index:
-                progress.transfer = progress.transfer or self._snapshots.begin(now)
-                self._snapshots.send(peer, progress, now, state.term, self.probe, heartbeat=heartbeat)
-                self._last_broadcast = None
+                self._send_snapshot(progress, now, heartbeat=heartbeat)
                 continue
             has_entries = next_index <= state.last_index and self._window_is_open(progress)
             is_in_quorum = missing > 0 and (has_entries or next_index > state.last_index) and self.counts(peer)
@@ -157,9 +215,18 @@ class Replication:
             needed_commit = state.commit_index if progress.is_waiting else self._urgent_commit
             if heartbeat or needs_entries or progress.commit_sent < needed_commit or progress.probe_sent < self.probe:
                 due.append(peer)
-            elif has_entries and not is_committed and self.hedge_at == NEVER:
+            elif has_entries and not is_committed and self.hedge_at == inf:
                 self.hedge_at, self._hedged_index = now + self._settings.hedge_s, state.last_index
         return due
+
+    def _send_snapshot(self, progress: FollowerProgress, now: float, *, heartbeat: bool) -> None:
+        transfer = progress.transfer or SnapshotTransfer(self._state, progress.peer, self._compaction.newest, now)
+        progress.transfer, self._last_broadcast = transfer, None
+        if now - transfer.progressed_at > STALLED_S:
+            progress.transfer = None  # Restart with the newest snapshot, so that this one can be deleted.
+            return
+        transfer.send(now, progress.epoch, self.probe, must_send=heartbeat or progress.probe_sent < self.probe)
+        progress.probe_sent = self.probe
 
     def _window_is_open(self, progress: FollowerProgress) -> bool:
         if not progress.confirmed:
@@ -172,7 +239,9 @@ class Replication:
         progress, state = self.progress[peer], self._state
         if entries and self._window_is_open(progress):
             self._failpoints.hit("send.append")
-            progress.sent(entries[-1][1], sum(map(len, map(_command_of, entries))))
+            size = sum(map(len, map(_command_of, entries)))
+            progress.inflight.append((entries[-1][1], size))
+            progress.inflight_bytes += size
         elif entries:  # PySyncObj has no flow control, so take the entries back and send only a heartbeat.
             entries, self._engine.next_index[peer] = [], previous + 1
         if progress.is_waiting or progress.commit_sent < self._urgent_commit or progress.probe_sent < self.probe:
@@ -201,15 +270,14 @@ class Replication:
         progress = self.progress[sender]
         current = message.epoch == progress.epoch
         if not current and not (message.ok and progress.floor <= message.epoch < progress.epoch):
-            self._counters.stale_epochs += 1
+            self._state.counters.stale_epochs += 1
             return False
         last_index = self._state.last_index
         if not message.ok:
-            self._counters.corrections += 1
+            self._state.counters.corrections += 1
             self._deliver(sender, message, max(progress.match, min(message.match, last_index), 1), resume=True)
             return True
         if message.match > last_index:
-            self._counters.malformed += 1
             return False
         progress.confirmed = progress.confirmed or current
         progress.applied, progress.flush_ms = message.applied, message.flush_ms
@@ -226,31 +294,26 @@ class Replication:
             return
         progress = self.progress[sender]
         if message.epoch != progress.epoch:
-            self._counters.stale_epochs += 1
+            self._state.counters.stale_epochs += 1
             return
         if message.received < 0 and message.index <= self._state.last_index:
             progress.transfer = None
             self._deliver(sender, message, max(progress.match, message.index), matched=True, resume=True)
         else:
-            self._snapshots.on_reply(progress, message, self._clock.monotonic())
+            if progress.transfer is not None:
+                progress.transfer.on_reply(message, self._clock.monotonic())
             self._deliver(sender, message, progress.match)
 
     def _is_current(self, sender: PeerId, term: int) -> bool:
         if term != self._state.term or not self._state.leading:
             if not self._elections.adopt_higher_term(term):
-                self._counters.stale_terms += 1
+                self._state.counters.stale_terms += 1
             return False
         progress = self.progress.get(sender)
-        return progress is not None and progress.identity == self._voters.identity_of(sender)
+        return progress is not None and progress.identity == self._voters.identities.get(sender)
 
     def _deliver(
-        self,
-        sender: PeerId,
-        message: AppendEntriesReply | SnapshotReply,
-        index: int,
-        *,
-        matched: bool = False,
-        resume: bool = False,
+        self, sender: PeerId, message: Answer, index: int, *, matched: bool = False, resume: bool = False
     ) -> None:
         """Pass a current reply to PySyncObj. `Engine.on_append_reply` describes the last three arguments."""
         progress = self.progress[sender]
@@ -291,11 +354,8 @@ class Replication:
 
     def majority_heard_at(self, now: float) -> float:
         """Return when this leader last had contact with a quorum: a majority has responded at or after this time."""
-        never = float("-inf")
-        response_times = [
-            self._engine.last_response_at(peer) if self.counts(peer) else never for peer in self._roster.others
-        ]
-        return self._quorum_value([*response_times, now if self._roster.is_voter else never])
+        times = [self._engine.response_times[peer] if self.counts(peer) else -inf for peer in self._roster.others]
+        return self._quorum_value([*times, now if self._roster.is_voter else -inf])
 
     def _quorum_value(self, values: list[T]) -> T:
         """Return the highest value that a majority of voters has reached."""

@@ -19,18 +19,16 @@ from collections.abc import Callable
 
 from quorate.consensus.protocol.members import directory_of, generation_of, majority_of, next_disk_id
 from quorate.consensus.protocol.messages import DiskMark, Hello
-from quorate.consensus.protocol.ports import Entropy, PeerId
-from quorate.consensus.raft.core.context import RaftContext
+from quorate.consensus.protocol.ports import PeerId
+from quorate.consensus.raft.core.context import RaftComponent, RaftCore
 from quorate.consensus.raft.core.identity import MAX_RUNS, next_incarnation
 from quorate.consensus.storage.wal_format import Position
 
 
-class RollbackDetector:
-    def __init__(self, core: RaftContext, entropy: Entropy) -> None:
-        self._core = core
-        self._voters = core.voters
-        self._entropy = entropy
-        self._marks = dict(core.voters.identity.marks)
+class RollbackDetector(RaftComponent):
+    def __init__(self, core: RaftCore) -> None:
+        super().__init__(core)
+        self._marks = dict(self._voters.identity.marks)
         self._claimed: dict[PeerId, DiskMark] = {}
         """The mark in each peer's last accepted handshake."""
         self._positions: dict[PeerId, Position] = {}
@@ -49,7 +47,7 @@ class RollbackDetector:
         With one or two voters, every quorum includes all of them. Their marks are withheld, because a new disk ID would
         protect nothing and would cost the quorum.
         """
-        config = self._core.roster.config
+        config = self._roster.config
         indispensable = config.voters if majority_of(config.voters) == len(config.voters) else {}
         return {
             peer: DiskMark(mark.disk, mark.incarnation, self._positions.get(peer, mark.flushed))
@@ -67,26 +65,26 @@ class RollbackDetector:
             return
         self._marks[peer], self._positions[peer] = new, new.flushed
         if old is None or (old.disk, old.incarnation) != (new.disk, new.incarnation):
-            contacts = self._core.contacts.peers
+            contacts = self._state.contacts.peers
             self._marks = {known: mark for known, mark in self._marks.items() if known in contacts}
             self._voters.update(marks=dict(self._marks))
 
     def record_position(self, peer: PeerId, flushed: Position) -> None:
         """Record the position in a message, unless it may come from another process than the peer's mark."""
-        if peer in self._core.wire.connected and flushed > self._positions.get(peer, flushed):
+        if peer in self._wire.connected and flushed > self._positions.get(peer, flushed):
             self._positions[peer] = flushed
 
     # --- evidence about this peer
 
     def check_hello(self, hello: Hello) -> str | None:
         """Take a new disk ID if a handshake proves a rollback. Return the reason to reject the handshake, or None."""
-        me = self._voters.me
+        me = self._roster.me
         mark = hello.marks.get(me)
         if mark is None or not self._has_forgotten(mark):
             return f"{me} is storing its new disk ID" if self._is_saving else None
         # If the logs have already forked, this peer may be part of the only quorum that is left. It therefore waits
         # until the sender has compared them, which `ForkDetector` does for this peer's next handshake.
-        if self._core.forks.is_confirmed_by(hello):
+        if self._state.forks.is_confirmed_by(hello):
             self._renew_disk_id(hello.peer, mark)
         return f"the data directory of {me} was reverted to an earlier copy; {me} will reconnect with a new disk ID"
 
@@ -95,7 +93,7 @@ class RollbackDetector:
         if mark.disk != identity.disk:
             is_same_directory = directory_of(mark.disk) == directory_of(identity.disk)
             return is_same_directory and generation_of(mark.disk) > generation_of(identity.disk)
-        end = self._core.gate.flushed_position
+        end = self._gate.flushed_position
         for incarnation, start in reversed(identity.runs):
             if incarnation == mark.incarnation:
                 return mark.flushed > end
@@ -107,9 +105,9 @@ class RollbackDetector:
 
         The incarnation changes too, because a process that was reverted with its memory would reuse operation numbers.
         """
-        core, identity = self._core, self._voters.identity
+        core, identity = self._state, self._voters.identity
         newest = max(identity.incarnation, mark.incarnation, generation_of(mark.disk))
-        incarnation = next_incarnation(newest, self._entropy)
+        incarnation = next_incarnation(newest, core.entropy)
         self.witness, self._is_saving = witness, True
         core.engine.step_down()
         self._voters.change_disk(next_disk_id(identity.disk, incarnation), incarnation)

@@ -10,12 +10,14 @@ Invariants:
 """
 
 from collections.abc import Callable, Iterator
+from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 
 import msgspec
 
 from quorate.consensus.protocol.messages import SnapshotChunk, SnapshotReply
 from quorate.consensus.protocol.ports import NoDescriptorError, PeerId, Remove, Rename, Sync, Write
-from quorate.consensus.raft.core.context import RaftContext
+from quorate.consensus.raft.compaction import Compaction
+from quorate.consensus.raft.core.context import RaftComponent, RaftCore
 from quorate.consensus.raft.follower import RaftFollower
 from quorate.consensus.storage.snapshot import (
     INCOMING,
@@ -30,67 +32,59 @@ CHUNKS_PER_STEP = 4
 """The number of chunks restored per step, small enough not to delay a heartbeat."""
 
 
-class SnapshotSink(msgspec.Struct, frozen=True):
+class Restore(Protocol):
+    def feed(self, chunk: bytes, /) -> None: ...
+
+
+RestoreT = TypeVar("RestoreT", bound=Restore)
+StateT = TypeVar("StateT")
+
+
+class SnapshotSink(NamedTuple, Generic[RestoreT, StateT]):
     """The callbacks that restore the state machine.
 
-    `begin`, `feed` for each chunk and `verify` build the new state beside the current one. They raise
-    `InvalidSnapshotError` if it is unusable. `finish(index, term)` switches to the new state, and
-    `reject(sender, reason)` discards it.
+    `begin` returns an object that is fed the chunks, and `verify` turns it into a state beside the current one. Both
+    steps raise `InvalidSnapshotError` if the snapshot is unusable, which is reported to `reject(sender, reason)`.
+    `install(state, index)` switches to the new state.
     """
 
-    begin: Callable[[], None]
-    feed: Callable[[bytes], None]
-    verify: Callable[[SnapshotHeader], None]
-    finish: Callable[[int, int], None]
+    begin: Callable[[], RestoreT]
+    verify: Callable[[RestoreT, SnapshotHeader], StateT]
+    install: Callable[[StateT, int], None]
     reject: Callable[[PeerId, str], None]
 
 
-class _Incoming:
-    def __init__(self, sender: PeerId, index: int, term: int, total: int) -> None:
-        self.key = (index, term, total)
-        self.sender = sender
-        self.name = f"{INCOMING}{index:016x}.tmp"
-        self.received = 0
-        self.parser = SnapshotParser()
-        self.header: SnapshotHeader | None = None
-        self.chunks: Iterator[bytes] | None = None
-        self.last: SnapshotChunk | None = None
-        self.renamed = False
+class _Incoming(msgspec.Struct):
+    key: tuple[int, int, int]
+    """The index, term and size of the snapshot."""
+    name: str
+    sender: PeerId
+    last: SnapshotChunk
+    parser: SnapshotParser = msgspec.field(default_factory=SnapshotParser)
+    received: int = 0
+    header: SnapshotHeader | None = None
+    restoring: tuple[Iterator[bytes], Restore] | None = None
+    state: object = None
+    renamed: bool = False
 
     def on_renamed(self) -> None:
         self.renamed = True
 
 
-class SnapshotReceiver:
+class SnapshotReceiver(RaftComponent):
     def __init__(
-        self,
-        core: RaftContext,
-        follower: RaftFollower,
-        sink: SnapshotSink,
-        on_durable: Callable[[SnapshotHeader, int], None],
+        self, core: RaftCore, follower: RaftFollower, sink: SnapshotSink[Any, Any], compaction: Compaction
     ) -> None:
-        """Create the receiver. `on_durable(header, size)` is called when a received snapshot is on disk."""
-        self._core = core
-        self._engine = core.engine
-        self._state = core.state
-        self._log = core.log
-        self._gate = core.gate
-        self._counters = core.counters
-        self._failpoints = core.failpoints
+        super().__init__(core)
         self._follower = follower
         self._sink = sink
-        self._on_durable = on_durable
+        self._compaction = compaction
         self.incoming: _Incoming | None = None
-
-    @property
-    def busy(self) -> bool:
-        """Whether a complete snapshot is waiting to be installed."""
-        return self.incoming is not None and self.incoming.header is not None
 
     @property
     def ready(self) -> bool:
         """Whether `step` has work to do now."""
-        return self.incoming is not None and (self.incoming.chunks is not None or self.incoming.renamed)
+        return self.incoming is not None and (self.incoming.restoring is not None or self.incoming.renamed)
 
     # --- receiving
 
@@ -105,10 +99,10 @@ class SnapshotReceiver:
             return
         key = (message.index, message.index_term, message.total)
         if self.incoming is None or self.incoming.key != key:
-            if self.busy:
+            if self.incoming is not None and self.incoming.header is not None:
                 return  # Finish the current install first. The leader will resend.
             self._abort()
-            self.incoming = _Incoming(sender, *key)
+            self.incoming = _Incoming(key, f"{INCOMING}{message.index:016x}.tmp", sender, message)
             self._state.busy = True
         incoming = self.incoming
         incoming.sender, incoming.last = sender, message
@@ -117,7 +111,7 @@ class SnapshotReceiver:
         self._reply(sender, message, message.index, incoming.received)
 
     def _receive(self, incoming: _Incoming, message: SnapshotChunk) -> None:
-        if message.total - incoming.received > self._core.disk.free_bytes():
+        if message.total - incoming.received > self._state.disk.free_bytes():
             # A failed write would stop this peer. The transfer resumes once there is enough space.
             self._sink.reject(incoming.sender, f"the snapshot of {message.total:,} bytes does not fit on the disk")
             return
@@ -133,7 +127,6 @@ class SnapshotReceiver:
             self._discard(incoming, error)
 
     def _discard(self, incoming: _Incoming, error: InvalidSnapshotError) -> None:
-        self._counters.transfers_broken += 1
         self._sink.reject(incoming.sender, str(error))
         incoming.header = None
         self._abort()
@@ -141,7 +134,7 @@ class SnapshotReceiver:
 
     def _verify(self, incoming: _Incoming) -> SnapshotHeader:
         header = incoming.parser.finish()
-        if (self._core.cluster, *incoming.key[:2]) != (header.cluster, header.index, header.term):
+        if (self._state.cluster, *incoming.key[:2]) != (header.cluster, header.index, header.term):
             raise InvalidSnapshotError(
                 f"the received snapshot (index {header.index}, cluster {header.cluster!r}) is not the one "
                 "that the leader announced"
@@ -149,14 +142,7 @@ class SnapshotReceiver:
         return header
 
     def _reply(self, sender: PeerId, message: SnapshotChunk, index: int, received: int) -> None:
-        reply = SnapshotReply(
-            term=self._state.term,
-            index=index,
-            received=received,
-            voter=self._core.voters.voter,
-            epoch=message.epoch,
-            probe=message.probe,
-        )
+        reply = SnapshotReply(self._state.term, index, received, self._voters.voter, message.epoch, message.probe)
         self._gate.send(sender, reply)
 
     def _abort(self) -> None:
@@ -168,8 +154,7 @@ class SnapshotReceiver:
 
     def _begin(self, incoming: _Incoming) -> None:
         self._failpoints.hit("install.begin")
-        incoming.chunks = read_snapshot(self._core.disk, incoming.name)
-        self._sink.begin()
+        incoming.restoring = read_snapshot(self._state.disk, incoming.name), self._sink.begin()
 
     def step(self) -> None:
         """Pass a few chunks to the state machine, or switch to the restored state once its file is durable."""
@@ -177,32 +162,28 @@ class SnapshotReceiver:
         if incoming is None or incoming.header is None:
             return
         if incoming.renamed:
-            self._on_durable(incoming.header, incoming.received)
+            self._compaction.on_durable(incoming.header, incoming.received)
             self._finish(incoming, incoming.header)
-        elif incoming.chunks is not None:
+        elif incoming.restoring is not None:
             try:
-                self._restore(incoming, incoming.header, incoming.chunks)
+                self._restore(incoming, incoming.header, *incoming.restoring)
             except InvalidSnapshotError as error:
                 self._discard(incoming, error)
 
-    def _restore(self, incoming: _Incoming, header: SnapshotHeader, chunks: Iterator[bytes]) -> None:
+    def _restore(self, incoming: _Incoming, header: SnapshotHeader, chunks: Iterator[bytes], restore: Restore) -> None:
         for _ in range(CHUNKS_PER_STEP):
             try:
                 chunk = next(chunks, None)
             except NoDescriptorError:
                 return
             if chunk is None:
-                self._sink.verify(header)
-                self._commit_file(incoming, header)
+                incoming.state, incoming.restoring = self._sink.verify(restore, header), None
+                self._failpoints.hit("install.rename")
+                self._gate.write([Sync(incoming.name), Rename(incoming.name, snapshot_name(header.index))])
+                self._gate.when_durable(incoming.on_renamed)
                 return
             self._failpoints.hit("install.feed")
-            self._sink.feed(chunk)
-
-    def _commit_file(self, incoming: _Incoming, header: SnapshotHeader) -> None:
-        incoming.chunks = None
-        self._failpoints.hit("install.rename")
-        self._gate.write([Sync(incoming.name), Rename(incoming.name, snapshot_name(header.index))])
-        self._gate.when_durable(incoming.on_renamed)
+            restore.feed(chunk)
 
     def _finish(self, incoming: _Incoming, header: SnapshotHeader) -> None:
         self.incoming = None
@@ -215,9 +196,10 @@ class SnapshotReceiver:
         else:
             log.reset(header.index, header.term, header.config)
         self._engine.jump_to(header.index)
-        self._sink.finish(header.index, header.term)
+        self._compaction.abandon()
+        self._sink.install(incoming.state, header.index)
         self._failpoints.hit("install.done")
-        self._counters.snapshots_installed += 1
+        self._state.counters.snapshots_installed += 1
         self._follower.on_snapshot_installed(incoming.sender, header.index)
-        if incoming.last is not None and incoming.last.term == self._state.term:
+        if incoming.last.term == self._state.term:
             self._reply(incoming.sender, incoming.last, header.index, -1)

@@ -6,87 +6,56 @@ Invariants:
 - The snapshot and the log after it are retained during the transfer.
 """
 
-from collections.abc import Callable
-
-from quorate.consensus.protocol.failpoints import Failpoints
 from quorate.consensus.protocol.messages import SnapshotChunk, SnapshotReply
-from quorate.consensus.protocol.ports import Disk, NoDescriptorError, PeerId
-from quorate.consensus.raft.core.context import RaftWire
-from quorate.consensus.raft.core.settings import RaftSettings
-from quorate.consensus.raft.progress import FollowerProgress, SnapshotTransfer
+from quorate.consensus.protocol.ports import NoDescriptorError, PeerId
+from quorate.consensus.raft.core.context import RaftCore
 from quorate.consensus.storage.snapshot import snapshot_name
 
 STALLED_S = 30.0
 """The time without progress after which a transfer is abandoned."""
 
 
-class SnapshotSender:
-    def __init__(
-        self,
-        settings: RaftSettings,
-        disk: Disk,
-        wire: RaftWire,
-        newest: Callable[[], tuple[int, int, int]],
-        failpoints: Failpoints,
-    ) -> None:
-        """Create the sender. `newest` returns the index, term and size of the newest durable snapshot."""
-        self._settings = settings
-        self._disk = disk
-        self._wire = wire
-        self._newest = newest
-        self._failpoints = failpoints
+class SnapshotTransfer:
+    """Sends one snapshot to one follower. `snapshot` is its index, term and size."""
 
-    def begin(self, now: float) -> SnapshotTransfer:
-        index, term, size = self._newest()
-        return SnapshotTransfer(snapshot_name(index), index, term, size, now)
+    def __init__(self, core: RaftCore, peer: PeerId, snapshot: tuple[int, int, int], now: float) -> None:
+        self._core = core
+        self._peer = peer
+        self.index, self._term, self._size = snapshot
+        self._sent = 0
+        self.acknowledged = 0
+        self._moved_at = self.progressed_at = now
 
-    def send(
-        self, peer: PeerId, progress: FollowerProgress, now: float, term: int, probe: int, *, heartbeat: bool
-    ) -> None:
-        transfer = progress.transfer
-        assert transfer is not None
-        if now - transfer.progressed_at > STALLED_S:
-            progress.transfer = None  # Restart with the newest snapshot, so that this one can be deleted.
-            return
-        if transfer.sent > transfer.acknowledged and now - transfer.moved_at > self._settings.election_min_s:
-            transfer.sent = transfer.acknowledged
-            transfer.moved_at = now
-        window = transfer.acknowledged + self._settings.inflight_chunks * self._settings.chunk_bytes
-        sent = False
-        while transfer.sent < min(transfer.size, window):
-            size = min(self._settings.chunk_bytes, transfer.size - transfer.sent)
+    def send(self, now: float, epoch: int, probe: int, *, must_send: bool) -> None:
+        """Send the chunks that fit in the window. If there are none and `must_send` is true, send an empty one."""
+        core, settings = self._core, self._core.settings
+
+        def send_chunk(data: bytes) -> None:
+            chunk = SnapshotChunk(core.term, self.index, self._term, self._sent, self._size, data, epoch, probe)
+            core.wire.send(self._peer, chunk)
+            self._sent += len(data)
+
+        if self._sent > self.acknowledged and now - self._moved_at > settings.election_min_s:
+            self._sent, self._moved_at = self.acknowledged, now
+        window = self.acknowledged + settings.inflight_chunks * settings.chunk_bytes
+        for offset in range(self._sent, min(self._size, window), settings.chunk_bytes):
             try:
-                data = self._disk.read_at(transfer.name, transfer.sent, size)
+                data = core.disk.read_at(
+                    snapshot_name(self.index), offset, min(settings.chunk_bytes, self._size - offset)
+                )
             except NoDescriptorError:
                 break
-            self._failpoints.hit("send.snapshot_chunk")
-            self._wire.send(peer, self._chunk(transfer, data, term, progress.epoch, probe))
-            transfer.sent += size
-            sent = True
-        if not sent and (heartbeat or progress.probe_sent < probe):
-            self._wire.send(peer, self._chunk(transfer, b"", term, progress.epoch, probe))
-        progress.probe_sent = probe
+            core.failpoints.hit("send.snapshot_chunk")
+            send_chunk(data)
+            must_send = False
+        if must_send:
+            send_chunk(b"")
 
-    @staticmethod
-    def _chunk(transfer: SnapshotTransfer, data: bytes, term: int, epoch: int, probe: int) -> SnapshotChunk:
-        return SnapshotChunk(
-            term=term,
-            index=transfer.index,
-            index_term=transfer.term,
-            offset=transfer.sent,
-            total=transfer.size,
-            data=data,
-            epoch=epoch,
-            probe=probe,
-        )
-
-    @staticmethod
-    def on_reply(progress: FollowerProgress, reply: SnapshotReply, now: float) -> None:
-        transfer = progress.transfer
-        if transfer is None or reply.index != transfer.index or not 0 <= reply.received <= transfer.size:
+    def on_reply(self, reply: SnapshotReply, now: float) -> None:
+        if reply.index != self.index or not 0 <= reply.received <= self._size:
             return
-        if reply.received > transfer.acknowledged:
-            transfer.moved_at = transfer.progressed_at = now
-        if reply.received > transfer.sent or reply.received < transfer.acknowledged:
-            transfer.sent = reply.received
-        transfer.acknowledged = reply.received
+        if reply.received > self.acknowledged:
+            self._moved_at = self.progressed_at = now
+        if reply.received > self._sent or reply.received < self.acknowledged:
+            self._sent = reply.received
+        self.acknowledged = reply.received

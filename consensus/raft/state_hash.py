@@ -6,7 +6,7 @@ Invariant: hashes are grouped by log index and passed on only after a majority h
 from collections.abc import Callable, Mapping
 
 from quorate.consensus.protocol.ports import PeerId
-from quorate.consensus.raft.core.roster import Roster
+from quorate.consensus.raft.core.state import Roster
 
 MAX_INDEXES = 8
 """The number of log indexes for which state hashes are kept, so that reports from slower followers still count."""

@@ -68,10 +68,6 @@ class OpQueue:
         self.work -= op.work
         return op
 
-    def clear(self) -> None:
-        self.ops.clear()
-        self.size_bytes = self.work = 0
-
 
 class OpBatch:
     """The leader's queue of operations for upcoming log entries."""
@@ -84,22 +80,19 @@ class OpBatch:
         self.waiting: set[bytes] = set()
         """All queued operations, used to drop resent duplicates."""
 
-    def add(self, op: QueuedOp) -> bool:
-        """Queue an operation. Return False if the queue is full."""
-        queue, max_work = (self.bulk, self.max_bulk_work) if op.work > ENTRY_WORK else (self.regular, MAX_WORK)
-        return self._push(queue, op, MAX_BYTES, is_full=bool(queue.ops) and queue.work + op.work > max_work)
+    def add(self, op: QueuedOp, reserved: bool = False) -> bool:
+        """Queue an operation. Return False if its queue is full.
 
-    def add_reserved(self, op: QueuedOp) -> bool:
-        """Queue a session command, task completion or lock release in the space reserved for them.
-
-        Return False if that space is full. This should not happen, because each peer limits its pending operations and
-        the space is large enough for all peers together.
+        The reserved queue should never be full, because each peer limits its pending operations and the space is large
+        enough for all peers together.
         """
-        return self._push(self.reserved, op, RESERVED_BYTES, is_full=len(self.reserved.ops) >= RESERVED_OPS)
-
-    def _push(self, queue: OpQueue, op: QueuedOp, max_bytes: int, *, is_full: bool) -> bool:
         if op.data in self.waiting:
             return True
+        if reserved:
+            queue, max_bytes, is_full = self.reserved, RESERVED_BYTES, len(self.reserved.ops) >= RESERVED_OPS
+        else:
+            queue, max_work = (self.bulk, self.max_bulk_work) if op.work > ENTRY_WORK else (self.regular, MAX_WORK)
+            max_bytes, is_full = MAX_BYTES, bool(queue.ops) and queue.work + op.work > max_work
         if is_full or queue.size_bytes + len(op.data) > max_bytes:
             return False
         queue.ops.append(op)
@@ -133,12 +126,3 @@ class OpBatch:
         op = self.bulk.pop()
         self.waiting.remove(op.data)
         return op
-
-    def drain(self) -> list[QueuedOp]:
-        """Remove and return all queued operations, starting with those in the reserved queue."""
-        queues = (self.reserved, self.regular, self.bulk)
-        everything = [op for queue in queues for op in queue.ops]
-        for queue in queues:
-            queue.clear()
-        self.waiting.clear()
-        return everything

@@ -11,13 +11,17 @@ from collections import deque
 from collections.abc import Callable
 from functools import partial
 from math import inf
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from quorate.consensus.protocol.messages import BlobChunk, BlobRequest, Message
+from quorate.consensus.protocol.messages import BlobChunk, BlobRequest
 from quorate.consensus.protocol.ports import BlobPort, PeerId
+from quorate.consensus.replica.proposer import ignore
 from quorate.conversion.blobs import BlobId, size_of
+
+if TYPE_CHECKING:
+    from quorate.consensus.replica.replica import Replica
 
 MAX_TRANSFERS = 4
 MAX_SERVED = 32
@@ -35,7 +39,7 @@ class FileJobs:
         self._port = port
         self._queues: dict[BlobId, deque[tuple[Callable[[], object], Callable[[Any], object]]]] = {}
 
-    def run(self, blob: BlobId, job: Callable[[], object], done: Callable[[Any], object] = lambda _: None) -> None:
+    def run(self, blob: BlobId, job: Callable[[], object], done: Callable[[Any], object] = ignore) -> None:
         def on_done(result: object) -> None:
             queue[0][1](result)
             queue.popleft()
@@ -76,26 +80,22 @@ class BlobTransfers:
     """Downloads blobs from other peers and serves their requests.
 
     Args:
+        replica: The local replica.
         jobs: Runs the file operations.
-        send: Sends a message to a peer.
-        now: Returns the monotonic time.
-        heartbeat_s: The interval of Raft's heartbeats.
         on_ended: Called with a blob and whether it was copied and flushed.
         verify: Called with a blob whose local copy may be damaged.
     """
 
     def __init__(
         self,
+        replica: "Replica",
         jobs: FileJobs,
-        send: Callable[[PeerId, Message], bool],
-        now: Callable[[], float],
-        heartbeat_s: float,
         on_ended: Callable[[BlobId, bool], None],
         verify: Callable[[BlobId], None],
     ) -> None:
         self.active: dict[BlobId, _Transfer] = {}
         self._jobs, self._files = jobs, jobs.files
-        self._send, self._now, self._heartbeat_s = send, now, heartbeat_s
+        self._send, self._now, self._heartbeat_s = replica.send, replica.now, replica.settings.heartbeat_s
         self._on_ended, self._verify = on_ended, verify
         self._windows: dict[PeerId, _Window] = {}
         self._served = 0
@@ -126,9 +126,11 @@ class BlobTransfers:
 
     def on_chunk(self, sender: PeerId, chunk: BlobChunk) -> None:
         blob, transfer = chunk.blob, self.active.get(chunk.blob)
-        if transfer is None or (sender, chunk.offset) != (transfer.sources[0], transfer.offset):
-            return
-        if transfer.requested_at == inf:
+        if (
+            not transfer
+            or transfer.requested_at == inf
+            or (sender, chunk.offset) != (transfer.sources[0], transfer.offset)
+        ):
             return
         if not chunk.data:
             self._try_next_source(blob)

@@ -72,9 +72,7 @@ class BlobStore:
         """The number of backups in progress. They can need blobs that the registry has deleted since."""
         self._replica, self._raft, self._me = replica, replica.raft, replica.settings.me
         self._jobs, self._files = FileJobs(replica.ports.blobs), replica.ports.blobs.files
-        self.transfers = BlobTransfers(
-            self._jobs, replica.send, replica.now, replica.settings.heartbeat_s, self._on_transfer_ended, self._verify
-        )
+        self.transfers = BlobTransfers(replica, self._jobs, self._on_transfer_ended, self._verify)
         self.local = set(self._files.names())
         """The blobs of which this peer has a flushed copy."""
         self._pins: Counter[BlobId] = Counter()
@@ -293,14 +291,8 @@ class BlobStore:
 
     def step(self, now: float) -> None:
         machine = self._replica.machine
-        if not (
-            self._retry_at < inf
-            or self.local
-            or self._requests
-            or self._dirty
-            or machine.blobs.records
-            or self.transfers.active
-        ):
+        has_work = self._retry_at < inf or self._requests or self._dirty or self.transfers.active
+        if not (has_work or self.local or machine.blobs.records):
             return
         if (basis := (machine.blobs, self._raft.config, self._raft.disk_id)) != self._basis:
             self._basis = basis
@@ -363,11 +355,8 @@ class BlobStore:
             self._jobs.run(blob, partial(self._files.remove, blob))
 
     def _start_transfers(self, now: float) -> None:
-        records, active, connected = (
-            self._replica.machine.blobs.records,
-            self.transfers.active,
-            self._raft.connected_peers(),
-        )
+        records, active = self._replica.machine.blobs.records, self.transfers.active
+        connected = self._raft.connected_peers()
         self.transfers.step(now, connected)
         while len(active) < MAX_TRANSFERS and (queue := self._urgent or self._backlog):
             del queue[blob := next(iter(queue))]

@@ -8,29 +8,25 @@ Invariants:
 """
 
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
+from typing import TYPE_CHECKING
 
 from quorate.consensus.fsm import StateMachine
 from quorate.consensus.fsm.snapshot import schema_hash
-from quorate.consensus.protocol.failpoints import Failpoints
 from quorate.consensus.protocol.members import majority_of
-from quorate.consensus.protocol.messages import HashVerdict, Message
+from quorate.consensus.protocol.messages import HashVerdict
 from quorate.consensus.protocol.ports import PeerId
-from quorate.consensus.raft import Raft
-from quorate.consensus.replica.settings import PeerSettings
+
+if TYPE_CHECKING:
+    from quorate.consensus.replica.replica import Replica
 
 COMPARE_INTERVAL = 1_000
 """The number of log entries between comparisons."""
 
 
 class DivergenceDetector:
-    def __init__(
-        self, settings: PeerSettings, raft: Raft, send: Callable[[PeerId, Message], bool], failpoints: Failpoints
-    ) -> None:
-        self._failpoints = failpoints
-        self._settings = settings
-        self._raft = raft
-        self._send = send
+    def __init__(self, replica: "Replica") -> None:
+        self._replica = replica
         self.latest: tuple[int, bytes] = (0, b"")
         """The log index at which the state was last hashed for comparison with other peers, and that hash.
 
@@ -51,24 +47,23 @@ class DivergenceDetector:
         if index <= self._compared:
             return
         winner, votes = Counter(hashes.values()).most_common(1)[0]
-        voters = self._raft.config.voters
+        voters = self._replica.raft.config.voters
         if votes >= majority_of(voters):
-            self._compared = index
             self._announce(HashVerdict(index, winner))
         elif len(hashes) == len(voters) and all(map(self._has_same_schema, hashes.values())):
-            self._compared = index
             self._announce(HashVerdict(index, b""))
 
     def _announce(self, verdict: HashVerdict) -> None:
-        self._failpoints.hit("divergence.verdict")
-        for peer in self._raft.config.members:
-            if peer != self._settings.me:
-                self._send(peer, verdict)
+        self._compared = verdict.index
+        self._replica.ports.failpoints.hit("divergence.verdict")
+        for peer in self._replica.raft.config.members:
+            if peer != self._replica.settings.me:
+                self._replica.send(peer, verdict)
         self._act_on(verdict)
 
     def on_verdict(self, sender: PeerId, verdict: HashVerdict) -> None:
         """Handle the leader's verdict. It can only concern an index at which this peer has computed a hash."""
-        if sender == self._raft.leader and 0 < verdict.index <= self.latest[0]:
+        if sender == self._replica.raft.leader and 0 < verdict.index <= self.latest[0]:
             self._act_on(verdict)
 
     def _act_on(self, verdict: HashVerdict) -> None:
@@ -84,4 +79,4 @@ class DivergenceDetector:
 
     def _quarantine(self, reason: str) -> None:
         self.quarantined = reason
-        self._raft.stand_down()
+        self._replica.raft.stand_down()

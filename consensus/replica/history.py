@@ -12,19 +12,20 @@ Invariants:
 from collections import deque
 from collections.abc import Callable, Sequence
 from math import inf
+from typing import TYPE_CHECKING
 
 import msgspec
 
 from quorate.consensus.fsm import StateMachine
+from quorate.consensus.fsm.records.core import unpack_task
 from quorate.consensus.fsm.store.retention import spans_of
-from quorate.consensus.protocol.messages import HistoryReply, HistoryRequest, Message
-from quorate.consensus.protocol.ports import HistoryPort, PeerId, Ports
-from quorate.consensus.raft import Raft
+from quorate.consensus.protocol.messages import HistoryReply, HistoryRequest
+from quorate.consensus.protocol.ports import HistoryPort, PeerId
 from quorate.consensus.raft.compaction import SnapshotSource
-from quorate.consensus.replica.reactor import Reactor
-from quorate.consensus.replica.settings import PeerSettings
-from quorate.consensus.replica.ticker import Ticker
 from quorate.scheduling.model.task import TERMINAL_STATES, Task, TaskId
+
+if TYPE_CHECKING:
+    from quorate.consensus.replica.replica import Replica
 
 PAGE_BYTES = 1024 * 1024
 MAX_UNWRITTEN_MS = 7_500
@@ -36,22 +37,17 @@ BACKLOG_POLL_S = 0.05
 INCOMPLETE_TTL_S = 30.0
 """How long a peer's report of an incomplete history stays valid."""
 
-_rows = msgspec.msgpack.Decoder(Task)
-_encoder = msgspec.msgpack.Encoder()
-
 
 def find_task(
     machine: StateMachine, history: HistoryPort, task: TaskId, age: Callable[[], int] | None = None
 ) -> Task | None:
     """Look for a task among the unfinished tasks, then the recently finished ones, then in the history database."""
-    live = machine.tasks.get(task)
-    if live is not None:
+    if (live := machine.tasks.get(task)) is not None:
         return live
     tombstone = machine.tombstones.get(task)
     if tombstone is not None and tombstone.packed:
         return tombstone.record
-    row = history.find(task)
-    if row is None:
+    if (row := history.find(task)) is None:
         return None
     floor_end, floor_age = machine.history_floor(age() if age else 0)
     return row if row.end_seq > floor_end and row.ended_age > floor_age else None
@@ -73,24 +69,11 @@ class HistoryGatedSnapshot:
 class HistoryBackfill:
     """Fetches missing history rows from other peers and serves their requests."""
 
-    def __init__(
-        self,
-        settings: PeerSettings,
-        ports: Ports,
-        raft: Raft,
-        reactor: Reactor,
-        ticker: Ticker,
-        machine: Callable[[], StateMachine],
-        send: Callable[[PeerId, Message], bool],
-    ) -> None:
-        self._settings = settings
-        self._ports = ports
-        self._raft = raft
-        self._reactor = reactor
-        self._ticker = ticker
-        self._machine = machine
-        self._send = send
-        self._now = ports.clock.monotonic
+    def __init__(self, replica: "Replica") -> None:
+        self._replica = replica
+        self._history = replica.ports.history
+        self._hit = replica.ports.failpoints.hit
+        self._now = replica.ports.clock.monotonic
         self.complete = False
         """Whether the local history has no missing rows."""
         self.vanished: dict[TaskId, None] = {}
@@ -111,33 +94,33 @@ class HistoryBackfill:
 
     def refresh(self) -> None:
         """Determine which rows are missing. Call this at startup and after installing a snapshot."""
-        history, machine = self._ports.history, self._machine()
-        purged = machine.purged_spans()
-        if purged:
+        history, machine = self._history, self._replica.machine
+        if purged := machine.purged_spans():
             history.purge(purged)  # This peer may have missed the purge or crashed during it.
         self._target = machine.end_seq
         self._request_at = -inf
         self._incomplete_peers.clear()
-        tombstones = sorted(
-            (tombstone for tombstone in machine.tombstones.values() if tombstone.packed),
-            key=lambda tombstone: tombstone.end_seq,
-        )
+        tombstones = sorted(machine.tombstones.values(), key=lambda tombstone: tombstone.end_seq)
         self._complete_to = history.last_end()
         rows: list[Task] = []
         for tombstone in tombstones:
             # Do not skip over a gap. An old task can stay in the replicated state because others depend on it, while
             # tasks that finished after it have already left that state.
-            if tombstone.end_seq == self._complete_to + 1 and (record := tombstone.record) is not None:
+            if (
+                tombstone.end_seq == self._complete_to + 1
+                and tombstone.packed
+                and (record := tombstone.record) is not None
+            ):
                 rows.append(record)
                 self._complete_to = tombstone.end_seq
         if rows:
-            self._ports.failpoints.hit("backfill.rewrite")
+            self._hit("backfill.rewrite")
             history.fill(rows)
         self._skip_unrecoverable_rows()
 
     def _skip_unrecoverable_rows(self) -> None:
         """Stop waiting for rows that no peer has, for example because all history files were deleted."""
-        others = self._raft.config.members.keys() - {self._settings.me}
+        others = self._replica.raft.config.members.keys() - {self._replica.settings.me}
         now = self._now()
         if all(now - self._incomplete_peers.get(peer, -inf) < INCOMPLETE_TTL_S for peer in others):
             self._complete_to = max(self._complete_to, self._target)
@@ -148,8 +131,8 @@ class HistoryBackfill:
         if self.complete:
             vanished, self.vanished = self.vanished, {}
             for task in vanished:
-                if task not in self._machine().tasks:
-                    self._reactor.wake(task, self._find(task))
+                if task not in self._replica.machine.tasks:
+                    self._replica.reactor.wake(task, self._find(task))
 
     # --- local writes
 
@@ -159,19 +142,21 @@ class HistoryBackfill:
             self._written_at = self._now()
         self._unwritten.append((index, elapsed))
         self._was_full = self._is_backlog_full()
-        self._ports.history.prune(self._machine().deletion_floor())
+        self._history.prune(self._replica.machine.deletion_floor())
 
     def purge(self, index: int, ends: Sequence[int]) -> None:
         """Delete the rows with the given completion sequence numbers (`end_seq`)."""
-        self._ports.history.purge(list(spans_of(sorted(ends))))
-        self.on_rows_appended(index, self._machine().elapsed)
+        self._history.purge(list(spans_of(sorted(ends))))
+        self.on_rows_appended(index, self._replica.machine.elapsed)
 
     def can_apply(self) -> bool:
         unwritten = self._unwritten
-        if self._was_full or (unwritten and self._machine().elapsed - unwritten[0][1] >= MAX_UNWRITTEN_MS):
+        if self._was_full or (unwritten and self._replica.machine.elapsed - unwritten[0][1] >= MAX_UNWRITTEN_MS):
             self._forget_written()
             self._was_full = self._is_backlog_full()
-        return not unwritten or (not self._was_full and self._machine().elapsed - unwritten[0][1] < MAX_UNWRITTEN_MS)
+        return not unwritten or (
+            not self._was_full and self._replica.machine.elapsed - unwritten[0][1] < MAX_UNWRITTEN_MS
+        )
 
     def write_due_at(self) -> float:
         """Return the time by which the history should have written more rows, or infinity if none are waiting."""
@@ -179,17 +164,15 @@ class HistoryBackfill:
         return self._written_at + WRITE_GRACE_S if self._unwritten else inf
 
     def _forget_written(self) -> None:
-        unwritten, durable = self._unwritten, self._ports.history.readable_index()
+        unwritten, durable = self._unwritten, self._history.readable_index()
         while unwritten and unwritten[0][0] <= durable:
             unwritten.popleft()
             self._written_at = self._now()
 
     def _is_backlog_full(self) -> bool:
-        history, settings = self._ports.history, self._settings
-        return (
-            history.backlog() >= settings.history_backlog_rows
-            or history.backlog_bytes() >= settings.history_backlog_bytes
-        )
+        history, settings = self._history, self._replica.settings
+        has_many_rows = history.backlog() >= settings.history_backlog_rows
+        return has_many_rows or history.backlog_bytes() >= settings.history_backlog_bytes
 
     # --- backfill from other peers
 
@@ -200,32 +183,31 @@ class HistoryBackfill:
             self._request_at = now + BACKLOG_POLL_S
             return
         self._request_at = now + REQUEST_RETRY_S
-        others = [
-            peer for peer in self._raft.connected_peers() if peer != self._last_source
-        ] or self._raft.connected_peers()
+        connected = self._replica.raft.connected_peers()
+        others = [peer for peer in connected if peer != self._last_source] or connected
         if not others:
             return
-        leader = self._raft.leader
+        leader = self._replica.raft.leader
         self._last_source = leader if leader in others else others[0]
-        self._ports.failpoints.hit("backfill.request")
-        self._send(self._last_source, HistoryRequest(self._complete_to, self._target))
+        self._hit("backfill.request")
+        self._replica.send(self._last_source, HistoryRequest(self._complete_to, self._target))
 
     def on_request(self, peer: PeerId, message: HistoryRequest) -> None:
         """Answer another peer's request for missing task history with one page of finished tasks.
 
         Tasks are sent only if this peer's own history is complete and overlaps the requested range.
         """
-        if self._ports.history.unavailable_reason():
+        if self._history.unavailable_reason():
             return  # Reporting an incomplete history could make the peer give up on rows that this one has.
         if not self.complete:
-            self._send(peer, HistoryReply([], 0))
+            self._replica.send(peer, HistoryReply([], 0))
             return
-        upto = min(message.upto_end, self._machine().end_seq)
+        upto = min(message.upto_end, self._replica.machine.end_seq)
         if upto <= message.after_end:
             return
-        rows = self._ports.history.rows_between(message.after_end, upto, PAGE_BYTES)
+        rows = self._history.rows_between(message.after_end, upto, PAGE_BYTES)
         upto = rows[-1].end_seq if rows else upto
-        self._send(peer, HistoryReply([_encoder.encode(row) for row in rows], upto))
+        self._replica.send(peer, HistoryReply([msgspec.msgpack.encode(row) for row in rows], upto))
 
     def on_reply(self, peer: PeerId, message: HistoryReply) -> None:
         if self.complete:
@@ -236,22 +218,22 @@ class HistoryBackfill:
             return
         if message.upto_end <= self._complete_to:
             return
-        rows = [_rows.decode(row) for row in message.rows]
-        self._ports.failpoints.hit("backfill.write")
-        rows = [row for row in rows if not self._machine().is_purged(row.end_seq)]
-        self._ports.history.fill(rows)
-        awaited = set(self._reactor.awaited_tasks())
+        rows = [unpack_task(row) for row in message.rows]
+        self._hit("backfill.write")
+        rows = [row for row in rows if not self._replica.machine.is_purged(row.end_seq)]
+        self._history.fill(rows)
+        awaited = set(self._replica.reactor.awaited_tasks())
         for row in rows:
             if row.id in awaited and (found := self._find(row.id)) is not None and found.state in TERMINAL_STATES:
-                self._reactor.wake(row.id, found)
+                self._replica.reactor.wake(row.id, found)
         self._complete_to = message.upto_end
         self._check_complete()
         self._last_source = None
         self._request_at = -inf
-        self._ticker.request_tick()
+        self._replica.ticker.request_tick()
 
     def _find(self, task: TaskId) -> Task | None:
-        return find_task(self._machine(), self._ports.history, task)
+        return find_task(self._replica.machine, self._history, task)
 
     def wake_at(self) -> float:
         return inf if self.complete else self._request_at

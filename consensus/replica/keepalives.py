@@ -8,7 +8,10 @@ The local state then contains every expiry that the keepalive came too late to p
 
 from collections.abc import Callable, Iterable, Mapping
 from itertools import count, islice, takewhile
+from math import inf
 from typing import Literal
+
+import msgspec
 
 from quorate.consensus.fsm import StateMachine
 from quorate.consensus.fsm.records.coordination import ClientSession
@@ -19,33 +22,26 @@ from quorate.consensus.replica.ticker import Ticker
 
 RESEND_S = 0.5
 """The time after which an unanswered keepalive is sent again."""
-NEVER = float("inf")
 
 KeepaliveResult = Literal["confirmed", "unanswered", "not_sent"]
 """After `confirmed`, the sessions that exist in the local state have been renewed. The other results are timeouts."""
 Confirmation = Callable[[KeepaliveResult], None]
 
 
-class _PendingKeepalive:
-    __slots__ = ("deadline", "index", "message", "on_done", "resend_at", "target", "timeout_result")
-
-    def __init__(self, message: Keepalive, deadline: float, on_done: Confirmation) -> None:
-        self.message = message
-        self.deadline = deadline
-        self.on_done = on_done
-        self.target: tuple[PeerId, int] | None = None
-        """The leader and term to which the keepalive was last sent."""
-        self.resend_at = NEVER
-        self.timeout_result: KeepaliveResult = "not_sent"
-        self.index: int | None = None
-        """The index in the leader's answer."""
+class _PendingKeepalive(msgspec.Struct):
+    message: Keepalive
+    deadline: float
+    on_done: Confirmation
+    target: tuple[PeerId, int] | None = None
+    """The leader and term to which the keepalive was last sent."""
+    resend_at: float = inf
+    timeout_result: KeepaliveResult = "not_sent"
+    index: int | None = None
+    """The index in the leader's answer."""
 
 
 class KeepaliveSender:
     """Delivers keepalives to the current leader. Each of its two callers has at most one keepalive pending."""
-
-    send_to_local_leader: Callable[[PeerId, Keepalive], None]
-    """Used instead of the network while this peer is the leader. Set by `Peer`."""
 
     def __init__(self, raft: Raft, ticker: Ticker, send: Callable[[PeerId, Message], bool]) -> None:
         self._raft = raft
@@ -65,7 +61,7 @@ class KeepaliveSender:
         if pending is None or pending.message.incarnation != message.incarnation:
             return
         if pending.target is not None and pending.target[0] == sender:
-            pending.index, pending.resend_at = message.index, NEVER
+            pending.index, pending.resend_at = message.index, inf
             self._ticker.request_tick()
 
     def step(self, now: float) -> None:
@@ -75,15 +71,12 @@ class KeepaliveSender:
                 del self._pending[number]
                 pending.on_done("confirmed" if self._is_confirmed(pending) else pending.timeout_result)
             elif target is None:
-                pending.target, pending.resend_at, pending.index = None, NEVER, None
+                pending.target, pending.resend_at, pending.index = None, inf, None
             elif target != pending.target or now >= pending.resend_at:
                 # The index from an earlier leader may belong to an entry that was never committed.
                 pending.target, pending.resend_at, pending.index = target, now + RESEND_S, None
                 pending.timeout_result = "unanswered"
-                if target[0] == self._raft.me:
-                    self.send_to_local_leader(target[0], pending.message)
-                else:
-                    self._send(target[0], pending.message)
+                self._send(target[0], pending.message)
             elif pending.index is not None:
                 self._ticker.request_tick()  # Check again after every step that may have applied entries.
 
@@ -101,7 +94,7 @@ class KeepaliveSender:
             pending.on_done(pending.timeout_result)
 
     def wake_at(self) -> float:
-        target, wake = self._target(), NEVER
+        target, wake = self._target(), inf
         for pending in self._pending.values():
             if pending.target != target or self._is_confirmed(pending):
                 return 0.0

@@ -42,32 +42,24 @@ class SubmissionLookup(NamedTuple):
     """The first dependency that this replica cannot find, or ""."""
 
 
-def look_up_current(
-    replica: Replica,
-    tasks: Sequence[NewTask],
-    deadline: float,
-    then: Callable[[SubmissionLookup | Refused], None],
-    *,
-    has_caught_up: bool = False,
-) -> None:
+LookupReply = Callable[[SubmissionLookup | Refused], None]
+
+
+def look_up_current(replica: Replica, tasks: Sequence[NewTask], deadline: float, then: LookupReply) -> None:
     """Pass the lookup of `tasks` to `then`, or `HISTORY_INCOMPLETE` or `READ_FAILED` if it must be repeated later.
 
     A rejection, a duplicate or a missing dependency may be based on outdated data, such as the idempotency key of a
     purged task. The replica then catches up with a linearizable read and repeats the lookup.
     """
 
-    def on_read(index: int | None) -> None:
-        if index is None:
-            then(READ_FAILED)
-        else:
-            look_up_current(replica, tasks, deadline, then, has_caught_up=True)
+    def look_up() -> SubmissionLookup | Refused:
+        if not replica.history_complete and any(task.key or task.after for task in tasks):
+            return HISTORY_INCOMPLETE
+        return look_up_submission(replica, tasks)
 
-    if not replica.history_complete and any(task.key or task.after for task in tasks):
-        then(HISTORY_INCOMPLETE)
-        return
-    lookup = look_up_submission(replica, tasks)
-    if not has_caught_up and (isinstance(lookup, Refused) or lookup.missing or lookup.duplicates):
-        replica.read(deadline, on_read)
+    lookup = look_up()
+    if lookup is not HISTORY_INCOMPLETE and (isinstance(lookup, Refused) or lookup.missing or lookup.duplicates):
+        replica.read(deadline, lambda index: then(READ_FAILED if index is None else look_up()))
     else:
         then(lookup)
 
@@ -107,12 +99,9 @@ def check_dependency_scopes(
 
     An unknown dependency is rejected too, because it could exist in any namespace by the time the command is applied.
     """
-    restricted = [task for task in tasks if task.dependency_scope is not None]
-    if not restricted:
-        return None
     namespaces = {task.id: task.namespace for task in tasks}
-    for task in restricted:
-        for dependency in task.after:
+    for task in tasks:
+        for dependency in () if task.dependency_scope is None else task.after:
             if dependency not in namespaces:
                 found = replica.find(dependency)
                 if found is None and allow_unknown:

@@ -12,21 +12,27 @@ Invariants:
 
 import heapq
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
+from math import inf
 
 import msgspec
 
 from quorate.consensus.protocol import codec
 from quorate.consensus.protocol.commands import Applied, Command, Outcome, Refused, Unknown
 from quorate.consensus.protocol.levels import FeatureLevelError
-from quorate.consensus.protocol.messages import Forward, Message
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.replica.batch import ENTRY_BYTES, ENTRY_WORK, count_work
+from quorate.consensus.replica.ticker import NOW
 from quorate.conversion.blobs import REFERENCE_MARKER
 
 Reply = Callable[[Outcome, int], None]
 """A callback that receives a proposal's outcome and the log index at which it was observed (0 if there is none)."""
+
+
+def ignore(*_arguments: object) -> None:
+    """The callback of a caller that does not need the result."""
+
 
 LevelWait = Callable[[int, float, Callable[[], None], Reply], bool]
 """A callback that receives a feature level, a deadline, a function that proposes the command again, and its reply."""
@@ -41,7 +47,6 @@ RESERVED_EXTRA = 4_096
 """How many task completions, session commands and lock releases may be pending beyond the normal limit."""
 MAX_OP_BYTES = ENTRY_BYTES
 """The maximum size of an operation, including the dependency results that are added after request validation."""
-NOW = float("-inf")
 WINDOW = 8_000
 """The maximum distance between the oldest unanswered operation number and the newest.
 
@@ -49,14 +54,16 @@ It must stay below the state machine's limit of 8,192.
 """
 
 
-def _feature_level_message(level: int) -> str:
-    return f"this request needs feature level {level}; upgrade all voters and check `quorate member list`"
+UNANSWERED = Unknown("the cluster did not respond before the timeout")
+_NO_LEADER = Refused(
+    "no_quorum", "no leader with a quorum was reachable before the timeout; the request was not applied"
+)
+_LEADER_FULL = Refused("overloaded", "the leader's queue is full; the request was not applied; retry later")
 
 
 class PendingOp(msgspec.Struct):
     number: int
     data: bytes
-    deadline: float
     reserved: bool
     reply: Reply
     work: int
@@ -64,8 +71,8 @@ class PendingOp(msgspec.Struct):
     """The number of sends that may have reached a log."""
     sent_at: float = -1.0
     """Negative while the operation is waiting to be sent."""
-    timeout_code: str = "no_quorum"
-    """The rejection code if the operation reaches no log."""
+    refusal: Refused = _NO_LEADER
+    """The outcome if the operation reaches no log."""
 
     @property
     def is_bulk(self) -> bool:
@@ -112,18 +119,12 @@ class Proposer:
         self._paused_until = 0.0
         self._oldest_sent = 0.0
 
-    def __len__(self) -> int:
-        return len(self.pending)
-
-    def has_capacity(self) -> bool:
-        return len(self.pending) < self._limit and self._window_is_open()
-
     def _window_is_open(self) -> bool:
         return self._next - next(iter(self.pending), self._next) < WINDOW
 
     def propose(self, command: Command, deadline: float, reply: Reply) -> None:
         """Replicate a command. `reply` is called once, when it is applied locally, is rejected or times out."""
-        if not self.has_capacity():
+        if len(self.pending) >= self._limit or not self._window_is_open():
             reply(Refused("overloaded", f"this peer already has {self._limit} pending operations; retry later"), 0)
             return
         self._add(command, deadline, False, reply)
@@ -131,16 +132,8 @@ class Proposer:
     def propose_reserved(self, command: Command, deadline: float, reply: Reply) -> None:
         """Queue a session command, task completion or lock release, using capacity that submissions cannot exhaust."""
         if len(self.pending) + len(self._overflow) >= self._limit + RESERVED_EXTRA:
-            reply(
-                Refused(
-                    "overloaded",
-                    (
-                        "too many task completions, session commands and lock releases are pending on this peer; "
-                        "retry later"
-                    ),
-                ),
-                0,
-            )
+            detail = "too many task completions, session commands and lock releases are pending on this peer"
+            reply(Refused("overloaded", f"{detail}; retry later"), 0)
         elif self._overflow or not self._window_is_open():
             self._overflow.append((command, deadline, reply))
         else:
@@ -154,7 +147,8 @@ class Proposer:
         except FeatureLevelError as error:
             retry = partial(self.propose_reserved if reserved else self.propose, command, deadline, reply)
             if not self.wait_for_level(error.level, deadline, retry, reply):
-                reply(Refused("feature_level", _feature_level_message(error.level)), 0)
+                advice = "upgrade all voters and check `quorate member list`"
+                reply(Refused("feature_level", f"this request needs feature level {error.level}; {advice}"), 0)
             return
         if REFERENCE_MARKER in data:
             propose = partial(self.propose_reserved if reserved else self.propose, command, deadline)
@@ -165,13 +159,18 @@ class Proposer:
             reply(Refused("too_large", detail), 0)
             return
         self._next += 1
-        pending = PendingOp(number, data, deadline, reserved, reply, count_work(command))
-        self.pending[number] = pending
-        self._unsent[number] = pending
+        self.pending[number] = self._unsent[number] = PendingOp(number, data, reserved, reply, count_work(command))
         heapq.heappush(self._deadlines, (deadline, number))
         self.due = NOW
 
     # --- sending
+
+    def step(self, now: float, send: Callable[[Sequence[PendingOp], float], None]) -> None:
+        """Expire overdue operations, and pass the unsent ones to `send`, which calls `mark_sent` for those it sends."""
+        self.expire(now)
+        if unsent := self.unsent(now):
+            send(unsent, now)
+        self._update_due()
 
     def set_leader(self, leader: PeerId | None, term: int) -> None:
         """Set the reachable leader, or None. Any change causes all unanswered operations to be resent in order."""
@@ -226,12 +225,12 @@ class Proposer:
                 continue
             pending.sent_at = -1.0
             pending.sends_in_doubt = max(0, pending.sends_in_doubt - 1)
-            pending.timeout_code = "overloaded" if reason == "full" else "no_quorum"
+            pending.refusal = _LEADER_FULL if reason == "full" else _NO_LEADER
             self._unsent[number] = pending
             if reason == "full" and pending.is_bulk and not pending.sends_in_doubt:
                 self._abandon(number)
         self._unsent = dict(sorted(self._unsent.items()))
-        self._paused_until = now + BACKOFF_S
+        self.pause(now)
         self.due = NOW
 
     # --- outcomes
@@ -250,114 +249,42 @@ class Proposer:
             command, deadline, reply = self._overflow.popleft()
             self._add(command, deadline, True, reply)
 
-    def numbers(self) -> Iterator[int]:
-        return iter(list(self.pending))
-
     def expire(self, now: float) -> None:
         while self._deadlines and self._deadlines[0][0] <= now:
             _, number = heapq.heappop(self._deadlines)
             if number in self.pending:
                 self._abandon(number)
 
-    def expire_requests(self) -> None:
-        """Fail all pending operations except session commands, task completions and lock releases.
-
-        Those are retained in case this peer rejoins the cluster.
-        """
-        for number in [number for number, pending in self.pending.items() if not pending.reserved]:
-            self._abandon(number)
-
     def change_incarnation(self, incarnation: int) -> None:
         """Start using a new value of this peer's restart counter, and fail the operations proposed with the old one."""
         self.incarnation = incarnation
         self.abandon_all()
 
-    def abandon_all(self) -> None:
-        """Fail all pending operations."""
-        for number in self.numbers():
-            self._abandon(number)
+    def abandon_all(self, *, keep_reserved: bool = False) -> None:
+        """Fail the pending operations.
+
+        `keep_reserved` retains session commands, task completions and lock releases, in case this peer rejoins.
+        """
+        for number, pending in list(self.pending.items()):
+            if not (keep_reserved and pending.reserved):
+                self._abandon(number)
 
     def _abandon(self, number: int) -> None:
         pending = self.pending.pop(number)
         self._unsent.pop(number, None)
         self._drain_overflow()
-        if pending.sends_in_doubt:
-            pending.reply(Unknown("the cluster did not respond before the timeout"), 0)
-        else:
-            pending.reply(Refused(pending.timeout_code, _TIMEOUT_MESSAGES[pending.timeout_code]), 0)
+        pending.reply(UNANSWERED if pending.sends_in_doubt else pending.refusal, 0)
 
     def wake_at(self) -> float:
         if self.due == NOW:
-            self.update_due()
+            self._update_due()
         return self.due
 
-    def update_due(self) -> None:
+    def _update_due(self) -> None:
         """Set `due` to the next deadline, resend or end of a pause."""
         while self._deadlines and self._deadlines[0][1] not in self.pending:
             heapq.heappop(self._deadlines)
-        wake = self._deadlines[0][0] if self._deadlines else float("inf")
+        wake = self._deadlines[0][0] if self._deadlines else inf
         if self._target is not None:
             wake = min(wake, max(self._paused_until, 0.0 if self._unsent else self._oldest_sent + RESEND_S))
         self.due = wake
-
-
-_TIMEOUT_MESSAGES = {
-    "no_quorum": "no leader with a quorum was reachable before the timeout; the request was not applied",
-    "overloaded": "the leader's queue is full; the request was not applied; retry later",
-}
-
-
-FORWARD_BYTES = 512 * 1024
-"""The target size of a `Forward` frame, small enough not to delay a heartbeat."""
-
-
-class Forwarder:
-    """Sends pending operations to the leader, which may be this peer.
-
-    Operations are sent in numeric order. Session commands, task completions and lock releases travel in separate
-    messages, because the leader reserves queue space for them. Operations that could not be sent stay pending.
-    """
-
-    send_to_local_leader: Callable[[Sequence[PendingOp], float], None]
-    """Used instead of the network while this peer is the leader. Set by `Peer`."""
-
-    def __init__(
-        self,
-        proposer: Proposer,
-        send: Callable[[PeerId, Message], bool],
-        hit: Callable[[str], object],
-    ) -> None:
-        self._proposer = proposer
-        self._send = send
-        self._hit = hit
-
-    def step(self, leader: PeerId | None, now: float) -> None:
-        """Expire overdue operations and send the unsent ones."""
-        proposer = self._proposer
-        proposer.expire(now)
-        unsent = proposer.unsent(now)
-        if leader == proposer.me and unsent:
-            self.send_to_local_leader(unsent, now)
-        elif leader is not None and unsent:
-            self._forward(unsent, leader, now)
-        proposer.update_due()
-
-    def _forward(self, unsent: Sequence[PendingOp], leader: PeerId, now: float) -> None:
-        """Send operations in numeric order, stopping at the first frame that cannot be queued."""
-        for reserved in (True, False):
-            frame: list[PendingOp] = []
-            size = 0
-            members = [pending for pending in unsent if pending.reserved is reserved]
-            for pending in members:
-                frame.append(pending)
-                size += len(pending.data)
-                if pending is not members[-1] and size < FORWARD_BYTES:
-                    continue
-                self._hit("op.send")
-                work = tuple([op.work for op in frame])
-                if not self._send(leader, Forward([msgspec.Raw(op.data) for op in frame], reserved, work)):
-                    self._proposer.pause(now)
-                    return
-                for sent in frame:
-                    self._proposer.mark_sent(sent, now)
-                frame, size = [], 0

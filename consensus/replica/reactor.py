@@ -20,6 +20,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from quorate.consensus.protocol.events import Event, LockEvent, TaskEvent, ValueEvent
+from quorate.consensus.replica.waiters import Waiters
 from quorate.scheduling.model.task import TERMINAL_STATES, Task, TaskError, TaskId, TaskOptions
 
 TaskCallback = Callable[[Task | None], None]
@@ -61,10 +62,10 @@ class Subscription:
         """Deliver the events of one log entry."""
         after = self.after
         if after is not None:
-            if (indexed[-1].at, indexed[-1].n) <= after:
+            if _position(indexed[-1]) <= after:
                 return
             self.after = None
-            indexed = [item for item in indexed if (item.at, item.n) > after]
+            indexed = [item for item in indexed if _position(item) > after]
         self.sink(indexed)
 
     def expedite(self) -> None:
@@ -72,7 +73,9 @@ class Subscription:
         self._reactor.streams.add(self)
 
     def close(self) -> None:
-        self._reactor.unsubscribe(self)
+        self._reactor.streams.discard(self)
+        if self in self._reactor.subscriptions:
+            self._reactor.subscriptions.remove(self)
 
 
 class Reactor:
@@ -87,9 +90,10 @@ class Reactor:
         """The position and payload size of each buffered event that has a large payload, oldest first."""
         self.buffered_bytes = 0
         self._tail: deque[IndexedEvent] = deque(maxlen=capacity)
-        self._subscriptions: list[Subscription] = []
-        self._waiters: dict[TaskId, list[TaskCallback]] = {}
-        self.waiting = 0
+        self.subscriptions: list[Subscription] = []
+        self.waiters: Waiters[TaskId, Task | None] = Waiters()
+        self.wait = self.waiters.add
+        """Invokes a callback when a task ends, and returns a function that cancels the wait."""
         self.streams: set[Subscription] = set()
         """The subscriptions on which a client waits."""
         self._complete_since = (0, 0)
@@ -111,9 +115,9 @@ class Reactor:
             self._strip_records()
         if self._large:
             self._enforce_byte_limit()
-        for subscription in self._subscriptions.copy():
+        for subscription in self.subscriptions.copy():
             subscription.deliver(indexed)
-        if self._waiters:
+        if self.waiters:
             self._wake(events)
 
     def _strip_records(self) -> None:
@@ -142,37 +146,15 @@ class Reactor:
     def _wake(self, events: Sequence[Event]) -> None:
         for event in events:
             if isinstance(event, TaskEvent) and event.state in TERMINAL_STATES:
-                callbacks = self._waiters.pop(event.task, None)
-                if callbacks is None:
-                    continue
-                self.waiting -= len(callbacks)
-                for callback in callbacks:
+                for callback in self.waiters.pop(event.task, ()):
                     callback(event.record)
 
-    def wait(self, task: TaskId, callback: TaskCallback) -> Callable[[], None]:
-        """Invoke `callback` when the task ends. Return a function that cancels the wait."""
-        self._waiters.setdefault(task, []).append(callback)
-        self.waiting += 1
-
-        def stop() -> None:
-            waiters = self._waiters.get(task)
-            if waiters is None or callback not in waiters:
-                return
-            waiters.remove(callback)
-            self.waiting -= 1
-            if not waiters:
-                del self._waiters[task]
-
-        return stop
-
     def awaited_tasks(self) -> list[TaskId]:
-        return list(self._waiters)
+        return list(self.waiters)
 
     def wake(self, task: TaskId, record: Task | None) -> None:
         """Wake the waiters of a task that a snapshot or fetched history shows to be finished or purged."""
-        callbacks = self._waiters.pop(task, [])
-        self.waiting -= len(callbacks)
-        for callback in callbacks:
+        for callback in self.waiters.pop(task, ()):
             callback(record)
 
     def restart(self, index: int) -> None:
@@ -181,7 +163,7 @@ class Reactor:
         self._large.clear()
         self._unstripped = self.buffered_bytes = 0
         self._complete_since = (index, 1 << 30)
-        for subscription in list(self._subscriptions):
+        for subscription in list(self.subscriptions):
             if subscription.after is None or subscription.after < self._complete_since:
                 subscription.after = None
                 subscription.sink(())
@@ -190,17 +172,12 @@ class Reactor:
         """Subscribe to the events after a position, or to future events if `after` is None."""
         gap = after is not None and after < self._complete_since
         subscription = Subscription(self, after, sink, gap)
-        self._subscriptions.append(subscription)
-        if after is not None:
-            missed = list(islice(self._tail, bisect_right(self._tail, after, key=_position), None))
-            if missed:
-                sink(missed)
+        self.subscriptions.append(subscription)
+        if after is not None and (
+            missed := list(islice(self._tail, bisect_right(self._tail, after, key=_position), None))
+        ):
+            sink(missed)
         return subscription
-
-    def unsubscribe(self, subscription: Subscription) -> None:
-        self.streams.discard(subscription)
-        if subscription in self._subscriptions:
-            self._subscriptions.remove(subscription)
 
 
 def _may_be_large(events: Sequence[Event]) -> bool:

@@ -5,6 +5,7 @@ Invariant: a read uses only an index that was requested after the read began.
 
 from collections import deque
 from collections.abc import Callable
+from math import inf
 
 ReadReply = Callable[[int | None], None]
 """Receives the applied index once the replica has all writes acknowledged before the read, or None on timeout."""
@@ -12,7 +13,6 @@ ReadReply = Callable[[int | None], None]
 RETRY_S = 0.02
 REQUEST_TIMEOUT_S = 1.0
 """The time after which a ReadIndex request is considered lost."""
-NEVER = float("inf")
 
 
 class ReadBatch:
@@ -20,7 +20,7 @@ class ReadBatch:
 
     def __init__(self) -> None:
         self.reads: list[tuple[float, ReadReply]] = []
-        self.deadline = NEVER
+        self.deadline = inf
         """The earliest deadline in the batch."""
 
     def add(self, deadline: float, reply: ReadReply) -> None:
@@ -31,7 +31,7 @@ class ReadBatch:
         """Remove the expired reads and return their callbacks."""
         expired = [reply for deadline, reply in self.reads if deadline <= now]
         self.reads = [read for read in self.reads if read[0] > now]
-        self.deadline = min([deadline for deadline, _ in self.reads], default=NEVER)
+        self.deadline = min([deadline for deadline, _ in self.reads], default=inf)
         return expired
 
 

@@ -1,28 +1,30 @@
 """One peer's copy of the replicated state, with the operations to write and read it.
 
-A write follows this path: `Replica.propose`, `Forwarder.step`, `Leader.append_batch`, `Raft.propose` and, once the
+A write follows this path: `Replica.propose`, `Proposer.step`, `Leader.append_batch`, `Raft.propose` and, once the
 entry is committed, `Peer.apply`.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import partial
 from math import inf
+from typing import Any
 
 from quorate.consensus.fsm import SnapshotRestore, StateMachine
-from quorate.consensus.fsm.snapshot import CorruptStateError
+from quorate.consensus.fsm.records.core import PeerSession
 from quorate.consensus.protocol import codec
 from quorate.consensus.protocol.bounds import TOKEN_CEILING, counter_ceiling, time_ceiling_ms
 from quorate.consensus.protocol.commands import Refused
 from quorate.consensus.protocol.messages import Message
 from quorate.consensus.protocol.ports import MAX_FRAME_BYTES, PeerId, Ports
 from quorate.consensus.raft import Raft, StartupRecovery
+from quorate.consensus.raft.apply import Apply
 from quorate.consensus.raft.snapshot_install import SnapshotSink
 from quorate.consensus.replica.blobs import BlobStore
 from quorate.consensus.replica.cluster_time import ClusterTime
 from quorate.consensus.replica.divergence import DivergenceDetector
 from quorate.consensus.replica.history import HistoryBackfill, HistoryGatedSnapshot, find_task
 from quorate.consensus.replica.keepalives import ClientRenewals, KeepaliveSender
-from quorate.consensus.replica.proposer import Forwarder, Proposer, Reply
+from quorate.consensus.replica.proposer import Proposer, Reply
 from quorate.consensus.replica.reactor import Reactor
 from quorate.consensus.replica.reads import LinearizableReads, ReadReply
 from quorate.consensus.replica.settings import PeerSettings
@@ -36,6 +38,7 @@ from quorate.scheduling.placement.score import PeerLoad
 
 MAX_REASON_LENGTH = 300
 """The reason for rejecting a frame can quote its contents, so it is shortened."""
+MAX_LEADER_SILENCE_S = 1.0
 DISK_HUNG = Refused("disk_hung", "this peer's data disk is not completing writes; use another peer")
 
 
@@ -50,17 +53,13 @@ class Replica:
         can_apply: Returns False to pause applying entries.
     """
 
+    handlers: Mapping[type, Callable[[PeerId, Any], object]]
+    """The handler of each message type. Set by `Peer`."""
     on_snapshot_installed: Callable[[StateMachine], None]
     """Called after the leader's snapshot has replaced the state machine. Set by `Peer`."""
 
     def __init__(
-        self,
-        settings: PeerSettings,
-        ports: Ports,
-        *,
-        bootstrap: bool,
-        apply: Callable[[int, int, bytes], None],
-        can_apply: Callable[[], bool],
+        self, settings: PeerSettings, ports: Ports, apply: Apply, can_apply: Callable[[], bool], *, bootstrap: bool
     ) -> None:
         self.settings = settings
         self.ports = ports
@@ -82,11 +81,10 @@ class Replica:
         self.stopping = False
         self.retirement: Refused | None = None
         """The answer to all requests once this peer's cluster was superseded or its log was contradicted."""
-        self._restore: SnapshotRestore | None = None
         self._shard_tag = settings.shard_tag
-        self._restored: StateMachine | None = None
         self._shrunk_bytes = 0
         """The size of the state below which the latest snapshot consists mostly of deleted data."""
+        self.divergence = DivergenceDetector(self)
         self.raft: Raft = Raft(
             me=settings.me,
             listed=settings.voters,
@@ -100,19 +98,12 @@ class Replica:
             apply=apply,
             can_apply=can_apply,
             begin_snapshot=self._begin_snapshot,
-            snapshot_sink=SnapshotSink(
-                self._begin_restore,
-                self._feed_restore,
-                self._verify_restore,
-                self._finish_install,
-                self._reject_install,
-            ),
+            snapshot_sink=SnapshotSink(SnapshotRestore, self._verify_restore, self._install, self.reject_frame),
             state_hash=lambda: self.divergence.latest,
-            on_hashes=lambda *hashes: self.divergence.compare(*hashes),  # noqa: PLW0108 - created below
+            on_hashes=self.divergence.compare,
             force_bootstrap=bootstrap,
             failpoints=ports.failpoints,
         )
-        self.divergence: DivergenceDetector = DivergenceDetector(settings, self.raft, self.send, ports.failpoints)
         self.reads = LinearizableReads(self.raft.read_index, settings.pending_reads)
         self.keepalives = KeepaliveSender(self.raft, self.ticker, self.send)
 
@@ -130,21 +121,21 @@ class Replica:
             self.reactor.restart(recovery.snapshot_index)
         self.proposer = Proposer(settings.me, recovery.incarnation, settings.pending_ops, lambda: self.machine.level)
         self.propose, self.propose_reserved = self.proposer.propose, self.proposer.propose_reserved
-        self.forwarder = Forwarder(self.proposer, self.send, ports.failpoints.hit)
-        self.backfill = HistoryBackfill(
-            settings, ports, self.raft, self.reactor, self.ticker, self._get_machine, self.send
-        )
+        self.backfill = HistoryBackfill(self)
         self.blobs = BlobStore(self)
         self.proposer.wait_for_blobs = self.blobs.hold
-        self.raft.guard_voters(self.blobs.allows_voters)
-        self.raft.watch_other_writes(self.backfill.write_due_at)
+        self.raft.confchange.allows_voters = self.blobs.allows_voters
+        self.raft.disk_watchdog.other_write_due_at = self.backfill.write_due_at
         self.raft.when_members_change(self.ticker.request_tick)
         return recovery
 
     def send(self, to: PeerId, message: Message) -> bool:
-        """Send a message to another peer. Return False if it was dropped."""
+        """Send a message, or handle it at once if it is for this peer. Return False if it was dropped."""
         if self.retirement:
             return False
+        if to == self.settings.me:
+            self.handlers[type(message)](to, message)
+            return True
         frame = codec.encode_message(message)
         # A reply can repeat data from another peer, which must not be able to make the transport raise.
         return len(frame) <= MAX_FRAME_BYTES and self.ports.network.send(to, frame)
@@ -181,34 +172,28 @@ class Replica:
             self.raft.disconnected(peer)
         self.proposer.abandon_all()
         self.keepalives.abandon_all()
-        self.reads.expire(float("inf"))
+        self.reads.expire(inf)
 
     # --- writes
 
-    def reject_submission_if_unavailable(self, reply: Reply) -> bool:
-        """Reply with a rejection and return True if this peer accepts no writes or its disk is nearly full."""
-        if self.reject_write_if_unavailable(reply):
-            return True
-        if self.ports.disk.free_bytes() < self.settings.free_space_floor_bytes:
-            reply(Refused("disk_full", "this peer's data disk is nearly full; free some space or use another peer"), 0)
-            return True
-        return False
+    def reject_if_unavailable(self, reply: Reply, *, needs_space: bool = False) -> bool:
+        """Reply with a rejection and return True if this peer is superseded, diverged, stopping or stalled.
 
-    def reject_write_if_unavailable(self, reply: Reply) -> bool:
-        """Reply with a rejection and return True if this peer is stopping, stalled, diverged or superseded."""
+        With `needs_space`, the same applies if its disk is nearly full.
+        """
         if self.retirement:
             reply(self.retirement, 0)
-            return True
-        if self.divergence.quarantined:
+        elif self.divergence.quarantined:
             reply(Refused("quarantined", self.divergence.quarantined), 0)
-            return True
-        if self.stopping:
+        elif self.stopping:
             reply(Refused("stopping", "this peer is shutting down; use another peer"), 0)
-            return True
-        if self.is_stalled_follower:
+        elif self.is_stalled_follower:
             reply(DISK_HUNG, 0)
-            return True
-        return False
+        elif needs_space and self.ports.disk.free_bytes() < self.settings.free_space_floor_bytes:
+            reply(Refused("disk_full", "this peer's data disk is nearly full; free some space or use another peer"), 0)
+        else:
+            return False
+        return True
 
     # --- reads
 
@@ -229,6 +214,15 @@ class Replica:
             and not (self.divergence.quarantined or self.retirement)
         )
 
+    def has_responsive_leader(self, now: float) -> bool:
+        """Return whether a leader is known, and this peer heard from it or from a quorum within the last second."""
+        return self.raft.leader is not None and now - self.raft.leader_contact <= MAX_LEADER_SILENCE_S
+
+    def own_session(self) -> PeerSession | None:
+        """Return the session of this process in the local state."""
+        session = self.machine.sessions.get(self.settings.me)
+        return session if session is not None and session.incarnation == self.proposer.incarnation else None
+
     def age_s(self) -> float:
         """Return an upper bound of the time since this replica's state was current, or infinity if there is none.
 
@@ -243,14 +237,6 @@ class Replica:
         if not self.machine.stamp or entry_age_ms + self.settings.max_skew_ms < uptime_s * 1000:
             return inf
         return max(uptime_s, entry_age_ms / 1000)
-
-    def step_reads(self, leader: PeerId | None, now: float) -> None:
-        """Answer the linearizable reads that the leader has confirmed.
-
-        Reads can ask for finished tasks, so they wait while this peer is fetching missing task history.
-        """
-        self.reads.has_leader = leader is not None
-        self.reads.step(now, self.raft.applied_index if self.history_complete else 0)
 
     def find(self, task: TaskId) -> Task | None:
         """Look up an active or finished task in the local state and history."""
@@ -287,25 +273,11 @@ class Replica:
         """
         if self._shrunk_bytes > 0 and self.machine.approximate_bytes < self._shrunk_bytes:
             self._shrunk_bytes = 0
-            self.raft.snapshot_now()
+            self.raft.compaction.request_snapshot()
 
-    def _begin_restore(self) -> None:
-        self._restore = SnapshotRestore()
-
-    def _feed_restore(self, chunk: bytes) -> None:
-        assert self._restore is not None
-        try:
-            self._restore.feed(chunk)
-        except CorruptStateError as error:
-            raise InvalidSnapshotError(str(error)) from error
-
-    def _verify_restore(self, header: SnapshotHeader) -> None:
-        """Check that the log can continue from the restored state."""
-        assert self._restore is not None
-        try:
-            machine = self._restore.finish()
-        except CorruptStateError as error:
-            raise InvalidSnapshotError(str(error)) from error
+    def _verify_restore(self, restore: SnapshotRestore, header: SnapshotHeader) -> StateMachine:
+        """Return the restored state, after checking that the log can continue from it."""
+        machine = restore.finish()
         if machine.index > header.index:
             raise InvalidSnapshotError(f"the snapshot for index {header.index} has the state at index {machine.index}")
         wall_ms = self.ports.clock.wall_ms()
@@ -316,24 +288,19 @@ class Replica:
             or machine.highest_counter(FencingToken) > TOKEN_CEILING
         ):
             raise InvalidSnapshotError(f"the snapshot for index {header.index} has an implausible clock or counter")
-        self._restore, self._restored = None, machine
+        return machine
 
-    def _reject_install(self, sender: PeerId, reason: str) -> None:
-        self._restore = None
-        self.reject_frame(sender, reason)
-
-    def _finish_install(self, index: int, _term: int) -> None:
+    def _install(self, machine: StateMachine, index: int) -> None:
         """Switch to the state from the leader's snapshot.
 
         A snapshot emits no events, so every waiting request is checked against the new state.
         """
-        assert self._restored is not None
         unfinished = [task for task in self.reactor.awaited_tasks() if task in self.machine.tasks]
-        self.machine, self._restored = self._restored, None
+        self.machine = machine
         self._record_snapshot_size()
         self.reactor.restart(index)
         proposer = self.proposer
-        for number in proposer.numbers():
+        for number in list(proposer.pending):
             outcome = self.machine.recorded(proposer.me, proposer.incarnation, number)
             if outcome is not None:
                 proposer.on_applied(number, outcome, index)

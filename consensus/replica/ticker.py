@@ -8,9 +8,11 @@ Invariants:
   harmless.
 """
 
-from typing import Protocol
+from collections.abc import Callable
+from math import inf
+from typing import NamedTuple, Protocol
 
-NOW = float("-inf")
+NOW = -inf
 
 
 class Tickable(Protocol):
@@ -18,7 +20,9 @@ class Tickable(Protocol):
 
     def step(self, now: float) -> None: ...
 
-    def wake_at(self) -> float: ...
+    def wake_at(self) -> float:
+        """Return the time of the component's next timer."""
+        return inf
 
 
 class Ticker:
@@ -28,9 +32,6 @@ class Ticker:
         self.due = NOW
         """The monotonic time at which the next tick is due."""
         self._requested = False
-        self._first: tuple[Tickable, ...] = ()
-        self._last: tuple[Tickable, ...] = ()
-        self.parts: tuple[Tickable, ...] = ()
 
     def register(self, first: tuple[Tickable, ...], last: tuple[Tickable, ...]) -> None:
         """Register the components.
@@ -66,3 +67,35 @@ class Ticker:
 
     def _earliest_wake(self) -> float:
         return min([part.wake_at() for part in self.parts])
+
+
+class Wait(NamedTuple):
+    is_ready: Callable[[], bool]
+    deadline: float
+    proceed: Callable[[], object]
+    time_out: Callable[[], object]
+
+
+class WaitList:
+    """Requests that wait for a condition, which is checked in every step until their deadlines."""
+
+    def __init__(self, ticker: Ticker) -> None:
+        self._ticker = ticker
+        self.waits: list[Wait] = []
+
+    def add(self, wait: Wait) -> None:
+        self.waits.append(wait)
+        self._ticker.request_tick()
+
+    def step(self, now: float) -> None:
+        waits, self.waits = self.waits, []
+        for wait in waits:
+            if wait.is_ready():
+                wait.proceed()
+            elif now >= wait.deadline:
+                wait.time_out()
+            else:
+                self.add(wait)
+
+    def wake_at(self) -> float:
+        return min([wait.deadline for wait in self.waits]) if self.waits else inf

@@ -5,13 +5,10 @@ so a client can resume waiting on another peer with the same key.
 """
 
 from collections.abc import Callable, Sequence
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from quorate.consensus.fsm import StateMachine
 from quorate.consensus.protocol.events import BarrierEvent, Event, LockEvent
-
-NON_FINAL_EVENTS = frozenset({"proclaimed"})
-"""The event kinds that do not end a wait."""
 
 
 class WaitResult(NamedTuple):
@@ -26,31 +23,48 @@ GRANTED = WaitResult("granted")
 GONE = WaitResult("lost", "the request no longer exists")
 
 
-class CoordinationWaiters:
-    def __init__(self, machine: Callable[[], StateMachine], hit: Callable[[str], object]) -> None:
-        self._machine = machine
-        self._hit = hit
-        self.by_request: dict[int, list[WaitCallback]] = {}
+K = TypeVar("K")
+V = TypeVar("V")
+
+
+class Waiters(dict[K, list[Callable[[V], None]]]):
+    """The callbacks that wait for each key."""
 
     @property
     def waiting(self) -> int:
-        return len(self.by_request)
+        return sum(map(len, self.values()))
+
+    def add(self, key: K, callback: Callable[[V], None]) -> Callable[[], None]:
+        """Register a callback, and return a function that removes it."""
+        self.setdefault(key, []).append(callback)
+
+        def remove() -> None:
+            if callback in self.get(key, ()):
+                self[key].remove(callback)
+                if not self[key]:
+                    del self[key]
+
+        return remove
+
+
+class CoordinationWaiters(Waiters[int, WaitResult]):
+    def __init__(self, machine: Callable[[], StateMachine], hit: Callable[[str], object]) -> None:
+        self._machine = machine
+        self._hit = hit
 
     def wait(self, request: int, callback: WaitCallback) -> Callable[[], None]:
         """Wait for the lock request, barrier generation or vote with this number.
 
         `callback` is invoked once, immediately if the result is known. Return a function that cancels the wait.
         """
-        result = self._current_result(request)
-        if result is not None:
+        if (result := self._current_result(request)) is not None:
             callback(result)
             return lambda: None
-        self.by_request.setdefault(request, []).append(callback)
-        return lambda: self._stop(request, callback)
+        return self.add(request, callback)
 
     def on_events(self, events: Sequence[Event]) -> None:
         for event in events:
-            if isinstance(event, LockEvent) and event.request in self.by_request and event.kind not in NON_FINAL_EVENTS:
+            if isinstance(event, LockEvent) and event.request in self and event.kind != "proclaimed":
                 if event.kind != "granted":
                     self._wake(event.request, WaitResult(event.kind, event.detail))
                 elif event.last:
@@ -60,9 +74,8 @@ class CoordinationWaiters:
 
     def resync(self) -> None:
         """Wake the requests whose wait has ended according to a newly installed snapshot, which emits no events."""
-        for request in list(self.by_request):
-            result = self._current_result(request)
-            if result is not None:
+        for request in list(self):
+            if (result := self._current_result(request)) is not None:
                 self._wake(request, result)
 
     def _current_result(self, request: int) -> WaitResult | None:
@@ -75,13 +88,6 @@ class CoordinationWaiters:
         return GRANTED if coordination.is_fully_granted(request) else None
 
     def _wake(self, request: int, result: WaitResult) -> None:
-        for callback in self.by_request.pop(request, []):
+        for callback in self.pop(request, []):
             self._hit("waiter.wake")
             callback(result)
-
-    def _stop(self, request: int, callback: WaitCallback) -> None:
-        waiters = self.by_request.get(request)
-        if waiters is not None and callback in waiters:
-            waiters.remove(callback)
-            if not waiters:
-                del self.by_request[request]

@@ -11,7 +11,6 @@ Invariants:
 """
 
 import hashlib
-import struct
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Protocol
 from zlib import crc32
@@ -21,13 +20,12 @@ import msgspec
 from quorate.consensus.protocol.codec import DECODE_ERRORS
 from quorate.consensus.protocol.lineage import Lineage
 from quorate.consensus.protocol.messages import BlobChunk
+from quorate.consensus.storage.snapshot import FRAME, MAX_FRAME_PAYLOAD, encode_frame
 from quorate.scheduling.model.task import Task
 
 MAGIC = b"QRTSAVE1"
 VERSION = 1
 _HEADER, _STATE, _ROWS, _END, _BLOB = 1, 2, 3, 4, 5
-_FRAME = struct.Struct("<IIB")
-MAX_PAYLOAD = 64 * 1024 * 1024
 
 
 class InvalidBackupError(Exception):
@@ -47,24 +45,10 @@ class BackupHeader(msgspec.Struct, frozen=True, array_like=True):
     lineage: Lineage = Lineage()
 
 
-class BackupState(msgspec.Struct, frozen=True):
-    """A byte range of the embedded snapshot file."""
+BackupPart = BackupHeader | bytes | list[Task] | BlobChunk
+"""The header, a byte range of the snapshot file, a page of finished tasks in order of completion, or part of a blob."""
 
-    data: bytes
-
-
-class BackupRows(msgspec.Struct, frozen=True):
-    """A page of finished tasks in a backup, in the order in which they finished."""
-
-    rows: list[Task]
-
-
-BackupPart = BackupHeader | BackupState | BackupRows | BlobChunk
-
-_encoder = msgspec.msgpack.Encoder()
-_header = msgspec.msgpack.Decoder(BackupHeader)
-_blob = msgspec.msgpack.Decoder(BlobChunk)
-_rows = msgspec.msgpack.Decoder(list[Task])
+_PART_TYPES = {_HEADER: BackupHeader, _ROWS: list[Task], _BLOB: BlobChunk}
 
 
 def write(
@@ -75,17 +59,17 @@ def write(
     yield MAGIC
 
     def framed(kind: int, payload: bytes) -> bytes:
-        frame = _FRAME.pack(len(payload), crc32(payload, kind), kind) + payload
+        frame = encode_frame(kind, payload)
         digest.update(frame)
         return frame
 
-    yield framed(_HEADER, _encoder.encode(header))
+    yield framed(_HEADER, msgspec.msgpack.encode(header))
     for data in state:
         yield framed(_STATE, data)
     for rows in pages:
-        yield framed(_ROWS, _encoder.encode(rows))
+        yield framed(_ROWS, msgspec.msgpack.encode(rows))
     for chunk in blobs:
-        yield framed(_BLOB, _encoder.encode(chunk)) if chunk.data else b""
+        yield framed(_BLOB, msgspec.msgpack.encode(chunk)) if chunk.data else b""
     yield framed(_END, digest.digest())
 
 
@@ -99,11 +83,9 @@ def read(file: Readable) -> Iterator[BackupPart]:
     Raises:
         InvalidBackupError: The backup is incomplete or corrupt.
     """
-    digest = hashlib.blake2b(digest_size=32)
-    magic = file.read(len(MAGIC))
-    if magic != MAGIC:
+    digest = hashlib.blake2b(MAGIC, digest_size=32)
+    if file.read(len(MAGIC)) != MAGIC:
         raise InvalidBackupError("the file is not a Quorate backup")
-    digest.update(magic)
     offset, has_header = len(MAGIC), False
     while True:
         kind, frame, payload = _next_frame(file, offset)
@@ -121,11 +103,11 @@ def read(file: Readable) -> Iterator[BackupPart]:
 
 
 def _next_frame(file: Readable, offset: int) -> tuple[int, bytes, bytes]:
-    frame = file.read(_FRAME.size)
-    if len(frame) < _FRAME.size:
+    frame = file.read(FRAME.size)
+    if len(frame) < FRAME.size:
         raise InvalidBackupError(f"the backup is truncated at offset {offset}")
-    length, check, kind = _FRAME.unpack(frame)
-    if length > MAX_PAYLOAD:
+    length, check, kind = FRAME.unpack(frame)
+    if length > MAX_FRAME_PAYLOAD:
         raise InvalidBackupError(f"the backup is corrupt: it has an invalid frame length at offset {offset}")
     payload = file.read(length)
     if len(payload) < length or crc32(payload, kind) != check:
@@ -134,21 +116,15 @@ def _next_frame(file: Readable, offset: int) -> tuple[int, bytes, bytes]:
 
 
 def _decode_part(kind: int, payload: bytes, offset: int) -> BackupPart:
+    if kind == _STATE:
+        return payload
+    if kind not in _PART_TYPES:
+        raise InvalidBackupError(f"the frame before offset {offset} has an unknown type")
     try:
-        if kind == _HEADER:
-            header = _header.decode(payload)
-            if header.version != VERSION:
-                raise InvalidBackupError(
-                    f"backup format {header.version} is not supported (expected {VERSION}); use the "
-                    "version of Quorate that wrote it"
-                )
-            return header
-        if kind == _STATE:
-            return BackupState(payload)
-        if kind == _BLOB:
-            return _blob.decode(payload)
-        if kind == _ROWS:
-            return BackupRows(_rows.decode(payload))
+        part: BackupPart = msgspec.msgpack.decode(payload, type=_PART_TYPES[kind])
     except DECODE_ERRORS as error:
         raise InvalidBackupError(f"the frame before offset {offset} cannot be read: {error}") from error
-    raise InvalidBackupError(f"the frame before offset {offset} has an unknown type")
+    if isinstance(part, BackupHeader) and part.version != VERSION:
+        advice = "use the version of Quorate that wrote it"
+        raise InvalidBackupError(f"backup format {part.version} is not supported (expected {VERSION}); {advice}")
+    return part

@@ -12,6 +12,7 @@ Invariants:
 import struct
 from collections import deque
 from collections.abc import Iterator
+from functools import partial
 from zlib import crc32
 
 import msgspec
@@ -21,12 +22,13 @@ from quorate.consensus.protocol.bounds import Index, Term
 from quorate.consensus.protocol.codec import DECODE_ERRORS
 from quorate.consensus.protocol.members import RaftConfig
 from quorate.consensus.protocol.ports import Disk
+from quorate.consensus.storage.files import file_number
 
 MAGIC = b"QRTSNAP1"
 PREFIX = "snapshot-"
 INCOMING = "incoming-"
 _HEADER, _CHUNK, _END = 1, 2, 3
-_FRAME = struct.Struct("<IIB")
+FRAME = struct.Struct("<IIB")
 MAX_FRAME_PAYLOAD = 64 * 1024 * 1024
 READ_BYTES = 1024 * 1024
 
@@ -44,20 +46,12 @@ class SnapshotHeader(msgspec.Struct, frozen=True, array_like=True):
     config: RaftConfig
 
 
-_encoder = msgspec.msgpack.Encoder()
-_decoder = msgspec.msgpack.Decoder(SnapshotHeader)
-
-
 def snapshot_name(index: int) -> str:
     return f"{PREFIX}{index:016x}"
 
 
-def snapshot_index(name: str) -> int | None:
-    """Return the log index in a snapshot's file name, or None for any other file."""
-    digits = name.removeprefix(PREFIX)
-    if digits == name or len(digits) != 16 or set(digits) - set("0123456789abcdef"):
-        return None
-    return int(digits, 16)
+snapshot_index = partial(file_number, PREFIX)
+"""Returns the log index in a snapshot's file name, or None for any other file."""
 
 
 class SnapshotWriter:
@@ -68,13 +62,13 @@ class SnapshotWriter:
         self.size = 0
 
     def begin(self, header: SnapshotHeader) -> bytes:
-        return self._count(MAGIC + _frame(_HEADER, _encoder.encode(header)))
+        return self._count(MAGIC + encode_frame(_HEADER, msgspec.msgpack.encode(header)))
 
     def chunk(self, data: bytes) -> bytes:
-        return self._count(_frame(_CHUNK, data))
+        return self._count(encode_frame(_CHUNK, data))
 
     def end(self) -> bytes:
-        return self._count(_frame(_END, self._digest.digest()))
+        return self._count(encode_frame(_END, self._digest.digest()))
 
     def _count(self, data: bytes) -> bytes:
         self._digest.update(data)
@@ -82,13 +76,13 @@ class SnapshotWriter:
         return data
 
 
-def _frame(kind: int, payload: bytes) -> bytes:
-    return _FRAME.pack(len(payload), crc32(payload, kind), kind) + payload
+def encode_frame(kind: int, payload: bytes) -> bytes:
+    return FRAME.pack(len(payload), crc32(payload, kind), kind) + payload
 
 
 def _decode_header(payload: bytes) -> SnapshotHeader:
     try:
-        header = _decoder.decode(payload)
+        header = msgspec.msgpack.decode(payload, type=SnapshotHeader)
     except DECODE_ERRORS as error:
         raise InvalidSnapshotError(f"the snapshot has an invalid header: {error}") from None
     if header.config.index > header.index or not header.config.voters:
@@ -105,29 +99,27 @@ class SnapshotParser:
         self._digest = xxh3_128()
         self._buffer = bytearray()
         self._offset = 0
-        self._magic_seen = False
 
     def feed(self, data: bytes) -> list[bytes]:
         self._buffer += data
         chunks: list[bytes] = []
-        if not self._magic_seen:
+        if not self._offset:
             if len(self._buffer) < len(MAGIC):
                 return chunks
             if not self._buffer.startswith(MAGIC):
                 raise InvalidSnapshotError("the file is not a Quorate snapshot")
             self._consume(len(MAGIC))
-            self._magic_seen = True
-        while len(self._buffer) >= _FRAME.size:
-            length, check, kind = _FRAME.unpack_from(self._buffer)
+        while len(self._buffer) >= FRAME.size:
+            length, check, kind = FRAME.unpack_from(self._buffer)
             if length > MAX_FRAME_PAYLOAD or self.complete:
                 raise InvalidSnapshotError(f"the snapshot has an invalid frame at offset {self._offset}")
-            if len(self._buffer) < _FRAME.size + length:
+            if len(self._buffer) < FRAME.size + length:
                 break
-            payload = bytes(self._buffer[_FRAME.size : _FRAME.size + length])
+            payload = bytes(self._buffer[FRAME.size : FRAME.size + length])
             if crc32(payload, kind) != check:
                 raise InvalidSnapshotError(f"the frame at offset {self._offset} fails its checksum")
             self._frame(kind, payload, chunks)
-            self._consume(_FRAME.size + length)
+            self._consume(FRAME.size + length)
         return chunks
 
     def _frame(self, kind: int, payload: bytes, chunks: list[bytes]) -> None:

@@ -10,12 +10,12 @@ Invariants:
 """
 
 import functools
-from collections.abc import Sequence
 
 import msgspec
 
 from quorate.consensus.protocol.failpoints import NO_FAILPOINTS, Failpoints
 from quorate.consensus.protocol.ports import Create, DiskOp, Remove, Write
+from quorate.consensus.storage.files import file_number
 from quorate.consensus.storage.wal_format import (
     COMMIT,
     ENTRY,
@@ -40,13 +40,8 @@ def segment_name(number: int) -> str:
     return f"{PREFIX}{number:016x}"
 
 
-@functools.lru_cache(maxsize=256)
-def segment_number(name: str) -> int | None:
-    """Return the number of a segment file, or None for any other file. Cached because every flush calls it."""
-    digits = name.removeprefix(PREFIX)
-    if digits == name or len(digits) != 16 or set(digits) - set("0123456789abcdef"):
-        return None
-    return int(digits, 16)
+segment_number = functools.partial(file_number, PREFIX)
+"""Returns the number of a segment file, or None for any other file."""
 
 
 class Segment(msgspec.Struct, frozen=True):
@@ -88,7 +83,7 @@ class WriteAheadLog:
         self._cluster = cluster
         self._disk = disk
         self._segment_bytes = segment_bytes
-        self._segments = list(tail.segments)
+        self.segments = list(tail.segments)
         self._last_index, self._last_term = tail.last_index, tail.last_term
         self.term, self.vote = tail.term, tail.vote
         self.mark = tail.mark
@@ -98,7 +93,7 @@ class WriteAheadLog:
         self._ops: list[DiskOp] = [*tail.rewrites, *(Remove(name) for name in tail.stale)]
         self._buffer: list[bytes] = []
         self._buffer_at = 0
-        self._number = self._segments[-1].number if self._segments else 0
+        self._number = self.segments[-1].number if self.segments else 0
         self._offset = tail.end
         self._capacity = 0
         self._preallocated = 0
@@ -174,7 +169,7 @@ class WriteAheadLog:
         self._buffer_at, self._offset = 0, SECTOR
         self._number = number
         self._next_number = number + 1
-        self._segments.append(Segment(number, self._last_index))
+        self.segments.append(Segment(number, self._last_index))
 
     def _close_buffer(self) -> None:
         if self._buffer:
@@ -215,13 +210,9 @@ class WriteAheadLog:
     def drop_to(self, index: int) -> list[DiskOp]:
         """Return operations that delete the segments with no entries after `index`."""
         obsolete = 0
-        while obsolete + 1 < len(self._segments) and self._segments[obsolete + 1].last_index <= index:
+        while obsolete + 1 < len(self.segments) and self.segments[obsolete + 1].last_index <= index:
             obsolete += 1
         if obsolete:
             self._hit("wal.trim")
-        dropped, self._segments = self._segments[:obsolete], self._segments[obsolete:]
+        dropped, self.segments = self.segments[:obsolete], self.segments[obsolete:]
         return [Remove(segment_name(segment.number)) for segment in dropped]
-
-    @property
-    def segments(self) -> Sequence[Segment]:
-        return self._segments

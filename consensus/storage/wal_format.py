@@ -60,11 +60,8 @@ def record_bytes(payload_bytes: int) -> int:
 
 def encode_record(kind: int, payload: bytes, at: Position, mark: Position) -> bytes:
     check = crc32(payload)
-    mask = 0
-    if len(payload) > SECTOR:
-        mask = _mask_for(payload, at & 0xFFFFFFFF)
-        if mask:
-            payload = payload.translate(_xor_table(mask))
+    if mask := _mask_for(payload, at & 0xFFFFFFFF) if _ZERO_SECTOR in payload else 0:
+        payload = payload.translate(_xor_table(mask))
     rest = _REST.pack(kind, mask, check, mark)
     length = len(payload)
     head = _LENGTH_AND_CHECK.pack(length, _header_check(at, length, rest))
@@ -80,8 +77,6 @@ def _mask_for(payload: bytes, offset: int) -> int:
 
     Recovery would mistake an all-zero sector for one that was never written.
     """
-    if _ZERO_SECTOR not in payload:
-        return 0
     first = -(offset + HEADER_BYTES) % SECTOR
     inner = [payload[at : at + SECTOR] for at in range(first, len(payload) - SECTOR + 1, SECTOR)]
     if _ZERO_SECTOR not in inner:
@@ -114,9 +109,7 @@ class CorruptRecord(msgspec.Struct, frozen=True):
 def read_record(data: bytes, segment: int, offset: int) -> WalRecord | MissingRecord | CorruptRecord:
     """Parse the record at `offset` in a segment."""
     head_end = offset + HEADER_BYTES
-    if head_end > len(data):
-        return MissingRecord(not data[offset:].strip(b"\0"))
-    if _has_zero_sector(data, offset, head_end):
+    if head_end > len(data) or _has_zero_sector(data, offset, head_end):
         return MissingRecord(not data[offset:].strip(b"\0"))
     length, header_check = _LENGTH_AND_CHECK.unpack_from(data, offset)
     rest = data[offset + 8 : head_end]
@@ -179,13 +172,11 @@ class SegmentHeader(msgspec.Struct, frozen=True, array_like=True):
     vote: str | None
 
 
-_encoder = msgspec.msgpack.Encoder()
-_decoder = msgspec.msgpack.Decoder(SegmentHeader)
 _HEADER_PREFIX = struct.Struct("<8sIIQ")
 
 
 def encode_header(header: SegmentHeader) -> bytes:
-    payload = _encoder.encode(header)
+    payload = msgspec.msgpack.encode(header)
     capacity = SECTOR - _HEADER_PREFIX.size
     if len(payload) > capacity:
         raise ValueError(f"the cluster and peer names are too long for a WAL segment header: {header.cluster!r}")
@@ -207,7 +198,7 @@ def read_header(data: bytes, segment: int) -> SegmentHeader | MissingRecord | Co
     if magic != MAGIC or number != segment or _file_check(length, segment, filled) != check:
         return CorruptRecord("the header of the file fails its checksum")
     try:
-        header = _decoder.decode(filled[:length])
+        header = msgspec.msgpack.decode(filled[:length], type=SegmentHeader)
     except DECODE_ERRORS as error:
         return CorruptRecord(f"the header of the file is invalid: {error}")
     return header if header.segment == segment else CorruptRecord("the header of the file names another segment")

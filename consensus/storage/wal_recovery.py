@@ -24,6 +24,7 @@ from quorate.consensus.storage.wal_format import (
     TRUNCATE,
     VOTE,
     CorruptRecord,
+    MissingRecord,
     Position,
     SegmentHeader,
     WalRecord,
@@ -64,8 +65,6 @@ class RecoveredLog(msgspec.Struct):
     """The term of the entry that precedes `entries`."""
     entries: list[Entry]
     tail: WalTail
-    dropped_bytes: int
-    """The size of the discarded torn write, or 0."""
     commit_index: int = 0
     """The highest index that the log records as committed. The previous process may have known of a higher one."""
 
@@ -99,16 +98,14 @@ def recover(disk: Disk, cluster: str, disk_id: str, covered: int, flushed: Posit
     files = {file.number: file for file in _read(disk, names)}
     for file in files.values():
         _check_owner(file, cluster, disk_id)
-    chain, dropped = _newest_chain(files, covered, flushed)
+    chain = _newest_chain(files, covered, flushed)
     if not chain and not flushed:
         highest = max((segment_number(name) or 0 for name in names), default=0)
         tail = msgspec.structs.replace(EMPTY, next_number=highest + 1, stale=tuple(names))
-        return RecoveredLog(EMPTY.last_index, EMPTY.last_term, [], tail, dropped)
+        return RecoveredLog(EMPTY.last_index, EMPTY.last_term, [], tail)
     if not chain or chain[-1].number < segment_of(flushed):
         raise CorruptWalError(segment_name(segment_of(flushed)), 0, "a flushed segment is missing or empty")
-    recovered = _WalReplay(chain, names, flushed).run()
-    recovered.dropped_bytes += dropped
-    return recovered
+    return _WalReplay(chain, names, flushed).run()
 
 
 def _read(disk: Disk, names: list[str]) -> Iterator[_SegmentFile]:
@@ -125,28 +122,26 @@ def _read(disk: Disk, names: list[str]) -> Iterator[_SegmentFile]:
             raise CorruptWalError(name, 0, "the segment header is missing")
 
 
-def _newest_chain(files: dict[int, _SegmentFile], covered: int, flushed: Position) -> tuple[list[_SegmentFile], int]:
-    """Return the newest unbroken sequence of segments, oldest first, and the number of bytes discarded after it.
+def _newest_chain(files: dict[int, _SegmentFile], covered: int, flushed: Position) -> list[_SegmentFile]:
+    """Return the newest unbroken sequence of segments, oldest first.
 
     A crash during a write can leave a segment whose predecessor has no header. Such a segment was never flushed, so it
     is discarded.
     """
-    dropped = 0
     left = dict(files)
     while left:
         chain = [left.pop(max(left))]
         while chain[0].header.previous in left:
             chain.insert(0, left.pop(chain[0].header.previous))
         missing = chain[0].header.previous
-        if not missing or chain[0].header.last_index <= covered or _proves_flushed(chain, missing, flushed):
-            return chain, dropped
-        dropped += sum(len(file.data.rstrip(b"\0")) for file in chain)
-    return [], dropped
+        is_whole = not missing or chain[0].header.last_index <= covered
+        if is_whole or max(flushed, *map(_highest_mark, chain)) >= position(missing, SECTOR):
+            return chain
+    return []
 
 
-def _proves_flushed(chain: list[_SegmentFile], number: int, flushed: Position) -> bool:
-    marks = (max(file.header.mark, highest_mark_after(file.data, file.number, SECTOR - 8)) for file in chain)
-    return max(flushed, *marks) >= position(number, SECTOR)
+def _highest_mark(file: _SegmentFile) -> Position:
+    return max(file.header.mark, highest_mark_after(file.data, file.number, SECTOR - 8))
 
 
 def _check_owner(file: _SegmentFile, cluster: str, disk_id: str) -> None:
@@ -171,19 +166,15 @@ class _WalReplay:
         self._bounds = {after.header.previous: after.header.previous_end for after in chain[1:]}
 
     def run(self) -> RecoveredLog:
-        end, dropped, valid_segments = 0, 0, 0
-        for ordinal, file in enumerate(self._chain):
+        end, chain = 0, []
+        for file in self._chain:
             self._check_continues(file)
-            later = self._chain[ordinal + 1 :]
+            chain.append(file)
             self._proven = max(self._proven, file.header.mark)
-            bound = later[0].header.previous_end if later else len(file.data)
-            end, complete = self._replay(file, bound)
-            valid_segments = ordinal + 1
+            end, complete = self._replay(file, self._bounds.get(file.number, len(file.data)))
             if not complete:
-                self._check_never_flushed(file, end, later)
-                dropped = len(file.data[end:].rstrip(b"\0")) + sum(len(torn.data.rstrip(b"\0")) for torn in later)
+                self._check_never_flushed(file, end, self._chain[len(chain) :])
                 break
-        chain = self._chain[:valid_segments]
         self._check_file_size(chain[-1])
         segments = tuple(Segment(file.number, file.header.last_index) for file in chain)
         keep = {file.name for file in chain}
@@ -199,7 +190,7 @@ class _WalReplay:
             rewrites=tuple(self._rewrites(chain, end)),
             stale=tuple(name for name in self._names if name not in keep),
         )
-        return RecoveredLog(*self._base, self._entries, tail, dropped, min(self._commit_index, tail.last_index))
+        return RecoveredLog(*self._base, self._entries, tail, min(self._commit_index, tail.last_index))
 
     def _rewrites(self, chain: list[_SegmentFile], end: int) -> Iterator[Write]:
         """Return operations that write again any data not known to be flushed.
@@ -226,17 +217,16 @@ class _WalReplay:
         offset = SECTOR
         while offset < bound:
             found = read_record(file.data, file.number, offset)
-            if isinstance(found, WalRecord):
-                self._proven = max(self._proven, found.mark)
-                try:
-                    self._apply_record(file, offset, found)
-                except (struct.error, UnicodeDecodeError) as error:
-                    raise CorruptWalError(file.name, offset, f"a record cannot be decoded: {error}") from None
-                offset = found.end
-                continue
             if isinstance(found, CorruptRecord):
                 raise CorruptWalError(file.name, offset, found.reason)
-            return offset, found.clean_end and bound == len(file.data)
+            if isinstance(found, MissingRecord):
+                return offset, found.clean_end and bound == len(file.data)
+            self._proven = max(self._proven, found.mark)
+            try:
+                self._apply_record(found)
+            except (struct.error, ValueError) as error:
+                raise CorruptWalError(file.name, offset, f"a record is invalid: {error}") from None
+            offset = found.end
         return offset, True
 
     def _check_file_size(self, last: _SegmentFile) -> None:
@@ -247,28 +237,22 @@ class _WalReplay:
 
     def _check_never_flushed(self, file: _SegmentFile, offset: int, later: list[_SegmentFile]) -> None:
         """Raise `CorruptWalError` if the incomplete record at `offset` is known to have been flushed."""
-        mark = max(self._proven, highest_mark_after(file.data, file.number, offset))
-        for other in later:
-            mark = max(mark, other.header.mark, highest_mark_after(other.data, other.number, SECTOR - 8))
+        mark = max(self._proven, highest_mark_after(file.data, file.number, offset), *map(_highest_mark, later))
         if mark > position(file.number, offset):
             raise CorruptWalError(file.name, offset, "flushed records are missing")
 
-    def _apply_record(self, file: _SegmentFile, offset: int, record: WalRecord) -> None:
+    def _apply_record(self, record: WalRecord) -> None:
         payload = record.payload
         last_index, _ = self._last()
         if record.kind == ENTRY:
             index, term = INDEX_TERM.unpack_from(payload)
             if index != last_index + 1:
-                raise CorruptWalError(
-                    file.name, offset, f"log indexes are not consecutive: entry {index} follows entry {last_index}"
-                )
+                raise ValueError(f"log indexes are not consecutive: entry {index} follows entry {last_index}")
             self._entries.append((payload[INDEX_TERM.size :], index, term))
         elif record.kind == TRUNCATE:
             index, term_before = INDEX_TERM.unpack_from(payload)
             if index > last_index:
-                raise CorruptWalError(
-                    file.name, offset, f"truncation at index {index} is past the last index {last_index}"
-                )
+                raise ValueError(f"truncation at index {index} is past the last index {last_index}")
             del self._entries[max(index - self._base[0] - 1, 0) :]
             if index <= self._base[0]:  # The truncation reaches into a deleted segment.
                 self._base = (index - 1, term_before)
@@ -281,4 +265,4 @@ class _WalReplay:
         elif record.kind == COMMIT:
             (self._commit_index,) = INDEX.unpack_from(payload)
         else:
-            raise CorruptWalError(file.name, offset, f"a record has the unknown type {record.kind}")
+            raise ValueError(f"it has the unknown type {record.kind}")

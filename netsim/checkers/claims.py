@@ -124,8 +124,8 @@ class ClaimedInTime(Checker):
             and peer.raft.commit_index + 50 >= leader.raft.commit_index
             and session is not None
             and session.slots > session.running
-            and peer.execution.attempts.slots > peer.execution.attempts.held
-            and peer.execution.proctor.trusted(peer.now())
+            and peer.attempts.slots > peer.attempts.held
+            and peer.proctor.trusted(peer.now())
             and peer.replica.serving
             and peer.replica.history_complete
         )

@@ -65,12 +65,12 @@ class DurableClaims(Checker):
         log, index = raft.log, raft.flushed_index
         if not (log.has(index) and disk.holds(index, log.term_at(index))):
             raise self.violation(f"peer {host.id} counts log entry {index} as flushed, but its disk lacks it")
-        if (raft.term, log.vote or "") != disk.vote and (raft.term, bool(log.vote)) <= (
+        if (raft.term, log.wal.vote or "") != disk.vote and (raft.term, bool(log.wal.vote)) <= (
             disk.vote[0],
             bool(disk.vote[1]),
         ):
             raise self.violation(f"peer {host.id} has forgotten its term or its vote in term {disk.vote[0]}")
-        if raft.leading and raft.contacts:
+        if raft.leading and raft.contacts.peers:
             self._check_vote(host.id, raft.term, host.id)
 
     def _on_message(self, raft: Raft, target: str, message: Message) -> None:
@@ -123,7 +123,7 @@ class EarnedQuorums(Checker):
         elif isinstance(message, RequestVoteReply) and message.granted:
             self._votes.setdefault((target, message.term), set()).add(raft.me)
             is_log_unchanged = raft.term == message.term and raft.leader is None and not raft.busy
-            if is_log_unchanged and self._candidacies[target, message.term] < (raft.last_term, raft.last_index):
+            if is_log_unchanged and self._candidacies[target, message.term] < (raft.log.last_term, raft.last_index):
                 raise self.violation(f"peer {raft.me} votes for {target}, whose log is behind its own")
 
     def step(self, host: SimHost) -> None:
@@ -225,7 +225,7 @@ class CommitsRemembered(Checker):
 
     def step(self, host: SimHost) -> None:
         peer, now = host.live_peer, self._world.now
-        if not peer.can_send_hello or host.disk.corrupted:
+        if not peer.raft.can_send_hello or host.disk.corrupted:
             return
         commit, stored, seen = peer.raft.commit_index, self._stored.get(host.id, 0), self._seen.get(host.id)
         if commit < stored:

@@ -254,7 +254,7 @@ class HandlersWarned(Checker):
         peer, work = host.peer, host.work
         if peer is None or not isinstance(work, SimWorkers):
             return
-        if peer.execution.proctor.trusted(host.clock.monotonic()):
+        if peer.proctor.trusted(host.clock.monotonic()):
             self._valid_sessions[host.id] = (host.boot_id, work.lease_losses)
             return
         before = self._valid_sessions.pop(host.id, None)

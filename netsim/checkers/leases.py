@@ -43,7 +43,7 @@ class LeasesHonored(Checker):
         world.start_watchers.append(self._watch)
 
     def _watch(self, host: SimHost) -> None:
-        host.live_peer.execution.proctor.on_lease_changed = partial(self._on_peer_lease, host, host.live_peer)
+        host.live_peer.proctor.on_lease_changed = partial(self._on_peer_lease, host, host.live_peer)
 
     def _on_peer_lease(self, host: SimHost, peer: Peer, valid_until: float) -> None:
         until = host.clock.world_time(valid_until)
@@ -96,7 +96,7 @@ class LeasesHonored(Checker):
         return next((end for end in self._ends[key].items() if end[0] > opened), (0, NEVER))
 
     def _check_timers(self, host: SimHost, leader: Peer) -> None:
-        machine, leases = leader.machine, leader.leadership.leader.leases
+        machine, leases = leader.machine, leader.leader.leases
         timers = {(True, name): left_s for name, left_s in leases.peer_ttls_s().items()}
         timers |= {(False, name): left_s for name, left_s in leases.client_ttls_s().items()}
         sessions = {(True, name) for name in machine.sessions}
@@ -119,7 +119,7 @@ class SessionsSettle(LivenessChecker):
 
     def outstanding(self) -> str:
         for host in self._world.live():
-            if not host.live_peer.execution.proctor.trusted(host.live_peer.now()):
+            if not host.live_peer.proctor.trusted(host.live_peer.now()):
                 return f"peer {host.id} has no valid session"
             for session in host.live_peer.machine.coordination.sessions:
                 return f"session {session} has not expired on peer {host.id}"
@@ -146,7 +146,7 @@ class LeaseSafety(Checker):
             holder = self._world.running(event.peer)
             if holder is None or holder.replica.proposer.incarnation != event.incarnation:
                 continue
-            if holder.machine.index < index and holder.execution.proctor.trusted(holder.now()):
+            if holder.machine.index < index and holder.proctor.trusted(holder.now()):
                 raise self.violation(
                     f"log entry {index} expired the session of peer {event.peer} while that peer considered it valid"
                 )

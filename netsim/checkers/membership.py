@@ -40,7 +40,7 @@ class ConfigurationInForce(Checker):
     def step(self, host: SimHost) -> None:
         raft = host.live_peer.raft
         log, config = raft.log, raft.config
-        state = (host.boot_id, log.base_index, raft.last_index, log.last_term, config, raft.committed_config)
+        state = (host.boot_id, log.base_index, raft.last_index, log.last_term, config, raft.contacts.committed)
         if self._checked.get(host.id) == state:
             return
         self._checked[host.id] = state
@@ -52,7 +52,7 @@ class ConfigurationInForce(Checker):
                 f"peer {host.id} uses the voters {', '.join(raft.voters)} and the configuration from log entry "
                 f"{config.index}, but the last one in its log is in entry {expected.index if expected else 0}"
             )
-        trusted = raft.committed_config
+        trusted = raft.contacts.committed
         if trusted.index > raft.committed and trusted != self._committed_at(trusted.index):
             text = f"peer {host.id} regards the uncommitted configuration from log entry {trusted.index} as committed"
             raise self.violation(text)
@@ -136,7 +136,7 @@ class VotersOverlap(Checker):
         """Return the voters that would vote for this peer, or None if they are too few to elect it."""
         raft = host.live_peer.raft
         voters = raft.config.voters.items()
-        last = (raft.last_term, raft.last_index)
+        last = (raft.log.last_term, raft.last_index)
         supporters = frozenset(voter for voter in voters if voter[0] == host.id or self._would_grant_vote(voter, last))
         needed = len(voters) // 2 + 1
         return Electorate(host.id, supporters, needed) if voters and len(supporters) >= needed else None

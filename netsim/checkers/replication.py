@@ -198,9 +198,9 @@ class NoFalseAlarm(Checker):
                 f"peer {host.id} has quarantined itself because it believes that its state differs from the other "
                 f"replicas: {peer.replica.divergence.quarantined}"
             )
-        if peer.raft.rollback_witness and not host.was_reverted:
+        if peer.raft.rollback.witness and not host.was_reverted:
             raise self.violation(f"peer {host.id} wrongly believes that its data directory was reverted")
         counters = peer.raft.counters
         for name in SAFETY_COUNTERS:
-            if counters[name]:
+            if getattr(counters, name):
                 raise self.violation(f"peer {host.id} reports a Raft safety violation: its counter {name} is not zero")

@@ -71,5 +71,5 @@ class SimOutboxClient:
                 self._record.add_response(request, Unknown("the outbox write did not complete"), 0)
 
         self._world.after(self._world.conditions.deadline_s, time_out)
-        peer.islands.outbox.accept(upload_arguments(self._world, peer, operation.key, [task]), on_response)
+        peer.outbox.accept(upload_arguments(self._world, peer, operation.key, [task]), on_response)
         self._world.wake(host.id)

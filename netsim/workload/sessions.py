@@ -23,7 +23,7 @@ def send_session_request(world: World, record: ClientRecord, operation: Operatio
     world.trace.record(world.now, "control", host.id, do=do, key=session)
     world.wake(host.id)
     if do == "reopen_peer_session":
-        proctor = peer.execution.proctor
+        proctor = peer.proctor
         if (info := proctor.info) is not None:
             proctor.describe(replace(info, version="-"))  # Only a change makes the peer open its session again.
             proctor.describe(replace(info, version=session or info.version))
@@ -38,7 +38,7 @@ def send_session_request(world: World, record: ClientRecord, operation: Operatio
             record.lease_grants.append(LeaseGrant(False, session, until, index, peer.raft.term))
 
     if do == "keepalive":
-        peer.intake.keepalives.renew(session, deadline, reply)
+        peer.client_keepalives.renew(session, deadline, reply)
     elif do == "close_session":
         peer.propose(CloseClientSession(session), deadline, reply)
     else:

@@ -20,7 +20,7 @@ from quorate.consensus.protocol.commands import PeerDescriptor
 from quorate.consensus.protocol.handler_rpc import RpcRequest, RpcResponse
 from quorate.consensus.protocol.ports import DiskOp, PeerId, Ports, WorkerPort
 from quorate.consensus.raft.core.identity import ForeignDataDirError
-from quorate.consensus.raft.recovery import MissingSnapshotError
+from quorate.consensus.raft.core.recovery import MissingSnapshotError
 from quorate.consensus.replica.settings import PeerSettings
 from quorate.consensus.storage.snapshot import InvalidSnapshotError
 from quorate.consensus.storage.wal_recovery import CorruptWalError, ForeignWalError
@@ -537,7 +537,7 @@ class SimProcess:
 
     def on_start(self, attempt: Attempt) -> None:
         world, peer = self._world, self._host.peer
-        lease_valid = peer is not None and peer.execution.proctor.trusted(peer.now())
+        lease_valid = peer is not None and peer.proctor.trusted(peer.now())
         start = StartedAttempt(self._host.id, self._host.boot_id, attempt, lease_valid)
         if attempt.fence:
             world.started_attempts.append(start)
@@ -565,4 +565,4 @@ class SimProcess:
     def call_peer(self, request: RpcRequest, reply: Callable[[RpcResponse], None]) -> None:
         if self._host.work is not self.work:
             return
-        self._world.deliver_input(self._host, lambda peer: peer.execution.handler_rpc.handle(request, reply))
+        self._world.deliver_input(self._host, lambda peer: peer.handler_rpc.handle(request, reply))

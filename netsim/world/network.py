@@ -249,7 +249,7 @@ class SimNetwork:
         if link.connection is not None:
             return
         dialler, acceptor = self._world.running(source), self._world.running(target)
-        if dialler is None or acceptor is None or not (dialler.can_send_hello and acceptor.can_send_hello):
+        if dialler is None or acceptor is None or not (dialler.raft.can_send_hello and acceptor.raft.can_send_hello):
             return
         if acceptor.on_hello(hello := dialler.hello()) is not None:
             if (lineage := acceptor.hello().lineage) != hello.lineage:

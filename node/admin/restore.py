@@ -112,7 +112,7 @@ def restore(config: ClusterConfig, peer_id: str, file: Path) -> BackupContents:
         _restore_history(data, file, backup)
         peer_ids = [peer.id for peer in config.group_of(peer_id)]
         with file.open("rb") as stream:
-            state = (part.data for part in backup_format.read(stream) if isinstance(part, backup_format.BackupState))
+            state = (part for part in backup_format.read(stream) if isinstance(part, bytes))
             for batch in admin_restore.restore_from_backup(
                 backup.snapshot, state, identity, peer_ids, secrets.token_hex(16), wall_ms
             ):
@@ -163,4 +163,4 @@ def _restore_history(data: Path, file: Path, backup: BackupContents) -> None:
 
 def _read_history_pages(file: Path) -> Iterator[list[Task]]:
     with file.open("rb") as stream:
-        yield from (part.rows for part in backup_format.read(stream) if isinstance(part, backup_format.BackupRows))
+        yield from (part for part in backup_format.read(stream) if isinstance(part, list))

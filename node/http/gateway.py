@@ -67,7 +67,7 @@ class PeerGateway:
     ) -> Awaitable[tuple[Outcome, int]]:
         """Store tasks in this peer's local outbox, from which they are submitted once their shard is available."""
         return self._await_outcome(
-            lambda reply: self._peer.islands.outbox.accept(tasks, reply, remote, was_sent=was_sent), timeout_s
+            lambda reply: self._peer.outbox.accept(tasks, reply, remote, was_sent=was_sent), timeout_s
         )
 
     async def flush(self, timeout_s: float) -> None:
@@ -130,14 +130,14 @@ class PeerGateway:
 
     async def renew_session(self, session: str, timeout_s: float) -> int:
         """Renew a client session and return the log index."""
-        return (await self.await_done(partial(self._peer.intake.keepalives.renew, session), timeout_s))[1]
+        return (await self.await_done(partial(self._peer.client_keepalives.renew, session), timeout_s))[1]
 
     async def change_config(self, change: ConfChange | RevocationChange, timeout_s: float) -> tuple[list[str], int]:
         """Commit a membership change or revocation.
 
         Return the members that have not stored a removal or revocation yet, and the log index.
         """
-        outcome, index = await self.await_done(partial(self._peer.admin.membership.change, change), timeout_s)
+        outcome, index = await self.await_done(partial(self._peer.membership.change, change), timeout_s)
         return outcome.value, index
 
     async def revoke(self, entries: Sequence[Revocation], timeout_s: float) -> tuple[list[str], int]:
@@ -172,7 +172,7 @@ class PeerGateway:
 
         Return the new leader and the log index.
         """
-        outcome, index = await self.await_done(partial(self._peer.leadership.transfers.request, to), timeout_s)
+        outcome, index = await self.await_done(partial(self._peer.transfers.request, to), timeout_s)
         return outcome.value[0], index
 
     async def raise_level(self, to: int, timeout_s: float) -> tuple[int, int]:
@@ -180,7 +180,7 @@ class PeerGateway:
 
         Return the new feature level and the log index.
         """
-        outcome, index = await self.await_done(partial(self._peer.admin.upgrades.raise_level, to), timeout_s)
+        outcome, index = await self.await_done(partial(self._peer.upgrades.raise_level, to), timeout_s)
         return int(outcome.value[0]), index
 
     async def open_backup(self, timeout_s: float) -> BackupStream | None:
@@ -193,7 +193,7 @@ class PeerGateway:
             else:
                 _resolve(future, backup)
 
-        self._peer.admin.backups.request(self._peer.now() + timeout_s, on_ready)
+        self._peer.backups.request(self._peer.now() + timeout_s, on_ready)
         self._wake()
         return await self._await_or_default(future, timeout_s, None)
 

@@ -135,7 +135,7 @@ def create_server(  # noqa: PLR0913 - one parameter for each dependency
         blobs=blobs,
         waiters=WaiterPool(peer, settings.limits.waiters, shutdown, loop),
         responses=ResponseBuilder(
-            peer.id, lambda: peer.islands.island.members, lambda: peer.admin.membership.version, shards.response_headers
+            peer.id, lambda: peer.island.members, lambda: peer.raft.config.index, shards.response_headers
         ),
         registry=registry,
         extra_checks=extra_checks,
@@ -314,7 +314,7 @@ class HttpServer:
     async def _dispatch(self, route: Route, request: HttpRequest) -> web.StreamResponse:
         self._authenticator.check_origin(request.headers)
         caller = _UNAUTHENTICATED
-        if self.revocation_sync.is_pending and not route.endpoint.public and not self._service.peer.retirement:
+        if self.revocation_sync.is_pending and not route.endpoint.public and not self._service.peer.replica.retirement:
             await self._authenticate(request)  # Invalid credentials need not wait.
             await self.revocation_sync.wait()
         if self._service.shards.enabled and not route.endpoint.public and PRINCIPAL_HEADER not in request.headers:
@@ -322,8 +322,8 @@ class HttpServer:
         if not route.endpoint.public or "verbose" in unquote(request.query_string):
             caller = self._authorize(route.endpoint, await self._authenticate(request))
         principal = caller.principal
-        if refusal := self._service.peer.retirement:
-            allowed = DIAGNOSTIC_OPERATIONS if self._service.peer.superseded else QUARANTINE_OPERATIONS
+        if refusal := self._service.peer.replica.retirement:
+            allowed = DIAGNOSTIC_OPERATIONS if self._service.peer.replica.superseded else QUARANTINE_OPERATIONS
             if route.endpoint.name not in allowed:
                 raise problem_from_outcome(refusal)
         if principal != ANONYMOUS or not request.raw.can_read_body:

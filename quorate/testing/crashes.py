@@ -56,7 +56,7 @@ class CrashPoints:
 
         def has_recovered() -> bool:
             peers = [host.peer for host in world.live() if host.peer is not None]
-            return world.leader() is not None and all(peer.execution.proctor.trusted(peer.now()) for peer in peers)
+            return world.leader() is not None and all(peer.proctor.trusted(peer.now()) for peer in peers)
 
         if self._is_recovering:
             self._is_recovering = False

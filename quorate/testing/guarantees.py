@@ -17,7 +17,7 @@ class GuaranteeChecker:
     def all_peers_ready(self) -> bool:
         """Return whether every peer is running and has a valid session lease."""
         peers = [host.peer for host in self._world.hosts.values()]
-        return all(peer is not None and peer.execution.proctor.trusted(peer.now()) for peer in peers)
+        return all(peer is not None and peer.proctor.trusted(peer.now()) for peer in peers)
 
     def settle(self, timeout_s: float) -> None:
         """Advance time until all replicas converge, and report a violation if they do not."""

@@ -74,7 +74,7 @@ class ForgedCluster:
             world.run(0.1)
             return
         world.run(3.0 if role == "island" else 1.25)
-        assert self.victim.islands.island.active == (role == "island")
+        assert self.victim.island.active == (role == "island")
         if role == "candidate":
             term = self.victim.raft.term
             self.send(PreVoteReply(term + 1, True, term))
@@ -95,7 +95,7 @@ class ForgedCluster:
             "term": max(raft.term, 1),
             "proposed_term": raft.term + 1,
             **dict.fromkeys(("last_index", "prev_index", "match", "applied"), raft.last_index),
-            **dict.fromkeys(("last_term", "prev_term"), raft.last_term),
+            **dict.fromkeys(("last_term", "prev_term"), raft.log.last_term),
             "commit": raft.last_index + 2,
             "epoch": progress.epoch if progress else 0,
             "number": self._number,
@@ -204,7 +204,7 @@ class ForgedCluster:
         self.restart()
         self.run(1.5)
         for peer in self.world.ids:
-            running(self.world, peer).raft.snapshot_now()
+            running(self.world, peer).raft.compaction.request_snapshot()
         self.run(0.2)
         self.restart()
         self.run(0.1)

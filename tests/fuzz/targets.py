@@ -21,9 +21,9 @@ from quorate.consensus.protocol.commands import Command, Op
 from quorate.consensus.protocol.members import initial_config
 from quorate.consensus.protocol.messages import AppendEntries, Hello, SnapshotChunk
 from quorate.consensus.raft.core.identity import DiskIdentity
-from quorate.consensus.raft.core.log import CONFIG, REGULAR, RaftLog
-from quorate.consensus.raft.core.state import RaftCounters, RaftState
-from quorate.consensus.raft.recovery import MissingSnapshotError, read_data_dir
+from quorate.consensus.raft.core.log import CONFIG, REGULAR
+from quorate.consensus.raft.core.recovery import MissingSnapshotError, read_data_dir
+from quorate.consensus.raft.core.state import RaftState
 from quorate.consensus.storage import backup_format, wal_format
 from quorate.consensus.storage.snapshot import InvalidSnapshotError, SnapshotHeader, SnapshotParser
 from quorate.consensus.storage.wal import EMPTY, WriteAheadLog, segment_number
@@ -133,7 +133,7 @@ def _wait(cluster: ForgedCluster, choices: Choices) -> None:
 
 
 def _disturb(cluster: ForgedCluster, choices: Choices) -> None:
-    choices.pick((cluster.victim.raft.snapshot_now, cluster.world.heal_everything, cluster.restart))()
+    choices.pick((cluster.victim.raft.compaction.request_snapshot, cluster.world.heal_everything, cluster.restart))()
 
 
 _send_log = functools.partial(_send_message, kinds=(AppendEntries, AppendEntries, SnapshotChunk))
@@ -197,10 +197,7 @@ def fuzz_wal(data: bytes) -> None:
         disk.files[name] = bytearray(choices.corrupt(bytes(file)))
     identity = DiskIdentity("fuzz", "a", "disk", 1, "id", {"a": "disk"}, "voter", 0, choices.pick((0, 1 << 32 | 600)))
     with contextlib.suppress(CorruptWalError, ForeignWalError, MissingSnapshotError):
-        contents = read_data_dir(disk, identity, fresh=False)
-        log = contents.log
-        reopened = WriteAheadLog("fuzz", "disk", 1_024, log.tail)
-        RaftLog(reopened, RaftState(), RaftCounters(), (log.base_index, log.base_term), log.entries, contents.config)
+        read_data_dir(disk, identity, fresh=False).open_log(identity, RaftState(), 1_024)
 
 
 def segment_header(payload: bytes, segment: int) -> bytes:

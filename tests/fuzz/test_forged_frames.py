@@ -38,7 +38,7 @@ def forge(cluster: ForgedCluster, kind: type, changes: dict[str, Any]) -> None:
 
 def heartbeat(cluster: ForgedCluster, term: int) -> None:
     raft = cluster.victim.raft
-    cluster.send(AppendEntries(term, raft.last_index, raft.last_term, 0, 0, 0, []))
+    cluster.send(AppendEntries(term, raft.last_index, raft.log.last_term, 0, 0, 0, []))
 
 
 INVALID: dict[str, tuple[str, type, dict[str, Any]]] = {
@@ -94,7 +94,7 @@ def test_invalid_frame_is_rejected_and_cluster_keeps_serving(case: str) -> None:
     ("role", "kind", "observe"),
     [
         ("follower", AppendEntries, lambda peer: peer.raft.last_index),
-        ("follower", SnapshotChunk, lambda peer: peer.raft.counters["snapshots_installed"]),
+        ("follower", SnapshotChunk, lambda peer: peer.raft.counters.snapshots_installed),
         ("leader", Forward, lambda peer: peer.machine.last_seq),
         ("leader", ConfChangeRequest, lambda peer: len(peer.raft.config.members)),
     ],

@@ -8,7 +8,7 @@ import pytest
 
 from quorate.consensus.raft.core.identity import DiskIdentity
 from quorate.consensus.raft.core.log import CONFIG
-from quorate.consensus.raft.recovery import read_data_dir
+from quorate.consensus.raft.core.recovery import read_data_dir
 from quorate.consensus.storage import backup_format, wal_format
 from quorate.consensus.storage.wal import EMPTY, WriteAheadLog
 from quorate.consensus.storage.wal_recovery import CorruptWalError

@@ -51,7 +51,7 @@ def start_peers(world: World) -> World:
 
 def has_session(world: World, peer_id: str) -> bool:
     peer = world.running(peer_id)
-    return peer is not None and peer.execution.proctor.trusted(peer.now())
+    return peer is not None and peer.proctor.trusted(peer.now())
 
 
 def submit(

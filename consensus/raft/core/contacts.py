@@ -34,10 +34,9 @@ from quorate.consensus.protocol.messages import (
     SnapshotReply,
     TimeoutNow,
 )
-from quorate.consensus.protocol.ports import PeerId
+from quorate.consensus.protocol.ports import Clock, PeerId
 from quorate.consensus.protocol.revocations import Certificate, is_certificate_revoked, revocation_id
-from quorate.consensus.raft.core.roster import Roster
-from quorate.consensus.raft.core.state import RaftState
+from quorate.consensus.raft.core.state import RaftState, Roster
 
 GUEST_AFTER_ELECTIONS = 3
 """The number of election timeouts without a leader after which unknown peers are admitted."""
@@ -49,22 +48,16 @@ class Contacts:
     """The set of peers to connect to. The peers `listed` in the cluster file are used until this peer is a member."""
 
     def __init__(
-        self,
-        state: RaftState,
-        roster: Roster,
-        listed: tuple[PeerId, ...],
-        election_s: float,
-        now: Callable[[], float],
+        self, state: RaftState, roster: Roster, listed: tuple[PeerId, ...], election_s: float, clock: Clock
     ) -> None:
         self._state = state
         self._roster = roster
         self._listed = frozenset(listed)
         self._election_s = election_s
-        self._now = now
-        self._opened_at = now()
-        self.leader_contact: Callable[[], float] = lambda: self._opened_at
-        """Returns the time of the last contact with a leader. `Raft.open` sets it."""
-        self._committed = roster.config
+        self._now = clock.monotonic
+        self._opened_at = self._now()
+        self.committed = roster.config
+        """The latest configuration that this peer knows to be committed."""
         self._known: frozenset[PeerId] = frozenset()
         """The members and, while this peer is not a member, the listed peers."""
         self._guests: set[PeerId] = set()
@@ -82,25 +75,22 @@ class Contacts:
         """The peers from which every message is accepted."""
         self.version = 0
         """A counter that increases when a peer is added, removed, must be disconnected or changes its address."""
-        self._when_changed: list[Callable[[], object]] = []
-        roster.when_changed(self._recompute)
+        self.listeners: list[Callable[[], object]] = []
+        roster.listeners.append(self._recompute)
 
-    def when_changed(self, listener: Callable[[], object]) -> None:
-        self._when_changed.append(listener)
+    def begin(self, committed: RaftConfig, leader_contact: Callable[[], float]) -> None:
+        """Compute the initial set of peers to connect to. Call this after registering all listeners.
 
-    def begin(self, committed: RaftConfig) -> None:
-        """Compute the initial set of peers to connect to. Call this after registering all listeners."""
-        self._committed = committed
+        `leader_contact` returns the time of the last contact with a leader.
+        """
+        self._leader_contact = leader_contact
+        self.committed = committed
         self._recompute()
 
     @property
     def busy(self) -> bool:
         """Whether `step` has work to do."""
         return bool(self._leaving or self._guests)
-
-    @property
-    def committed(self) -> RaftConfig:
-        return self._committed
 
     def take_disconnects(self) -> set[PeerId]:
         """Return the peers whose connections must be closed since the last call."""
@@ -111,15 +101,18 @@ class Contacts:
 
     def on_commit(self, committed: RaftConfig) -> None:
         """Adopt the latest configuration that is known to be committed."""
-        if committed.index > self._committed.index:
-            self._committed = committed
+        if committed.index > self.committed.index:
+            self.committed = committed
             self._recompute()
 
     def disconnect(self, peers: Iterable[PeerId]) -> None:
         """Have the connections to these peers closed. They may reconnect."""
         self._to_disconnect.update(peers)
+        self._notify()
+
+    def _notify(self) -> None:
         self.version += 1
-        for listener in self._when_changed:
+        for listener in self.listeners:
             listener()
 
     def step(self, now: float) -> None:
@@ -140,8 +133,8 @@ class Contacts:
 
     def _recompute(self) -> None:
         if not self._roster.config.index:
-            self._committed = self._roster.config  # The bootstrap configuration needs no commit.
-        known = {*self._roster.config.members, *self._committed.members}
+            self.committed = self._roster.config  # The bootstrap configuration needs no commit.
+        known = {*self._roster.config.members, *self.committed.members}
         if not self._is_member:
             known |= {peer for peer in self._listed if not self._was_removed(peer)}
         known.discard(self._roster.me)
@@ -166,9 +159,7 @@ class Contacts:
         self._state.busy |= self.busy
         if peers != self.peers or revoked:
             self.peers = peers
-            self.version += 1
-            for listener in self._when_changed:
-                listener()
+            self._notify()
 
     # --- admission
 
@@ -232,19 +223,19 @@ class Contacts:
         return self._roster.me in self._roster.config.members
 
     def _is_leaderless(self) -> bool:
-        silent_s = self._now() - max(self._opened_at, self.leader_contact())
+        silent_s = self._now() - max(self._opened_at, self._leader_contact())
         return not self._state.leading and silent_s >= GUEST_AFTER_ELECTIONS * self._election_s
 
     def _is_ahead(self, config_index: int) -> bool:
         """Return whether a configuration is newer than everything that this peer knows to be committed."""
-        return config_index > max(self._state.commit_index, self._committed.index)
+        return config_index > max(self._state.commit_index, self.committed.index)
 
     def _has_missed_config(self) -> bool:
         """Return whether a trusted peer has reported a configuration that is ahead of this peer's."""
         return any(self._is_ahead(self._claimed_configs.get(peer, 0)) for peer in self.trusted)
 
     def _is_revoked(self, certificate: Certificate) -> bool:
-        return is_certificate_revoked(self._committed.revocations, certificate)
+        return is_certificate_revoked(self.committed.revocations, certificate)
 
     def _was_removed(self, peer: PeerId) -> bool:
-        return revocation_id("peer", peer) in self._committed.revocations
+        return revocation_id("peer", peer) in self.committed.revocations

@@ -14,31 +14,34 @@ from math import inf
 from quorate.consensus.protocol.failpoints import Failpoints
 from quorate.consensus.protocol.messages import RaftMessage
 from quorate.consensus.protocol.ports import Clock, Disk, DiskOp, PeerId, Remove, Sync, Write
+from quorate.consensus.raft.core.identity import write_identity
 from quorate.consensus.raft.core.log import RaftLog
-from quorate.consensus.storage.wal import WriteAheadLog, segment_number
+from quorate.consensus.raft.core.voters import VoterEligibility
+from quorate.consensus.storage.wal import segment_number
 from quorate.consensus.storage.wal_format import Position
 
 Callback = Callable[[], object]
 RECENT_FLUSHES = 4
 
 
-class FlushGate:
-    def __init__(
-        self,
-        disk: Disk,
-        clock: Clock,
-        wal: WriteAheadLog,
-        log: RaftLog,
-        send: Callable[[PeerId, RaftMessage], object],
-        failpoints: Failpoints,
-        first: Sequence[DiskOp],
-        record_flush: Callable[[Position], Sequence[DiskOp]],
-    ) -> None:
-        """Create the queue of disk writes and of the messages that must wait for those writes.
+class RaftWire:
+    """Drops messages for disconnected peers. Raft retries whatever it still needs."""
 
-        `first` lists disk operations to perform before any others. `record_flush` is called for each flush with the new
-        end position of the write-ahead log, and may return extra disk operations that save this position.
-        """
+    def __init__(self, send: Callable[[PeerId, RaftMessage], object]) -> None:
+        self.connected: set[PeerId] = set()
+        self._send = send
+
+    def send(self, to: PeerId, message: RaftMessage) -> None:
+        if to in self.connected:
+            self._send(to, message)
+
+
+class FlushGate:
+    """The queue of disk writes, and of the messages that must wait for those writes."""
+
+    def __init__(
+        self, disk: Disk, clock: Clock, log: RaftLog, wire: RaftWire, failpoints: Failpoints, voters: VoterEligibility
+    ) -> None:
         self._disk = disk
         self._monotonic = clock.monotonic
         self.flushing_since = inf
@@ -46,36 +49,26 @@ class FlushGate:
         self.recent_flushes_s = deque([0.0], maxlen=RECENT_FLUSHES)
         """The durations of the last few flushes, oldest first."""
         self._hit = failpoints.hit
-        self._wal = wal
+        self._wal = log.wal
         self._log = log
-        self._send = send
-        self._extra_ops = list(first)
-        self._record_flush = record_flush
+        self._wire = wire
+        self._extra_ops = write_identity(voters.identity)  # A WAL without an identity file prevents startup.
+        self._record_flush = voters.record_flush
         self._ticket = 0
-        self._in_flight: tuple[int, int] | None = None
+        """The number of the last batch that was submitted. New writes are added to the next one."""
+        self.flushing = False
         self._preallocated = False
         """Whether the write-ahead log was already asked to preallocate its next segment since the last flush."""
-        self._staged = 0
-        """The sequence number of the next batch of disk writes, to which new writes are added."""
         self._waiting: deque[tuple[int, Callback]] = deque()
-
-    @property
-    def flushing(self) -> bool:
-        return self._in_flight is not None
 
     @property
     def flushed_position(self) -> Position:
         return self._wal.mark
 
     @property
-    def pending(self) -> bool:
-        """Whether any writes have not been submitted to the disk."""
-        return self._wal.pending or bool(self._extra_ops)
-
-    @property
     def ready_to_flush(self) -> bool:
         """Whether there are pending writes and no flush is in progress."""
-        return self._in_flight is None and (self._wal.pending or bool(self._extra_ops))
+        return not self.flushing and (self._wal.pending or bool(self._extra_ops))
 
     def write(self, ops: Sequence[DiskOp]) -> None:
         """Queue disk operations after all earlier writes."""
@@ -84,20 +77,20 @@ class FlushGate:
 
     def when_durable(self, callback: Callback) -> None:
         """Invoke `callback` once all earlier writes are durable, which may be immediately."""
-        if self.pending:
-            self._waiting.append((self._staged, callback))
-        elif self._in_flight is not None:
-            self._waiting.append((self._in_flight[1], callback))
+        if self._wal.pending or self._extra_ops:
+            self._waiting.append((self._ticket + 1, callback))
+        elif self.flushing:
+            self._waiting.append((self._ticket, callback))
         else:
             callback()
 
     def send(self, to: PeerId, message: RaftMessage) -> None:
         """Send a message once all earlier writes are durable."""
-        self.when_durable(lambda: self._send(to, message))
+        self.when_durable(lambda: self._wire.send(to, message))
 
     def flush(self) -> None:
         """Submit the pending writes as one batch, unless a flush is in progress."""
-        if self._in_flight is not None:
+        if self.flushing:
             return
         if not (self._wal.pending or self._extra_ops):
             if self._preallocated:
@@ -113,8 +106,7 @@ class FlushGate:
         self._extra_ops = []
         self._preallocated = False
         self._ticket += 1
-        self._in_flight = (self._ticket, self._staged)
-        self._staged += 1
+        self.flushing = True
         self.flushing_since = self._monotonic()
         self._log.on_flush_started()
         self._hit("flush.submit")
@@ -125,16 +117,15 @@ class FlushGate:
 
         `ticket` is the batch's sequence number. Return False if that batch is not the one being flushed.
         """
-        if self._in_flight is None or self._in_flight[0] != ticket:
+        if not self.flushing or self._ticket != ticket:
             return False
         self._hit("flush.done")
-        durable = self._in_flight[1]
-        self._in_flight = None
+        self.flushing = False
         self.recent_flushes_s.append(self._monotonic() - self.flushing_since)
         self.flushing_since = inf
         self._wal.flushed()
         self._log.flushed()
-        while self._waiting and self._waiting[0][0] <= durable:
+        while self._waiting and self._waiting[0][0] <= ticket:
             self._waiting.popleft()[1]()
             self._hit("flush.release")
         return True

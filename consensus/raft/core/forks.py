@@ -19,8 +19,7 @@ from collections.abc import Callable
 from quorate.consensus.protocol.messages import MAX_ANCHORS, EntryId, Hello
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.raft.core.log import RaftLog
-from quorate.consensus.raft.core.roster import Roster
-from quorate.consensus.raft.core.state import RaftState
+from quorate.consensus.raft.core.state import RaftState, Roster
 from quorate.consensus.raft.core.voters import VoterEligibility
 
 
@@ -60,11 +59,11 @@ class ForkDetector:
 
     def is_confirmed_by(self, hello: Hello) -> bool:
         """Return whether the sender of a handshake has compared its log with that of this process and found no fork."""
-        return hello.compared.get(self._voters.me) == (self._voters.startup_incarnation, False)
+        return hello.compared.get(self._roster.me) == (self._voters.startup_incarnation, False)
 
     def check_hello(self, hello: Hello) -> str | None:
         """Compare the committed entries. Return the reason to reject the handshake, or None."""
-        peer, me, theirs = hello.peer, self._voters.me, hello.committed
+        peer, me, theirs = hello.peer, self._roster.me, hello.committed
         if not self.contradiction:
             conflicts = any(
                 entry.index <= self._state.commit_index and self._log.conflicts_with(entry)
@@ -89,13 +88,12 @@ class ForkDetector:
 
     def contradict(self, opponents: str) -> None:
         """Take this peer out of service."""
-        self._voters.update(
-            contradiction=(
-                f"log entries that this peer has committed, up to index {self._state.committed}, are contradicted by "
-                f"{opponents}, probably because a data directory was reverted to an earlier copy; this peer may have "
-                "the only copy of acknowledged writes, so keep its data directory"
-            )
+        reason = (
+            f"log entries that this peer has committed, up to index {self._state.committed}, are contradicted by "
+            f"{opponents}, probably because a data directory was reverted to an earlier copy; this peer may have "
+            "the only copy of acknowledged writes, so keep its data directory"
         )
+        self._voters.update(contradiction=reason)
         self.on_contradicted()
 
     def voter_ahead_of(self, last_term: int, last_index: int) -> PeerId | None:
@@ -105,3 +103,8 @@ class ForkDetector:
             if entry is not None and (entry.term, entry.index) > (last_term, last_index):
                 return peer
         return None
+
+    @property
+    def voter_ahead(self) -> PeerId | None:
+        """A voter that has reported committed entries that this peer lacks."""
+        return self.voter_ahead_of(self._log.last_term, self._state.last_index)

@@ -10,14 +10,14 @@ Invariants:
 """
 
 from typing import Literal
-from zlib import crc32
 
 import msgspec
 
 from quorate.consensus.protocol.lineage import Lineage
 from quorate.consensus.protocol.members import Role
 from quorate.consensus.protocol.messages import DiskMark, EntryId
-from quorate.consensus.protocol.ports import Create, Disk, DiskOp, Entropy, PeerId, Rename, Sync, Write
+from quorate.consensus.protocol.ports import Disk, DiskOp, Entropy, PeerId
+from quorate.consensus.storage.files import decode_checked, encode_checked, write_atomically
 from quorate.consensus.storage.wal_format import Position
 
 NAME = "identity"
@@ -39,15 +39,15 @@ class DiskIdentity(msgspec.Struct, frozen=True, array_like=True):
     peer: PeerId
     disk: str
     incarnation: int
-    bootstrap_id: str
+    bootstrap_id: str = ""
     """The cluster's bootstrap ID, or "" before this peer has joined one."""
-    disks: dict[PeerId, str]
+    disks: dict[PeerId, str] = {}
     """The data directory ID of each initial member, or "" for a member that was offline during bootstrap."""
-    role: DiskRole
+    role: DiskRole = ""
     """The role in the latest configuration known to be committed, or "" if this peer was never a member."""
-    config_index: int
+    config_index: int = 0
     """The log index of the configuration from which `role` was taken, or 0 for the bootstrap configuration."""
-    flushed: Position
+    flushed: Position = 0
     """A WAL position known to be flushed. It is updated once per segment, to detect truncated or missing segments."""
     lineage: Lineage = Lineage()
     runs: tuple[tuple[int, Position], ...] = ()
@@ -79,15 +79,8 @@ class ForeignDataDirError(Exception):
     """The data directory belongs to another peer or cluster, or its identity file is missing or corrupt."""
 
 
-_encoder = msgspec.msgpack.Encoder()
-_decoder = msgspec.msgpack.Decoder(DiskIdentity)
-
-
 def write_identity(identity: DiskIdentity) -> list[DiskOp]:
-    """Return operations that replace the identity file atomically, overwriting any leftover temporary file."""
-    payload = _encoder.encode(identity)
-    data = MAGIC + crc32(payload).to_bytes(4, "little") + payload
-    return [Create(f"{NAME}.tmp", 0), Write(f"{NAME}.tmp", 0, data), Sync(f"{NAME}.tmp"), Rename(f"{NAME}.tmp", NAME)]
+    return write_atomically(NAME, encode_checked(MAGIC, identity))
 
 
 def read_identity(disk: Disk, cluster: str, me: PeerId) -> DiskIdentity | None:
@@ -95,12 +88,14 @@ def read_identity(disk: Disk, cluster: str, me: PeerId) -> DiskIdentity | None:
     names = disk.names()
     if NAME not in names:
         data_files = [name for name in names if name.startswith(("wal-", "snapshot-"))]
-        if data_files and any(_has_data(disk, name) for name in data_files):
+        if any(any(disk.read(name)) for name in data_files):
             raise ForeignDataDirError(
                 f"the data directory contains {data_files[0]} but no {NAME!r} file; {REPLACE_ADVICE}"
             )
         return None
-    identity = _decode(disk.read(NAME))
+    identity = decode_checked(MAGIC, disk.read(NAME), DiskIdentity)
+    if identity is None:
+        raise ForeignDataDirError(f"the file {NAME!r} is corrupt; {REPLACE_ADVICE}")
     if identity.cluster != cluster:
         raise ForeignDataDirError(
             f"the data directory belongs to cluster {identity.cluster!r}, but the cluster file says "
@@ -112,15 +107,3 @@ def read_identity(disk: Disk, cluster: str, me: PeerId) -> DiskIdentity | None:
             "peer its own directory"
         )
     return identity
-
-
-def _decode(data: bytes) -> DiskIdentity:
-    payload = data[len(MAGIC) + 4 :]
-    check = int.from_bytes(data[len(MAGIC) : len(MAGIC) + 4], "little")
-    if not data.startswith(MAGIC) or not payload or crc32(payload) != check:
-        raise ForeignDataDirError(f"the file {NAME!r} is corrupt; {REPLACE_ADVICE}")
-    return _decoder.decode(payload)
-
-
-def _has_data(disk: Disk, name: str) -> bool:
-    return any(disk.read(name))

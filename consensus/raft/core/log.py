@@ -24,11 +24,9 @@ from quorate.consensus.protocol.members import Members, RaftConfig, RaftMember
 from quorate.consensus.protocol.messages import EntryId
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.protocol.revocations import MAX_REVOCATIONS, Revocation, Revocations
-from quorate.consensus.raft.core.state import RaftCounters, RaftState
+from quorate.consensus.raft.core.state import RaftState
 from quorate.consensus.storage.wal import WriteAheadLog
-
-Entry = tuple[bytes, int, int]
-"""A (command, index, term) tuple."""
+from quorate.consensus.storage.wal_recovery import Entry
 
 REGULAR, NO_OP, CONFIG = b"\x00", b"\x01", b"\x02"
 """The entry types, stored in the first byte of a command."""
@@ -50,22 +48,15 @@ class CommittedConflictError(Exception):
 
 class RaftLog:
     def __init__(
-        self,
-        wal: WriteAheadLog,
-        state: RaftState,
-        counters: RaftCounters,
-        base: tuple[int, int],
-        entries: list[Entry],
-        config: RaftConfig,
+        self, wal: WriteAheadLog, state: RaftState, base: tuple[int, int], entries: list[Entry], config: RaftConfig
     ) -> None:
-        self._wal = wal
+        self.wal = wal
         self._state = state
-        self.counters = counters
         self._entries: list[Entry] = [(NO_OP, *base), *entries]
         self.base_index = base[0]
         state.last_index = self._entries[-1][1]
         self._configs = [config]
-        self.on_config: Callable[[RaftConfig], object] = _ignore_config
+        self.on_config: Callable[[RaftConfig], object] = lambda _config: None
         """Called whenever the active configuration changes."""
         for command, index, _ in entries:
             if index > config.index and command[:1] == CONFIG:
@@ -73,7 +64,6 @@ class RaftLog:
         state.config = self._configs[-1]
         state.flushed_to(base[0])
         self._flushing_index = base[0]
-        self.term, self.vote = wal.term, wal.vote
         self.flushed_term = 0
         self._flushing_term = 0
         self.saved_commit = 0
@@ -177,11 +167,11 @@ class RaftLog:
                 return
             if index <= self._state.committed:
                 raise CommittedConflictError(index)
-            self.counters.truncations += 1
+            self._state.counters.truncations += 1
             self.truncate_from(index)
         self._entries.append((command, index, term))
         self._state.last_index = index
-        self._wal.append(index, term, command)
+        self.wal.append(index, term, command)
         if command[:1] == CONFIG:
             self._configs.append(decode_config(command, index))
             self._activate_config()
@@ -189,7 +179,7 @@ class RaftLog:
     def truncate_from(self, index: int) -> None:
         """Discard the entries from `index` onwards."""
         del self._entries[index - self.base_index :]
-        self._wal.truncate(index, self.last_term)
+        self.wal.truncate(index, self.last_term)
         self._state.last_index = self._entries[-1][1]
         self._state.flushed_to(min(self._state.flushed_index, index - 1))
         self._flushing_index = min(self._flushing_index, index - 1)
@@ -202,7 +192,7 @@ class RaftLog:
         """Discard the whole log and continue from a durable snapshot."""
         self._entries, self.base_index = [(NO_OP, index, term)], index
         self._configs = [config]
-        self._wal.reset(index, term)
+        self.wal.reset(index, term)
         self._state.last_index = self._flushing_index = index
         self._state.flushed_to(index)
         self._activate_config()
@@ -222,11 +212,6 @@ class RaftLog:
         newest = self.config_at(index)
         self._configs = [newest, *(config for config in self._configs if config.index > max(index, newest.index))]
 
-    def save_hard_state(self, term: int, vote: str | None) -> None:
-        if (term, vote) != (self.term, self.vote):
-            self.term, self.vote = term, vote
-            self._wal.save_hard_state(term, vote)
-
     def restore_commit(self, index: int) -> None:
         """Adopt the commit index that was found at startup, so that the entries are applied without a leader."""
         self.saved_commit = index
@@ -236,12 +221,12 @@ class RaftLog:
         """Add the commit index to the write-ahead log if it has advanced."""
         if self._state.committed > self.saved_commit:
             self.saved_commit = self._state.committed
-            self._wal.save_commit(self.saved_commit)
+            self.wal.save_commit(self.saved_commit)
 
     def on_flush_started(self) -> None:
         """Remember the last index and the term in the batch being flushed."""
         self._flushing_index = self._state.last_index
-        self._flushing_term = self.term
+        self._flushing_term = self.wal.term
 
     def flushed(self) -> None:
         """Mark the batch being flushed as durable."""
@@ -257,13 +242,14 @@ class RaftLog:
         return len(self._entries)
 
     def setCurrentTerm(self, term: int, vote: str | None) -> None:  # noqa: N802 - name required by PySyncObj
-        self.save_hard_state(term, vote)
+        if (term, vote) != (self.wal.term, self.wal.vote):
+            self.wal.save_hard_state(term, vote)
 
     def getCurrentTerm(self) -> int:  # noqa: N802 - name required by PySyncObj
-        return self.term
+        return self.wal.term
 
     def getVotedForNodeId(self) -> str | None:  # noqa: N802 - name required by PySyncObj
-        return self.vote
+        return self.wal.vote
 
     def getRaftCommitIndex(self) -> int:  # noqa: N802 - name required by PySyncObj
         return self.base_index
@@ -279,7 +265,3 @@ def decode_config(command: bytes, index: int) -> RaftConfig:
     """Decode a configuration entry. Raise one of `codec.DECODE_ERRORS` if it is malformed."""
     members, revocations = _configs.decode(command[1:])
     return RaftConfig(index, members, {entry.id: entry for entry in revocations})
-
-
-def _ignore_config(_config: RaftConfig) -> None:
-    """Ignore configuration changes until a listener is set."""

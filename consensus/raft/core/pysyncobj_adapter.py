@@ -20,6 +20,7 @@ import importlib.util
 import sys
 from collections.abc import Callable, Iterable
 from functools import cache, partial
+from math import inf
 from operator import attrgetter
 from types import CodeType, ModuleType
 from typing import Any, Protocol
@@ -30,10 +31,10 @@ from pysyncobj.transport import Transport
 
 from quorate.consensus.protocol.messages import AppendEntries, RequestVote
 from quorate.consensus.protocol.ports import Clock, Entropy, PeerId
-from quorate.consensus.raft.core.log import Entry, RaftLog
-from quorate.consensus.raft.core.roster import Roster
+from quorate.consensus.raft.core.log import RaftLog
 from quorate.consensus.raft.core.settings import RaftSettings
-from quorate.consensus.raft.core.state import RaftState
+from quorate.consensus.raft.core.state import RaftState, Roster
+from quorate.consensus.storage.wal_recovery import Entry
 
 AUDITED_SHA256 = "e8bdf06797085d734df86e24ab4802fe87893dff77268565ec036f7ad4a1cfe4"
 """SHA-256 of pysyncobj/syncobj.py of version 0.3.17."""
@@ -131,30 +132,12 @@ class _Codec:
         return 0, (command,)
 
 
-class _Random:
-    def __init__(self, entropy: Entropy) -> None:
-        self.random = entropy.random
+class _Unused:
+    """Replaces PySyncObj's poller, serializer and resolver, because Quorate waits, takes snapshots and dials itself."""
 
+    def __init__(self, *_settings: object) -> None: ...
 
-class _NoPoller:
-    def poll(self, timeout: float) -> None:
-        """Do nothing, because the event-loop driver does the waiting."""
-
-
-class _NoSerializer:
-    def __init__(self, *_settings: object) -> None:
-        """Ignore the settings, because `compaction.py` takes the snapshots."""
-
-    def cancelTransmisstion(self, node: PeerId) -> None:  # noqa: N802 - name required by PySyncObj
-        """Do nothing, because `snapshot_send.py` sends the snapshots."""
-
-
-class _NoResolver:
-    def setTimeouts(self, *seconds: float) -> None:  # noqa: N802 - name required by PySyncObj
-        """Do nothing, because the transport resolves host names."""
-
-    def setPreferredAddrFamily(self, family: str) -> None:  # noqa: N802 - name required by PySyncObj
-        """Do nothing, because the transport resolves host names."""
+    poll = cancelTransmisstion = setTimeouts = setPreferredAddrFamily = __init__  # noqa: N815 - required by PySyncObj
 
 
 def load_engine_class(clock: Clock, entropy: Entropy, log: RaftLog) -> Any:
@@ -165,12 +148,12 @@ def load_engine_class(clock: Clock, entropy: Entropy, log: RaftLog) -> Any:
     exec(audited_code(), names)  # noqa: S102 - the audited source of an installed package, checked by its hash
     names.update(
         monotonicTime=clock.monotonic,
-        random=_Random(entropy),
+        random=entropy,
         pickle=_Codec,
         createJournal=lambda _name: log,
-        createPoller=lambda _kind: _NoPoller(),
-        Serializer=_NoSerializer,
-        globalDnsResolver=_NoResolver,
+        createPoller=_Unused,
+        Serializer=_Unused,
+        globalDnsResolver=_Unused,
     )
 
     class PrivateSyncObj(_Overrides, module.SyncObj):  # type: ignore[misc, name-defined]
@@ -248,13 +231,14 @@ class Engine:
         self._send_append: SendAppend
         self._recipients: set[PeerId] = self._sync._SyncObj__connectedNodes
         """The followers that PySyncObj regards as connected. It is empty except during `send_appends`."""
-        self._response_times: dict[PeerId, float] = self._sync._SyncObj__lastResponseTime
+        self.response_times: dict[PeerId, float] = self._sync._SyncObj__lastResponseTime
+        """When the leader last heard from each voter."""
         self.next_index: dict[PeerId, int] = self._sync._SyncObj__raftNextIndex
         self.match_index: dict[PeerId, int] = self._sync._SyncObj__raftMatchIndex
         self.random_timeout: Callable[[], float] = self._sync._SyncObj__generateRaftTimeout
         self.set_followers(())
         self._sync_voters()
-        roster.when_changed(self._sync_voters)
+        roster.listeners.append(self._sync_voters)
 
     # --- membership
 
@@ -269,7 +253,7 @@ class Engine:
         voters = dict.fromkeys(roster.others if roster.is_voter else (*roster.others, PLACEHOLDER_VOTER))
         for peer in voters:
             if peer not in sync._SyncObj__otherNodes:
-                self._response_times[peer] = self._clock.monotonic()
+                self.response_times[peer] = self._clock.monotonic()
         sync._SyncObj__otherNodes = voters
         self._publish_role()
 
@@ -299,7 +283,7 @@ class Engine:
 
     def call_election(self) -> None:
         """Make the election timer expire now, so that this peer starts an election."""
-        self._state.election_at = float("-inf")
+        self._state.election_at = -inf
 
     def step_down(self) -> None:
         self._sync._SyncObj__setState(0)
@@ -332,29 +316,18 @@ class Engine:
             countable: For each other voter, the part of its match index that may count towards a commit.
         """
         sync = self._sync
-        self._response_times[PLACEHOLDER_VOTER] = float("-inf")
+        self.response_times[PLACEHOLDER_VOTER] = -inf
         sync._SyncObj__raftMatchIndex = countable | {PLACEHOLDER_VOTER: 0}
         sync._onTick(0.0)
         sync._SyncObj__raftMatchIndex = self.match_index
-
-    def last_response_at(self, peer: PeerId) -> float:
-        """Return when the leader last heard from a voter."""
-        return self._response_times[peer]
 
     # --- incoming messages
 
     def on_request_vote(self, sender: PeerId, message: RequestVote) -> bool:
         """Deliver a vote request, and return whether PySyncObj granted the vote."""
         self._reply = {}
-        self._deliver(
-            Node(sender),
-            {
-                "type": "request_vote",
-                "term": message.term,
-                "last_log_index": message.last_index,
-                "last_log_term": message.last_term,
-            },
-        )
+        position = {"last_log_index": message.last_index, "last_log_term": message.last_term}
+        self._deliver(Node(sender), {"type": "request_vote", "term": message.term, **position})
         return bool(self._reply)
 
     def on_vote(self, sender: PeerId, term: int) -> None:
@@ -370,17 +343,15 @@ class Engine:
         Raises:
             CommittedConflictError: An entry conflicts with a committed one.
         """
-        self._deliver(
-            sender,
-            {
-                "type": "append_entries",
-                "term": message.term,
-                "prevLogIdx": message.prev_index,
-                "prevLogTerm": message.prev_term,
-                "entries": message.entries,
-                "commit_index": commit,
-            },
-        )
+        append = {
+            "type": "append_entries",
+            "term": message.term,
+            "prevLogIdx": message.prev_index,
+            "prevLogTerm": message.prev_term,
+            "entries": message.entries,
+            "commit_index": commit,
+        }
+        self._deliver(sender, append)
         return self._reply["success"], self._reply["next_node_idx"] - 1
 
     def on_leader_message(self, sender: PeerId, term: int) -> None:
@@ -397,14 +368,14 @@ class Engine:
             resume: Whether to continue sending after `index`.
             counts: Whether the reply counts towards check-quorum.
         """
-        next_index, responded_at = self.next_index[sender], self._response_times.get(sender, float("-inf"))
+        next_index, responded_at = self.next_index[sender], self.response_times.get(sender, -inf)
         self._deliver(
             sender, {"type": "next_node_idx", "next_node_idx": index + 1, "success": matched, "reset": resume}
         )
         if not resume and self.next_index[sender] < next_index:
             self.next_index[sender] = next_index  # PySyncObj would resend everything that is still in flight.
         if not counts:
-            self._response_times[sender] = responded_at
+            self.response_times[sender] = responded_at
 
     # --- outgoing messages
 

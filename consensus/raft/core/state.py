@@ -1,45 +1,38 @@
-"""The observable state of a Raft node (figure 2 of the Raft paper) and its counters.
+"""The observable state of a Raft node (figure 2 of the Raft paper), its counters and its roster.
 
 Invariants:
 
 - Only the `raft` package writes these values. They are plain attributes because every step reads them many times.
 - `commit_index` covers only entries that are both committed and flushed locally.
+- The roster always reflects the latest configuration in the log, and its listeners are notified synchronously.
 """
+
+from collections.abc import Callable
 
 import msgspec
 
-from quorate.consensus.protocol.members import RaftConfig
+from quorate.consensus.protocol.members import RaftConfig, majority_of
 from quorate.consensus.protocol.ports import PeerId
 
 
 class RaftCounters(msgspec.Struct):
     """Event counts since startup, for metrics and tests."""
 
-    elections: int = 0
-    """The number of elections that this peer won."""
     stale_terms: int = 0
-    rejects: int = 0
     truncations: int = 0
     """The number of log truncations caused by conflicting entries."""
     committed_conflicts: int = 0
     """The number of appends that conflicted with committed entries. It must stay 0."""
     two_leaders: int = 0
     """The number of appends from a second leader in one term. It must stay 0."""
-    malformed: int = 0
     unknown_senders: int = 0
     """The number of messages from peers outside the cluster."""
     stale_epochs: int = 0
     corrections: int = 0
     snapshots_taken: int = 0
     snapshots_installed: int = 0
-    transfers_broken: int = 0
-    proposed: int = 0
-    applied: int = 0
     flushes: int = 0
     reads: int = 0
-
-    def as_dict(self) -> dict[str, int]:
-        return msgspec.structs.asdict(self)
 
 
 class RaftState:
@@ -68,6 +61,7 @@ class RaftState:
         """The duration of the last disk flush, or the age of an unfinished write if that is greater."""
         self.is_disk_hung = False
         """Whether a write has been outstanding for too long. See `disk_watchdog.py`."""
+        self.counters = RaftCounters()
 
     def flushed_to(self, index: int) -> None:
         self.flushed_index = index
@@ -85,3 +79,35 @@ class RaftState:
     @property
     def unapplied(self) -> int:
         return max(0, self.commit_index - self.applied_index)
+
+
+class Roster:
+    """The active configuration from the perspective of peer `me` with disk ID `disk`."""
+
+    def __init__(self, me: PeerId, disk: str, config: RaftConfig) -> None:
+        self.me = me
+        self._disk = disk
+        self.listeners: list[Callable[[], object]] = []
+        self.adopt(config)
+
+    def adopt(self, config: RaftConfig) -> None:
+        self.config = config
+        self.voters = config.voters
+        """The disk ID of each voter, cached because every step reads it."""
+        self.is_voter = config.is_voter(self.me, self._disk)
+        """Whether this peer is a voter with its current disk."""
+        self.others = tuple(peer for peer in sorted(config.voters) if peer != self.me)
+        """The other voters."""
+        self.majority = majority_of(config.voters)
+
+        for listener in self.listeners:
+            listener()
+
+    def change_disk(self, disk: str) -> None:
+        self._disk = disk
+        self.adopt(self.config)
+
+    def is_nonvoter(self, peer: PeerId) -> bool:
+        """Return whether a peer is a permanent nonvoter, as opposed to a voter or a learner awaiting promotion."""
+        member = self.config.members.get(peer)
+        return member is None or member.role == "nonvoter"

@@ -20,7 +20,7 @@ from quorate.consensus.protocol.messages import Hello
 from quorate.consensus.protocol.ports import DiskOp, PeerId
 from quorate.consensus.raft.core.identity import DiskIdentity, DiskRole, write_identity
 from quorate.consensus.raft.core.log import RaftLog
-from quorate.consensus.raft.core.roster import Roster
+from quorate.consensus.raft.core.state import Roster
 from quorate.consensus.storage.wal_format import Position, segment_of
 
 
@@ -34,28 +34,25 @@ class VoterEligibility:
         self._log = log
         self._roster = roster
         self._save = save
-        self._identities: dict[PeerId, tuple[str, int]] = {identity.peer: (identity.disk, identity.incarnation)}
+        self.identities: dict[PeerId, tuple[str, int]] = {identity.peer: (identity.disk, identity.incarnation)}
+        """The disk ID and the incarnation in each peer's last accepted handshake."""
         self.addresses: dict[PeerId, str] = {}
         """The address that each peer reported in its handshake."""
         self.eligible: frozenset[PeerId] = frozenset()
         """The voters whose reported disk ID matches the configuration."""
         self.can_campaign = False
         self._recompute()
-        roster.when_changed(self._recompute)
+        roster.listeners.append(self._recompute)
 
     def _recompute(self) -> None:
         """Compare the reported disk IDs with the latest configuration."""
         identity, roster = self.identity, self._roster
         self.eligible = frozenset(
-            peer for peer, (disk, _) in self._identities.items() if roster.voters.get(peer) == disk
+            peer for peer, (disk, _) in self.identities.items() if roster.voters.get(peer) == disk
         )
         self.can_campaign = roster.is_voter or (
             identity.role == "voter" and roster.config.index > identity.config_index
         )
-
-    @property
-    def me(self) -> PeerId:
-        return self.identity.peer
 
     @property
     def voter(self) -> bool:
@@ -71,19 +68,17 @@ class VoterEligibility:
         return disk == self.identity.disk or (self.voter and sender in self.eligible)
 
     def disk_of(self, peer: PeerId) -> str | None:
-        """Return the disk ID from a peer's last handshake."""
-        known = self._identities.get(peer)
-        return known[0] if known else None
+        return self.identities[peer][0] if peer in self.identities else None
 
     def on_hello(self, hello: Hello) -> str | None:
         """Record the identity in a peer's handshake.
 
         Return a reason to reject the connection if the same process has since announced a newer disk ID.
         """
-        known = self._identities.get(hello.peer)
+        known = self.identities.get(hello.peer)
         if known is not None and known[1] == hello.incarnation and generation_of(hello.disk) < generation_of(known[0]):
             return f"{hello.peer} has replaced the disk ID {hello.disk} with {known[0]}"
-        self._identities[hello.peer] = (hello.disk, hello.incarnation)
+        self.identities[hello.peer] = (hello.disk, hello.incarnation)
         self._recompute()
         return None
 
@@ -93,9 +88,6 @@ class VoterEligibility:
         self.addresses[hello.peer] = hello.address
         return before != hello.address
 
-    def identity_of(self, peer: PeerId) -> tuple[str, int] | None:
-        return self._identities.get(peer)
-
     def update(self, **changes: object) -> None:
         self.identity = msgspec.structs.replace(self.identity, **changes)
         self._recompute()
@@ -103,7 +95,7 @@ class VoterEligibility:
 
     def change_disk(self, disk: str, incarnation: int) -> None:
         """Continue under a new disk ID, with which this peer is not a voter."""
-        self._identities[self.me] = (disk, self.startup_incarnation)
+        self.identities[self.identity.peer] = (disk, self.startup_incarnation)
         role = self.identity.role
         self.update(disk=disk, incarnation=incarnation, role="learner" if role == "voter" else role)
         self._roster.change_disk(disk)

@@ -251,7 +251,7 @@ class SimSession:
             self.on_keepalive_reply(peer)
             reply(outcome, index)
 
-        peer.intake.keepalives.renew(self.name, deadline, on_outcome)
+        peer.client_keepalives.renew(self.name, deadline, on_outcome)
 
     def _on_renewal(self, response: SimResponse) -> None:
         if self._is_closed:

@@ -172,7 +172,7 @@ class _Copy:
         self._revert = world.take_image(host.id)
         self._boot_id, self._wipes = host.boot_id, host.disk.wipes
         self._disk, self._config, self._last_index = peer.raft.disk_id, peer.raft.config, peer.raft.last_index
-        self._installs = peer.raft.counters["snapshots_installed"]
+        self._installs = peer.raft.counters.snapshots_installed
         self._flushes: dict[tuple[PeerId, int], int] = {}
         """For each process of another peer, its disk's flush count when it was first seen connected to a later run."""
         self._informed: dict[PeerId, int] = {}
@@ -202,7 +202,7 @@ class _Copy:
     def _is_cluster_intact(self) -> bool:
         """Return whether all peers are running, and their membership has not changed since the copy."""
         return self._world.may_lose_disk(self._host.id) and all(
-            host.peer is not None and host.peer.raft.committed_config == host.peer.raft.config == self._config
+            host.peer is not None and host.peer.raft.contacts.committed == host.peer.raft.config == self._config
             for host in self._world.hosts.values()
         )
 
@@ -217,7 +217,7 @@ class _Copy:
         if raft.term != leader.raft.term:
             return None
         progress = leader.raft.follower_progress(self._host.id)
-        has_appended = self._host.boot_id == self._boot_id and raft.counters["snapshots_installed"] == self._installs
+        has_appended = self._host.boot_id == self._boot_id and raft.counters.snapshots_installed == self._installs
         if has_appended and progress is not None and progress.match > self._last_index:
             return {leader.id: self._world.hosts[leader.id].boot_id}
         return {}
@@ -234,7 +234,7 @@ def _follows(peer: Peer | None, leader: Peer, index: int) -> bool:
     if peer is None:
         return False
     raft = peer.raft
-    is_current = raft.term == raft.last_term == leader.raft.term
+    is_current = raft.term == raft.log.last_term == leader.raft.term
     return is_current and raft.flushed_index >= max(index, leader.raft.first_of_term)
 
 

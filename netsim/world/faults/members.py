@@ -50,7 +50,7 @@ class Revoke(FaultKind):
         for peer in peers:
             entry = Revocation("token", f"{self.rng.getrandbits(256):064x}", "leaked", 0)
             reply = partial(_record_revocation, world, peer, entry)
-            peer.admin.membership.change(RevocationChange((entry,)), peer.now() + REVOKE_TIMEOUT_S, reply)
+            peer.membership.change(RevocationChange((entry,)), peer.now() + REVOKE_TIMEOUT_S, reply)
             world.wake(peer.id)
         return nothing_to_undo if peers else None
 
@@ -78,7 +78,7 @@ class Impostor(FaultKind):
             has_leader = raft.leader in raft.config.members and victim.isolated_s < raft.settings.election_min_s
             for name in (*world.ids, UNKNOWN_PEER):
                 is_outsider = has_leader and name not in raft.config.members
-                if f"peer:{name}" in raft.config.revocations or (is_outsider and name not in raft.contacts):
+                if f"peer:{name}" in raft.config.revocations or (is_outsider and name not in raft.contacts.peers):
                     _forge_handshake(world, victim, name)
                 if is_outsider:
                     _forge_frames(world, victim, name)
@@ -92,7 +92,8 @@ def _knows_members(peer: Peer) -> bool:
 
 
 def _forge_handshake(world: SimCluster, victim: Peer, name: PeerId) -> None:
-    incarnation = victim.raft.incarnation_of(name) or 1  # Another number would be rejected as that of a clone.
+    # Another number would be rejected as that of a clone.
+    _, incarnation = victim.raft.eligibility.identities.get(name, ("", 1))
     hello = replace(victim.hello(), peer=name, disk="stolen", incarnation=incarnation, config=10**9)
     if victim.on_hello(hello, Certificate("peer", name, serial="1", issued_ms=0)) is None:
         world.intrusions.append(f"peer {victim.id} accepted a handshake with the stolen key of {name}")

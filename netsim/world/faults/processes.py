@@ -271,7 +271,9 @@ class Campaign(FaultKind):
         followers = [(raft, raft.leader) for raft in rafts if raft.role == "follower" and raft.leader is not None]
         if not followers:
             return None
-        raft, leader = max(followers, key=lambda pair: (pair[0].last_term, pair[0].last_index + 2 * self.rng.random()))
+        raft, leader = max(
+            followers, key=lambda pair: (pair[0].log.last_term, pair[0].last_index + 2 * self.rng.random())
+        )
         world.wake(raft.me)
         raft.receive(leader, TimeoutNow(raft.term))
         return nothing_to_undo

@@ -291,7 +291,7 @@ class PeerCollector(Collector):
             "Messages from other peers that were dropped because they are invalid",
             value=self._peer.replica.rejected_frames,
         )
-        island = self._peer.islands.island
+        island = self._peer.island
         yield GaugeMetricFamily(
             "quorate_island_peers",
             "Peers in this peer's minority partition, including itself; 0 with quorum",
@@ -310,7 +310,7 @@ class PeerCollector(Collector):
         yield GaugeMetricFamily(
             "quorate_outbox_waiting",
             "Submissions in this peer's outbox that await delivery",
-            value=self._peer.islands.outbox.waiting,
+            value=self._peer.outbox.waiting,
         )
         yield GaugeMetricFamily(
             "quorate_clock_skew_seconds",

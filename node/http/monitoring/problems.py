@@ -157,7 +157,7 @@ def _check_interventions(machine: StateMachine, namespace: str | None) -> Iterat
 def _check_outbox(service: HttpService, caller: Caller, namespace: str | None) -> Iterator[Finding]:
     states = Counter(
         entry.state
-        for entry in service.peer.islands.outbox.entries.values()
+        for entry in service.peer.outbox.entries.values()
         if entry.state != "delivered"
         and (namespace is None or namespace in entry.namespaces)
         and all(caller.allows("read", name) for name in entry.namespaces)

@@ -130,8 +130,8 @@ async def list_reconciliations(
     records = service.peer.machine.reconciliation
     page, cursor = await _paginate(records.episodes(decode_number_cursor(query.cursor)), matches, query.limit)
     pending_uploads, upload_error = (
-        service.peer.islands.island.offline_log.pending_upload,
-        service.peer.islands.uploader.last_rejection or None,
+        service.peer.island.offline_log.pending_upload,
+        service.peer.uploader.last_rejection or None,
     )
     return ReconciliationListInfo(
         [render_reconciliation(record) for record in page], cursor, pending_uploads, upload_error

@@ -79,7 +79,7 @@ class OutboxDelivery:
         return self._ownership.map.shard_of(entry.namespaces[0])
 
     async def _deliver_all(self, shard: str) -> None:
-        waiting = self._peer.islands.outbox.remote
+        waiting = self._peer.outbox.remote
         while True:
             for entry in waiting.values():
                 self.start(entry)  # Its namespace may have moved to another shard.
@@ -91,7 +91,7 @@ class OutboxDelivery:
 
     async def _deliver_in_order(self, shard: str, entries: list[OutboxEntry]) -> bool:
         """Return whether all entries were delivered or permanently rejected."""
-        outbox, blocked = self._peer.islands.outbox, set[str]()
+        outbox, blocked = self._peer.outbox, set[str]()
         for entry in entries:
             if entry.number not in outbox.remote or entry.number in outbox.sending_remote:
                 continue  # It was deleted, or the worker of its previous shard is still sending it.
@@ -138,7 +138,7 @@ class OutboxDelivery:
         return _to_outcome(await self._client.send(shard, request))
 
     async def _record_sending(self, number: int) -> None:
-        self._peer.islands.outbox.record_sending(number)
+        self._peer.outbox.record_sending(number)
         await self._gateway.flush(TIMEOUT_S)
 
 

@@ -336,7 +336,7 @@ class Ownership:
     async def resolve(self) -> None:
         """Take one step towards the cluster file. Raise `ProblemError` if this shard rejects it or has no quorum."""
         record = self.record
-        if record is None or self._peer.retirement:
+        if record is None or self._peer.replica.retirement:
             return
         moves = {name: (self._recorded(name), self._wanted(name)) for name in self._movable()}
         shards, self._suspects = self._suspects | self._mislisted, set()

@@ -62,7 +62,7 @@ class RevocationExchange:
 
     @property
     def _committed(self) -> Revocations:
-        return self._peer.raft.committed_config.revocations
+        return self._peer.raft.contacts.committed.revocations
 
     def poll(self) -> None:
         """Start an exchange with every shard if the committed list has changed."""
@@ -117,7 +117,7 @@ class RevocationExchange:
         entries: list[Revocation] | None = None
         with suppress(TimeoutError):
             async with asyncio.timeout(min(FLUSH_S, available_s / 2)):
-                while shards and self._peer.raft.committed_config.index < index:  # noqa: ASYNC110 - no event
+                while shards and self._peer.raft.contacts.committed.index < index:  # noqa: ASYNC110 - no event
                     await asyncio.sleep(COMMIT_POLL_S)
                 entries = list(self._committed.values()) if shards else []
                 await asyncio.gather(*map(push, shards))
@@ -164,7 +164,7 @@ class RevocationExchange:
 
     async def _retry(self, shard: str) -> None:
         delay_s = MIN_RETRY_S
-        while not self._peer.raft.removed and not self._peer.retirement:
+        while not self._peer.raft.removed and not self._peer.replica.retirement:
             with suppress(ProblemError):
                 await self.exchange(shard)
                 return

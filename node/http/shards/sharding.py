@@ -84,8 +84,8 @@ class Sharding:
                 start_supervised(self.ownership.run, "shard ownership"),
                 start_supervised(self.ownership.watch_group, "shard group"),
             ]
-            self._peer.islands.outbox.on_remote_entry = self.outbox.start
-            for entry in self._peer.islands.outbox.remote.values():
+            self._peer.outbox.on_remote_entry = self.outbox.start
+            for entry in self._peer.outbox.remote.values():
                 self.outbox.start(entry)
 
     async def stop(self) -> None:

@@ -127,13 +127,13 @@ def render_placement(service: HttpService, task: Task) -> PlacementInfo:
 
 def _render_recommendation(candidate: RecommendedPeer) -> RecommendedPeerInfo:
     return RecommendedPeerInfo(
-        candidate.peer,
+        candidate.eligibility.peer,
         candidate.region,
         round(candidate.score.total, SCORE_DIGITS),
         _score_components(candidate.score),
         candidate.free_slots,
-        candidate.blocking_reason or None,
-        candidate.missing,
+        candidate.eligibility.blocking_reason or None,
+        candidate.eligibility.missing,
     )
 
 

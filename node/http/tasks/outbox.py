@@ -36,7 +36,7 @@ async def submit_to_outbox(
     outcome, _ = await service.gateway.submit_to_outbox(tasks, request.timeout_s(), remote, was_sent=was_sent)
     if not isinstance(outcome, Done):
         raise problem_from_outcome(outcome)
-    entry = service.peer.islands.outbox.entries[int(outcome.value[0])]
+    entry = service.peer.outbox.entries[int(outcome.value[0])]
     headers = {"Location": f"/v1/outbox/{entry.number}"}
     return service.responses.json(encode(_render_entry(service, request, entry)), status=202, headers=headers)
 
@@ -44,7 +44,7 @@ async def submit_to_outbox(
 @route(api.LIST_OUTBOX)
 async def list_entries(service: HttpService, request: HttpRequest, query: OutboxQuery) -> OutboxInfo:
     limit, after = query.limit, decode_number_cursor(query.cursor) or 0
-    readable = [entry for entry in service.peer.islands.outbox.entries.values() if _may_read(request, entry)]
+    readable = [entry for entry in service.peer.outbox.entries.values() if _may_read(request, entry)]
     waiting = sum(entry.state == "waiting" for entry in readable)
     found = list(islice((entry for entry in readable if entry.number > after), limit + 1))
     cursor = str(found[limit - 1].number) if len(found) > limit else None
@@ -66,7 +66,7 @@ async def delete_entry(service: HttpService, request: HttpRequest) -> None:
     entry = _require_entry(service, request)
     request.caller.check_withdrawal(entry.principal, _namespaces_of(entry), "number")
     timeout_s = request.timeout_s()
-    if not service.peer.islands.outbox.delete(entry.number):
+    if not service.peer.outbox.delete(entry.number):
         raise ProblemError(
             409,
             "conflict",
@@ -89,7 +89,7 @@ def _may_read(request: HttpRequest, entry: OutboxEntry) -> bool:
 
 
 def _require_entry(service: HttpService, request: HttpRequest) -> OutboxEntry:
-    entry = service.peer.islands.outbox.entries.get(int(request.path_param))
+    entry = service.peer.outbox.entries.get(int(request.path_param))
     if entry is not None:
         return entry
     detail = (
@@ -100,7 +100,7 @@ def _require_entry(service: HttpService, request: HttpRequest) -> OutboxEntry:
 
 
 def _render_entry(service: HttpService, request: HttpRequest, entry: OutboxEntry) -> OutboxEntryInfo:
-    results = service.peer.islands.island.offline_log.results if _may_read(request, entry) else {}
+    results = service.peer.island.offline_log.results if _may_read(request, entry) else {}
     settled = format_time(entry.settled_ms) if entry.settled_ms else None
     return OutboxEntryInfo(
         entry.number,

@@ -37,9 +37,7 @@ class PeerActivity:
         return {
             peer.id: peer
             for peer in self._running()
-            if peer.raft.leader == leader.id
-            and peer.id in leader.machine.sessions
-            and peer.execution.proctor.trusted(peer.now())
+            if peer.raft.leader == leader.id and peer.id in leader.machine.sessions and peer.proctor.trusted(peer.now())
         }
 
     def has_clock_reading_in_flight(self) -> bool:
@@ -73,7 +71,7 @@ class PeerActivity:
             peer.skip_time(skipped_s)
         if leader is None:
             return
-        leases, elapsed = leader.leadership.leader.leases, leader.replica.cluster_time.last_reported()
+        leases, elapsed = leader.leader.leases, leader.replica.cluster_time.last_reported()
         sessions = leases.client_ttls_s()
         leases.skip_time(skipped_s[leader.id], [name for name in sessions if name not in renewed])
         for peer in serving.values():
@@ -98,7 +96,7 @@ class PeerActivity:
             return waited_s > settings.leadership.min_tenure_s + settings.session_ttl_s
         if CLOCK_FAULTS.issuperset(faults) and len(peers) == len(world.ids):
             return waited_s > REPORTS_S and len(serving) == len(world.ids)
-        has_lease = [peer.id for peer in peers if peer.execution.proctor.trusted(peer.now())]
+        has_lease = [peer.id for peer in peers if peer.proctor.trusted(peer.now())]
         return waited_s > settings.session_ttl_s and has_lease == list(serving)
 
     def _skew_timers(self, leader: Peer) -> Iterator[float]:
@@ -129,7 +127,7 @@ def _delays_s(host: SimHost, serving: Mapping[str, Peer], renewed: Container[str
     peer = host.peer
     assert peer is not None
     machine, elapsed = peer.machine, peer.replica.cluster_time.elapsed()
-    yield peer.islands.island.runner.wake_at() - peer.now()
+    yield peer.island.runner.wake_at() - peer.now()
     if peer.id not in serving:
         return
     if _is_busy(peer):
@@ -139,7 +137,7 @@ def _delays_s(host: SimHost, serving: Mapping[str, Peer], renewed: Container[str
         yield (pause.drain_deadline - elapsed) / 1000
     if not peer.raft.leading:
         return
-    leader = peer.leadership.leader
+    leader = peer.leader
     elapsed_due, wall_due = machine.next_due()
     if elapsed_due is not None:
         yield (elapsed_due - elapsed) / 1000
@@ -151,15 +149,15 @@ def _delays_s(host: SimHost, serving: Mapping[str, Peer], renewed: Container[str
 
 def _is_busy(peer: Peer) -> bool:
     """Return whether a serving peer has work in progress, or will find some without further input."""
-    replica, execution, island = peer.replica, peer.execution, peer.islands.island
+    replica, island = peer.replica, peer.island
     session = peer.machine.sessions[peer.id]
-    free = min(session.slots - session.running, execution.attempts.slots - execution.attempts.held)
-    keepalives = (execution.proctor, replica.keepalives, peer.intake.keepalives)
-    periodic = (*keepalives, execution.handler_rpc, peer.leadership.reporter, island)
+    free = min(session.slots - session.running, peer.attempts.slots - peer.attempts.held)
+    keepalives = (peer.proctor, replica.keepalives, peer.client_keepalives)
+    periodic = (*keepalives, peer.handler_rpc, peer.reporter, island)
     return bool(
         replica.proposer.pending
         or any(part.wake_at() != NEVER for part in replica.ticker.parts if part not in periodic)
-        or min(execution.attempts.planner.due, execution.attempts.delegated.due) != NEVER
+        or min(peer.attempts.planner.due, peer.attempts.delegated.due) != NEVER
         or (free > 0 and peer.machine.ready_for(session, 1))
         or session.missed_claim
         or peer.machine.awaits_activity(peer.id)

@@ -28,7 +28,11 @@ def request_removal(incarnation: int, replies: list[Outcome]) -> tuple[Membershi
         ticker=Ticker(),
         settings=SimpleNamespace(me="b", replace_voter_after_s=0.0),
         raft=SimpleNamespace(
-            leader="a", contacts_version=0, removed=False, ready_to_serve=False, config=config(1, "abc")
+            leader="a",
+            contacts=SimpleNamespace(version=0),
+            removed=False,
+            ready_to_serve=False,
+            config=config(1, "abc"),
         ),
         proposer=SimpleNamespace(incarnation=incarnation),
         send=send,
@@ -44,9 +48,9 @@ def test_restarted_peer_ignores_reply_to_membership_request_sent_before_the_rest
     replies: list[Outcome] = []
     _, before = request_removal(7, replies)
     membership, now = request_removal(8, replies)
-    membership.on_reply(ConfChangeReply(before.number, 12, None))
+    membership.on_reply("a", ConfChangeReply(before.number, 12, None))
     assert not replies
-    membership.on_reply(ConfChangeReply(now.number, 13, None))
+    membership.on_reply("a", ConfChangeReply(now.number, 13, None))
     assert len(replies) == 1
 
 
@@ -82,6 +86,7 @@ def test_offline_voter_is_replaced_by_compatible_nonvoter() -> None:
         machine=SimpleNamespace(sessions="abde", pauses={}),
         raft=SimpleNamespace(
             config=SimpleNamespace(voters="abc", members=members),
+            ready_to_serve=True,
             connected_peers=lambda: "bde",
             match_index=lambda _peer: 7,
             change=changes.append,

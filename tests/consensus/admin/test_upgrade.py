@@ -37,7 +37,7 @@ class FakeLeader:
             bootstrap_id="f",
             voters=VOTERS,
             config=SimpleNamespace(members=self.members),
-            connected_peers=lambda: self.connected,
+            is_reachable=lambda peer: peer == "a" or peer in self.connected,
             stand_down=self.stand_down,
         )
         proctor: Any = SimpleNamespace(resend_descriptor=lambda: None)

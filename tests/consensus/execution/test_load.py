@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorate.consensus.execution.load import DECAY_S, LoadMeter
+from quorate.consensus.execution.placement import DECAY_S, LoadMeter
 from quorate.scheduling.model.task import Failed, Returned, Succeeded, TaskError
 from quorate.scheduling.placement.score import PeerLoad
 

@@ -281,7 +281,7 @@ def test_placement_ranks_peers_and_lists_unmet_requirements() -> None:
     )
     submit(log, 1, strategy="cost", requires={"gpu": 1_000}, where=IN_EU)
     advice = explain_placement(log.machine, log.task(1), PlacementPolicy(), {})
-    assert [item.peer for item in advice.recommended] == ["b", "a"]
+    assert [item.eligibility.peer for item in advice.recommended] == ["b", "a"]
     assert advice.strategy == "cost"
     assert [(item.peer, item.missing) for item in advice.unsuitable] == [
         ("c", ("region = eu", "gpu 1: the peer has 0.5"))

@@ -2,7 +2,7 @@
 
 import pytest
 
-from quorate.consensus.execution.plugins import RecoveryPrecomputer
+from quorate.consensus.execution.plugins import precompute_recovery
 from quorate.scheduling.model.options import PrecomputedRecovery, TaskOptions
 from quorate.scheduling.model.task import NewTask
 from quorate.scheduling.policy.recovery import PRECOMPUTED_ACTIONS, FailureType, RecoveryDecision
@@ -13,7 +13,7 @@ LIMITED = TaskOptions(total_timeout_ms=1_000)
 
 
 def precompute(task: NewTask, **strategies: StubStrategy) -> tuple[PrecomputedRecovery, ...]:
-    (annotated,) = RecoveryPrecomputer(strategies).annotate([task], LogHarness().machine)
+    annotated = precompute_recovery(strategies, LogHarness().machine, task)
     return () if annotated.options is None else annotated.options.precomputed_recovery
 
 
@@ -37,7 +37,7 @@ def test_recovery_is_precomputed_only_for_failure_types_that_can_affect_the_task
 
 
 def test_no_recovery_decision_is_added_to_task_if_no_strategies_are_configured() -> None:
-    assert RecoveryPrecomputer({}).annotate([new(1)], LogHarness().machine) == (new(1),)
+    assert precompute_recovery({}, LogHarness().machine, new(1)) == new(1)
 
 
 INVALID_CASES: list[tuple[FailureType, object]] = [

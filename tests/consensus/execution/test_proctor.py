@@ -22,6 +22,7 @@ def test_peer_resends_its_metadata_if_feature_level_rises_while_its_session_is_o
         ports=SimpleNamespace(failpoints=NO_FAILPOINTS, id_key=b""),
         machine=SimpleNamespace(id_key=b"", sessions={}),
         keepalives=SimpleNamespace(send=lambda *arguments: keepalives.append(arguments)),
+        own_session=lambda: None,
         proposer=SimpleNamespace(incarnation=1),
         raft=SimpleNamespace(lineage=Lineage()),
         propose_reserved=lambda command, _deadline, reply: proposed.append((command, reply)),

@@ -2,7 +2,7 @@
 
 import pytest
 
-from quorate.consensus.execution.plugins import RecoveryPlanner
+from quorate.consensus.execution.plugins import plan_recovery
 from quorate.scheduling.model.task import Failed, TaskError
 from quorate.scheduling.policy.recovery import FailureContext, RecoveryDecision
 from tests.consensus.fsm.harness import LogHarness, new
@@ -36,7 +36,7 @@ def running() -> LogHarness:
 
 def test_recovery_plan_contains_decision_and_strategy_name() -> None:
     log, strategy = running(), StubStrategy(RecoveryDecision("retry", 500))
-    planned = RecoveryPlanner({"resources": strategy}).plan(log.machine, log.task(1), FAILED)
+    planned = plan_recovery({"resources": strategy}, log.machine, log.task(1), FAILED)
     assert (planned.failure, planned.action, planned.strategy, planned.delay_ms) == ("resources", "retry", "own", 500)
     assert planned.recovery_ms == 540, "the delay plus the run time of the failed attempt"
     assert (strategy.cases[0].dependents, strategy.cases[0].failures) == (1, 1)
@@ -44,7 +44,7 @@ def test_recovery_plan_contains_decision_and_strategy_name() -> None:
 
 def test_strategy_is_called_only_for_its_failure_type() -> None:
     log, strategy = running(), StubStrategy(RecoveryDecision("hold"))
-    planned = RecoveryPlanner({"timeout": strategy}).plan(log.machine, log.task(1), FAILED)
+    planned = plan_recovery({"timeout": strategy}, log.machine, log.task(1), FAILED)
     assert (planned.action, planned.strategy, strategy.cases) == ("fail", "built-in", [])
 
 
@@ -61,6 +61,6 @@ INVALID_DECISIONS: list[object] = [
 @pytest.mark.parametrize("decision", INVALID_DECISIONS)
 def test_faulty_strategy_falls_back_to_built_in_rule(decision: object) -> None:
     log = running()
-    planned = RecoveryPlanner({"resources": StubStrategy(decision)}).plan(log.machine, log.task(1), FAILED)
+    planned = plan_recovery({"resources": StubStrategy(decision)}, log.machine, log.task(1), FAILED)
     assert planned.action == "fail"
     assert planned.strategy.startswith("built-in (")

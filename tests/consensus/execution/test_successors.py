@@ -1,6 +1,6 @@
 """Tests for the prediction of the tasks that an attempt's result makes ready."""
 
-from quorate.consensus.execution.successors import find_successors
+from quorate.consensus.execution.planner import find_successors
 from quorate.scheduling.model.options import HandlerCall, TaskOptions
 from tests.consensus.fsm.harness import LogHarness, id_of, new
 

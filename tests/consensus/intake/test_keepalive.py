@@ -48,7 +48,7 @@ class IsolatedReplica:
         self.sent[message.number] = message
         return True
 
-    def reject_write_if_unavailable(self, _reply: Reply) -> bool:
+    def reject_if_unavailable(self, _reply: Reply) -> bool:
         return False
 
     def renew(self, session: str, timeout_s: float = TIMEOUT_S) -> None:

@@ -100,7 +100,7 @@ class LabChaos:
     def _compact(self, peer: PeerId) -> None:
         node = self.world.nodes[peer]
         if node.up:
-            node.r.snapshot_now()
+            node.r.compaction.request_snapshot()
             node.schedule_step()
 
     def _transfer(self, peer: PeerId) -> None:

@@ -13,6 +13,7 @@ from quorate.consensus.protocol.messages import RaftMessage
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.raft import Raft, RaftSettings
 from quorate.consensus.raft.snapshot_install import SnapshotSink
+from quorate.consensus.replica.proposer import ignore
 from tests.consensus.raft.lab_disk import LabDisk
 from tests.consensus.raft.toy import ToyMachine, ToySnapshot
 
@@ -48,7 +49,6 @@ class LabNode:
         self.raft: Raft | None = None
         self.toy = ToyMachine()
         self.incarnation = 0
-        self.incoming: ToyMachine | None = None
         self.hold_applying = False
         self.flush_s = (0.0002, 0.002)
         self.failed: BaseException | None = None
@@ -84,24 +84,15 @@ class LabNode:
             apply=self._apply,
             can_apply=lambda: not self.hold_applying,
             begin_snapshot=lambda: ToySnapshot(self.toy.items),
-            snapshot_sink=SnapshotSink(
-                begin=self._install_begin,
-                feed=self._install_feed,
-                verify=lambda _header: None,
-                finish=self._install_finish,
-                reject=lambda _sender, _reason: None,
-            ),
+            snapshot_sink=SnapshotSink(ToyMachine, lambda toy, _header: toy, self._install, ignore),
             state_hash=lambda: (len(self.toy.items) // 10 * 10, self.digest_at_ten()),
             on_hashes=lambda index, hashes: self.hashes.append((index, dict(hashes))),
             force_bootstrap=self.found,
             address=f"{self.peer}:7101",
         )
         recovery = raft.open()
-        if recovery.snapshot_index:
-            self._install_begin()
-            for chunk in recovery.snapshot_chunks:
-                self._install_feed(chunk)
-            self._install_finish(recovery.snapshot_index, 0)
+        for chunk in recovery.snapshot_chunks:
+            self.toy.feed(chunk)
         self.raft = raft
         self.recovery = recovery
         self._kick_disk()
@@ -121,18 +112,10 @@ class LabNode:
         self.world.check_applied(self, index, term, entry)
         self.toy.items.append((index, term, entry))
 
-    def _install_begin(self) -> None:
-        self.incoming = ToyMachine()
-
-    def _install_feed(self, chunk: bytes) -> None:
-        assert self.incoming is not None
-        self.incoming.load(chunk)
-
-    def _install_finish(self, index: int, term: int) -> None:
-        assert self.incoming is not None
+    def _install(self, toy: ToyMachine, index: int) -> None:
         if index < (self.toy.items[-1][0] if self.toy.items else 0):
             raise RaftViolationError(f"{self.peer} rolled back to index {index}")
-        self.toy, self.incoming = self.incoming, None
+        self.toy = toy
 
     # --- driver
 
@@ -404,5 +387,5 @@ class LabCluster:
             raise RaftViolationError("an entry was applied twice")
         for node in self.up():
             counters = node.r.counters
-            if counters["committed_conflicts"] or counters["two_leaders"]:
+            if counters.committed_conflicts or counters.two_leaders:
                 raise RaftViolationError(f"{node.peer} counted a safety violation: {counters}")

@@ -107,7 +107,7 @@ def restart(solo: SoloRaft) -> SoloRaft:
     solo.disk.batches.clear()
     solo.disk.lose_power()
     restarted = SoloRaft(len(solo.voters), solo.disk, solo.raft.settings)
-    for peer in sorted(restarted.raft.contacts):
+    for peer in sorted(restarted.raft.contacts.peers):
         connect(restarted, peer)
     return restarted
 
@@ -120,7 +120,7 @@ def append_config(solo: SoloRaft, *, commit: bool, **changes: RaftMember | None)
     entry = (encode_config(members, raft.config.revocations), index, raft.term)
     assert raft.leader is not None
     solo.deliver(
-        raft.leader, AppendEntries(raft.term, index - 1, raft.last_term, index if commit else 1, 0, 0, [entry])
+        raft.leader, AppendEntries(raft.term, index - 1, raft.log.last_term, index if commit else 1, 0, 0, [entry])
     )
     solo.settle()
     return index

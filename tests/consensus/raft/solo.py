@@ -20,6 +20,7 @@ from quorate.consensus.protocol.messages import (
 from quorate.consensus.raft import Raft, RaftSettings, StartupRecovery
 from quorate.consensus.raft.core.log import REGULAR
 from quorate.consensus.raft.snapshot_install import SnapshotSink
+from quorate.consensus.replica.proposer import ignore
 from quorate.consensus.storage.snapshot import SnapshotHeader, SnapshotWriter
 from tests.consensus.raft.lab import SMALL
 from tests.consensus.raft.lab_disk import LabDisk
@@ -37,7 +38,6 @@ class SoloRaft:
         self.disk = disk or LabDisk(random.Random(1))
         self.sent: list[tuple[str, RaftMessage]] = []
         self.toy = ToyMachine()
-        self.incoming = ToyMachine()
         self.installs = 0
         self.state_hash = (0, b"")
         self.hashes: list[tuple[int, dict[str, bytes]]] = []
@@ -60,20 +60,14 @@ class SoloRaft:
             apply=self._apply,
             can_apply=lambda: True,
             begin_snapshot=lambda: ToySnapshot(self.toy.items),
-            snapshot_sink=SnapshotSink(
-                begin=self._begin,
-                feed=self._feed,
-                verify=lambda _header: None,
-                finish=self._finish,
-                reject=lambda _sender, _reason: None,
-            ),
+            snapshot_sink=SnapshotSink(ToyMachine, lambda toy, _header: toy, self._install, ignore),
             state_hash=lambda: self.state_hash,
             on_hashes=lambda index, hashes: self.hashes.append((index, dict(hashes))),
             force_bootstrap=False,
         )
         self.recovery: StartupRecovery = self.raft.open()
         for chunk in self.recovery.snapshot_chunks:
-            self.toy.load(chunk)
+            self.toy.feed(chunk)
         if settle:
             self.settle()
 
@@ -92,14 +86,8 @@ class SoloRaft:
         if entry == self.poison and entry:
             raise ValueError("poison")
 
-    def _begin(self) -> None:
-        self.incoming = ToyMachine()
-
-    def _feed(self, chunk: bytes) -> None:
-        self.incoming.load(chunk)
-
-    def _finish(self, index: int, term: int) -> None:
-        self.toy = self.incoming
+    def _install(self, toy: ToyMachine, _index: int) -> None:
+        self.toy = toy
         self.installs += 1
 
     # --- driving

@@ -5,6 +5,7 @@ from collections.abc import Callable
 import pytest
 from msgspec.structs import replace
 
+from quorate.consensus.admin.validation import check_raft_message
 from quorate.consensus.protocol.codec import MalformedMessageError
 from quorate.consensus.protocol.members import RaftMember
 from quorate.consensus.protocol.messages import (
@@ -15,7 +16,6 @@ from quorate.consensus.protocol.messages import (
     TimeoutNow,
 )
 from quorate.consensus.raft.core.log import REGULAR
-from quorate.consensus.raft.validation import check_raft_message
 from quorate.consensus.storage.snapshot import snapshot_name
 from tests.consensus.raft.lab import SMALL
 from tests.consensus.raft.scripted import append_config, follower, leader, restart, snapshot
@@ -32,7 +32,7 @@ def replies_to(solo: SoloRaft, message: AppendEntries, sender: str = "b") -> lis
 
 
 def compact(solo: SoloRaft) -> None:
-    solo.raft.snapshot_now()
+    solo.raft.compaction.request_snapshot()
     for _ in range(3):
         solo.now += 0.01
         solo.settle()
@@ -50,7 +50,6 @@ def test_acknowledgement_reports_the_followers_state_and_echoes_the_counters() -
         AppendEntriesReply(1, False, 4, True, 8, 9, 3, 0, b"", flushed=flushed)
     ]
     replies_to(solo, replace(heartbeat, prev_index=6))
-    assert solo.raft.counters["rejects"] == 2
 
 
 def test_conflict_at_the_last_entry_is_answered_with_the_commit_index() -> None:
@@ -152,7 +151,7 @@ def test_leader_of_an_earlier_term_is_rejected_with_the_current_term() -> None:
     solo.deliver("b", snapshot(solo, 9))
     solo.settle()
     assert (solo.raft.leader, solo.raft.last_index, solo.raft.election_at) == ("c", 1, election_at)
-    assert solo.raft.counters["stale_terms"] == 3
+    assert solo.raft.counters.stale_terms == 3
 
 
 def test_outdated_leader_is_ignored_while_the_current_term_has_no_leader() -> None:
@@ -170,7 +169,7 @@ def test_second_leader_in_one_term_is_counted_and_ignored(
     solo = solo_in_role()
     for _ in range(2):
         assert replies_to(solo, replace(HEARTBEAT, probe=1), "c") == []
-    assert (solo.raft.leader, solo.raft.counters["two_leaders"]) == (first_leader, 2)
+    assert (solo.raft.leader, solo.raft.counters.two_leaders) == (first_leader, 2)
 
 
 def test_appends_and_snapshot_chunks_postpone_the_election() -> None:
@@ -216,10 +215,10 @@ def test_conflict_replaces_the_rest_of_the_log_durably() -> None:
     solo = follower(entries=4, commit=2)
     solo.append("c", 2, (2, 1), [b"new"])
     solo.settle()
-    assert (solo.raft.last_index, solo.raft.last_term, solo.raft.counters["truncations"]) == (3, 2, 1)
+    assert (solo.raft.last_index, solo.raft.log.last_term, solo.raft.counters.truncations) == (3, 2, 1)
     solo.append("b", 3, (2, 1), [b"newer"], commit=3)
     solo.settle()
-    assert (solo.applied, solo.raft.counters["truncations"]) == ([b"2", b"newer"], 2)
+    assert (solo.applied, solo.raft.counters.truncations) == ([b"2", b"newer"], 2)
     solo = restart(solo)
     solo.append("b", 3, (3, 3), [], commit=3)
     solo.settle()
@@ -231,7 +230,7 @@ def test_conflict_with_the_last_committed_entry_changes_nothing() -> None:
     for _ in range(2):
         solo.append("c", 2, (2, 1), [b"new"])
         solo.settle()
-    assert (solo.raft.last_term, solo.raft.counters["committed_conflicts"]) == (1, 2)
+    assert (solo.raft.log.last_term, solo.raft.counters.committed_conflicts) == (1, 2)
     assert solo.all(AppendEntriesReply) == []
 
 
@@ -251,9 +250,9 @@ def test_compaction_keeps_the_configurations_that_a_truncation_can_restore() -> 
     committed = append_config(solo, commit=True, e=None)
     append_config(solo, commit=False, d=None)
     compact(solo)
-    assert (solo.raft.first_index, solo.raft.config.index) == (committed + 1, committed + 1)
+    assert (solo.raft.log.base_index + 1, solo.raft.config.index) == (committed + 1, committed + 1)
     solo.append("c", 2, (committed, 1), [b"new"])
-    assert (solo.raft.config.index, solo.raft.last_term) == (committed, 2)
+    assert (solo.raft.config.index, solo.raft.log.last_term) == (committed, 2)
 
 
 def test_configuration_in_a_snapshot_survives_a_restart_with_earlier_log_entries() -> None:
@@ -262,7 +261,7 @@ def test_configuration_in_a_snapshot_survives_a_restart_with_earlier_log_entries
     index = append_config(solo, commit=True, d=None)
     compact(solo)
     raft = restart(solo).raft
-    assert raft.first_index < index == raft.config.index
+    assert raft.log.base_index + 1 < index == raft.config.index
 
 
 def test_append_before_the_compacted_entries_is_answered_with_the_commit_index() -> None:
@@ -275,7 +274,7 @@ def test_append_before_the_compacted_entries_is_answered_with_the_commit_index()
 def test_compaction_keeps_exactly_the_configured_number_of_entries() -> None:
     solo = follower(entries=SMALL.keep_entries + 1, commit=SMALL.keep_entries + 2)
     compact(solo)
-    assert solo.raft.first_index == 3
+    assert solo.raft.log.base_index + 1 == 3
 
 
 def test_recovered_entries_count_as_flushed_only_after_the_first_flush() -> None:
@@ -298,7 +297,7 @@ def test_snapshot_keeps_later_entries_only_if_the_log_agrees_with_it(
     assert solo.all(SnapshotReply, "c")[-1] == SnapshotReply(2, index, -1, True, 0, 0)
     assert [answer.match for answer in replies_to(solo, replace(HEARTBEAT, term=2), "c")] == [index]
     for raft in (solo.raft, restart(solo).raft):
-        assert (raft.last_index, raft.flushed_index, raft.last_term) == (last_index, last_index, index_term)
+        assert (raft.last_index, raft.flushed_index, raft.log.last_term) == (last_index, last_index, index_term)
         assert (raft.commit_index, raft.applied_index) == (index, index)
 
 

@@ -97,7 +97,7 @@ def test_wiped_peer_cannot_vote_until_its_new_disk_id_is_committed() -> None:
     assert world.leader() is None, "a wiped disk must not count towards the quorum"
     target = world.nodes[lost].r
     target.receive(leader.peer, RequestVote(99, 10_000, 98))
-    assert target.term < 99 or target._components.core.log.vote is None
+    assert target.term < 99 or target.log.wal.vote is None
     world.restart(third)
     world.until(lambda: world.nodes[lost].r.role == "follower", 20.0, "it votes again")
     config = world.wait_for_leader().r.config

@@ -31,9 +31,9 @@ def test_snapshot_writer_uses_at_most_a_fifth_of_event_loop_time(
     for number in range(50):
         assert node.raft.propose(b"%d" % number)
         node.settle()
-    node.raft.snapshot_now()
-    began, taken = node.now, node.raft.counters["snapshots_taken"]
-    while node.raft.counters["snapshots_taken"] == taken:
+    node.raft.compaction.request_snapshot()
+    began, taken = node.now, node.raft.counters.snapshots_taken
+    while node.raft.counters.snapshots_taken == taken:
         assert node.now < began + 5.0
         node.step()
         node.flush()
@@ -59,7 +59,7 @@ def test_stalled_snapshot_transfer_does_not_keep_the_leader_from_compacting() ->
     world.filter = lambda _sender, _to, message: not (isinstance(message, SnapshotChunk) and message.data)
     world.restart(stalled)
     world.run(2.0)
-    compaction = leader.r._components.compaction
+    compaction = leader.r.compaction
     [sending] = compaction._needed()
     # The toy state would retain every entry, so that its snapshot could never be smaller than the log.
     compaction._settings = replace(compaction._settings, keep_bytes=1_000)
@@ -82,7 +82,7 @@ def test_large_snapshot_postpones_the_next_one() -> None:
             node.step()
             node.flush()
             node.now += 0.001
-        if node.raft.counters["snapshots_taken"] > len(entries_at_snapshot):
+        if node.raft.counters.snapshots_taken > len(entries_at_snapshot):
             entries_at_snapshot.append(entries)
     first, second = entries_at_snapshot[-2:]
     assert second - first == pytest.approx(SMALL.snapshot_entries + 100, abs=5)

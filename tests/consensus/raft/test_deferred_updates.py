@@ -204,7 +204,7 @@ def test_follower_counts_as_waiting_until_it_has_replied() -> None:
 def test_acknowledgement_reports_whether_the_follower_is_waiting(is_waiting: bool | None) -> None:
     solo = follower()
     if is_waiting is not None:
-        solo.raft.set_waiting_check(lambda: is_waiting)
+        solo.raft.follower.is_waiting = lambda: is_waiting
     solo.append("b", 1, (1, 0), [b"entry"])
     solo.settle()
     assert solo.all(AppendEntriesReply)[-1].is_waiting is (is_waiting is not False)
@@ -212,7 +212,7 @@ def test_acknowledgement_reports_whether_the_follower_is_waiting(is_waiting: boo
 
 def test_follower_tells_the_leader_once_that_it_has_started_to_wait() -> None:
     solo, waiters = follower(), list[str]()
-    solo.raft.set_waiting_check(lambda: bool(waiters))
+    solo.raft.follower.is_waiting = lambda: bool(waiters)
     solo.append("b", 1, (1, 0), [b"entry"])
     solo.settle()
     before = len(solo.all(AppendEntriesReply))

@@ -57,7 +57,7 @@ def test_append_from_second_leader_in_one_term_is_ignored() -> None:
     solo = SoloRaft().bootstrapped()
     solo.append("b", 1, (1, 0), [b"first"])
     solo.append("c", 1, (2, 1), [b"second"])
-    assert (solo.raft.leader, solo.raft.last_index, solo.raft.counters["two_leaders"]) == ("b", 2, 1)
+    assert (solo.raft.leader, solo.raft.last_index, solo.raft.counters.two_leaders) == ("b", 2, 1)
 
 
 def test_acknowledgement_does_not_make_leader_resend_entries_in_flight() -> None:

@@ -36,13 +36,13 @@ def test_repeated_completion_does_not_confirm_a_later_flush() -> None:
     durable: list[str] = []
     write(solo, "first", durable)
     solo.step()
-    flushes, ticket = solo.raft.counters["flushes"], solo.disk.finish_batch()
+    flushes, ticket = solo.raft.counters.flushes, solo.disk.finish_batch()
     for _ in range(2):
         solo.raft.flushed(ticket)
     write(solo, "second", durable)
     solo.step()
     solo.raft.flushed(ticket)
-    assert (durable, solo.raft.counters["flushes"]) == (["first"], flushes + 1)
+    assert (durable, solo.raft.counters.flushes) == (["first"], flushes + 1)
 
 
 @pytest.mark.parametrize("is_entry", [True, False])
@@ -104,8 +104,8 @@ def test_raised_incarnation_is_reported_once_it_is_durable() -> None:
 
 def test_segment_that_a_flush_deletes_is_not_synced() -> None:
     solo = follower(entries=3, commit=4, settings=replace(SMALL, keep_entries=0))
-    solo.raft.snapshot_now()
-    while not solo.raft.counters["snapshots_taken"]:
+    solo.raft.compaction.request_snapshot()
+    while not solo.raft.counters.snapshots_taken:
         solo.now += 0.01
         solo.step()
         solo.flush()
@@ -147,11 +147,11 @@ def test_commit_index_is_flushed_soon_after_the_last_commit() -> None:
 
 def test_commit_index_needs_no_flush_of_its_own_under_load() -> None:
     solo = leader(settings=replace(SMALL, segment_bytes=1 << 20))
-    flushes = solo.raft.counters["flushes"]
+    flushes = solo.raft.counters.flushes
     for _ in range(20):
         solo.raft.propose(b"x")
         acknowledge(solo, "b", "c")
         solo.now += SMALL.heartbeat_s / 4
         solo.settle()
-    assert solo.raft.counters["flushes"] == flushes + 20
+    assert solo.raft.counters.flushes == flushes + 20
     assert len(restart(solo).applied) == 19

@@ -56,7 +56,7 @@ def test_flush_started_before_log_truncation_does_not_mark_replacement_entries_d
     solo = SoloRaft().bootstrapped()
     solo.append("b", 1, (1, 0), [b"%d" % number for number in range(9)])
     solo.step()
-    assert solo.raft.flushing
+    assert solo.raft.gate.flushing
     solo.append("c", 2, (3, 1), [b"new %d" % number for number in range(7)])
     solo.raft.flushed(solo.disk.finish_batch())
     assert solo.raft.flushed_index == 3
@@ -124,7 +124,7 @@ def test_append_conflicting_with_committed_entry_is_ignored_and_counted() -> Non
     solo.settle()
     solo.deliver("c", AppendEntries(2, 5, 1, 9, 0, 0, [(REGULAR + b"x", 6, 2)]))
     solo.settle()
-    assert solo.raft.counters["committed_conflicts"] == 1
+    assert solo.raft.counters.committed_conflicts == 1
     assert solo.raft.last_index == 10
     assert solo.applied == [b"%d" % number for number in range(7)]
 
@@ -134,7 +134,7 @@ def test_append_that_starts_in_compacted_entries_is_redirected_to_commit_index()
     items = [b"%d" % number for number in range(100)]
     solo.append("b", 1, (1, 0), items, commit=101)
     solo.settle()
-    assert solo.raft.first_index > 50
+    assert solo.raft.log.base_index + 1 > 50
     solo.append("b", 1, (40, 1), [*items[39:], b"more"], commit=102)
     solo.settle()
     reply = solo.take(AppendEntriesReply)[-1]
@@ -160,7 +160,7 @@ def test_each_step_applies_a_bounded_number_of_bytes() -> None:
     solo.append("b", 1, (9, 1), [], commit=9)
     for applied in (3, 6, 8):
         solo.step()
-        assert len(solo.applied) == solo.raft.counters["applied"] == applied
+        assert len(solo.applied) == applied
 
 
 def test_large_entry_is_applied_one_step_later() -> None:

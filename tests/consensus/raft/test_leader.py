@@ -155,7 +155,7 @@ def test_leader_sends_entries_before_flushing_them() -> None:
     assert solo.raft.propose(b"x")
     solo.step()
     assert [len(message.entries) for message in solo.all(AppendEntries)] == [1, 1]
-    assert solo.raft.flushing
+    assert solo.raft.gate.flushing
     assert solo.raft.flushed_index < solo.raft.last_index
 
 
@@ -193,7 +193,7 @@ def test_lagging_follower_receives_snapshot_then_log() -> None:
         world.run(0.003)
     world.restart(lagging)
     world.until(lambda: len(world.nodes[lagging].toy.items) == 300, 10.0)
-    assert world.nodes[lagging].r.counters["snapshots_installed"] >= 1
+    assert world.nodes[lagging].r.counters.snapshots_installed >= 1
     world.check_all()
 
 
@@ -217,7 +217,7 @@ def test_snapshot_is_sent_and_installed_despite_a_shortage_of_file_descriptors(m
     monkeypatch.setattr(disk_type, "read_at", read_sometimes)
     world.until(lambda: len(world.nodes[lagging].toy.items) == 300, 10.0)
     monkeypatch.undo()
-    assert world.nodes[lagging].r.counters["snapshots_installed"] >= 1
+    assert world.nodes[lagging].r.counters.snapshots_installed >= 1
     world.check_all()
 
 
@@ -267,7 +267,7 @@ def test_read_index_is_confirmed_only_by_heartbeat_sent_after_read_began() -> No
 
 
 def _epoch(solo: SoloRaft) -> int:
-    return solo.raft._components.replication.progress["b"].epoch
+    return solo.raft.replication.progress["b"].epoch
 
 
 def test_read_index_waits_for_commit_in_current_term() -> None:
@@ -320,14 +320,14 @@ def test_reads_cause_no_disk_writes() -> None:
     world = LabCluster(9).start()
     leader = world.wait_for_leader()
     world.run(1.0)
-    before = [node.r.counters["flushes"] for node in world.up()]
+    before = [node.r.counters.flushes for node in world.up()]
     results: list[int | None] = []
     for _ in range(20):
         leader.r.read_index(results.append)
         leader.schedule_step()
         world.run(0.05)
     assert len(results) == 20
-    assert [node.r.counters["flushes"] for node in world.up()] == before
+    assert [node.r.counters.flushes for node in world.up()] == before
 
 
 # --- other behaviour
@@ -384,7 +384,7 @@ def test_messages_from_non_members_are_counted_and_dropped() -> None:
     solo = SoloRaft().bootstrapped()
     solo.append("x", 50, (1, 0), [b"x"], commit=2)
     solo.settle()
-    assert solo.raft.counters["unknown_senders"] == 1
+    assert solo.raft.counters.unknown_senders == 1
     assert (solo.raft.term, solo.raft.last_index) == (0, 1)
 
 

@@ -224,7 +224,7 @@ def test_transfer_ends_with_the_term_even_if_the_leader_is_elected_again_at_once
     solo.deliver("b", TimeoutNow(2))
     solo.settle()
     solo.deliver("b", RequestVoteReply(3, granted=True))
-    solo.raft.snapshot_now()
+    solo.raft.compaction.request_snapshot()
     acknowledge(solo, "b", "c")
     assert solo.raft.accepting
     assert transfer_targets(solo) == set()

@@ -189,7 +189,7 @@ def run_workload(disk: LabDisk, settings: RaftSettings) -> tuple[list[bytes], bo
         for number in range(30):
             assert solo.raft.propose(b"new %d" % number + b"." * 300)
             if number % 6 == 3:
-                solo.raft.snapshot_now()
+                solo.raft.compaction.request_snapshot()
             solo.settle()
     except Killed:
         return list(solo.applied), True
@@ -298,8 +298,8 @@ def test_quorate_keeps_data_after_compaction_and_restart() -> None:
     for number in range(300):
         assert ours.raft.propose(b"%d" % number)
         ours.settle()
-    assert ours.raft.counters["snapshots_taken"] >= 3
-    assert ours.raft.first_index > 200
+    assert ours.raft.counters.snapshots_taken >= 3
+    assert ours.raft.log.base_index + 1 > 200
     restarted = SoloRaft(peers=1, disk=ours.disk)
     restarted.settle()
     restarted.now += 5

@@ -55,7 +55,7 @@ def test_quorate_follower_keeps_its_log_when_leader_resends_entries_it_already_h
     ours.append("b", 1, (1, 0), items[:4])
     ours.settle()
     assert ours.raft.last_index == 9
-    assert ours.raft.counters["truncations"] == 0
+    assert ours.raft.counters.truncations == 0
     ours.append("c", 2, (3, 1), [b"other"])
     ours.settle()
     assert ours.raft.last_index == 4, "a conflict truncates the log"
@@ -207,7 +207,7 @@ def test_quorate_does_not_let_late_append_rejection_overwrite_next_index() -> No
     first = ours.take(AppendEntries, "b")[0]
     assert first.prev_index == 9
     assert first.epoch == epoch + 1
-    assert ours.raft.counters["corrections"] == 1
+    assert ours.raft.counters.corrections == 1
 
 
 def test_pysyncobj_does_not_answer_stale_leader() -> None:

@@ -122,7 +122,7 @@ def test_quorate_takes_snapshots_without_forking() -> None:
         for number in range(150):
             world.propose(b"%d" % number)
             world.run(0.01)
-        assert all(node.r.counters["snapshots_taken"] for node in world.up())
+        assert all(node.r.counters.snapshots_taken for node in world.up())
     assert seen == []
 
 

@@ -108,8 +108,7 @@ def test_quorate_allows_one_membership_change_at_a_time() -> None:
     def admitted() -> bool:
         nonlocal max_uncommitted
         for node in world.up():
-            parts = node.r._components
-            log, commit_index = parts.core.log, node.r.committed
+            log, commit_index = node.r.log, node.r.committed
             changes = [config for config in log._configs if config.index > commit_index]
             max_uncommitted = max(max_uncommitted, len(changes) if node.r.role == "leader" else 0)
         return all(world.nodes[peer].r.is_voter(peer) for peer in lost)

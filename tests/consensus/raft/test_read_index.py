@@ -61,7 +61,7 @@ def test_each_read_needs_its_own_confirmation_by_a_majority(peers: int, needed: 
             assert results == []
             acknowledge(solo, peer)
         assert results == [2]
-    assert solo.raft.counters["reads"] == 3
+    assert solo.raft.counters.reads == 3
 
 
 @pytest.mark.parametrize("peers", [2, 3, 4, 5])

@@ -82,7 +82,7 @@ def test_candidate_wins_with_votes_from_exactly_a_majority(peers: int, needed: i
             assert solo.raft.role == "candidate"
             solo.deliver(peer, RequestVoteReply(term, granted=True))
             solo.deliver(peer, RequestVoteReply(term, granted=True))
-        assert (solo.raft.role, solo.raft.leader, solo.raft.counters["elections"]) == ("leader", "a", term)
+        assert (solo.raft.role, solo.raft.leader, solo.raft.term) == ("leader", "a", term)
         solo.now += 2 * SMALL.election_max_s
         solo.settle()
 
@@ -283,7 +283,7 @@ def test_leader_adopts_and_persists_a_higher_term(message: RaftMessage) -> None:
     solo.deliver("b", message)
     solo.settle()
     assert (solo.raft.role, solo.raft.term, solo.raft.leader) == ("follower", 5, None)
-    assert solo.raft.counters["stale_terms"] == 0
+    assert solo.raft.counters.stale_terms == 0
     assert restart(solo).raft.term == 5
     assert is_granted(solo, "c", RequestVote(5, 9, 1))
 
@@ -414,7 +414,7 @@ def test_committed_role_is_saved_once() -> None:
     append_config(solo, commit=False, d=None)
     solo.append("b", 1, (committed + 1, 1), [], commit=committed + 1)
     solo.step()
-    assert (solo.raft.commit_index, solo.raft.flushing) == (committed + 1, False)
+    assert (solo.raft.commit_index, solo.raft.gate.flushing) == (committed + 1, False)
 
 
 def test_peer_that_was_never_a_member_is_not_reported_as_removed() -> None:
@@ -427,16 +427,16 @@ def test_peer_that_was_never_a_member_is_not_reported_as_removed() -> None:
 
 def test_first_handshake_without_an_address_keeps_the_contacts_version() -> None:
     solo = SoloRaft()
-    version = solo.raft.contacts_version
+    version = solo.raft.contacts.version
     connect(solo, "b")
-    assert solo.raft.contacts_version == version
+    assert solo.raft.contacts.version == version
 
 
 def test_new_address_in_a_handshake_changes_the_contacts_version() -> None:
     solo = follower()
-    versions = [solo.raft.contacts_version]
+    versions = [solo.raft.contacts.version]
     for address in ("", "host:1", "host:1", "host:2"):
         connect(solo, "c", address=address)
-        versions.append(solo.raft.contacts_version)
+        versions.append(solo.raft.contacts.version)
         assert solo.raft.address_of("c") == address
     assert [later > earlier for earlier, later in pairwise(versions)] == [False, True, False, True]

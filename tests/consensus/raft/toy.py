@@ -11,7 +11,7 @@ class ToyMachine:
     def __init__(self) -> None:
         self.items: list[tuple[int, int, bytes]] = []
 
-    def load(self, chunk: bytes) -> None:
+    def feed(self, chunk: bytes) -> None:
         self.items += msgspec.msgpack.decode(chunk, type=list[tuple[int, int, bytes]])
 
     def digest(self) -> bytes:

@@ -20,7 +20,7 @@ def test_steady_stream_of_task_completions_does_not_starve_large_submission() ->
     large = b"s" * ENTRY_BYTES
     assert batch.add(QueuedOp("a", 1, large))
     for number in range(2, 5):
-        assert batch.add_reserved(QueuedOp("b", number, b"completion"))
+        assert batch.add(QueuedOp("b", number, b"completion"), reserved=True)
         if large in batch.take():
             return
     raise AssertionError("the submission never reached an entry")
@@ -30,7 +30,7 @@ def test_log_entry_includes_task_submission_despite_many_queued_task_completions
     batch = OpBatch()
     assert batch.add(QueuedOp("a", 1, b"submission"))
     for number in range(2 * ENTRY_WORK):
-        assert batch.add_reserved(QueuedOp("b", number, b"completion"))
+        assert batch.add(QueuedOp("b", number, b"completion"), reserved=True)
     assert batch.take()[-1] == b"submission"
 
 
@@ -48,11 +48,9 @@ def test_resent_operation_is_queued_once() -> None:
     batch = OpBatch()
     for _ in range(2):
         assert batch.add(QueuedOp("a", 1, b"one"))
-        assert batch.add_reserved(QueuedOp("a", 2, b"two"))
+        assert batch.add(QueuedOp("a", 2, b"two"), reserved=True)
     assert batch.take() == [b"two", b"one"]
     assert batch.add(QueuedOp("a", 1, b"one")), "the state machine deduplicates operations that left the queue"
-    assert [waiting.number for waiting in batch.drain()] == [1]
-    assert batch.add(QueuedOp("a", 1, b"one"))
     assert len(batch.waiting) == 1
 
 
@@ -70,7 +68,7 @@ def test_small_operation_overtakes_a_full_queue_of_bulk_operations() -> None:
     assert batch.add(QueuedOp("a", 3, b"small"))
     assert batch.take() == [b"small"]
     assert batch.take_bulk().data == b"0"
-    assert [op.number for op in batch.drain()] == [1]
+    assert [op.number for op in batch.bulk.ops] == [1]
 
 
 def test_slow_bulk_operation_delays_the_next_one_and_shortens_the_queue() -> None:
@@ -97,7 +95,7 @@ def claim_of(tasks: int) -> Command:
 @pytest.mark.parametrize(("tasks", "is_delayed"), [(MAX_DELAYED_WORK, True), (MAX_DELAYED_WORK + 1, False)])
 def test_one_operation_for_many_tasks_is_not_delayed(tasks: int, is_delayed: bool) -> None:
     batch = OpBatch()
-    assert batch.add_reserved(QueuedOp("a", 1, b"operation", count_work(claim_of(tasks))))
+    assert batch.add(QueuedOp("a", 1, b"operation", count_work(claim_of(tasks))), reserved=True)
     assert (
         delay_under_load().should_wait(len(batch.waiting), len(batch.reserved.ops), batch.reserved.work, 1.0)
         is is_delayed

@@ -1,15 +1,16 @@
 """Tests for quarantining peers whose state hashes differ."""
 
 from types import SimpleNamespace
-from typing import Any, cast
+from typing import Any
 
 import pytest
 
 from quorate.consensus.fsm import StateMachine
 from quorate.consensus.fsm.snapshot import schema_hash
-from quorate.consensus.protocol.failpoints import Failpoints
+from quorate.consensus.protocol.failpoints import NO_FAILPOINTS
 from quorate.consensus.protocol.members import RaftMember
 from quorate.consensus.replica.divergence import DivergenceDetector
+from quorate.consensus.replica.proposer import ignore
 
 OURS, OTHER = schema_hash(), b"else"
 VOTERS = {"a": "1", "b": "2", "c": "3"}
@@ -24,10 +25,9 @@ def quarantine_reason(*hashes: bytes) -> str:
         config=SimpleNamespace(voters=VOTERS, members={peer: RaftMember(disk) for peer, disk in VOTERS.items()}),
         stand_down=lambda: None,
     )
-    settings: Any = SimpleNamespace(me="a")
-    divergence = DivergenceDetector(
-        settings, raft, lambda _to, _message: True, cast(Failpoints, SimpleNamespace(hit=str))
-    )
+    ports = SimpleNamespace(failpoints=NO_FAILPOINTS)
+    replica: Any = SimpleNamespace(settings=SimpleNamespace(me="a"), raft=raft, send=ignore, ports=ports)
+    divergence = DivergenceDetector(replica)
     divergence.on_applied(999, 1_000, StateMachine())
     divergence.latest = (1_000, hashes[0])
     divergence.compare(1_000, dict(zip(VOTERS, hashes, strict=False)))

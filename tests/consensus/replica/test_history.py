@@ -15,6 +15,7 @@ from quorate.consensus.protocol.ports import PeerId, Ports
 from quorate.consensus.raft import Raft
 from quorate.consensus.replica.history import HistoryBackfill
 from quorate.consensus.replica.reactor import Reactor
+from quorate.consensus.replica.replica import Replica
 from quorate.consensus.replica.settings import PeerSettings
 from quorate.consensus.replica.ticker import Ticker
 from quorate.netsim.world.history import SimHistory
@@ -66,9 +67,7 @@ class FakeReplica:
         self.reactor = Reactor(10, 1 << 20)
         self.sent: list[Message] = []
         self.ports.history.fill([row(end) for end in range(1, rows + 1)])
-        self.backfill = HistoryBackfill(
-            self.settings, self.ports, self.raft, self.reactor, self.ticker, lambda: self.machine, self.send
-        )
+        self.backfill = HistoryBackfill(cast(Replica, self))
 
     def send(self, _to: PeerId, message: Message) -> bool:
         self.sent.append(message)

@@ -48,7 +48,7 @@ def test_proposer_keeps_pending_task_results_when_it_gives_up_on_client_requests
     proposer = Proposer("a", 1, 10, lambda: NEWEST)
     regular, completed = propose(proposer), Outcomes()
     proposer.propose_reserved(Cancel(TaskId("t")), 3600.0, completed)
-    proposer.expire_requests()
+    proposer.abandon_all(keep_reserved=True)
     assert ([type(outcome) for outcome in regular.seen], completed.seen) == ([Refused], [])
     proposer.set_leader("b", 1)
     assert [pending.reserved for pending in proposer.unsent(0.0)] == [True]
@@ -116,7 +116,7 @@ def test_backpressure_rejects_client_requests_but_not_task_completions() -> None
     proposer.propose_reserved(Cancel(TaskId("t")), 10.0, reserved)
     assert isinstance(third.seen[0], Refused)
     assert reserved.seen == []
-    assert len(proposer) == 3
+    assert len(proposer.pending) == 3
 
 
 def test_oversized_operation_is_rejected_without_consuming_a_sequence_number() -> None:
@@ -125,7 +125,7 @@ def test_oversized_operation_is_rejected_without_consuming_a_sequence_number() -
     proposer.propose(Cancel(TaskId("t"), "x" * (MAX_OP_BYTES + 1)), 10.0, outcomes)
     assert isinstance(outcomes.seen[0], Refused)
     assert outcomes.seen[0].reason == "too_large"
-    assert len(proposer) == 0
+    assert len(proposer.pending) == 0
     propose(proposer)
     assert [pending.number for pending in _due(proposer)] == [1]
 

@@ -60,7 +60,7 @@ def test_records_round_trip() -> None:
     fixture.wal.append(6, 3, b"other")
     fixture.flush()
     log = fixture.read()
-    assert (log.base_index, log.base_term, log.dropped_bytes) == (1, 0, 0)
+    assert (log.base_index, log.base_term) == (1, 0)
     assert [entry[1:] for entry in log.entries] == [(2, 1), (3, 1), (4, 1), (5, 1), (6, 3)]
     assert log.entries[-1][0] == b"other"
     assert (log.tail.term, log.tail.vote) == (3, "b")
@@ -165,7 +165,7 @@ def test_torn_write_can_span_segments_and_lose_a_header() -> None:
     for _, disk in power_loss_states(fixture):
         log = recover(disk, "lab", "disk", covered=1, flushed=0)
         assert [index for _, index, _ in log.entries][:19] == list(range(2, 21))
-        dropped += log.dropped_bytes > 0
+        dropped += log.tail.last_index < 200
     assert dropped > 50
 
 

@@ -1,30 +1,28 @@
 """Deliberate bugs in leadership transfer, draining and backup."""
 
-from msgspec.structs import replace
-
-from quorate.consensus.admin.backup import BackupCallback, BackupService
+from quorate.consensus.admin.backup import BackupService
 from quorate.consensus.execution.attempts import AttemptManager
-from quorate.consensus.leader.transfer import LeaderHealth, ManualTransfers, PendingTransfer, TransferPolicy
+from quorate.consensus.leader.transfer import ManualTransfers, PendingTransfer, TransferPolicy
 from quorate.consensus.protocol.commands import Done, Outcome
 from quorate.consensus.protocol.config import LeaderConfig
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.raft.compaction import Compaction
-from quorate.consensus.raft.view import RaftView
+from quorate.consensus.raft.raft import Raft
 from tests.mutation.mutants.replication import always
 from tests.mutation.patch import Patcher
 
 
 def ignore_slow_disk(patch: Patcher) -> None:
     """Report zero disk latency in the health data that decides whether to replace the leader."""
-    patch.setattr(RaftView, "sustained_flush_ms", 0)
+    patch.setattr(Raft, "sustained_flush_ms", 0)
 
 
 def ignore_event_loop_lag(patch: Patcher) -> None:
     """Ignore event-loop lag when deciding whether the leader is healthy enough to keep leading."""
     original = TransferPolicy.record_health
 
-    def mutated(self: TransferPolicy, peer: PeerId, health: LeaderHealth, now: float) -> None:
-        original(self, peer, replace(health, loop_lag_ms=0), now)
+    def mutated(self: TransferPolicy, peer: PeerId, flush_ms: int, _loop_lag_ms: int, now: float) -> None:
+        original(self, peer, flush_ms, 0, now)
 
     patch.setattr(TransferPolicy, "record_health", mutated)
 
@@ -71,13 +69,8 @@ def delete_snapshot_during_backup(patch: Patcher) -> None:
 
 def back_up_outdated_snapshot(patch: Patcher) -> None:
     """Use the latest existing snapshot as the backup, even if it is older than the backup request."""
-    original = BackupService.request
-
-    def mutated(self: BackupService, deadline: float, reply: BackupCallback) -> None:
-        original(self, deadline, reply)
-        self._pending = [(1, deadline, reply) for _, deadline, reply in self._pending]
-
-    patch.setattr(BackupService, "request", mutated)
+    has_snapshot = BackupService._has_snapshot
+    patch.setattr(BackupService, "_has_snapshot", lambda self, _index: has_snapshot(self, 1))
 
 
 def _nothing() -> None: ...

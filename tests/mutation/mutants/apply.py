@@ -13,8 +13,9 @@ from quorate.consensus.fsm.snapshot import StoreLoader
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import submit as tasks_submit
 from quorate.consensus.protocol.commands import Applied, Done, Submit
-from quorate.consensus.raft import components, recovery
 from quorate.consensus.raft.apply import Applier
+from quorate.consensus.raft.core import recovery
+from quorate.consensus.raft.core.context import RaftCore
 from quorate.consensus.raft.core.log import REGULAR
 from quorate.consensus.raft.raft import Raft
 from quorate.consensus.replica import lookup
@@ -77,18 +78,18 @@ class _IgnoredError(Exception):
 
 def reuse_incarnation_after_restart(patch: Patcher) -> None:
     """Do not increment the peer's restart counter, so its new proposals are mistaken for duplicates of old ones."""
-    original = components._next_identity
+    original = RaftCore._next_identity
 
-    def same(found: Any, given: Any) -> Any:
-        identity = original(found, given)
+    def same(self: RaftCore, found: Any) -> Any:
+        identity = original(self, found)
         return identity if found is None else replace(identity, incarnation=found.incarnation)
 
-    patch.setattr(components, "_next_identity", same)
+    patch.setattr(RaftCore, "_next_identity", same)
 
 
 def reset_incarnation_after_wipe(patch: Patcher) -> None:
     """Reset the peer's incarnation (restart counter) to 1 whenever its data directory is empty."""
-    patch.setattr(components, "_first_incarnation", always(1))
+    patch.setattr(RaftCore, "_first_incarnation", always(1))
 
 
 # --- applying ---
@@ -105,7 +106,7 @@ def reapply_entry_after_error(patch: Patcher) -> None:
     step = Raft.step
 
     def ignore_error(self: Raft) -> None:
-        self._components.applier.running = None
+        self.applier.running = None
         step(self)
 
     patch.setattr(Applier, "_run", run)

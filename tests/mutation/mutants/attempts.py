@@ -13,9 +13,9 @@ from quorate.consensus.fsm.tasks import attempts, claims, dependencies, effects,
 from quorate.consensus.protocol.commands import Applied, Cancel, Claim, Finish, Refused
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.raft.core.state import RaftState
+from quorate.consensus.raft.raft import Raft
 from quorate.consensus.raft.read_index import IndexReply, ReadIndexTracker
 from quorate.consensus.raft.replication import Replication
-from quorate.consensus.raft.view import RaftView
 from quorate.consensus.replica.history import HistoryBackfill
 from quorate.consensus.replica.reactor import Reactor
 from quorate.consensus.replica.reads import LinearizableReads
@@ -263,7 +263,7 @@ def reuse_read_request_ids(patch: Patcher) -> None:
 
 def report_zero_staleness(patch: Patcher) -> None:
     """Make a replica report that its data is zero seconds old, however stale the data is."""
-    patch.setattr(RaftView, "current_at", property(lambda self: self.clock.monotonic()))
+    patch.setattr(Raft, "current_at", property(lambda self: self.clock.monotonic()))
 
 
 def read_with_a_gap_in_history(patch: Patcher) -> None:

@@ -2,7 +2,7 @@
 
 from quorate.consensus.raft.core.log import RaftLog
 from quorate.consensus.raft.disk_watchdog import DiskWatchdog
-from quorate.consensus.raft.view import RaftView
+from quorate.consensus.raft.raft import Raft
 from tests.mutation.mutants.replication import always
 from tests.mutation.patch import Patcher
 
@@ -24,4 +24,4 @@ def forget_commit_index(patch: Patcher) -> None:
 
 def ignore_unapplied_pauses(patch: Patcher) -> None:
     """Let a peer without a quorum ignore a pause in its log until it learns that the pause was committed."""
-    patch.setattr(RaftView, "unapplied_entries", always([]))
+    patch.setattr(Raft, "unapplied_entries", always([]))

@@ -54,7 +54,7 @@ def let_a_wiped_disk_vote(patch: Patcher) -> None:
     patch.setattr(VoterEligibility, "voter", property(always(True)))
     override_instance_attribute(patch, VoterEligibility, "can_campaign", property(always(True), always(None)))
     override_instance_attribute(
-        patch, VoterEligibility, "eligible", property(lambda self: {*self._identities}, always(None))
+        patch, VoterEligibility, "eligible", property(lambda self: {*self.identities}, always(None))
     )
 
 

@@ -27,9 +27,9 @@ def hide_event_gap_on_snapshot(patch: Patcher) -> None:
     restart = Reactor.restart
 
     def mutated(self: Reactor, index: int) -> None:
-        subscriptions, self._subscriptions = self._subscriptions, []
+        subscriptions, self.subscriptions = self.subscriptions, []
         restart(self, index)
-        self._subscriptions = subscriptions
+        self.subscriptions = subscriptions
 
     patch.setattr(Reactor, "restart", mutated)
 
@@ -63,11 +63,11 @@ def block_waiters_of_finished_task(patch: Patcher) -> None:
     wait: Callable[..., Any] = Peer.wait
 
     def mutated(self: Peer, task: TaskId, woken: TaskCallback) -> Callable[[], None]:
-        find, self.find = self.find, always(None)  # type: ignore[method-assign]
+        find, self.find = self.find, always(None)
         try:
             stop: Callable[[], None] = wait(self, task, woken)
         finally:
-            self.find = find  # type: ignore[method-assign]
+            self.find = find
         return stop
 
     patch.setattr(Peer, "wait", mutated)

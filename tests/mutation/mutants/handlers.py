@@ -4,18 +4,18 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
+from quorate.consensus.execution import attempts
 from quorate.consensus.execution.attempts import AttemptManager
-from quorate.consensus.execution.plugins import RecoveryPlanner
+from quorate.consensus.execution.plugins import plan_recovery
 from quorate.consensus.execution.proctor import Proctor
 from quorate.consensus.fsm import StateMachine
 from quorate.consensus.fsm.records.core import Tombstone
 from quorate.consensus.fsm.store.indexes import TaskTimers
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import failures, tombstones, transitions
-from quorate.consensus.protocol.commands import PlannedRecovery
 from quorate.consensus.protocol.events import Event
 from quorate.consensus.replica.divergence import DivergenceDetector
-from quorate.scheduling.model.task import Failed, Task
+from quorate.scheduling.model.task import Task
 from tests.mutation.mutants.replication import always
 from tests.mutation.patch import Patcher
 
@@ -105,12 +105,7 @@ def omit_dependency_results(patch: Patcher) -> None:
 
 def disable_task_retries(patch: Patcher) -> None:
     """Fail a task on its first error, ignoring its retry policy."""
-    plan = RecoveryPlanner.plan
-
-    def give_up(self: RecoveryPlanner, machine: StateMachine, task: Task, ending: Failed) -> PlannedRecovery:
-        return replace(plan(self, machine, task, ending), action="fail")
-
-    patch.setattr(RecoveryPlanner, "plan", give_up)
+    patch.setattr(attempts, "plan_recovery", lambda *arguments: replace(plan_recovery(*arguments), action="fail"))
 
 
 def report_false_divergence(patch: Patcher) -> None:
@@ -119,7 +114,7 @@ def report_false_divergence(patch: Patcher) -> None:
 
     def mutated(self: DivergenceDetector, before: int, index: int, machine: StateMachine) -> None:
         applied(self, before, index, machine)
-        if index == 100 and self._settings.me == "b":
+        if index == 100 and self._replica.settings.me == "b":
             self._quarantine("injected error")
 
     patch.setattr(DivergenceDetector, "on_applied", mutated)

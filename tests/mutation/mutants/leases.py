@@ -118,7 +118,7 @@ def log_every_keepalive(patch: Patcher) -> None:
     """Propose a session update with every keepalive, although nothing has changed."""
 
     def mutated(self: Proctor, deadline: float) -> None:
-        command = UpdateSession(self._settings.me, self._replica.proposer.incarnation, self._slots)
+        command = UpdateSession(self._settings.me, self._replica.proposer.incarnation, self.slots)
         self._has_grown = False
         self._propose(command, deadline, self._on_updated)
 

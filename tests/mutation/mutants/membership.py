@@ -74,8 +74,8 @@ def swap_two_voters_in_one_change(patch: Patcher) -> None:
     def swap(self: VoterReplacer, gone: PeerId) -> None:
         raft = self._replica.raft
         for peer in self._live_members("nonvoter"):
-            disk = raft._core.voters.disk_of(peer) or ""
-            raft._components.confchange._propose(
+            disk = raft.eligibility.disk_of(peer) or ""
+            raft.confchange._propose(
                 {**raft.config.members, gone: RaftMember("", "nonvoter"), peer: RaftMember(disk, "voter")}
             )
             return

@@ -43,9 +43,10 @@ def release_messages_one_flush_early(patch: Patcher) -> None:
     flushed = FlushGate.flushed
 
     def mutated(self: FlushGate, ticket: int) -> bool:
-        if self._in_flight is not None:
-            self._in_flight = (self._in_flight[0], self._in_flight[1] + 1)
-        return flushed(self, ticket)
+        is_current = flushed(self, ticket)
+        while is_current and self._waiting:
+            self._waiting.popleft()[1]()
+        return is_current
 
     patch.setattr(FlushGate, "flushed", mutated)
 
@@ -180,7 +181,7 @@ def trim_before_the_snapshot_is_durable(patch: Patcher) -> None:
         assert self.in_progress is not None
         index = self.in_progress.header.index
         self._log.compact_to(index)
-        self._gate.write(self._wal.drop_to(index))
+        self._gate.write(self._log.wal.drop_to(index))
 
     patch.setattr(Compaction, "_start", start_and_drop)
 

@@ -133,7 +133,7 @@ def manual_leadership_transfer() -> None:
 
 def _transfer(cluster: ScenarioCluster, via: PeerId, to: PeerId) -> ReplyRecorder:
     reply, peer = ReplyRecorder(), cluster.peer(via)
-    peer.leadership.transfers.request(to, peer.now() + 10.0, reply)
+    peer.transfers.request(to, peer.now() + 10.0, reply)
     cluster.world.wake(via)
     return reply
 
@@ -145,7 +145,7 @@ def drain_of_leader() -> None:
     other = cluster.others(drained)[0]
     long_work = [replace(cluster.new_task(drained), args=b'{"run_s":60.0,"failures":0}') for _ in range(9)]
     cluster.submit(drained, long_work)
-    cluster.run_until(lambda: cluster.peer(drained).execution.attempts.held > 0, 5.0, "the peer runs a task")
+    cluster.run_until(lambda: cluster.peer(drained).attempts.held > 0, 5.0, "the peer runs a task")
     _call(cluster, other, Pause("peer", drained, "a new disk", drain_ms=3_000))
     cluster.run_until(lambda: _peer_state(cluster, other, drained) == "drained", 10.0, f"{drained} is drained")
     require(cluster.leader() != drained, DRAIN_CHECK, f"drained peer {drained} is the leader")
@@ -154,12 +154,12 @@ def drain_of_leader() -> None:
     cluster.submit(drained, [cluster.new_task(drained) for _ in range(50)])
     for _ in range(40):
         cluster.run(0.25)
-        require(cluster.peer(drained).execution.attempts.held == 0, DRAIN_CHECK, f"drained peer {drained} runs a task")
+        require(cluster.peer(drained).attempts.held == 0, DRAIN_CHECK, f"drained peer {drained} runs a task")
         require(cluster.leader() != drained, DRAIN_CHECK, f"drained peer {drained} is the leader")
     _call(cluster, other, Resume("peer", drained))
     cluster.run_until(lambda: _peer_state(cluster, other, drained) == "serving", 5.0, f"{drained} accepts tasks again")
     cluster.submit(drained, [cluster.new_task(drained) for _ in range(50)])
-    cluster.run_until(lambda: cluster.peer(drained).execution.attempts.held > 0, 10.0, "the resumed peer runs a task")
+    cluster.run_until(lambda: cluster.peer(drained).attempts.held > 0, 10.0, "the resumed peer runs a task")
     cluster.finish()
 
 
@@ -185,7 +185,7 @@ def slow_backup_reader() -> None:
     before = cluster.write(peer_id, 40)
     backups: list[BackupStream | None] = []
     cluster.run_until(lambda: not cluster.peer(peer_id).raft.unapplied, 5.0, "all entries are applied")
-    cluster.peer(peer_id).admin.backups.request(cluster.peer(peer_id).now() + 10.0, backups.append)
+    cluster.peer(peer_id).backups.request(cluster.peer(peer_id).now() + 10.0, backups.append)
     cluster.world.wake(peer_id)
     cluster.run_until(lambda: bool(backups), 11.0, "the backup is ready")
     backup = backups[0]

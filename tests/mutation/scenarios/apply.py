@@ -308,7 +308,7 @@ def resent_proposal_rejected_once() -> None:
     cluster.world.wake(requester)
     cluster.run_until(lambda: len(taken) >= 2, 3.0, "the proposal is resent")
     numbers = [
-        number for number in peer.replica.proposer.numbers() if not peer.replica.proposer.pending[number].reserved
+        number for number in list(peer.replica.proposer.pending) if not peer.replica.proposer.pending[number].reserved
     ]
     peer.on_frame(leader, encode_message(ForwardRejected(numbers, "not_leader")))
     cluster.isolate(requester)

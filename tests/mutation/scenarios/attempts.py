@@ -31,7 +31,7 @@ def result_with_stale_fencing_token() -> None:
             0.0,
         )
     reply = cluster.submit(frozen, [cluster.new_task(frozen)])
-    cluster.run_until(lambda: cluster.peer(frozen).execution.attempts.held > 0, 5.0, "the attempt has started")
+    cluster.run_until(lambda: cluster.peer(frozen).attempts.held > 0, 5.0, "the attempt has started")
     cluster.world.freeze(frozen)
     cluster.run(12.0)
     cluster.world.thaw(frozen)
@@ -153,7 +153,7 @@ def peer_dies_during_attempt() -> None:
     gone = cluster.others(cluster.leader())[0]
     cluster.workers(gone).run_s = LONG_RUN_S
     reply = cluster.submit(gone, [cluster.new_task(gone)])
-    cluster.run_until(lambda: cluster.peer(gone).execution.attempts.held > 0, 5.0, "the attempt has started")
+    cluster.run_until(lambda: cluster.peer(gone).attempts.held > 0, 5.0, "the attempt has started")
     cluster.world.kill(gone)
     other = cluster.others(gone)[0]
     cluster.run_until(lambda: _ended(cluster.find(other, reply.task)), 12.0, "the task finishes on another peer")
@@ -270,7 +270,7 @@ def _check_lease_safety(link_s: float, since_s: float) -> None:
     work = cluster.workers(slow)
     work.run_s = (60.0, 61.0)
     reply = cluster.submit(slow, [cluster.new_task(slow)])
-    cluster.run_until(lambda: cluster.peer(slow).execution.attempts.held > 0, 10.0, "the attempt has started")
+    cluster.run_until(lambda: cluster.peer(slow).attempts.held > 0, 10.0, "the attempt has started")
     cluster.run(since_s)
     losses_before = work.lease_losses
     cluster.world.network.delay_s = (0.0001, 0.001)
@@ -299,7 +299,7 @@ def leader_wall_clock_jumps() -> None:
         cluster.workers(peer).run_s, cluster.workers(peer).failure_rate = (12.0, 13.0), 0.0
     replies = [cluster.submit(peer, [cluster.new_task(peer)]) for peer in cluster.ids]
     cluster.run_until(
-        lambda: sum(cluster.peer(p).execution.attempts.held for p in cluster.ids) == 3, 5.0, "all attempts have started"
+        lambda: sum(cluster.peer(p).attempts.held for p in cluster.ids) == 3, 5.0, "all attempts have started"
     )
     cluster.host(cluster.leader()).clock.wall_offset_ms += 3_600_000
     cluster.run(3.0)
@@ -307,7 +307,7 @@ def leader_wall_clock_jumps() -> None:
     # leader that cannot transfer its leadership.
     leader = cluster.peer(cluster.leader())
     with Patch() as patch:
-        patch.setattr(leader.leadership.leader.transfer_policy, "candidates", list)
+        patch.setattr(leader.leader.transfer_policy, "candidates", list)
         cluster.host(leader.id).clock.wall_offset_ms += 3_600_000
         cluster.run(3.0)
     for item in replies:

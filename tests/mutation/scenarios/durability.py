@@ -3,7 +3,7 @@
 import msgspec
 
 from quorate.consensus.protocol.commands import Done
-from quorate.consensus.raft.recovery import MissingSnapshotError
+from quorate.consensus.raft.core.recovery import MissingSnapshotError
 from quorate.consensus.storage.snapshot import snapshot_index
 from quorate.consensus.storage.wal_recovery import CorruptWalError
 from tests.mutation.scenarios.harness import ScenarioCluster, require

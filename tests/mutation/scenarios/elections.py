@@ -52,10 +52,10 @@ def vote_requested_during_flush() -> None:
         cluster.peer(voter.id).raft.write_durably([Sync(voter.disk.names()[0])], lambda: None)
         cluster.world.wake(voter.id)
         cluster.run(0.01)
-        require(cluster.peer(voter.id).raft.flushing, SETUP, "the voter is not flushing")
+        require(cluster.peer(voter.id).raft.gate.flushing, SETUP, "the voter is not flushing")
         interceptor.deliver(first)
         cluster.run(0.06)
-        require(cluster.peer(voter.id).raft.flushing, SETUP, "the vote is already flushed")
+        require(cluster.peer(voter.id).raft.gate.flushing, SETUP, "the vote is already flushed")
         cluster.world.lose_power(voter.id)
         voter.disk.flush_s = original_latency
         cluster.world.start(voter.id)

@@ -88,7 +88,7 @@ def claim_granted_to_frozen_peer() -> None:
     cluster.run_until(
         lambda: any(peer.machine.running_on(frozen) for peer in others), 5.0, "the peer's claim is granted"
     )
-    require(not cluster.peer(frozen).execution.attempts.held, "directed", "the attempt started before the freeze")
+    require(not cluster.peer(frozen).attempts.held, "directed", "the attempt started before the freeze")
     cluster.world.freeze(frozen)
     cluster.run(8.0)
     cluster.world.thaw(frozen)

@@ -114,7 +114,7 @@ class ScenarioCluster:
 
     def has_session(self, peer_id: PeerId) -> bool:
         peer = self.world.running(peer_id)
-        return peer is not None and peer.execution.proctor.trusted(peer.now())
+        return peer is not None and peer.proctor.trusted(peer.now())
 
     def leader(self) -> PeerId:
         """Wait for a leader and return its ID."""

@@ -27,7 +27,7 @@ def _hold_lock(cluster: ScenarioCluster, peer_id: PeerId, renew_s: float = TTL_S
 def _send_keepalive(cluster: ScenarioCluster, peer_id: PeerId) -> ReplyRecorder:
     reply = ReplyRecorder()
     cluster.world.deliver_input(
-        cluster.host(peer_id), lambda peer: peer.intake.keepalives.renew(SESSION, peer.now() + 5.0, reply)
+        cluster.host(peer_id), lambda peer: peer.client_keepalives.renew(SESSION, peer.now() + 5.0, reply)
     )
     return reply
 
@@ -69,9 +69,7 @@ def idle_cluster_appends_nothing() -> None:
     _keep_alive(cluster, follower, 2)
 
     def writes() -> list[tuple[int, int]]:
-        return [
-            (cluster.peer(peer).raft.last_index, cluster.peer(peer).raft.counters["flushes"]) for peer in cluster.ids
-        ]
+        return [(cluster.peer(peer).raft.last_index, cluster.peer(peer).raft.counters.flushes) for peer in cluster.ids]
 
     before = writes()
     _keep_alive(cluster, follower, 40)

@@ -96,7 +96,7 @@ def revocations_arrive_from_other_shards_out_of_order() -> None:
     first, deletion, second = (Revocation("token", "a1", "ci", *times) for times in [(10, 0), (10, 90), (20, 0)])
     for step, entry in enumerate([first, deletion, first, second, deletion, first]):
         peer, reply = cluster.peer(cluster.ids[step % 3]), ReplyRecorder()
-        peer.admin.membership.change(RevocationChange((entry,)), peer.now() + 10.0, reply)
+        peer.membership.change(RevocationChange((entry,)), peer.now() + 10.0, reply)
         cluster.world.wake(peer.id)
         cluster.run_until(reply.answered, 10.0, "the entry is committed")
         require(reply.done, SETUP, f"the entry was not accepted: {reply.outcome}")

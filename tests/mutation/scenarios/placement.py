@@ -82,7 +82,7 @@ def chosen_leader_is_frozen() -> None:
 def confirmation_is_lost() -> None:
     """Drop the leader's confirmations. The chosen peers must withdraw the claims themselves."""
     cluster, leader, _, _ = _cluster(136)
-    delegated: DelegatedClaims = cluster.peer(leader).execution.attempts.delegated
+    delegated: DelegatedClaims = cluster.peer(leader).attempts.delegated
     vars(delegated)["_confirm"] = lambda _peer, _fences: None
     _run_tasks(cluster, leader)
     cluster.finish()

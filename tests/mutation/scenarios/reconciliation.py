@@ -35,14 +35,14 @@ def _winning_peer(order: Sequence[int]) -> PeerId:
     for peer in islands:
         _submit_to_outbox(cluster, peer, 1, "keep_first", KEY)
         cluster.run_until(
-            lambda peer=peer: cluster.peer(peer).islands.island.offline_log.pending_upload > 0,  # type: ignore[misc]
+            lambda peer=peer: cluster.peer(peer).island.offline_log.pending_upload > 0,  # type: ignore[misc]
             5.0,
             "the island has run the task",
         )
     for n in order:
         cluster.world.unblock_links(partitions[n])
         cluster.run_until(
-            lambda n=n: not cluster.peer(islands[n]).islands.island.offline_log.episodes,  # type: ignore[misc]
+            lambda n=n: not cluster.peer(islands[n]).island.offline_log.episodes,  # type: ignore[misc]
             20.0,
             "all offline results are uploaded",
         )
@@ -68,7 +68,7 @@ def offline_upload_is_interrupted() -> None:
     cluster.run(3.0)
     tasks = _submit_to_outbox(cluster, island, TASK_COUNT, "keep_first")
     cluster.run_until(
-        lambda: cluster.peer(island).islands.island.offline_log.pending_upload >= TASK_COUNT,
+        lambda: cluster.peer(island).island.offline_log.pending_upload >= TASK_COUNT,
         20.0,
         "the island has run all tasks",
     )
@@ -81,7 +81,7 @@ def offline_upload_is_interrupted() -> None:
             cluster.world.start(island)
             cluster.run(0.5)
     cluster.run_until(
-        lambda: not cluster.peer(island).islands.island.offline_log.episodes, 20.0, "all offline results are uploaded"
+        lambda: not cluster.peer(island).island.offline_log.episodes, 20.0, "all offline results are uploaded"
     )
     for task in tasks:
         found = _wait_until_ended(cluster, task)
@@ -108,7 +108,7 @@ def concurrent_merges_with_island_restart() -> None:
     for peer in islands:
         _submit_to_outbox(cluster, peer, 1, "merge", KEY)
         cluster.run_until(
-            lambda peer=peer: cluster.peer(peer).islands.island.offline_log.pending_upload > 0,  # type: ignore[misc]
+            lambda peer=peer: cluster.peer(peer).island.offline_log.pending_upload > 0,  # type: ignore[misc]
             5.0,
             "the island has run the task",
         )
@@ -142,7 +142,7 @@ def _submit_to_outbox(
     cluster.record.outbox_keys.update({task.id: key for task in tasks if key})
     cluster.record.outbox_owners.update({task.id: peer_id for task in tasks})
     reply = ReplyRecorder()
-    cluster.peer(peer_id).islands.outbox.accept(tasks, reply)
+    cluster.peer(peer_id).outbox.accept(tasks, reply)
     cluster.world.wake(peer_id)
     cluster.run_until(reply.answered, 5.0, "the outbox has stored the tasks")
     assert isinstance(reply.outcome, Done)

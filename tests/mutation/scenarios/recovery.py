@@ -10,7 +10,7 @@ from quorate.consensus.protocol.commands import Command, OpenClientSession
 from quorate.consensus.protocol.members import ConfChange
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.raft.core.identity import DiskIdentity, read_identity
-from quorate.consensus.storage.backup_format import BackupState, read
+from quorate.consensus.storage.backup_format import read
 from quorate.scheduling.model.options import PartitionOptions, TaskOptions
 from tests.mutation.scenarios.harness import SETUP, ReplyRecorder, ScenarioCluster, require
 from tests.mutation.scenarios.recovery_checkers import FencesAcrossRecoveries, SupersededPeersIdle
@@ -39,7 +39,7 @@ def _recover(cluster: ScenarioCluster, peer: PeerId) -> None:
 def _save_backup(cluster: ScenarioCluster) -> bytes:
     leader = cluster.peer(cluster.leader())
     backups: list[BackupStream | None] = []
-    leader.admin.backups.request(leader.now() + 10.0, backups.append)
+    leader.backups.request(leader.now() + 10.0, backups.append)
     cluster.world.wake(leader.id)
     cluster.run_until(lambda: bool(backups), 11.0, "the backup is ready")
     assert backups[0] is not None
@@ -49,7 +49,7 @@ def _save_backup(cluster: ScenarioCluster) -> bytes:
 def _restore(cluster: ScenarioCluster, peer: PeerId, backup: bytes) -> None:
     """Restore a backup on a stopped peer with an empty disk."""
     contents, host, nonce = verify_backup(BytesIO(backup)), cluster.host(peer), _nonce(cluster, peer)
-    state = [part.data for part in read(BytesIO(backup)) if isinstance(part, BackupState)]
+    state = [part for part in read(BytesIO(backup)) if isinstance(part, bytes)]
     identity = DiskIdentity("sim", peer, nonce, 1 << 47, "", {}, "", 0, 0, contents.header.lineage)
     for batch in restore_from_backup(contents.snapshot, state, identity, cluster.ids, nonce, host.clock.wall_ms()):
         host.disk.apply_offline(batch)
@@ -235,7 +235,7 @@ def removed_peer_recovers_its_data() -> None:
     cluster.world.wake(leader)
     cluster.run(5.0)
     for peer in cluster.others(removed, stale):
-        require(not cluster.peer(peer).superseded, HEALTHY_CHECK, f"{peer} believed the removed peer {removed}")
+        require(not cluster.peer(peer).replica.superseded, HEALTHY_CHECK, f"{peer} believed the removed peer {removed}")
 
 
 def client_session_outlives_recovery() -> None:
@@ -249,7 +249,7 @@ def client_session_outlives_recovery() -> None:
     require(_propose(cluster, "a", OpenClientSession(new, 60_000)).done, SETUP, "the session was not opened")
     replies = {session: ReplyRecorder() for session in (old, new)}
     for session, reply in replies.items():
-        cluster.peer("a").intake.keepalives.renew(session, cluster.peer("a").now() + 5.0, reply)
+        cluster.peer("a").client_keepalives.renew(session, cluster.peer("a").now() + 5.0, reply)
     cluster.world.wake("a")
     cluster.run(1.0)
     require(replies[new].done, SETUP, "the new session was not renewed")

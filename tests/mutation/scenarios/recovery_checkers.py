@@ -59,14 +59,14 @@ class SupersededPeersIdle(Checker):
 
     def step(self, host: SimHost) -> None:
         peer = host.peer
-        if peer is None or not peer.superseded:
+        if peer is None or not peer.replica.superseded:
             return
         position = peer.raft.term, peer.raft.last_index
         activities = {
             "still takes part in Raft": self._positions.setdefault((host.id, host.boot_id), position) != position,
             "is still the leader": peer.raft.leading,
-            "still relies on its lease": peer.execution.proctor.trusted(peer.now()),
-            "is in island mode": peer.islands.island.active,
+            "still relies on its lease": peer.proctor.trusted(peer.now()),
+            "is in island mode": peer.island.active,
         }
         for activity, is_active in activities.items():
             if is_active:

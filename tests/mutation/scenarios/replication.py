@@ -157,7 +157,7 @@ def redelivered_old_snapshot() -> None:
         cluster.run(2.5)
         cluster.write(leader, ENTRY_COUNT)
     cluster.run_until(
-        lambda: cluster.peer(lagging).raft.counters["snapshots_installed"] > 0, 10.0, "a snapshot is installed"
+        lambda: cluster.peer(lagging).raft.counters.snapshots_installed > 0, 10.0, "a snapshot is installed"
     )
     sent = list(chunks)
     cluster.write(leader, ENTRY_COUNT)
@@ -198,7 +198,7 @@ def snapshot_of_matching_log_prefix() -> None:
     cluster.run(0.02)
     cluster.world.kill(leader)
     cluster.run_until(
-        lambda: cluster.peer(holder).raft.counters["snapshots_installed"] > 0, 5.0, "the snapshot is installed"
+        lambda: cluster.peer(holder).raft.counters.snapshots_installed > 0, 5.0, "the snapshot is installed"
     )
     cluster.world.unblock_links(links)
     cluster.write(cluster.leader())
@@ -206,7 +206,7 @@ def snapshot_of_matching_log_prefix() -> None:
 
 
 def _term_of(cluster: ScenarioCluster, peer_id: PeerId, index: int) -> int:
-    return cluster.peer(peer_id).raft._components.core.log.term_at(index)
+    return cluster.peer(peer_id).raft.log.term_at(index)
 
 
 def append_reply_from_earlier_term() -> None:

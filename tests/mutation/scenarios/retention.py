@@ -45,7 +45,7 @@ def power_loss_while_history_is_unwritten() -> None:
         lambda: not any(task in cluster.peer(peer).machine.tombstones for peer in cluster.ids), 5.0, "it expires"
     )
     for peer in cluster.ids:
-        cluster.peer(peer).raft.snapshot_now()
+        cluster.peer(peer).raft.compaction.request_snapshot()
     cluster.run(2.0)
     for peer in cluster.ids:
         cluster.world.kill(peer)

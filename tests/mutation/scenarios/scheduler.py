@@ -128,7 +128,7 @@ def stale_attempt_saves_checkpoint() -> None:
     frozen = cluster.others(cluster.leader())[0]
     task = replace(cluster.new_task(frozen), args=b'{"run_s":20.0,"failures":0,"saves":1}')
     cluster.submit(frozen, [task])
-    cluster.run_until(lambda: cluster.peer(frozen).execution.attempts.held > 0, 5.0, "the attempt has started")
+    cluster.run_until(lambda: cluster.peer(frozen).attempts.held > 0, 5.0, "the attempt has started")
     cluster.run(1.0)
     cluster.world.freeze(frozen)
 
@@ -161,7 +161,7 @@ def restart_while_holding_resource() -> None:
         cluster.new_task(peer), args=b'{"run_s":1.0,"failures":0}', options=TaskOptions(requires={"gpu": 1_000})
     )
     cluster.submit(peer, [task])
-    cluster.run_until(lambda: cluster.peer(peer).execution.attempts.held > 0, 10.0, "the attempt has started")
+    cluster.run_until(lambda: cluster.peer(peer).attempts.held > 0, 10.0, "the attempt has started")
     cluster.world.kill(peer)
     cluster.abandon(list(cluster.replies))
     cluster.run(0.5)

@@ -21,15 +21,15 @@ def namespace_moves_while_island_uses_it() -> None:
     with cluster.partition(island.id):
         cluster.run(3.0)
         options = TaskOptions(partition=PartitionOptions(run=True))
-        island.islands.outbox.accept(
+        island.outbox.accept(
             [replace(cluster.new_task(island.id), namespace=NAMESPACE, options=options)], ReplyRecorder()
         )
         cluster.world.wake(island.id)
-        cluster.run_until(lambda: island.islands.island.offline_log.pending_upload > 0, 5.0, "the island has a result")
+        cluster.run_until(lambda: island.island.offline_log.pending_upload > 0, 5.0, "the island has a result")
         _commit(cluster, ActivateShard())
         _commit(cluster, TransferNamespace(NAMESPACE, OTHER_SHARDS[0], leader.machine.index))
     cluster.finish()
-    (entry,) = island.islands.outbox.entries.values()
+    (entry,) = island.outbox.entries.values()
     require(entry.reason.startswith("cross_shard"), "outbox_delivered", f"the outbox entry is {entry.state}")
 
 

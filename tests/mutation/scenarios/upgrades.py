@@ -116,7 +116,7 @@ def _call(cluster: ScenarioCluster, peer: PeerId, command: Command) -> ReplyReco
 
 def _raise_level(cluster: ScenarioCluster, peer: PeerId) -> ReplyRecorder:
     reply = ReplyRecorder()
-    cluster.peer(peer).admin.upgrades.raise_level(NEWEST, cluster.peer(peer).now() + 5.0, reply)
+    cluster.peer(peer).upgrades.raise_level(NEWEST, cluster.peer(peer).now() + 5.0, reply)
     cluster.world.wake(peer)
     cluster.run_until(reply.answered, 10.0, "raising the level is answered")
     return reply

@@ -60,7 +60,7 @@ def reset_commit_index_on_step_down(patch: Patch) -> None:
 
     def patched(self: Raft, role: str) -> None:
         if role != "leader" and self._leads:
-            self.committed_to(self._components.core.log.base_index)
+            self.committed_to(self.log.base_index)
         role_changed(self, role)
 
     patch.setattr(Raft, "role_changed", patched)

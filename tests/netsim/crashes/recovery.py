@@ -15,7 +15,7 @@ import msgspec
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.ports import DiskOp, Ports, Rename
 from quorate.consensus.raft.core.identity import ForeignDataDirError, read_identity
-from quorate.consensus.raft.recovery import MissingSnapshotError, StartupRecovery, read_data_dir
+from quorate.consensus.raft.core.recovery import MissingSnapshotError, StartupRecovery, read_data_dir
 from quorate.consensus.replica.settings import PeerSettings
 from quorate.consensus.storage.snapshot import snapshot_index
 from quorate.consensus.storage.wal_recovery import CorruptWalError, Entry, ForeignWalError

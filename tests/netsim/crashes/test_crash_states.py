@@ -7,8 +7,7 @@ from pathlib import Path
 import pytest
 
 from quorate.consensus.protocol.ports import DiskOp, Rename, Sync, Write
-from quorate.consensus.raft import components, recovery
-from quorate.consensus.raft.core import voters
+from quorate.consensus.raft.core import context, flush_gate, recovery, voters
 from quorate.consensus.raft.core.flush_gate import FlushGate
 from quorate.consensus.raft.core.identity import ForeignDataDirError
 from quorate.consensus.raft.core.identity import write_identity as original_write_identity
@@ -94,7 +93,7 @@ def skip_flush_marker(patch: pytest.MonkeyPatch) -> None:
 
 def reuse_stale_identity_file(patch: pytest.MonkeyPatch) -> None:
     """Inject a bug that writes the peer's identity to a leftover temporary file without truncating it first."""
-    for module in (components, voters):
+    for module in (context, flush_gate, voters):
         patch.setattr(module, "write_identity", lambda identity: original_write_identity(identity)[1:])
 
 

@@ -48,7 +48,7 @@ def holders(world: World, blob: str) -> set[str]:
 
 def is_voter(world: World, peer: str) -> bool:
     leader = world.leader()
-    return leader is not None and leader.raft.committed_config.is_voter(peer, running(world, peer).raft.disk_id)
+    return leader is not None and leader.raft.contacts.committed.is_voter(peer, running(world, peer).raft.disk_id)
 
 
 def drop_chunks_for(monkeypatch: pytest.MonkeyPatch, world: World, peers: set[str]) -> None:
@@ -127,10 +127,10 @@ def test_holder_is_not_removed_while_the_others_lack_its_value(monkeypatch: pyte
     restart(world, second)
     submit_large(world, leader)
     peer = running(world, leader)
-    peer.admin.membership.change(ConfChange(spare, None), peer.now() + 60.0, reply := ReplyRecorder())
+    peer.membership.change(ConfChange(spare, None), peer.now() + 60.0, reply := ReplyRecorder())
     world.wake(leader)
     assert wait_for_reply(world, reply)
-    peer.admin.membership.change(ConfChange(holder, None), peer.now() + 60.0, reply := ReplyRecorder())
+    peer.membership.change(ConfChange(holder, None), peer.now() + 60.0, reply := ReplyRecorder())
     world.wake(leader)
     assert not wait_for_reply(world, reply, 10.0)
     starved.clear()
@@ -209,7 +209,7 @@ def test_outbox_keeps_a_value_across_a_power_loss_and_delivers_it() -> None:
     world.kill("c")
     blob, peer = world.hosts["a"].blobs.write("default", DATA), running(world, "a")
     task = NewTask(peer.new_id(), "sim.work", arguments(blob), held=True)
-    peer.islands.outbox.accept([task], reply := ReplyRecorder())
+    peer.outbox.accept([task], reply := ReplyRecorder())
     world.wake("a")
     assert wait_for_reply(world, reply)
     assert isinstance(reply.outcome, Done)
@@ -293,7 +293,7 @@ def test_wiped_peer_is_not_promoted_while_the_only_holder_is_disconnected(monkey
     blob, _ = submit_large(world, holder)
     starved.add(wiped)
     restart(world, wiped, wipe=True)
-    assert world.run_until(lambda: wiped not in running(world, leader).raft.committed_config.voters, 10.0)
+    assert world.run_until(lambda: wiped not in running(world, leader).raft.contacts.committed.voters, 10.0)
     world.run(2.0)
     assert (leader_id(world), holders(world, blob)) == (leader, {holder})
     restart(world, holder)
@@ -348,15 +348,15 @@ def run_offline(world: World, label: str) -> TaskId:
     peer = running(world, "a")
     args = attach_blob(b'{"run_s":0.1,"failures":0}', world.hosts["a"].blobs, "default", label)
     task = NewTask(peer.new_id(), "sim.work", args, options=TaskOptions(partition=PartitionOptions(run=True)))
-    peer.islands.outbox.accept([task], ReplyRecorder())
+    peer.outbox.accept([task], ReplyRecorder())
     world.wake("a")
-    assert world.run_until(lambda: task.id in peer.islands.island.offline_log.results, 15.0)
+    assert world.run_until(lambda: task.id in peer.island.offline_log.results, 15.0)
     return task.id
 
 
 def wait_for_upload(world: World, *tasks: TaskId) -> list[str]:
     peer = running(world, "a")
-    assert world.run_until(lambda: not peer.islands.island.offline_log.episodes, 30.0)
+    assert world.run_until(lambda: not peer.island.offline_log.episodes, 30.0)
     return [str(found and found.state) for found in map(peer.find, tasks)]
 
 

@@ -53,7 +53,7 @@ def test_restart_counter_still_increases_after_disk_wipe_with_clock_set_back() -
     peer = world.start(wiped)
     handshake_incarnation = peer.hello().incarnation
     assert handshake_incarnation < earlier
-    assert world.run_until(lambda: peer.execution.proctor.trusted(peer.now()), 5.0)
+    assert world.run_until(lambda: peer.proctor.trusted(peer.now()), 5.0)
     assert peer.hello().incarnation == handshake_incarnation, "the handshake incarnation must not change"
     reply = submit(world, wiped)
     assert wait_for_reply(world, reply, 5.0)
@@ -75,7 +75,7 @@ def test_peer_whose_first_start_had_a_wrong_clock_joins_once_it_is_corrected(yea
     world.kill(wiped)
     world.hosts[wiped].clock.wall_offset_ms -= error_ms
     peer = world.start(wiped)
-    assert world.run_until(lambda: peer.execution.proctor.trusted(peer.now()), 5.0)
+    assert world.run_until(lambda: peer.proctor.trusted(peer.now()), 5.0)
     assert peer.raft.is_reachable(without_clock)
     assert running(world, without_clock).replica.rejected_frames == 0
 

@@ -37,13 +37,13 @@ def test_leader_accepts_writes_while_writing_snapshot() -> None:
             world, submit_tasks(world, leader, [held_task(peer, args=b'"%s"' % (b"x" * 200_000)) for _ in range(9)])
         )
     world.hosts[leader].disk.flush_s = (0.02, 0.02)
-    taken = peer.raft.counters["snapshots_taken"]
-    peer.raft.snapshot_now()
+    taken = peer.raft.counters.snapshots_taken
+    peer.raft.compaction.request_snapshot()
     world.wake(leader)
     world.run(0.1)
     reply = submit_tasks(world, leader, [held_task(peer)])
     assert world.run_until(lambda: reply.answered, 0.3)
-    assert peer.raft.counters["snapshots_taken"] == taken, "invalid test setup: the snapshot finished too early"
+    assert peer.raft.counters.snapshots_taken == taken, "invalid test setup: the snapshot finished too early"
 
 
 @pytest.mark.parametrize("role", ["leader", "follower"])
@@ -67,7 +67,7 @@ def test_handler_registered_during_session_renewal_is_announced_to_cluster() -> 
     peer = running(world, peer_id)
     for _ in range(200):
         world.run(0.01)
-        if peer.execution.proctor._in_flight:
+        if peer.proctor._in_flight:
             break
     else:
         pytest.fail("no session renewal was observed in progress")
@@ -220,7 +220,7 @@ def test_task_submitted_by_handler_is_deduplicated_against_archived_tasks(same: 
     parent = NewTask(id=peer.new_id(), handler="sim.work", args=b"{}")
     assert wait_for_reply(world, submit_tasks(world, "a", [parent]))
     peer = running(world, peer.machine.tasks[parent.id].peer)
-    assert world.run_until(lambda: peer.execution.attempts.held == 1, 5.0)
+    assert world.run_until(lambda: peer.attempts.held == 1, 5.0)
     staged = msgspec.structs.replace(first, id=peer.new_id(), digest=(b"d" if same else b"e") * 16)
     peer.on_work_done(parent.id, peer.machine.tasks[parent.id].fence, Succeeded(b"1", (staged,)))
     world.wake(peer.id)

@@ -74,7 +74,7 @@ def test_checkpoint_reaches_next_attempt_after_peer_crash() -> None:
     worker = others(world, leader)[0]
     task, fence = start_attempt(world, worker)
     replies: list[object] = []
-    running(world, worker).execution.handler_rpc.handle(SaveCheckpoint(task, fence, checkpoint(b"[7]")), replies.append)
+    running(world, worker).handler_rpc.handle(SaveCheckpoint(task, fence, checkpoint(b"[7]")), replies.append)
     world.wake(worker)
     assert world.run_until(lambda: bool(replies), 5.0)
     world.kill(worker)
@@ -93,7 +93,7 @@ def test_checkpoint_with_stale_fencing_token_is_rejected() -> None:
     assert world.run_until(lambda: any(workers_of(world, name).running for name in rest), 30.0)
     world.thaw(worker)
     replies: list[object] = []
-    running(world, worker).execution.handler_rpc.handle(SaveCheckpoint(task, fence, checkpoint(b"[7]")), replies.append)
+    running(world, worker).handler_rpc.handle(SaveCheckpoint(task, fence, checkpoint(b"[7]")), replies.append)
     world.wake(worker)
     assert world.run_until(lambda: bool(replies), 15.0)
     assert "stale_fence" in str(replies)

@@ -113,7 +113,7 @@ def test_frozen_worker_has_lower_fencing_token_and_cannot_commit() -> None:
     assert world.run_until(lambda: all(a.answered for a in submitted), 10.0)
     peer = world.running(frozen)
     assert peer is not None
-    assert world.run_until(lambda: peer.execution.attempts.held > 0, 5.0)
+    assert world.run_until(lambda: peer.attempts.held > 0, 5.0)
     world.freeze(frozen)
     world.run(12.0)
     world.thaw(frozen)
@@ -138,7 +138,7 @@ def test_stale_result_does_not_end_newer_attempt() -> None:
     for peer in others(world, frozen):
         workers_of(world, peer).run_s, workers_of(world, peer).failure_rate = (30.0, 31.0), 0.0
     reply = submit(world, frozen)
-    assert world.run_until(lambda: running(world, frozen).execution.attempts.held > 0, 5.0)
+    assert world.run_until(lambda: running(world, frozen).attempts.held > 0, 5.0)
     world.freeze(frozen)
     world.run(12.0)
     world.thaw(frozen)
@@ -174,7 +174,7 @@ def _expire_lease_with_slow_clock(link_s: float, since_s: float) -> tuple[float,
     work.run_s = (60.0, 61.0)
     # The queue is empty, so the receiving peer claims the task in the same entry.
     reply = submit(world, slow)
-    assert world.run_until(lambda: running(world, slow).execution.attempts.held > 0, 10.0)
+    assert world.run_until(lambda: running(world, slow).attempts.held > 0, 10.0)
     world.run(since_s)
     losses = work.lease_losses
     world.network.delay_s = (0.0001, 0.001)  # Let the other peers expire the session as early as possible.
@@ -199,13 +199,13 @@ def test_wall_clock_jump_expires_no_lease(jump_ms: int) -> None:
     for peer in world.ids:
         workers_of(world, peer).run_s, workers_of(world, peer).failure_rate = (15.0, 16.0), 0.0
     submitted = [submit(world, peer) for peer in world.ids]
-    assert world.run_until(lambda: sum(running(world, p).execution.attempts.held for p in world.ids) == 3, 5.0)
+    assert world.run_until(lambda: sum(running(world, p).attempts.held for p in world.ids) == 3, 5.0)
     world.hosts[leader_id(world)].clock.wall_offset_ms += jump_ms
     world.run(3.0)
     # That leader transferred leadership before writing. Now test a leader that has no transfer target.
     leader = running(world, leader_id(world))
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(leader.leadership.leader.transfer_policy, "candidates", list)
+        patch.setattr(leader.leader.transfer_policy, "candidates", list)
         world.hosts[leader.id].clock.wall_offset_ms += jump_ms
         world.run(3.0)
     for reply in submitted:

@@ -55,7 +55,7 @@ def test_idle_leader_steps_down_when_its_snapshot_hangs() -> None:
     world = settled_cluster()
     hung = leader_id(world)
     hang(world, hung)
-    running(world, hung).raft.snapshot_now()
+    running(world, hung).raft.compaction.request_snapshot()
     world.run(THREE_TIMEOUTS_S)
     assert leader_id(world) != hung
 
@@ -96,7 +96,7 @@ def test_follower_with_hung_disk_is_not_ready_and_does_not_campaign() -> None:
     world.run(3.0)
     peer = running(world, hung)
     assert not is_ready(world, hung)
-    assert peer.execution.attempts.free_slots() == 0
+    assert peer.attempts.free_slots() == 0
     term = peer.raft.term
     assert running(world, leader).raft.transfer(hung)
     world.run(1.0)

@@ -234,7 +234,7 @@ def test_contradiction_is_found_after_the_others_have_compacted_their_logs(elect
     write(world, majority[0], 150)
     restart(world, *majority)
     assert_serving(world, [], majority)
-    assert all(running(world, peer).raft.first_index > 60 for peer in majority)
+    assert all(running(world, peer).raft.log.base_index + 1 > 60 for peer in majority)
     world.start(holder)
     assert_quarantined(world, holder, lost)
 
@@ -278,16 +278,16 @@ def test_process_that_is_called_a_clone_stops_serving_unless_a_peer_has_accepted
     assert world.run_until(lambda: "is a clone" in (leader.on_hello(clone) or ""), 1.0)
     verdict = leader.on_hello(clone) or ""
     peer.on_rejected(leader.id, verdict)
-    assert running(world, peer.id).retirement is None
+    assert running(world, peer.id).replica.retirement is None
 
     for other in others(world, peer.id):
         world.kill(other)
     assert world.run_until(lambda: not peer.raft.connected_peers(), 5.0)
     peer.on_rejected(leader.id, pending)
     peer.on_rejected("stranger", verdict)
-    assert running(world, peer.id).retirement is None
+    assert running(world, peer.id).replica.retirement is None
     peer.on_rejected(leader.id, verdict)
-    assert peer.retirement == Refused("quarantined", verdict)
+    assert peer.replica.retirement == Refused("quarantined", verdict)
     assert "out of service" in (peer.on_hello(leader.hello()) or "")
 
 

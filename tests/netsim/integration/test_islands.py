@@ -20,7 +20,7 @@ def accept(world: World, peer_id: str, run_s: float = 0.1, key: str = "", option
     peer, reply = running(world, peer_id), ReplyRecorder()
     args = msgspec.json.encode(HandlerBehavior(run_s, 0))
     task = NewTask(peer.new_id(), "sim.work", args, key=key, digest=b"same" if key else b"", options=options)
-    peer.islands.outbox.accept([task], reply)
+    peer.outbox.accept([task], reply)
     world.wake(peer_id)
     assert wait_for_reply(world, reply)
     assert isinstance(reply.outcome, Done)
@@ -40,7 +40,7 @@ def starts_of(world: World, task: TaskId) -> list[StartedAttempt]:
 
 def wait_for_offline_results(world: World, peer_id: str, *tasks: TaskId) -> bool:
     """Simulate until the peer without a quorum has stored a result for each task. Return False on timeout."""
-    results = running(world, peer_id).islands.island.offline_log.results
+    results = running(world, peer_id).island.offline_log.results
     return world.run_until(lambda: all(task in results for task in tasks), 10.0)
 
 
@@ -50,15 +50,15 @@ def test_peer_detects_network_partition_after_two_to_three_seconds(peers: int) -
     for island in (leader_id(world), others(world, leader_id(world))[0]):
         with world.partition(island):
             world.run(2.0)
-            assert not running(world, island).islands.island.active
+            assert not running(world, island).island.active
             world.run(1.0)
-            assert running(world, island).islands.island.active
+            assert running(world, island).island.active
             assert workers_of(world, island).lease_losses, "handlers must be notified when the partition is detected"
             status = running(world, island).status()
             assert (status.island, status.ready, status.checks["quorum"].ok) == ((island,), False, False)
-            assert not any(running(world, peer).islands.island.active for peer in others(world, island))
+            assert not any(running(world, peer).island.active for peer in others(world, island))
         world.run(3.0)
-        assert not running(world, island).islands.island.active
+        assert not running(world, island).island.active
 
 
 def test_majority_without_leader_does_not_consider_itself_a_minority_partition() -> None:
@@ -68,7 +68,7 @@ def test_majority_without_leader_does_not_consider_itself_a_minority_partition()
     world.kill(second)
     for _ in range(40):
         world.run(0.1)
-        assert not any(host.peer.islands.island.active for host in world.live() if host.peer is not None)
+        assert not any(host.peer.island.active for host in world.live() if host.peer is not None)
 
 
 def test_offline_task_runs_once_on_the_peer_that_accepted_it() -> None:
@@ -76,7 +76,7 @@ def test_offline_task_runs_once_on_the_peer_that_accepted_it() -> None:
     two = others(world, leader_id(world))[:2]
     with world.partition(*two):
         world.run(3.5)
-        assert running(world, two[0]).islands.island.members == tuple(two)
+        assert running(world, two[0]).island.members == tuple(two)
         tasks = [accept(world, two[1], run_s=1.0) for _ in range(20)]
         twins = [accept(world, peer, key="k") for peer in two]
         assert wait_for_offline_results(world, two[1], *tasks, twins[1])
@@ -84,7 +84,7 @@ def test_offline_task_runs_once_on_the_peer_that_accepted_it() -> None:
         assert [runs_of(world, task) for task in twins] == [[peer] for peer in two]
         assert not any(start.attempt.fence for task in tasks for start in starts_of(world, task))
     assert all_ended(world, *tasks)
-    assert world.run_until(lambda: not any(running(world, peer).islands.outbox.waiting for peer in two), 20.0)
+    assert world.run_until(lambda: not any(running(world, peer).outbox.waiting for peer in two), 20.0)
 
 
 def test_key_that_two_outbox_entries_share_runs_once() -> None:
@@ -95,11 +95,11 @@ def test_key_that_two_outbox_entries_share_runs_once() -> None:
         first, peer = accept(world, island, key="k", run_s=5.0), running(world, island)
         args = msgspec.json.encode(HandlerBehavior(0.1, 0))
         twin, other = (NewTask(peer.new_id(), "sim.work", args, key=key, digest=b"same", options=RUN) for key in "kl")
-        peer.islands.outbox.accept([twin, other], ReplyRecorder())
+        peer.outbox.accept([twin, other], ReplyRecorder())
         world.wake(island)
         assert wait_for_offline_results(world, island, other.id)
     assert all_ended(world, first, other.id)
-    assert world.run_until(lambda: not peer.islands.outbox.waiting, 20.0)
+    assert world.run_until(lambda: not peer.outbox.waiting, 20.0)
     assert (runs_of(world, first), runs_of(world, twin.id)) == ([island], [])
 
 
@@ -141,12 +141,12 @@ def test_results_computed_without_quorum_survive_power_loss_and_second_partition
     with world.partition(island):
         world.run(4.0)
     assert all_ended(world, *tasks)
-    assert world.run_until(lambda: not running(world, island).islands.island.offline_log.episodes, 10.0)
+    assert world.run_until(lambda: not running(world, island).island.offline_log.episodes, 10.0)
     for task in tasks:
         record = finished(world, leader_id(world), task)
         assert record is not None
         assert (record.state, record.peer, runs_of(world, task)) == (State.SUCCEEDED, island, [island])
-    assert not running(world, island).islands.outbox.waiting
+    assert not running(world, island).outbox.waiting
     assert [name for name in world.hosts[island].disk.names() if name.startswith("island-")] == []
 
 
@@ -162,7 +162,7 @@ def test_upload_of_results_computed_without_quorum_is_split_when_large() -> None
         tasks = [accept(world, island, key=f"k{n}") for n in range(24)]
         assert wait_for_offline_results(world, island, *tasks)
         run_until_tombstones_deleted(world)
-    assert world.run_until(lambda: not running(world, island).islands.island.offline_log.episodes, 10.0)
+    assert world.run_until(lambda: not running(world, island).island.offline_log.episodes, 10.0)
     (episode,) = running(world, leader).machine.reconciliation.episodes()
     assert (episode.uploaded, episode.conflicts) == (24, 24)
 
@@ -192,6 +192,7 @@ def test_running_task_attempt_can_finish_during_network_partition(mode: OnPartit
     fences = [start.attempt.fence for start in starts_of(world, reply.task)]
     assert len(fences) == 1 + failures
     assert not any(fences[1:]), "offline attempts must have no fence"
+    assert {start.attempt.seq for start in starts_of(world, reply.task)} == {record.seq}, "a retry has the same context"
 
 
 def test_checkers_allow_loss_of_tasks_that_were_stored_only_in_outbox_of_wiped_peer() -> None:
@@ -215,5 +216,5 @@ def test_corrupted_outbox_entry_is_reported_as_unreadable() -> None:
     )
     worlds: list[World] = []
     assert play(scenario, observers=(worlds.append,)).violation is None
-    states = [entry.state for entry in running(worlds[0], "b").islands.outbox.entries.values()]
+    states = [entry.state for entry in running(worlds[0], "b").outbox.entries.values()]
     assert sorted(states) == ["delivered"] * 9 + ["unreadable"]

@@ -37,7 +37,7 @@ def test_load_of_a_follower_reaches_every_peer_without_a_log_entry() -> None:
     busy = others(world, leader)[0]
     world.run(2.0)
     index = running(world, leader).raft.last_index
-    running(world, busy).execution.meter.record_host_usage(0.75, 0.5)
+    running(world, busy).meter.record_host_usage(0.75, 0.5)
     world.run(2.5)
     assert [running(world, peer).replica.peer_loads[busy].cpu for peer in world.ids] == [750] * 3
     assert running(world, leader).raft.last_index == index
@@ -49,7 +49,7 @@ def test_every_peer_knows_the_remaining_ttl_of_a_client_session() -> None:
     assert wait_for_reply(world, propose(world, via, OpenClientSession("s", 60_000)))
     world.run(40.0)
     reply, peer = ReplyRecorder(), running(world, via)
-    peer.intake.keepalives.renew("s", peer.now() + 5.0, reply)
+    peer.client_keepalives.renew("s", peer.now() + 5.0, reply)
     world.wake(via)
     assert wait_for_reply(world, reply)
     world.run(10.0)

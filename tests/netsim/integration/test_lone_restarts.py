@@ -25,7 +25,7 @@ def restart_alone(world: World, peer_id: str, off_s: float = 0.0) -> None:
         world.lose_power(each)
     world.run(off_s)
     world.start(peer_id)
-    assert world.run_until(lambda: running(world, peer_id).islands.island.active, 10.0)
+    assert world.run_until(lambda: running(world, peer_id).island.active, 10.0)
 
 
 @pytest.mark.parametrize("peer", ["a", "b", "c"])

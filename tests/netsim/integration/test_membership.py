@@ -28,7 +28,7 @@ def cluster_with_six_spares() -> World:
 
 def change(world: World, via: str, peer: str, role: Role | None) -> ReplyRecorder:
     reply = ReplyRecorder()
-    running(world, via).admin.membership.change(ConfChange(peer, role), running(world, via).now() + 10.0, reply)
+    running(world, via).membership.change(ConfChange(peer, role), running(world, via).now() + 10.0, reply)
     world.wake(via)
     assert wait_for_reply(world, reply)
     return reply

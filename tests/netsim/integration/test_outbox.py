@@ -13,7 +13,7 @@ def accept(world: World, peer_id: str, key: str = "", digest: bytes = b"", **fie
     peer = running(world, peer_id)
     reply = ReplyRecorder()
     task = NewTask(id=peer.new_id(), handler="sim.work", args=b"{}", key=key, digest=digest, **fields)  # type: ignore[arg-type]  # arbitrary task fields
-    peer.islands.outbox.accept([task], reply)
+    peer.outbox.accept([task], reply)
     world.wake(peer_id)
     assert wait_for_reply(world, reply)
     return reply
@@ -21,11 +21,11 @@ def accept(world: World, peer_id: str, key: str = "", digest: bytes = b"", **fie
 
 def outbox_entry(world: World, peer_id: str, reply: ReplyRecorder) -> OutboxEntry:
     assert isinstance(reply.outcome, Done)
-    return running(world, peer_id).islands.outbox.entries[int(reply.outcome.value[0])]
+    return running(world, peer_id).outbox.entries[int(reply.outcome.value[0])]
 
 
 def wait_until_drained(world: World, peer_id: str) -> bool:
-    return world.run_until(lambda: not running(world, peer_id).islands.outbox.waiting, 20.0)
+    return world.run_until(lambda: not running(world, peer_id).outbox.waiting, 20.0)
 
 
 def succeeds(world: World, peer_id: str, reply: ReplyRecorder) -> bool:
@@ -49,7 +49,7 @@ def test_peer_forwards_tasks_from_its_outbox_even_after_a_power_loss() -> None:
         world.run(1.0)
         world.start(island)
         world.run(3.0)
-        assert running(world, island).islands.outbox.waiting == 2
+        assert running(world, island).outbox.waiting == 2
     assert wait_until_drained(world, island)
     for reply in (first, second):
         assert outbox_entry(world, island, reply).task_ids == outbox_entry(world, island, reply).ids
@@ -91,7 +91,7 @@ def test_tasks_already_forwarded_do_not_count_towards_outbox_capacity(monkeypatc
         last = [accept(world, island) for _ in range(4)][-1]
     assert wait_until_drained(world, island)
     assert outbox_entry(world, island, last).state == "delivered"
-    assert running(world, island).islands.outbox.size_bytes <= 300
+    assert running(world, island).outbox.size_bytes <= 300
 
 
 def test_outbox_retries_forwarding_tasks_that_hit_a_rate_limit() -> None:
@@ -144,10 +144,10 @@ def test_full_outbox_rejects_entries_until_one_is_deleted(
         assert isinstance(third.outcome, Refused)
         assert third.outcome.reason == "outbox_full"
         number = outbox_entry(world, island, first).number
-        assert running(world, island).islands.outbox.delete(number)
-        assert not running(world, island).islands.outbox.delete(number)
+        assert running(world, island).outbox.delete(number)
+        assert not running(world, island).outbox.delete(number)
         accept(world, island)
-        assert running(world, island).islands.outbox.waiting == 2
+        assert running(world, island).outbox.waiting == 2
 
 
 def test_entry_that_may_have_been_delivered_cannot_be_withdrawn() -> None:
@@ -161,16 +161,16 @@ def test_entry_that_may_have_been_delivered_cannot_be_withdrawn() -> None:
     assert world.run_until(lambda: running(world, leader).find(task) is not None, 1.0)
     world.run(15.0)
     unsent = outbox_entry(world, site, accept(world, site))
-    assert not running(world, site).islands.outbox.delete(sent.number)
+    assert not running(world, site).outbox.delete(sent.number)
     with world.partition(site):
         world.lose_power(site)
         world.start(site)
         world.run(3.0)
-        assert not running(world, site).islands.outbox.delete(sent.number)
-        assert running(world, site).islands.outbox.delete(unsent.number)
+        assert not running(world, site).outbox.delete(sent.number)
+        assert running(world, site).outbox.delete(unsent.number)
     world.network.unstall(leader, site)
     assert wait_until_drained(world, site)
-    assert not running(world, site).islands.outbox.delete(sent.number)
+    assert not running(world, site).outbox.delete(sent.number)
 
 
 def test_outbox_sequence_numbers_are_not_reused_after_restart() -> None:
@@ -179,7 +179,7 @@ def test_outbox_sequence_numbers_are_not_reused_after_restart() -> None:
     with world.partition(island):
         world.run(5.0)
         number = outbox_entry(world, island, accept(world, island)).number
-        assert running(world, island).islands.outbox.delete(number)
+        assert running(world, island).outbox.delete(number)
         world.wake(island)
         world.run(1.0)
         world.lose_power(island)

@@ -55,7 +55,7 @@ class PlacementObserver:
         world.watchers.append(lambda _host: self._check_capacity())
 
     def _follow(self, peer: Peer) -> None:
-        follow: Callable[[Sequence[object]], None] = peer.execution.attempts.on_events  # type: ignore[assignment]
+        follow: Callable[[Sequence[object]], None] = peer.attempts.on_events  # type: ignore[assignment]
 
         def record_events(events: Sequence[object]) -> None:
             for event in events:
@@ -63,7 +63,7 @@ class PlacementObserver:
                     self.started_on.setdefault(event.task, set()).add(event.peer)
             follow(events)
 
-        peer.execution.attempts.on_events = record_events  # type: ignore[method-assign]  # a pass-through spy
+        peer.attempts.on_events = record_events  # type: ignore[method-assign]  # a pass-through spy
 
     def _check_capacity(self) -> None:
         for peer_id in self._world.ids:
@@ -96,7 +96,7 @@ def test_placement_respects_constraints_and_capacity() -> None:
 
 def has_session(world: World, peer_id: str) -> bool:
     peer = world.running(peer_id)
-    return peer is not None and peer.execution.proctor.trusted(peer.now())
+    return peer is not None and peer.proctor.trusted(peer.now())
 
 
 def peers(world: World) -> list[Peer]:
@@ -136,7 +136,7 @@ def test_replicas_stay_identical_when_peers_have_different_placement_plugins() -
     world = cluster()
     for peer_id, config in strategies.items():
         describe_with_gpus(world, peer_id)
-        planner = running(world, peer_id).execution.attempts.planner
+        planner = running(world, peer_id).attempts.planner
         planner._policy = config
     world.run(1.0)
     tasks = [

@@ -7,7 +7,7 @@ from typing import cast
 import pytest
 
 from quorate.consensus.execution.attempts import AttemptManager
-from quorate.consensus.execution.load import LoadMeter
+from quorate.consensus.execution.placement import LoadMeter
 from quorate.consensus.execution.plugins import TaskAnnotator
 from quorate.consensus.execution.proctor import Proctor
 from quorate.consensus.fsm import StateMachine
@@ -219,9 +219,9 @@ def test_peer_resends_task_result_when_its_raft_proposal_times_out() -> None:
     attempts.on_work_done(id_of(1), fence, Succeeded(b"1"))
     attempts.step(peer.now())
     peer.proposer.expire(float("inf"))
-    assert len(peer.proposer) == 0
+    assert len(peer.proposer.pending) == 0
     attempts.step(peer.now())
-    assert len(peer.proposer) == 1
+    assert len(peer.proposer.pending) == 1
 
 
 def _starts(event: Event, task: TaskId) -> bool:
@@ -268,11 +268,11 @@ def test_lagging_peer_lets_child_task_reuse_idempotency_key_of_purged_task() -> 
     lagging = others(world, leader)[0]
     for peer_id in world.ids:
         workers_of(world, peer_id).run_s = (60.0, 60.0)
-        running(world, peer_id).execution.attempts.slots = 8 if peer_id == lagging else 0
+        running(world, peer_id).attempts.slots = 8 if peer_id == lagging else 0
     parent = submit(world, lagging)
     assert wait_for_reply(world, parent)
     peer = running(world, lagging)
-    assert world.run_until(lambda: peer.execution.attempts.held == 1, 5.0)
+    assert world.run_until(lambda: peer.attempts.held == 1, 5.0)
     for other in others(world, lagging):
         world.network.block(other, lagging)
     leader_peer, purged = running(world, leader), ReplyRecorder()
@@ -339,7 +339,7 @@ def test_each_keepalive_in_a_batch_times_out_at_its_own_deadline() -> None:
 
     def renew(session: str, timeout_s: float) -> None:
         deadline = peer.now() + timeout_s
-        peer.intake.keepalives.renew(
+        peer.client_keepalives.renew(
             session, deadline, lambda _outcome, _index: late.update({session: peer.now() - deadline})
         )
         world.wake("a")
@@ -360,10 +360,10 @@ def test_keepalive_that_times_out_does_not_abort_other_keepalives_in_its_batch()
         host.disk.flush_s = (0.45, 0.45)
     answered_at: list[int] = []
     for number in range(25):
-        peer.intake.keepalives.renew(f"hasty{number}", peer.now() + 0.4, lambda _outcome, _index: None)
+        peer.client_keepalives.renew(f"hasty{number}", peer.now() + 0.4, lambda _outcome, _index: None)
         world.wake(peer.id)
         world.run(0.1)
-        peer.intake.keepalives.renew(
+        peer.client_keepalives.renew(
             f"patient{number}", peer.now() + 3.0, lambda _outcome, index: answered_at.append(index)
         )
         world.wake(peer.id)

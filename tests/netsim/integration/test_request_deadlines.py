@@ -28,12 +28,12 @@ REQUESTS: dict[str, Callable[[Peer, float, Reply], object]] = {
     "cancel": lambda peer, deadline, reply: peer.propose(Cancel(UNKNOWN_TASK), deadline, reply),
     "retry": lambda peer, deadline, reply: peer.retry(UNKNOWN_TASK, deadline, reply),
     "read": lambda peer, deadline, reply: peer.read(deadline, reply),
-    "renew a session": lambda peer, deadline, reply: peer.intake.keepalives.renew("s", deadline, reply),
-    "change a member": lambda peer, deadline, reply: peer.admin.membership.change(
+    "renew a session": lambda peer, deadline, reply: peer.client_keepalives.renew("s", deadline, reply),
+    "change a member": lambda peer, deadline, reply: peer.membership.change(
         ConfChange("c", "nonvoter"), deadline, reply
     ),
-    "transfer leadership": lambda peer, deadline, reply: peer.leadership.transfers.request("", deadline, reply),
-    "raise the feature level": lambda peer, deadline, reply: peer.admin.upgrades.raise_level(0, deadline, reply),
+    "transfer leadership": lambda peer, deadline, reply: peer.transfers.request("", deadline, reply),
+    "raise the feature level": lambda peer, deadline, reply: peer.upgrades.raise_level(0, deadline, reply),
 }
 
 

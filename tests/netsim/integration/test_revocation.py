@@ -27,7 +27,7 @@ def followers(world: World) -> list[str]:
 
 def change(world: World, request: ConfChange | RevocationChange) -> Outcome | None:
     leader, reply = running(world, leader_id(world)), ReplyRecorder()
-    leader.admin.membership.change(request, leader.now() + 10.0, reply)
+    leader.membership.change(request, leader.now() + 10.0, reply)
     world.wake(leader.id)
     assert wait_for_reply(world, reply)
     return reply.outcome
@@ -70,7 +70,7 @@ def test_unknown_peer_cannot_join_a_cluster_that_has_a_leader() -> None:
     for victim in [running(world, peer) for peer in world.ids]:
         assert "is not a member" in (victim.on_hello(forged_hello(victim, "z"), old_key("z")) or "")
         assert not is_deposed_by(victim, "z")
-        assert "z" not in victim.admin.upgrades.peer_levels
+        assert "z" not in victim.upgrades.peer_levels
 
 
 @pytest.mark.parametrize("kind", get_args(Message))
@@ -82,7 +82,7 @@ def test_no_kind_of_message_from_a_removed_peer_reaches_a_handler(kind: type, mo
     monkeypatch.setattr(codec, "decode_message", lambda _frame: message)
     monkeypatch.setattr(victim, "_handlers", {kind: lambda *_: pytest.fail("the message was handled")})
     victim.on_frame(removed, b"")
-    assert victim.raft.counters["unknown_senders"]
+    assert victim.raft.counters.unknown_senders
 
 
 def removed_world() -> World:
@@ -163,7 +163,7 @@ def test_revoked_certificate_cannot_report_that_the_cluster_was_superseded() -> 
         leader.on_lineage(member, lineage, Certificate("peer", member, serial, issued_ms=0))
         world.wake(leader.id)
         world.run(1.0)
-        assert bool(leader.superseded) == is_believed
+        assert bool(leader.replica.superseded) == is_believed
 
 
 def test_revocation_reaches_an_offline_peer_through_a_snapshot_and_survives_its_restart() -> None:
@@ -172,10 +172,10 @@ def test_revocation_reaches_an_offline_peer_through_a_snapshot_and_survives_its_
     world.kill(offline)
     assert change(world, revoke_serial("a1")) == Done([offline])
     world.run(2.0)
-    running(world, leader_id(world)).raft.snapshot_now()
+    running(world, leader_id(world)).raft.compaction.request_snapshot()
     world.run(5.0)
     world.start(offline)
-    assert world.run_until(lambda: running(world, offline).raft.counters["snapshots_installed"] > 0, 10.0)
+    assert world.run_until(lambda: running(world, offline).raft.counters.snapshots_installed > 0, 10.0)
     assert change(world, revoke_serial("a1")) == Done([])
     world.kill(offline)
     world.start(offline)
@@ -243,4 +243,6 @@ def test_removed_peer_cannot_stop_the_cluster_through_a_member_that_missed_the_r
     victim.on_hello(replace(hello, lineage=hello.lineage.descendant(victim.wall_ms(), stale, "")), old_key(removed))
     world.wake(stale)
     world.run(10.0)
-    assert [peer for peer in world.ids if peer not in (removed, stale) and running(world, peer).superseded] == []
+    assert [
+        peer for peer in world.ids if peer not in (removed, stale) and running(world, peer).replica.superseded
+    ] == []

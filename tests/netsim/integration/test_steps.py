@@ -78,8 +78,8 @@ def disable_idle_checks(patch: Patcher) -> None:
 
     def full_step(self: Peer) -> None:
         self.replica.ticker.request_tick()
-        self.leadership.leader.on_connection_change()
-        self.execution.attempts.busy, self.replica.proposer.due = True, NOW
+        self.leader.on_connection_change()
+        self.attempts.busy, self.replica.proposer.due = True, NOW
         step(self)
 
     patch.setattr(Peer, "step", full_step)
@@ -110,11 +110,9 @@ def test_skipping_idle_peer_components_does_not_change_trace_of_long_outages(
 RARE_INPUTS: dict[str, Callable[[Peer], None]] = {
     "new handlers": lambda peer: peer.describe(PeerDescriptor("", 1, ("another",))),
     "more slots": lambda peer: peer.set_slots(99),
-    "leadership transfer": lambda peer: peer.leadership.transfers.request("", peer.now() + 9.0, ignore),
-    "membership change": lambda peer: peer.admin.membership.change(
-        ConfChange("z", "nonvoter"), peer.now() + 9.0, ignore
-    ),
-    "backup": lambda peer: peer.admin.backups.request(peer.now() + 9.0, lambda _backup: None),
+    "leadership transfer": lambda peer: peer.transfers.request("", peer.now() + 9.0, ignore),
+    "membership change": lambda peer: peer.membership.change(ConfChange("z", "nonvoter"), peer.now() + 9.0, ignore),
+    "backup": lambda peer: peer.backups.request(peer.now() + 9.0, lambda _backup: None),
 }
 
 
@@ -145,7 +143,7 @@ def test_pending_leadership_transfer_on_partitioned_leader_causes_no_busy_loop()
     peer = stage.peer(leader)
     outcomes: list[Outcome] = []
     with stage.partition(leader):
-        peer.leadership.transfers.request("", peer.now() + 5.0, lambda outcome, _index: outcomes.append(outcome))
+        peer.transfers.request("", peer.now() + 5.0, lambda outcome, _index: outcomes.append(outcome))
         stage.world.wake(leader)
         steps: list[str] = []
         stage.world.watchers.append(lambda host: steps.append(host.id))

@@ -16,7 +16,7 @@ from quorate.consensus.admin.backup import BackupStream
 from quorate.consensus.fsm import SeqRange, TaskFilter
 from quorate.consensus.fsm.resources.blobs import blobs_in
 from quorate.consensus.intake.keepalive import KeepaliveBatcher
-from quorate.consensus.intake.tasks import TaskSubmitter
+from quorate.consensus.intake.tasks import Intake
 from quorate.consensus.islands.outbox import Outbox
 from quorate.consensus.protocol import codec
 from quorate.consensus.protocol.commands import (
@@ -203,9 +203,6 @@ class FakeMembership:
         self.changes: list[ConfChange] = []
         self.listeners: list[Callable[[], object]] = []
 
-    @property
-    def version(self) -> int:
-        return self.config.index
 
     def change(self, change: ConfChange | RevocationChange, _deadline: float, reply: Reply) -> None:
         if isinstance(change, RevocationChange):
@@ -243,8 +240,8 @@ class FakeRaft:
         return self._membership.config
 
     @property
-    def committed_config(self) -> RaftConfig:
-        return self._membership.config
+    def contacts(self) -> SimpleNamespace:
+        return SimpleNamespace(committed=self._membership.config)
 
     def when_members_change(self, listener: Callable[[], object]) -> None:
         self._membership.listeners.append(listener)
@@ -335,15 +332,12 @@ class FakePeer:
         self.uploader = FakeReconciler()
         self.ticker = Ticker()
         self.replica = cast(Replica, self)
-        self.outbox = Outbox(self.replica, cast(TaskSubmitter, self))
+        self.outbox = Outbox(self.replica, cast(Intake, self))
         self.outbox.island = self.island
         self.transfers = FakeTransfers()
         self.upgrades = FakeUpgrader(self)
         self.backups = FakeBackupManager(self)
-        self.intake = SimpleNamespace(keepalives=KeepaliveBatcher(self.replica))
-        self.leadership = SimpleNamespace(transfers=self.transfers)
-        self.admin = SimpleNamespace(membership=self.membership, upgrades=self.upgrades, backups=self.backups)
-        self.islands = SimpleNamespace(outbox=self.outbox, island=self.island, uploader=self.uploader)
+        self.client_keepalives = KeepaliveBatcher(self.replica)
         info = PeerDescriptor("http://127.0.0.1:1", 4, HANDLERS, version="1")
         self._apply(OpenSession(ME, 1, SESSION_MS, info))
 
@@ -358,6 +352,9 @@ class FakePeer:
     def new_id(self) -> TaskId:
         self._ids += 1
         return ulid.make(START_MS, self._ids)
+
+    def has_responsive_leader(self, _now: float) -> bool:
+        return False
 
     def submit(self, tasks: Sequence[NewTask], deadline: float, reply: Reply, **_hints: bool) -> None:
         self.submitted.append(tuple(tasks))
@@ -375,10 +372,8 @@ class FakePeer:
             IdempotentCommand(key, msgspec.msgpack.encode(retry_command)) if key else retry_command, deadline, reply
         )
 
-    def reject_submission_if_unavailable(self, _reply: Reply) -> bool:
-        return False
 
-    def reject_write_if_unavailable(self, _reply: Reply) -> bool:
+    def reject_if_unavailable(self, _reply: Reply, **_conditions: bool) -> bool:
         return False
 
     def read(self, deadline: float, reply: Callable[[int | None], None]) -> None:

@@ -234,7 +234,7 @@ async def test_outbox_rejects_a_foreign_dependency_and_keeps_the_scope_of_an_unk
     await probe.expect_denial("submit", call, Permissions(SCOPED))
     call = call._replace(body={**own.task_request, "after": ["0" * 26]})
     assert (await probe.call("submit", call, Permissions(SCOPED))).status == 202
-    assert [task.dependency_scope for task in probe.site.peer.outbox.waiting_tasks()] == [(OWN,)]
+    assert [task.dependency_scope for task in probe.site.peer.outbox.tasks.values()] == [(OWN,)]
 
 
 async def test_no_command_is_proposed_for_a_session_that_another_principal_could_still_open(probe: Probe) -> None:

@@ -96,7 +96,7 @@ async def test_long_polls_leave_connections_for_critical_requests(open_site: Ope
     polls = []
     for count in range(1, 37):
         polls.append(asyncio.create_task(site.get(f"/v1/tasks/{task}?wait=60")))
-        await wait_until(lambda count=count: site.peer.reactor.waiting == count)  # type: ignore[misc]
+        await wait_until(lambda count=count: site.peer.reactor.waiters.waiting == count)  # type: ignore[misc]
     assert (await site.get(f"/v1/tasks/{task}?wait=0.01"))[0] == 429
     assert (await site.get("/v1/cluster"))[0] == 200
     assert (await site.post(f"/v1/sessions/{session['id']}/renew", {}))[0] == 200

@@ -7,7 +7,7 @@ from quorate.testing import Cluster
 
 
 def count_reads(cluster: Cluster) -> int:
-    return sum(peer.raft.counters["reads"] for peer in cluster._replicas())
+    return sum(peer.raft.counters.reads for peer in cluster._replicas())
 
 
 def follower(cluster: Cluster) -> str:

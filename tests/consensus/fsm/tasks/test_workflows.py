@@ -5,7 +5,7 @@ from collections.abc import Iterator
 import pytest
 from msgspec.structs import replace
 
-from quorate.consensus.execution.successors import find_successors
+from quorate.consensus.execution.planner import find_successors
 from quorate.consensus.fsm.store.journals import CHUNK_BYTES
 from quorate.consensus.fsm.tasks.tombstones import TOMBSTONE_MS
 from quorate.consensus.protocol.commands import (

@@ -93,7 +93,7 @@ async def test_head_returns_200_for_existing_task(site: Site) -> None:
 async def test_wait_returns_when_task_ends(site: Site) -> None:
     task = site.peer.put()
     pending = asyncio.create_task(site.get(f"/v1/tasks/{task}?wait=5"))
-    await eventually_async(lambda: _is(bool(site.peer.reactor.waiting)), 2.0)
+    await eventually_async(lambda: _is(bool(site.peer.reactor.waiters.waiting)), 2.0)
     site.peer.succeed(task, b"42")
     status, data = await pending
     assert (status, data["state"], data["result"]) == (200, "succeeded", 42)
@@ -113,9 +113,9 @@ async def test_wait_is_limited_by_request_timeout(site: Site) -> None:
 async def test_client_disconnect_removes_waiter(site: Site) -> None:
     task = site.peer.put()
     pending = asyncio.create_task(site.get(f"/v1/tasks/{task}?wait=60"))
-    await eventually_async(lambda: _is(bool(site.peer.reactor.waiting)), 2.0)
+    await eventually_async(lambda: _is(bool(site.peer.reactor.waiters.waiting)), 2.0)
     pending.cancel()
-    await eventually_async(lambda: _is(not site.peer.reactor.waiting), 2.0)
+    await eventually_async(lambda: _is(not site.peer.reactor.waiters.waiting), 2.0)
     assert site.server._service.waiters.waiting == 0
 
 
@@ -123,7 +123,7 @@ async def test_waiter_limit_returns_429(open_site: OpenSite) -> None:
     site = await open_site(HttpSettings(limits=HttpLimits(waiters=1)))
     task = site.peer.put()
     pending = asyncio.create_task(site.get(f"/v1/tasks/{task}?wait=60"))
-    await eventually_async(lambda: _is(bool(site.peer.reactor.waiting)), 2.0)
+    await eventually_async(lambda: _is(bool(site.peer.reactor.waiters.waiting)), 2.0)
     status, data = await site.get(f"/v1/tasks/{task}?wait=60")
     assert (status, data["outcome"]) == (429, "refused")
     site.peer.succeed(task)

@@ -187,14 +187,14 @@ async def test_wait_streams_each_task_as_it_finishes(site: Site) -> None:
         assert (line["id"], line["state"]) == (first, "failed")
         site.peer.succeed(third)
         assert json.loads(await response.content.read())["id"] == third
-    assert not site.peer.reactor.waiting
+    assert not site.peer.reactor.waiters.waiting
 
 
 async def test_wait_returns_current_state_at_its_timeout(site: Site) -> None:
     task = site.peer.put()
     status, line = await site.post("/v1/tasks/wait", {"ids": [task], "wait": 0.05})
     assert (status, line["id"], line["state"]) == (200, task, "ready")
-    assert not site.peer.reactor.waiting
+    assert not site.peer.reactor.waiters.waiting
 
 
 async def test_wait_handles_thousands_of_tasks_on_one_connection(site: Site) -> None:
@@ -205,7 +205,7 @@ async def test_wait_handles_thousands_of_tasks_on_one_connection(site: Site) -> 
             return [json.loads(line) async for line in response.content]
 
     pending = asyncio.create_task(wait_for_all())
-    await eventually_async(lambda: _is(site.peer.reactor.waiting == 2_000), 5.0)
+    await eventually_async(lambda: _is(site.peer.reactor.waiters.waiting == 2_000), 5.0)
     for task in tasks:
         site.peer.succeed(task)
     data = await pending
@@ -360,7 +360,7 @@ async def test_event_stream_limit_returns_429(open_site: OpenSite) -> None:
 async def test_server_shutdown_ends_waits_and_streams(site: Site) -> None:
     task = site.peer.put()
     waiting = asyncio.create_task(site.get(f"/v1/tasks/{task}?wait=60"))
-    await eventually_async(lambda: _is(bool(site.peer.reactor.waiting)), 2.0)
+    await eventually_async(lambda: _is(bool(site.peer.reactor.waiters.waiting)), 2.0)
     async with site.http.get("/v1/events") as events:
         await asyncio.wait_for(site.server.stop(5.0), 3.0)
         assert (await waiting)[1]["state"] == "ready"

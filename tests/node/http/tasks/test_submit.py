@@ -197,7 +197,7 @@ async def test_submit_with_prefer_wait_header_returns_finished_task(site: Site) 
             return data
 
     pending = asyncio.create_task(submit_and_wait())
-    await eventually_async(lambda: _is(bool(site.peer.reactor.waiting)), 2.0)
+    await eventually_async(lambda: _is(bool(site.peer.reactor.waiters.waiting)), 2.0)
     site.peer.succeed(next(iter(site.peer.machine.tasks)), b'{"ok":1}')
     data = await pending
     assert (data["state"], data["result"], data["attempt"]) == ("succeeded", {"ok": 1}, 1)
@@ -207,14 +207,14 @@ async def test_submit_with_prefer_wait_header_returns_finished_task(site: Site) 
 async def test_submit_with_prefer_wait_header_returns_current_state_on_timeout(site: Site) -> None:
     status, data = await site.post("/v1/tasks", {"handler": "shop.ship"}, Prefer="wait=0.05")
     assert (status, data["state"]) == (201, "ready")
-    assert site.peer.reactor.waiting == 0
+    assert site.peer.reactor.waiters.waiting == 0
 
 
 async def test_submit_with_prefer_wait_header_waits_for_whole_batch(site: Site) -> None:
     pending = asyncio.create_task(
         site.post("/v1/tasks", {"tasks": [{"handler": "shop.ship"}, {"handler": "shop.ship"}]}, Prefer="wait=5")
     )
-    await eventually_async(lambda: _is(site.peer.reactor.waiting == 2), 2.0)
+    await eventually_async(lambda: _is(site.peer.reactor.waiters.waiting == 2), 2.0)
     first, second = list(site.peer.machine.tasks)
     site.peer.succeed(first)
     site.peer.fail(second)

@@ -12,10 +12,12 @@ from collections.abc import Iterator
 import msgspec
 
 from quorate.consensus.protocol.codec import DECODE_ERRORS
-from quorate.consensus.protocol.members import RaftConfig, directory_of, initial_config
+from quorate.consensus.protocol.failpoints import NO_FAILPOINTS, Failpoints
+from quorate.consensus.protocol.members import directory_of, initial_config
 from quorate.consensus.protocol.ports import Disk, DiskOp, Remove
-from quorate.consensus.raft.core.identity import DiskIdentity
-from quorate.consensus.raft.core.log import CONFIG, decode_config
+from quorate.consensus.raft.core.identity import DiskIdentity, origin
+from quorate.consensus.raft.core.log import CONFIG, RaftLog, decode_config
+from quorate.consensus.raft.core.state import RaftState
 from quorate.consensus.storage.snapshot import (
     INCOMING,
     InvalidSnapshotError,
@@ -25,6 +27,7 @@ from quorate.consensus.storage.snapshot import (
     snapshot_index,
     snapshot_name,
 )
+from quorate.consensus.storage.wal import WriteAheadLog
 from quorate.consensus.storage.wal_recovery import RECOVERY_ADVICE, CorruptWalError, RecoveredLog, recover
 
 
@@ -52,12 +55,29 @@ class DataDirContents(msgspec.Struct):
     log: RecoveredLog
     snapshot: SnapshotHeader | None
     snapshot_bytes: int
-    config: RaftConfig
     reset: bool
     """Whether the log must be discarded, because it conflicts with the snapshot or ends before the snapshot's index.
     """
     cleanup: list[DiskOp]
     warning: str
+
+    def open_log(
+        self, identity: DiskIdentity, state: RaftState, segment_bytes: int, failpoints: Failpoints = NO_FAILPOINTS
+    ) -> RaftLog:
+        """Return the log, ready for further entries."""
+        base = self.log.base_index, self.log.base_term
+        wal = WriteAheadLog(identity.cluster, directory_of(identity.disk), segment_bytes, self.log.tail, failpoints)
+        if self.reset:
+            wal.reset(*base)
+        config = self.snapshot.config if self.snapshot else initial_config(identity.disks)
+        return RaftLog(wal, state, base, self.log.entries, config)
+
+    def summarize(self, disk: Disk, identity: DiskIdentity, last_index: int) -> StartupRecovery:
+        kinds = {"": "learner", "voter": "restarted", "nonvoter": "restarted"}
+        kind = origin(identity) or (kinds.get(identity.role, identity.role) if identity.bootstrap_id else "fresh")
+        index = self.snapshot.index if self.snapshot else 0
+        chunks = read_snapshot(disk, snapshot_name(index)) if index else iter(())
+        return StartupRecovery(kind, index, chunks, last_index, identity.incarnation, self.warning)
 
 
 def read_data_dir(disk: Disk, identity: DiskIdentity, *, fresh: bool) -> DataDirContents:
@@ -65,28 +85,23 @@ def read_data_dir(disk: Disk, identity: DiskIdentity, *, fresh: bool) -> DataDir
     names = disk.names()
     cleanup: list[DiskOp] = [Remove(name) for name in names if name.endswith(".tmp") or name.startswith(INCOMING)]
     snapshot, size, warning = _newest_valid_snapshot(disk, names)
-    log = recover(
-        disk, identity.cluster, directory_of(identity.disk), snapshot.index if snapshot else 1, identity.flushed
-    )
+    covered = snapshot.index if snapshot else 1
+    log = recover(disk, identity.cluster, directory_of(identity.disk), covered, identity.flushed)
     if identity.bootstrap_id and not fresh and not log.tail.segments:
         raise CorruptWalError("wal-*", 0, "all write-ahead log segments are missing")
-    if log.base_index > (snapshot.index if snapshot else 1):
+    if log.base_index > covered:
         found = f"; {warning}" if warning else ""
         raise MissingSnapshotError(
             f"the log starts after entry {log.base_index}, but the newest valid snapshot covers "
             f"{(snapshot.index if snapshot else 'nothing')}{found}. {RECOVERY_ADVICE}"
         )
     _check_configs(log)
-    if snapshot is None:
-        return DataDirContents(
-            log, None, 0, initial_config(identity.disks), reset=False, cleanup=cleanup, warning=warning
-        )
-    covered = {snapshot_name(snapshot.index)}
-    cleanup += [Remove(name) for name in names if snapshot_index(name) is not None and name not in covered]
-    if _continues(log, snapshot):
-        return DataDirContents(log, snapshot, size, snapshot.config, reset=False, cleanup=cleanup, warning=warning)
-    log.base_index, log.base_term, log.entries = snapshot.index, snapshot.term, []
-    return DataDirContents(log, snapshot, size, snapshot.config, reset=True, cleanup=cleanup, warning=warning)
+    reset = False
+    if snapshot is not None:
+        cleanup += [Remove(name) for name in names if snapshot_index(name) not in (None, snapshot.index)]
+        if reset := not _continues(log, snapshot):
+            log.base_index, log.base_term, log.entries = snapshot.index, snapshot.term, []
+    return DataDirContents(log, snapshot, size, reset, cleanup, warning)
 
 
 def _check_configs(log: RecoveredLog) -> None:
@@ -117,7 +132,3 @@ def _continues(log: RecoveredLog, snapshot: SnapshotHeader) -> bool:
         return log.base_term == snapshot.term
     position = snapshot.index - log.base_index - 1
     return position < len(log.entries) and log.entries[position][2] == snapshot.term
-
-
-def snapshot_chunks(disk: Disk, contents: DataDirContents) -> Iterator[bytes]:
-    return read_snapshot(disk, snapshot_name(contents.snapshot.index)) if contents.snapshot else iter(())
