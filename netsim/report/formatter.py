@@ -8,12 +8,13 @@ from typing import NamedTuple
 
 from quorate.consensus.protocol.failpoints import FAILPOINTS
 from quorate.netsim.scenario.trace import TraceEvent
-from quorate.netsim.world.faults.links import LinkFault
 from quorate.netsim.world.faults.registry import FAULT_KINDS
 
 DOWN_EVENTS = ("kill", "power", "wipe", "freeze")
 UP_EVENTS = ("start", "thaw")
-LINK_FAULTS = {name for name, kind in FAULT_KINDS.items() if issubclass(kind, LinkFault)} | {"bandwidth_limit"}
+LINK_FAULTS = {name for name, kind in FAULT_KINDS.items() if kind.has_other_side and name != "transfer"} | {
+    "bandwidth_limit"
+}
 """Fault kinds that affect the links between peers."""
 INSTANT_FAULTS = (
     "drop",

@@ -12,7 +12,7 @@ from typing import TypeVar
 from msgspec.structs import replace
 
 from quorate.netsim.runner.profiles import Profile
-from quorate.netsim.scenario.scenario import Conditions, Fault, Operation, Scenario, peer_names
+from quorate.netsim.scenario.scenario import Fault, Operation, Scenario, peer_names
 from quorate.netsim.world.clock import SeededEntropy
 from quorate.netsim.world.faults.registry import FAULT_KINDS
 
@@ -89,23 +89,18 @@ TOPOLOGIES: Weighted[tuple[int, int]] = ((18, (3, 0)), (1, (2, 0)), (2, (4, 1)),
 """The numbers of peers and spares. Small clusters are preferred because they run faster."""
 
 
-def generate_aimed_scenario(seed: int, profile: Profile, conditions: Conditions, rng: SeededEntropy) -> Scenario:
-    """Generate a scenario for a profile with `Conditions.raft_only`."""
+def add_aimed_episodes(scenario: Scenario, profile: Profile, rng: SeededEntropy) -> Scenario:
+    """Complete an empty scenario of a profile with `Conditions.raft_only`."""
     peers, spares = rng.weighted_choice(TOPOLOGIES)
-    conditions = replace(
-        conditions,
-        peers=peers,
-        spares=spares,
-        delay_s=(0.0005, _log_uniform(rng, 0.001, 0.05)),
-        flush_s=(0.001, _log_uniform(rng, 0.002, 0.15)),
-    )
-    ids = peer_names(peers)
+    delay_s, flush_s = (0.0005, _log_uniform(rng, 0.001, 0.05)), (0.001, _log_uniform(rng, 0.002, 0.15))
+    conditions = replace(scenario.conditions, peers=peers, spares=spares, delay_s=delay_s, flush_s=flush_s)
+    ids, end = peer_names(peers), profile.seconds - TAIL_S
     mix, gap_s = _subset(rng, OPERATIONS), 1.0 / rng.between(*profile.rate)
-    operations = tuple(_operation(rng, at, rng.weighted_choice(mix), ids) for at in _times(rng, gap_s, profile.seconds))
+    operations = tuple(_operation(rng, at, rng.weighted_choice(mix), ids) for at in rng.arrivals(START_S, end, gap_s))
     moments, disruptions = _subset(rng, MOMENTS), _subset(rng, DISRUPTIONS)
     change = _fault(rng.weighted_choice(CHANGES), "one")
     faults: list[Fault] = []
-    for at in _times(rng, rng.between(*profile.fault_interval_s), profile.seconds):
+    for at in rng.arrivals(START_S, end, rng.between(*profile.fault_interval_s)):
         moment = rng.weighted_choice(moments)
         faults += _disrupt(rng, at, moment, rng.weighted_choice(disruptions), ids)
         if rng.with_probability(0.3):
@@ -115,14 +110,7 @@ def generate_aimed_scenario(seed: int, profile: Profile, conditions: Conditions,
         if moment == "member.change" or rng.with_probability(0.2):
             when = "" if moment == "member.change" else rng.weighted_choice((*MOMENTS, *CONSEQUENCES))
             faults += _disrupt(rng, at, when, (change,), ids)
-    return Scenario(
-        name=f"{profile.name} {seed}",
-        seed=seed,
-        seconds=profile.seconds,
-        conditions=conditions,
-        faults=tuple(faults),
-        operations=operations,
-    )
+    return replace(scenario, conditions=conditions, faults=tuple(faults), operations=operations)
 
 
 def _disrupt(
@@ -142,20 +130,14 @@ def _disrupt(
             when=when,
             on=sides.get(template.on, template.on),
             to=sides.get(template.to, template.to),
-            for_s=for_s if kind.has_duration else None,
-            amount=rng.weighted_choice(ROLES) if template.do == "member" else size if kind.bounds else None,
+            for_s=for_s if kind.for_s else None,
+            amount=rng.weighted_choice(ROLES) if template.do == "member" else size if kind.amount.bounds else None,
         )
 
 
 def _operation(rng: SeededEntropy, at: float, do: str, ids: tuple[str, ...]) -> Operation:
     keys = {"read": ("",), "reopen_peer_session": ("", f"v{at}")}.get(do, SESSIONS)
     return Operation(at=at, do=do, via=rng.choice(ids), key=rng.choice(keys))
-
-
-def _times(rng: SeededEntropy, mean_gap_s: float, seconds: float) -> Iterator[float]:
-    at = START_S
-    while (at := at + rng.random() * 2.0 * mean_gap_s) < seconds - TAIL_S:
-        yield round(at, 4)
 
 
 def _log_uniform(rng: SeededEntropy, low: float, high: float) -> float:

@@ -1,30 +1,25 @@
 """Run many simulations in parallel and aggregate the results by profile, fault, failpoint and checker.
 
-Invariants:
-- Results arrive in job order, regardless of the number of processes.
-- An exception in the simulator itself counts as a failure.
+Invariant: results arrive in job order, regardless of the number of processes.
 """
 
 import signal
 import time
 from collections import deque
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
-from concurrent.futures import Future, ProcessPoolExecutor
+from concurrent.futures import ProcessPoolExecutor
 from itertools import islice
 from multiprocessing import get_context
 
 import msgspec
 
-from quorate.netsim.runner.play import RunOutcome, play
+from quorate.netsim.runner.play import RunResult, play
 from quorate.netsim.runner.profiles import PROFILES
 from quorate.netsim.runner.swarm import generate_scenario
 from quorate.netsim.scenario.scenario import Scenario
 from quorate.netsim.world.failpoints import ALL_FAILPOINTS
 from quorate.netsim.world.faults.registry import FAULT_KINDS
 
-OK = "ok"
-ERROR = "error"
-"""The check name reported for a run that raised an unexpected exception."""
 JOBS_PER_PROCESS = 2
 """Number of jobs queued for each worker process."""
 
@@ -43,44 +38,10 @@ class CampaignJob(msgspec.Struct, frozen=True):
         return generate_scenario(self.seed, PROFILES[self.profile]) if self.scenario is None else self.scenario
 
 
-class JobResult(msgspec.Struct, frozen=True):
-    """The result of one job.
-
-    Attributes:
-        check: `ok`, `error`, or the name of the checker that failed.
-        expect: The value of `check` that the scenario expects.
-        text: The violation message.
-        at: Time of the violation, in virtual seconds.
-    """
-
-    profile: str
-    seed: int
-    check: str
-    expect: str = OK
-    text: str = ""
-    at: float = 0.0
-    digest: str = ""
-    virtual_s: float = 0.0
-    real_s: float = 0.0
-    faults: dict[str, int] = {}
-    failpoints: dict[str, int] = {}
-    checks: dict[str, int] = {}
-
-    @property
-    def failed(self) -> bool:
-        return self.check != self.expect
-
-
-def run_job(job: CampaignJob) -> JobResult:
-    """Run a job. Failures are reported in the result and never raised."""
+def run_job(job: CampaignJob) -> RunResult:
     started = time.perf_counter()
-    scenario = job.build_scenario()
-    try:
-        outcome = play(scenario)
-    except Exception as error:  # noqa: BLE001 - reported in the result
-        text = f"{type(error).__name__}: {error}"
-        return JobResult(job.profile, job.seed, ERROR, scenario.expect, text, real_s=time.perf_counter() - started)
-    return _to_result(job, scenario, outcome, time.perf_counter() - started)
+    result = play(job.build_scenario())
+    return msgspec.structs.replace(result, profile=job.profile, seed=job.seed, real_s=time.perf_counter() - started)
 
 
 def last_line(text: str) -> str:
@@ -88,27 +49,9 @@ def last_line(text: str) -> str:
     return text.strip().rpartition("\n")[2]
 
 
-def _to_result(job: CampaignJob, scenario: Scenario, outcome: RunOutcome, real_s: float) -> JobResult:
-    violation, report = outcome.violation, outcome.report
-    return JobResult(
-        profile=job.profile,
-        seed=job.seed,
-        check=OK if violation is None else violation.check,
-        expect=scenario.expect,
-        text="" if violation is None else violation.text,
-        at=0.0 if violation is None else violation.at,
-        digest=report.digest,
-        virtual_s=report.virtual_s,
-        real_s=real_s,
-        faults=report.faults,
-        failpoints=report.failpoints,
-        checks=report.checks,
-    )
-
-
 def run(
-    jobs: Iterable[CampaignJob], processes: int, runner: Callable[[CampaignJob], JobResult] = run_job
-) -> Generator[JobResult, None, None]:
+    jobs: Iterable[CampaignJob], processes: int, runner: Callable[[CampaignJob], RunResult] = run_job
+) -> Generator[RunResult, None, None]:
     """Yield the results in job order. Closing the generator cancels queued jobs and waits for running ones."""
     if processes == 1:
         yield from map(runner, jobs)
@@ -116,9 +59,7 @@ def run(
     remaining = iter(jobs)
     pool = ProcessPoolExecutor(processes, get_context("spawn"), initializer=_ignore_sigint)
     try:
-        waiting: deque[Future[JobResult]] = deque(
-            pool.submit(runner, job) for job in islice(remaining, processes * JOBS_PER_PROCESS)
-        )
+        waiting = deque(pool.submit(runner, job) for job in islice(remaining, processes * JOBS_PER_PROCESS))
         while waiting:
             yield waiting.popleft().result()
             waiting.extend(pool.submit(runner, job) for job in islice(remaining, 1))
@@ -150,7 +91,7 @@ class CampaignStats(msgspec.Struct):
     checks: dict[str, int] = {}
     violations: dict[str, int] = {}
 
-    def add(self, result: JobResult) -> None:
+    def add(self, result: RunResult) -> None:
         row = self.profiles.setdefault(result.profile, ProfileStats())
         row.seeds += 1
         row.virtual_s += result.virtual_s
@@ -159,12 +100,9 @@ class CampaignStats(msgspec.Struct):
             row.failed += 1
             row.first_failed = result.seed if row.first_failed is None else row.first_failed
             self.violations[result.check] = self.violations.get(result.check, 0) + 1
-        for totals, counts in (
-            (self.faults, result.faults),
-            (self.failpoints, result.failpoints),
-            (self.checks, result.checks),
-        ):
-            for name, count in counts.items():
+        for table in ("faults", "failpoints", "checks"):
+            totals = getattr(self, table)
+            for name, count in getattr(result, table).items():
                 totals[name] = totals.get(name, 0) + count
 
     @property
@@ -187,7 +125,3 @@ def empty_stats() -> CampaignStats:
 def interleave_jobs(profiles: Sequence[str], seeds: range) -> Iterator[CampaignJob]:
     """Yield one job per profile for the first seed, then for the second seed, and so on."""
     return (CampaignJob(name, seed) for seed in seeds for name in profiles)
-
-
-def profile_names() -> list[str]:
-    return list(PROFILES)

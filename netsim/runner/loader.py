@@ -10,26 +10,17 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
+from msgspec.inspect import StructType, Type, UnionType, VarTupleType, type_info
 
 from quorate.conversion.strict_yaml import StrictYamlError, dump_inline, find_line, parse, read_text
-from quorate.netsim.runner.validation import PARAMS_TYPES, ScenarioProblem, find_problems
-from quorate.netsim.scenario.operations import HandlerScript, TaskOptionsSpec
+from quorate.netsim.runner.validation import ScenarioProblem, validate
 from quorate.netsim.scenario.scenario import (
-    Conditions,
-    Fault,
-    Load,
-    Operation,
-    ParallelFlow,
     Scenario,
-    SequentialFlow,
-    TaskFlow,
 )
-from quorate.scheduling.model.breaker import BreakerRule
 
 MAX_FILE_BYTES = 16 * 1024 * 1024
 """Large enough for a scenario with 200,000 operations."""
 MAX_NOTE_LENGTH = 2_000
-FLOWS = ("task", "sequence", "parallel")
 TYPE_HINTS = {
     "array": "use a list, such as [leader]",
     "float": "use a number",
@@ -38,23 +29,8 @@ TYPE_HINTS = {
     "str": "use a string, in quotes if it looks like a number",
 }
 """The hint for a type error, by expected type."""
-_STRUCT_BY_KEY: dict[str, type[msgspec.Struct]] = {
-    "": Scenario,
-    "conditions": Conditions,
-    "load": Load,
-    "faults": Fault,
-    "operations": Operation,
-    "options": TaskOptionsSpec,
-    "script": HandlerScript,
-    "breaker": BreakerRule,
-}
-"""Maps each YAML key of a scenario file to the struct type of its value."""
-_WITH_TYPE: tuple[type[msgspec.Struct], ...] = (TaskFlow, SequentialFlow, ParallelFlow, *PARAMS_TYPES.values())
-_TAGGED = {str(struct.__struct_config__.tag): struct for struct in _WITH_TYPE}
-"""Maps each allowed value of a `type` field in a scenario file to the struct type that it selects."""
-_ERROR_PATH = re.compile(r"^(.*?)(?: - at `(?:key in )?\$\.?([^`]*)`)?$", re.DOTALL)
 _STEP = re.compile(r"\[(\d+)\]|([^.\[\]]+)")
-_EXPECTED = re.compile(r"[Ee]xpected `(\w+)")
+_WRONG_TYPE = re.compile(r"expected `(\w+)[^`]*`, got")
 _UNKNOWN = re.compile(r"^Object contains unknown field `([^`]*)`$")
 
 
@@ -71,12 +47,10 @@ class ScenarioError(ValueError):
 
 def load_scenario(path: Path) -> Scenario:
     """Load a scenario file. Raises `ScenarioError` if it is invalid and `OSError` if it cannot be read."""
-    name = str(path)
     try:
-        text = read_text(path, MAX_FILE_BYTES)
+        return parse_scenario(read_text(path, MAX_FILE_BYTES), str(path))
     except StrictYamlError as error:
-        raise ScenarioError(name, *error.problems[0]) from error
-    return parse_scenario(text, name)
+        raise ScenarioError(str(path), *error.problems[0]) from error
 
 
 def parse_scenario(text: str, name: str = "scenario") -> Scenario:
@@ -86,49 +60,56 @@ def parse_scenario(text: str, name: str = "scenario") -> Scenario:
     except StrictYamlError as error:
         raise ScenarioError(name, *error.problems[0]) from error
     try:
-        scenario = msgspec.convert(document, Scenario)
+        validate(scenario := _convert(document))
+    except ScenarioProblem as problem:
+        raise ScenarioError(name, find_line(lines, problem.args[0]), *problem.args) from None
+    return scenario
+
+
+def _convert(document: Any) -> Scenario:
+    """Convert a document, and turn a validation error into a problem with the field's path and a suggested fix."""
+    try:
+        return msgspec.convert(document, Scenario)
     except msgspec.ValidationError as error:
-        problem = _to_problem(str(error), document)
-    else:
-        found = next(find_problems(scenario), None)
-        if found is None:
-            return scenario
-        problem = found
-    raise ScenarioError(name, find_line(lines, problem.field), *problem)
-
-
-def _to_problem(error: str, document: Any) -> ScenarioProblem:
-    """Convert a msgspec validation message to an error description with the field's path and a suggested fix."""
-    matched = _ERROR_PATH.match(error)
-    assert matched is not None
-    message, path = matched[1], matched[2] or ""
+        message, _, location = str(error).partition(" - at ")
+    path = location.partition("$")[2].strip(".`")
     if unknown := _UNKNOWN.match(message):
-        key = f"{path}.{unknown[1]}" if path else unknown[1]
-        return ScenarioProblem(key, "unknown field", f"valid fields: {', '.join(_fields(document, path))}")
-    expected = _EXPECTED.search(message)
-    hint = TYPE_HINTS.get(expected[1], "correct the value") if expected is not None else "correct the value"
+        (struct,) = _locate(document, path)[1]
+        hint = f"valid fields: {', '.join(struct.cls.__struct_fields__)}"
+        raise ScenarioProblem(f"{path}.{unknown[1]}".lstrip("."), "unknown field", hint)
+    message, hint = message[:1].lower() + message[1:], "correct the value"
     if path.endswith(".type"):
-        tags = tuple(tag for tag in _TAGGED if tag not in FLOWS) if path.endswith(".params.type") else FLOWS
-        hint = f"use one of {', '.join(tags)}"
-    return ScenarioProblem(path, message[:1].lower() + message[1:], hint)
+        hint = f"use one of {', '.join(str(struct.tag) for struct in _locate(document, path.removesuffix('.type'))[1])}"
+    elif wrong_type := _WRONG_TYPE.match(message):
+        hint = TYPE_HINTS.get(wrong_type[1], hint)
+    elif isinstance(value := _locate(document, path)[0], int | float):
+        message = f"got {value}, {message}"
+    raise ScenarioProblem(path, message, hint)
 
 
-def _fields(document: Any, path: str) -> tuple[str, ...]:
-    """Return the valid field names of the mapping at `path`."""
-    name = ""
+def _locate(value: Any, path: str) -> tuple[Any, list[StructType]]:
+    """Return the value at a path of a document, and the struct types that it may have."""
+    structs = _structs_in(type_info(Scenario))
     for index, key in _STEP.findall(path):
-        document = document[int(index) if index else key]
-        name = key or name
-    struct = _TAGGED.get(document.get("type")) or _STRUCT_BY_KEY[name]
-    return struct.__struct_fields__
+        if key:
+            fields = [field for struct in structs for field in struct.fields if field.name == key]
+            structs = _structs_in(fields[0].type) if fields else []
+        value = value[int(index)] if index else value.get(key)
+        if isinstance(value, dict):
+            structs = [struct for struct in structs if struct.tag == value.get("type")] or structs
+    return value, structs
+
+
+def _structs_in(kind: Type) -> list[StructType]:
+    item = kind.item_type if isinstance(kind, VarTupleType) else kind
+    return [part for part in (item.types if isinstance(item, UnionType) else [item]) if isinstance(part, StructType)]
 
 
 def dump_scenario(scenario: Scenario, notes: tuple[str, ...] = ()) -> str:
     """Format a scenario as YAML with one line per fault and operation. `notes` become comments at the top."""
     document = {name: value for name, value in msgspec.to_builtins(scenario).items() if value != {}}
-    document = document or {"seed": scenario.seed}
     out = [f"# {_one_line(note)}" for note in notes]
-    for name, value in document.items():
+    for name, value in (document or {"seed": scenario.seed}).items():
         if isinstance(value, list | tuple):
             out.append(f"{name}:")
             out += [f"  - {dump_inline(item)}" for item in value]

@@ -15,14 +15,15 @@ import msgspec
 
 from quorate.consensus.protocol.commands import Claim
 from quorate.netsim.checkers import SETTLE_WITHIN_S, InvariantMonitor, all_checkers, raft_checkers
-from quorate.netsim.runner.profiles import Profile
-from quorate.netsim.runner.swarm import expand_load, generate_scenario
+from quorate.netsim.report.transcript import format_transcript
+from quorate.netsim.runner.swarm import expand_load
 from quorate.netsim.scenario.scenario import Scenario
-from quorate.netsim.scenario.trace import Trace
+from quorate.netsim.scenario.trace import Trace, TraceEvent
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.workload.clients import SimClients
 from quorate.netsim.world.world import World
 
+OK = "ok"
 TOMBSTONES_EXPIRED_S = 17.0
 """Time after which the next log entry removes a finished task from the state machine."""
 LAST_ENTRY_S = 1.0
@@ -35,40 +36,47 @@ Observer = Callable[[World], None]
 """A hook that is called before any peer starts. It may register callbacks that observe the simulation."""
 
 
-class RunReport(msgspec.Struct, frozen=True, kw_only=True):
-    """Statistics of one simulation.
+class RunResult(msgspec.Struct, frozen=True):
+    """The result and the statistics of one simulation.
 
-    `faults` counts the injections of each fault kind, `failpoints` how often each failpoint was reached, and `checks`
-    how often each checker ran.
+    Attributes:
+        profile: The label under which a campaign counts the result.
+        seed: The seed of the campaign's job.
+        check: `ok`, or the name of the checker that failed.
+        text: The violation message.
+        at: Time of the violation, in virtual seconds.
+        faults: The number of injections of each fault kind.
+        failpoints: How often each failpoint was reached.
+        checks: How often each checker ran.
+        events: The stored events of the trace.
     """
 
-    name: str
-    seed: int
-    digest: str
-    virtual_s: float
-    operations: int
-    """Number of answered requests."""
-    accepted: int
-    """Number of acknowledged tasks."""
-    attempts: int
-    stale_writes: int
-    """Number of writes by former lock holders that fencing rejected."""
-    faults: dict[str, int]
-    failpoints: dict[str, int]
-    checks: dict[str, int]
+    profile: str = ""
+    seed: int = 0
+    check: str = OK
+    text: str = ""
+    at: float = 0.0
+    scenario: Scenario = Scenario()
+    digest: str = ""
+    virtual_s: float = 0.0
+    real_s: float = 0.0
+    faults: dict[str, int] = {}
+    failpoints: dict[str, int] = {}
+    checks: dict[str, int] = {}
+    events: list[TraceEvent] = []
 
+    @property
+    def failed(self) -> bool:
+        """Whether the result differs from the one that the scenario expects."""
+        return self.check != self.scenario.expect
 
-class RunOutcome(msgspec.Struct, frozen=True):
-    report: RunReport
-    violation: Violation | None
+    @property
+    def violation(self) -> Violation | None:
+        return None if self.check == OK else Violation(self.check, self.text, self.at)
 
-
-def run(seed: int, profile: Profile) -> RunReport:
-    """Generate a scenario from a seed and run it. Raises `Violation` if a check fails."""
-    outcome = play(generate_scenario(seed, profile))
-    if outcome.violation is not None:
-        raise outcome.violation
-    return outcome.report
+    @property
+    def transcript(self) -> str:
+        return format_transcript(self.events)
 
 
 @contextmanager
@@ -87,33 +95,47 @@ def _no_garbage_collection() -> Iterator[None]:
 
 
 @_no_garbage_collection()
-def play(scenario: Scenario, *, trace: Trace | None = None, observers: Sequence[Observer] = ()) -> RunOutcome:
-    """Run a scenario. A failed check or an exception in a peer is returned as the outcome's `violation`."""
-    scenario = expand_load(scenario)
+def play(scenario: Scenario, *, trace: Trace | None = None, observers: Sequence[Observer] = ()) -> RunResult:
+    """Run a scenario. A failed check or an exception in a peer is reported in the result."""
     world = World(scenario.seed, conditions=scenario.conditions, trace=trace)
     clients = SimClients(world)
     create_checkers = raft_checkers if scenario.conditions.raft_only else all_checkers
     monitor = InvariantMonitor(world, create_checkers(world, clients.record))
     world.watchers.append(monitor.step)
-    violation: Violation | None = None
+    check, text, at = OK, "", 0.0
     try:
         for observe in observers:
             observe(world)
-        _play(world, scenario, clients, monitor)
-    except Violation as error:
-        violation = error
-    except AssertionError as error:
-        violation = Violation("assertion", _last_lines(error))
-    except Exception as error:  # noqa: BLE001 - any exception in a peer is a bug to report
-        violation = Violation("no_exception", _last_lines(error))
-    if violation is not None:
-        violation.at = world.now
-        world.trace.record(world.now, "violation", check=violation.check, text=violation.text)
-    return RunOutcome(_report(world, scenario, clients, monitor), violation)
+        _play(world, expand_load(scenario), clients, monitor)
+    except Violation as violation:
+        check, text = violation.check, violation.text
+    except Exception as error:  # noqa: BLE001 - any exception in a peer or the simulator is a bug to report
+        check = "assertion" if isinstance(error, AssertionError) else "no_exception"
+        text = "\n".join(traceback.format_exc().strip().splitlines()[-TRACEBACK_LINES:])
+    if check != OK:
+        at = world.now
+        world.record("violation", check=check, text=text)
+    return RunResult(
+        check=check,
+        text=text,
+        at=at,
+        scenario=scenario,
+        digest=world.digest,
+        virtual_s=round(world.now, 3),
+        faults=dict(sorted(world.injected.items())),
+        failpoints=dict(sorted(world.reached.items())),
+        checks=monitor.check_counts(),
+        events=world.trace.events,
+    )
+
+
+def record_run(scenario: Scenario, *, messages: bool = False) -> RunResult:
+    """Run a scenario and keep the events of its trace."""
+    return play(scenario, trace=Trace(keep=True, messages=messages))
 
 
 def _play(world: World, scenario: Scenario, clients: SimClients, monitor: InvariantMonitor) -> None:
-    clients.schedule(scenario.operations)
+    clients.start(scenario.operations)
     for fault in scenario.faults:
         world.schedule_fault(fault)
     for peer in world.ids:
@@ -127,12 +149,10 @@ def _play(world: World, scenario: Scenario, clients: SimClients, monitor: Invari
     while outstanding := clients.outstanding() or monitor.outstanding():
         if world.now > deadline:
             monitor.end()  # Let the responsible checker raise a specific violation first.
-            raise Violation(
-                "progress",
-                f"the cluster has still not recovered {SETTLE_WITHIN_S:g} s after all faults ended: {outstanding}",
-            )
+            text = f"the cluster has still not recovered {SETTLE_WITHIN_S:g} s after all faults ended: {outstanding}"
+            raise Violation("progress", text)
         world.run(POLL_S)
-    world.trace.record(world.now, "settled")
+    world.record("settled")
     monitor.end()
     if not scenario.conditions.raft_only:
         run_until_tombstones_deleted(world)
@@ -145,30 +165,8 @@ def run_until_tombstones_deleted(world: World) -> None:
     This ends with a command that has no effect, because an idle cluster keeps expired tombstones until its next entry.
     """
     world.run(TOMBSTONES_EXPIRED_S)
-    leader = world.leader()
-    if leader is not None:
+    if leader := world.leader():
         claim = Claim(leader.id, leader.replica.proposer.incarnation, ())
         leader.replica.propose(claim, leader.now() + LAST_ENTRY_S, lambda _outcome, _index: None)
         world.wake(leader.id)
         world.run(LAST_ENTRY_S)
-
-
-def _report(world: World, scenario: Scenario, clients: SimClients, monitor: InvariantMonitor) -> RunReport:
-    return RunReport(
-        name=scenario.name,
-        seed=scenario.seed,
-        digest=world.digest,
-        virtual_s=round(world.now, 3),
-        operations=clients.responses,
-        accepted=len(clients.acknowledged),
-        attempts=len(world.finished_attempts),
-        stale_writes=sum(not write.accepted for write in clients.record.coordination.writes),
-        faults=dict(sorted(world.injected.items())),
-        failpoints=dict(sorted(world.reached.items())),
-        checks=monitor.check_counts(),
-    )
-
-
-def _last_lines(error: BaseException) -> str:
-    lines = "".join(traceback.format_exception(error)).strip().splitlines()
-    return "\n".join(lines[-TRACEBACK_LINES:])

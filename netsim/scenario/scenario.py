@@ -5,11 +5,15 @@ Invariant: a scenario contains everything that determines a run, so it can be sa
 
 # ruff: noqa: RUF012 - msgspec copies mutable defaults
 
-from typing import TypeVar
+from typing import Annotated, TypeVar
 
-from quorate.consensus.protocol.levels import NEWEST
+from msgspec import Meta
+
+from quorate.consensus.protocol.levels import NEWEST, OLDEST
 from quorate.netsim.scenario.operations import (
+    RATE_BOUND,
     HandlerScript,
+    Lifetime,
     NonNegative,
     OperationParams,
     Priority,
@@ -23,45 +27,49 @@ ParamsT = TypeVar("ParamsT", bound=StrictSpec)
 
 PEER_NAMES = "abcdefghi"
 MAX_PEERS = len(PEER_NAMES)
-MAX_SECONDS = 3_600.0
-MAX_FAULTS = 10_000
 MAX_OPERATIONS = 200_000
 LOCAL_SHARD = "office"
 """The name of the simulated Raft group if `Conditions.sharded` is set."""
 OTHER_SHARDS = ("north", "south")
 
+Delay = Annotated[float, Meta(ge=0.0, le=600.0)]
+Timeout = Annotated[float, Meta(ge=0.001, le=600.0)]
+Fraction = Annotated[float, Meta(ge=0.0, le=1.0)]
+Rate = Annotated[float, Meta(ge=0.001, le=10_000.0)]
+Size = Annotated[int, Meta(ge=1, le=1 << 40)]
+
 
 class Conditions(StrictSpec, frozen=True):
     """The environment for the whole run. Each pair is the (minimum, maximum) of a uniform distribution."""
 
-    peers: int = 3
+    peers: Annotated[int, Meta(ge=1, le=MAX_PEERS)] = 3
     spares: int = 0
     """Number of peers that start outside the cluster and wait to be added. They are the peers with the last IDs."""
-    delay_s: tuple[float, float] = (0.0001, 0.002)
-    flush_s: tuple[float, float] = (0.0002, 0.001)
-    run_s: tuple[float, float] = (0.001, 0.2)
-    step_delay_s: float = 0.0
+    delay_s: tuple[Delay, Delay] = (0.0001, 0.002)
+    flush_s: tuple[Delay, Delay] = (0.0002, 0.001)
+    run_s: tuple[Delay, Delay] = (0.001, 0.2)
+    step_delay_s: Delay = 0.0
     """Time for which an idle peer waits after receiving input, so that it processes several inputs together."""
-    history_flush_s: float = 0.02
-    deadline_s: float = 5.0
+    history_flush_s: Delay = 0.02
+    deadline_s: Timeout = 5.0
     """The timeout of every request."""
-    drift: float = 0.0
+    drift: Annotated[float, Meta(ge=0.0, le=RATE_BOUND / 2)] = 0.0
     """How much faster or slower than simulation time a peer's clock may run, as a fraction (0.01 means 1%)."""
     heartbeat_s: float = 0.1
-    election_s: tuple[float, float] = (0.6, 1.2)
-    session_ttl_s: float = 5.0
+    election_s: tuple[Delay, Delay] = (0.6, 1.2)
+    session_ttl_s: Lifetime = 5.0
     """The TTL of the peers' own sessions. They renew it every second or, if it is shorter, just before it ends."""
-    snapshot_entries: int = 400
-    keep_entries: int = 100
-    pending_ops: int = 6_000
-    segment_bytes: int = 65_536
-    events_kept: int = 10_000
+    snapshot_entries: Size = 400
+    keep_entries: Size = 100
+    pending_ops: Size = 6_000
+    segment_bytes: Size = 65_536
+    events_kept: Size = 10_000
     """Number of events that each peer buffers for subscribers that resume."""
-    tombstone_bytes: int = 16 << 20
+    tombstone_bytes: Size = 16 << 20
     """The total payload of recently finished tasks above which the oldest leave the replicated state early."""
     regions: dict[str, tuple[str, ...]] = {}
     """The peers in each region."""
-    region_delay_s: dict[str, float] = {}
+    region_delay_s: dict[str, Delay] = {}
     """One-way latency between regions. Each key joins two region names in alphabetical order, as in `east-west`."""
     resources: dict[str, dict[str, int]] = {}
     """The resources of each peer, in thousandths of a unit."""
@@ -69,27 +77,28 @@ class Conditions(StrictSpec, frozen=True):
     """The handler versions installed on each peer. The default is version 1."""
     outdated: tuple[str, ...] = ()
     """The peers that run older code, as during a rolling deploy. Their handler accepts only tasks without arguments."""
-    leader_min_tenure_s: float = 30.0
+    leader_min_tenure_s: Seconds = 30.0
     """Minimum time for which a peer leads before an automatic leadership transfer."""
     leader_regions: tuple[str, ...] = ()
     """The preferred regions for the leader, in order of preference."""
     breaker: BreakerRule | None = None
     """The circuit breaker policy for all handlers."""
-    initial_level: int = NEWEST
+    initial_level: Annotated[int, Meta(ge=OLDEST, le=NEWEST)] = NEWEST
     """The highest feature level (protocol version) that peers support at the start.
 
     All peers are upgraded to the newest level when the faults end.
     """
-    datagrams: bool = False
-    """Whether to lose, duplicate and reorder individual frames, which TCP never does."""
     sharded: bool = False
     """Whether the peers form the default shard of a sharded cluster. The workload plays the other shards."""
     workflows: bool = False
     """Whether the peers have the handler of scripted workflows."""
-    large_share: float = 0.0
+    large_share: Fraction = 0.0
     """Fraction of submissions with large arguments. Their results, checkpoints and workflow steps are large too."""
     raft_only: bool = False
     """Whether to check only Raft and leases, but after every step and message. The scenario cannot contain tasks."""
+
+    def region_of(self, peer: str) -> str:
+        return next((name for name, peers in self.regions.items() if peer in peers), "")
 
 
 class Fault(StrictSpec, frozen=True):
@@ -110,7 +119,7 @@ class Fault(StrictSpec, frozen=True):
     do: str
     on: tuple[str, ...] = ()
     to: tuple[str, ...] = ()
-    for_s: float | None = None
+    for_s: Seconds | None = None
     amount: float | str | None = None
     when: str = ""
 
@@ -165,40 +174,13 @@ class Operation(StrictSpec, frozen=True):
     at: float
     do: str
     via: str = "any"
-    key: str = ""
+    key: Annotated[str, Meta(max_length=2_000)] = ""
     flow: Flow | None = None
     params: OperationParams | None = None
 
     def params_as(self, kind: type[ParamsT]) -> ParamsT:
         """Return the parameters, or the defaults of their type if the operation has none."""
         return self.params if isinstance(self.params, kind) else kind()
-
-
-SHARD_OPERATIONS = (
-    "write_namespace", "empty_namespace", "transfer_namespace",
-    "receive_namespace", "return_namespace", "replay_owners",
-)  # fmt: skip
-"""Operations on a namespace that moves between shards. The key is the namespace."""
-CONTROL_OPERATIONS = (
-    "set_schedule", "delete_schedule", "pause_schedule", "resume_schedule", "trigger", "deploy",
-    "submit_unique", "run_workflow",
-    "set_namespace", "pause", "resume", "prioritize",
-    "kv_put", "kv_get", "purge",
-    "roll_out", "promote", "roll_back",
-    *SHARD_OPERATIONS,
-)  # fmt: skip
-"""The names of the administrative operations, which `ControlClient` sends.
-
-For a pause, `Operation.key` names what to pause, such as `peer a`. For a rollout, it is the handler's name.
-"""
-
-
-OUTBOX_OPERATIONS = ("submit_outbox",)
-"""Operations that a peer accepts even without a quorum."""
-COORDINATION_OPERATIONS = ("acquire", "arrive", "vote", "increment")
-"""Operations on locks, barriers, votes and counters. The key is the primitive's name."""
-SESSION_OPERATIONS = ("open_session", "open_and_lock", "keepalive", "close_session", "reopen_peer_session")
-"""Single requests that are never retried. The key names a client session, or is an optional version label."""
 
 
 class Load(StrictSpec, frozen=True):
@@ -210,12 +192,12 @@ class Load(StrictSpec, frozen=True):
         until_s: Time at which the workload stops. Defaults to the scenario's duration.
     """
 
-    rate: float = 20.0
-    reads: float | None = None
-    until_s: float | None = None
-    option_share: float = 0.0
+    rate: Rate = 20.0
+    reads: Fraction | None = None
+    until_s: Seconds | None = None
+    option_share: Fraction = 0.0
     """Fraction of tasks that get random task options or random handler behavior, such as saving checkpoints."""
-    controls: dict[str, float] = {}
+    controls: dict[str, Rate] = {}
     """Additional workloads, such as schedules or locks.
 
     Each key is a name from `GENERATORS`, and its value is how often that workload starts per virtual second.
@@ -233,12 +215,17 @@ class Scenario(StrictSpec, frozen=True):
 
     name: str = ""
     seed: int = 0
-    seconds: float = 15.0
+    seconds: Annotated[float, Meta(ge=0.001, le=3_600.0)] = 15.0
     conditions: Conditions = Conditions()
     load: Load | None = None
-    faults: tuple[Fault, ...] = ()
-    operations: tuple[Operation, ...] = ()
+    faults: Annotated[tuple[Fault, ...], Meta(max_length=10_000)] = ()
+    operations: Annotated[tuple[Operation, ...], Meta(max_length=MAX_OPERATIONS)] = ()
     expect: str = "ok"
+
+    @property
+    def load_seconds(self) -> float:
+        """The time at which the random workload stops."""
+        return self.seconds if self.load is None or self.load.until_s is None else min(self.load.until_s, self.seconds)
 
 
 def peer_names(count: int) -> tuple[str, ...]:

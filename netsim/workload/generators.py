@@ -28,7 +28,7 @@ from quorate.netsim.scenario.operations import (
     WorkflowParams,
     WorkflowStop,
 )
-from quorate.netsim.scenario.scenario import Conditions, Flow, Operation, Scenario, SequentialFlow, TaskFlow, peer_names
+from quorate.netsim.scenario.scenario import Conditions, Flow, Operation, Scenario, TaskFlow, peer_names
 from quorate.netsim.scenario.streams import GENERATOR_STREAMS
 from quorate.netsim.workload.dags import NAMESPACES
 from quorate.netsim.world.clock import SeededEntropy
@@ -37,8 +37,7 @@ from quorate.scheduling.model.options import DeadlineAction, OnConflict, OnParti
 from quorate.scheduling.model.schedules import CatchUp, Overlap
 from quorate.scheduling.policy.votes import Choice, VoteRule
 
-Time = float
-OperationGenerator = Callable[[SeededEntropy, Time, int, Conditions], Iterator[Operation]]
+OperationGenerator = Callable[[SeededEntropy, float, int, Conditions], Iterator[Operation]]
 """A function that yields random client operations for a scenario.
 
 It takes a random number generator, the start time, the number of times it was called before, and the scenario's
@@ -55,36 +54,29 @@ FREEZE_S = (0.2, 6.0)
 """Range of client freeze durations. Most freezes outlast the session TTL."""
 
 
-def _locks(rng: SeededEntropy, at: Time, _count: int, _conditions: Conditions) -> Iterator[Operation]:
+def _locks(rng: SeededEntropy, at: float, _count: int, _conditions: Conditions) -> Iterator[Operation]:
     params = LockParams(
-        clock_rate=round(rng.between(*CLOCK_RATES), 4),
-        ttl_s=round(rng.between(*TTLS_S), 1),
-        freeze_s=round(rng.between(*FREEZE_S), 2) if rng.with_probability(0.25) else 0.0,
+        clock_rate=rng.rounded(*CLOCK_RATES, 4),
+        ttl_s=rng.rounded(*TTLS_S, 1),
+        freeze_s=rng.rounded(*FREEZE_S, 2) if rng.with_probability(0.25) else 0.0,
         crashes=rng.with_probability(0.12),
         priority=5 * rng.below(2) if rng.with_probability(0.4) else 0,
-        wait_s=round(rng.between(0.0, 1.0), 2) if rng.with_probability(0.15) else 600.0,
-        for_s=round(rng.between(0.02, 0.3), 3),
+        wait_s=rng.rounded(0.0, 1.0, 2) if rng.with_probability(0.15) else 600.0,
+        for_s=rng.rounded(0.02, 0.3, 3),
         times=1 + rng.below(3),
     )
     kind, name = rng.below(12), f"l{rng.below(3)}"
     if kind < 6:
         also = tuple(f"l{n}" for n in range(3) if n > int(name[1:]) and rng.with_probability(0.3))
-        params = replace(
-            params,
-            also=also,
-            shared=not also and rng.with_probability(0.3),
-            delay_s=0.5 if rng.with_probability(0.2) else 0.0,
-        )
+        shared, delay_s = not also and rng.with_probability(0.3), 0.5 if rng.with_probability(0.2) else 0.0
+        params = replace(params, also=also, shared=shared, delay_s=delay_s)
     elif kind < 8:
         params, name = replace(params, kind="semaphore", permits=1 + rng.below(3)), "places"
     elif kind < 10:
         params, name = replace(params, kind="election", for_s=3 * params.for_s), "office"
     elif kind == 10:
-        max_hold_s = round(rng.between(0.2, 1.0), 2)
-        params, name = (
-            replace(params, kind="ring", max_hold_s=max_hold_s, for_s=3 * params.for_s, priority=rng.below(3)),
-            "round",
-        )
+        max_hold_s, name = rng.rounded(0.2, 1.0, 2), "round"
+        params = replace(params, kind="ring", max_hold_s=max_hold_s, for_s=3 * params.for_s, priority=rng.below(3))
     else:
         params, name = replace(params, kind="membership", for_s=5 * params.for_s), "crew"
     if round(params.for_s * 1000) % 8 == 0:  # Some of these holders are too slow to confirm the revocation.
@@ -92,9 +84,9 @@ def _locks(rng: SeededEntropy, at: Time, _count: int, _conditions: Conditions) -
     yield Operation(at=at, do="acquire", key=name, params=params)
 
 
-def _barriers(rng: SeededEntropy, at: Time, count: int, _conditions: Conditions) -> Iterator[Operation]:
+def _barriers(rng: SeededEntropy, at: float, count: int, _conditions: Conditions) -> Iterator[Operation]:
     parties, rounds = 2 + rng.below(3), 1 + rng.below(3)
-    timeout_s, breaks = round(rng.between(1.0, 8.0), 1), rng.with_probability(0.5)
+    timeout_s, breaks = rng.rounded(1.0, 8.0, 1), rng.with_probability(0.5)
     missing, late_s = rng.with_probability(0.15), rng.between(0.0, 4.0) if rng.with_probability(0.4) else 0.0
     for n in range(parties - missing):
         params = BarrierParams(
@@ -103,64 +95,58 @@ def _barriers(rng: SeededEntropy, at: Time, count: int, _conditions: Conditions)
             rounds=rounds,
             timeout_s=timeout_s,
             on_death="break" if breaks else "shrink",
-            clock_rate=round(rng.between(*CLOCK_RATES), 4),
-            ttl_s=round(rng.between(*TTLS_S), 1),
-            freeze_s=round(rng.between(*FREEZE_S), 2) if rng.with_probability(0.1) else 0.0,
+            clock_rate=rng.rounded(*CLOCK_RATES, 4),
+            ttl_s=rng.rounded(*TTLS_S, 1),
+            freeze_s=rng.rounded(*FREEZE_S, 2) if rng.with_probability(0.1) else 0.0,
             crashes=rng.with_probability(0.1),
         )
-        yield Operation(
-            at=round(at + rng.random() * 0.6 + (0.0 if n else late_s), 4),
-            do="arrive",
-            key=f"barrier{count}",
-            params=params,
-        )
+        delay_s = rng.random() * 0.6 + (0.0 if n else late_s)
+        yield Operation(at=at + delay_s, do="arrive", key=f"barrier{count}", params=params)
 
 
-def _counters(rng: SeededEntropy, at: Time, _count: int, _conditions: Conditions) -> Iterator[Operation]:
-    yield Operation(
-        at=at, do="increment", key=f"c{rng.below(2)}", params=CounterParams(twice=rng.with_probability(0.4))
-    )
+def _counters(rng: SeededEntropy, at: float, _count: int, _conditions: Conditions) -> Iterator[Operation]:
+    yield Operation(at=at, do="increment", key=f"c{rng.below(2)}", params=CounterParams(rng.with_probability(0.4)))
 
 
-def _double_barriers(rng: SeededEntropy, at: Time, count: int, _conditions: Conditions) -> Iterator[Operation]:
-    parties, on_death = 2 + rng.below(3), "break" if rng.with_probability(0.5) else "shrink"
+def _double_barriers(rng: SeededEntropy, at: float, count: int, _conditions: Conditions) -> Iterator[Operation]:
+    parties, breaks = 2 + rng.below(3), rng.with_probability(0.5)
     for n in range(parties):
         params = BarrierParams(
             party=f"p{n}",
             parties=parties,
             rounds=1 + count % 2,
             timeout_s=6.0,
-            on_death="break" if on_death == "break" else "shrink",
-            inside_s=round(rng.between(0.01, 1.5), 2),
-            clock_rate=round(rng.between(*CLOCK_RATES), 4),
+            on_death="break" if breaks else "shrink",
+            inside_s=rng.rounded(0.01, 1.5, 2),
+            clock_rate=rng.rounded(*CLOCK_RATES, 4),
             crashes=rng.with_probability(0.05),
-            freeze_s=round(rng.between(*FREEZE_S), 2) if rng.with_probability(0.1) else 0.0,
+            freeze_s=rng.rounded(*FREEZE_S, 2) if rng.with_probability(0.1) else 0.0,
         )
-        yield Operation(at=round(at + rng.random() * 0.6, 4), do="arrive", key=f"doors{count}", params=params)
+        yield Operation(at=at + rng.random() * 0.6, do="arrive", key=f"doors{count}", params=params)
 
 
 VOTE_RULES: tuple[VoteRule, ...] = ("majority", "weighted", "unanimous")
 VOTES: tuple[Choice, ...] = ("yes", "yes", "no", "yes", "abstain")
 
 
-def _votes(rng: SeededEntropy, at: Time, count: int, _conditions: Conditions) -> Iterator[Operation]:
+def _votes(rng: SeededEntropy, at: float, count: int, _conditions: Conditions) -> Iterator[Operation]:
     params = VoteParams(
         voters=2 + rng.below(4),
         rule=rng.choice(VOTE_RULES),
         veto=rng.with_probability(0.3),
-        timeout_s=round(rng.between(0.5, 4.0), 1),
+        timeout_s=rng.rounded(0.5, 4.0, 1),
     )
     for n in range(params.voters):
         ballot = replace(params, voter=n, choice=rng.choice(VOTES), crashes=rng.with_probability(0.1))
-        yield Operation(at=round(at + rng.random(), 4), do="vote", key=f"vote{count}", params=ballot)
+        yield Operation(at=at + rng.random(), do="vote", key=f"vote{count}", params=ballot)
 
 
-def _rings(rng: SeededEntropy, at: Time, _count: int, _conditions: Conditions) -> Iterator[Operation]:
+def _rings(rng: SeededEntropy, at: float, _count: int, _conditions: Conditions) -> Iterator[Operation]:
     params = LockParams(
         kind="ring",
         priority=rng.below(4),
-        max_hold_s=round(rng.between(0.3, 1.0), 2),
-        for_s=round(rng.between(0.2, 0.6), 2),
+        max_hold_s=rng.rounded(0.3, 1.0, 2),
+        for_s=rng.rounded(0.2, 0.6, 2),
         crashes=rng.with_probability(0.1),
         times=1 + rng.below(3),
     )
@@ -189,47 +175,38 @@ READ_AFTER_PURGE_S = 0.5
 def add_task_options(scenario: Scenario, operations: list[Operation], share: float) -> list[Operation]:
     """Return the operations after giving a fraction `share` of their tasks random options and handler behavior."""
     rng = SeededEntropy(f"{scenario.seed} wants")
-    flows: dict[str, Flow] = {}
-    """Task graphs by idempotency key, so that duplicate submissions stay identical."""
-    out = []
+    flows: dict[str, Flow] = {}  # Submissions with the same idempotency key must stay identical.
     for operation in operations:
-        if operation.do == "submit" and operation.flow is not None:
-            if operation.key not in flows:
-                flows[operation.key] = _with_options(rng, operation.flow, share, scenario.conditions)
-            operation = replace(operation, flow=flows[operation.key])  # noqa: PLW2901 - replaced on purpose
-        out.append(operation)
-    return out
+        if operation.flow is not None and operation.key not in flows:
+            flows[operation.key] = _with_options(rng, operation.flow, share, scenario.conditions)
+    return [replace(each, flow=flows[each.key]) if each.flow else each for each in operations]
 
 
 def _with_options(rng: SeededEntropy, flow: Flow, share: float, conditions: Conditions) -> Flow:
-    if isinstance(flow, TaskFlow):
-        if not rng.with_probability(share):
-            return flow
-        options = _random_options(rng, conditions) if rng.with_probability(0.7) else None
-        return replace(
-            flow, options=options, script=_random_script(rng) if options is None or rng.with_probability(0.3) else None
-        )
-    parts = tuple(_with_options(rng, part, share, conditions) for part in flow.parts)
-    return SequentialFlow(parts=parts) if isinstance(flow, SequentialFlow) else replace(flow, parts=parts)
+    if not isinstance(flow, TaskFlow):
+        return replace(flow, parts=tuple(_with_options(rng, part, share, conditions) for part in flow.parts))
+    if not rng.with_probability(share):
+        return flow
+    options = _random_options(rng, conditions) if rng.with_probability(0.7) else None
+    script = _random_script(rng) if options is None or rng.with_probability(0.3) else None
+    return replace(flow, options=options, script=script)
 
 
 def _random_options(rng: SeededEntropy, conditions: Conditions) -> TaskOptionsSpec:
     options = TaskOptionsSpec(queue=rng.choice(QUEUES))
-    names = sorted(THROTTLES)
     if rng.with_probability(0.4):
-        throttle = rng.choice(names)
+        throttle = rng.choice(sorted(THROTTLES))
         concurrency, per_second = THROTTLES[throttle]
         options = replace(options, throttle=throttle, concurrency=concurrency, per_second=per_second)
     if conditions.resources and rng.with_probability(0.4):
         options = replace(options, requires={"gpu": 500 * (1 + rng.below(2))})
     if conditions.regions and rng.with_probability(0.3):
-        regions = sorted(conditions.regions)
-        options = replace(options, regions=(rng.choice(regions),))
+        options = replace(options, regions=(rng.choice(sorted(conditions.regions)),))
     if rng.with_probability(0.3):
         at_deadline = rng.choice(AT_DEADLINE)
-        options = replace(options, deadline_s=round(rng.between(*DEADLINE_S), 3), at_deadline=at_deadline)
+        options = replace(options, deadline_s=rng.rounded(*DEADLINE_S, 3), at_deadline=at_deadline)
     if rng.with_probability(0.2):
-        options = replace(options, total_timeout_s=round(rng.between(*TOTAL_S), 3))
+        options = replace(options, total_timeout_s=rng.rounded(*TOTAL_S, 3))
     if rng.with_probability(0.3):
         options = replace(options, failure_handler=True, failure_handler_failures=rng.below(4))
     expiry_rng = SeededEntropy(f"{options} expiry")
@@ -254,77 +231,66 @@ def _random_script(rng: SeededEntropy) -> HandlerScript:
 # --- Control operations
 
 
-def generate_controls(
-    scenario: Scenario, rates: dict[str, float], ids: tuple[str, ...], until: float
-) -> list[Operation]:
+def generate_controls(scenario: Scenario, rates: dict[str, float], ids: tuple[str, ...]) -> Iterator[Operation]:
     """Generate the operations of additional workloads, such as schedules, pauses and locks.
 
     `rates` maps each workload's name in `GENERATORS` to how often it starts per virtual second.
     """
-    operations: list[Operation] = []
     for label, kind in sorted((GENERATOR_STREAMS.get(name, name), name) for name in rates):
-        rng = SeededEntropy(f"{scenario.seed} {label}")
-        at, count = 0.5, 0
-        while (at := at + rng.random() * 2.0 / rates[kind]) < until:
-            generated = list(GENERATORS[kind](rng, round(at, 4), count, scenario.conditions))
-            operations += [
-                replace(operation, via=rng.choice(ids), at=min(operation.at, until)) for operation in generated
-            ]
-            count += 1
-    return operations
+        rng, until = SeededEntropy(f"{scenario.seed} {label}"), scenario.load_seconds
+        for count, at in enumerate(rng.arrivals(0.5, until, 1.0 / rates[kind])):
+            for operation in list(GENERATORS[kind](rng, at, count, scenario.conditions)):
+                yield replace(operation, via=rng.choice(ids), at=min(round(operation.at, 4), until))
 
 
-def _schedules(rng: SeededEntropy, at: Time, count: int, _conditions: Conditions) -> Iterator[Operation]:
+def _schedules(rng: SeededEntropy, at: float, count: int, _conditions: Conditions) -> Iterator[Operation]:
     key = f"s{1 + rng.below(3)}"
     if count < 2 or rng.with_probability(0.3):
         params = ScheduleParams(
             every_s=1 + rng.below(2),
             overlap=rng.choice(OVERLAPS),
             catch_up=rng.choice(CATCH_UPS),
-            run_s=round(rng.between(0.01, 1.2), 3),
+            run_s=rng.rounded(0.01, 1.2, 3),
             failures=rng.below(3),
         )
         yield Operation(at=at, do="set_schedule", key=key, params=params)
         return
-    verbs = ("trigger", "pause_schedule", "delete_schedule", "trigger")
-    verb = rng.choice(verbs)
+    verb = rng.choice(("trigger", "pause_schedule", "delete_schedule", "trigger"))
     yield Operation(at=at, do=verb, key=key)
     if verb == "pause_schedule":
-        yield Operation(at=round(at + rng.random() * MAX_PAUSE_S, 4), do="resume_schedule", key=key)
+        yield Operation(at=at + rng.random() * MAX_PAUSE_S, do="resume_schedule", key=key)
 
 
-def _deploys(rng: SeededEntropy, at: Time, count: int, conditions: Conditions) -> Iterator[Operation]:
+def _deploys(rng: SeededEntropy, at: float, count: int, conditions: Conditions) -> Iterator[Operation]:
     """Generate a rolling deploy that adds, changes or removes a declared schedule. Some deploys stop halfway."""
     key, peers = f"declared{rng.below(2)}", peer_names(conditions.peers)
     version = 0 if count > 1 and rng.with_probability(0.2) else count + 1
     for n, peer in enumerate(peers[: 1 + rng.below(len(peers))] if rng.with_probability(0.5) else peers):
-        yield Operation(
-            at=round(at + 0.4 * n, 4), do="deploy", key=key, params=DeployParams(peer=peer, version=version)
-        )
+        yield Operation(at=at + 0.4 * n, do="deploy", key=key, params=DeployParams(peer=peer, version=version))
     if rng.with_probability(0.3):
-        yield Operation(at=round(at + 0.2, 4), do="pause_schedule", key=key)
-        yield Operation(at=round(at + rng.between(0.5, 4.0), 4), do="resume_schedule", key=key)
+        yield Operation(at=at + 0.2, do="pause_schedule", key=key)
+        yield Operation(at=at + rng.between(0.5, 4.0), do="resume_schedule", key=key)
 
 
-def _unique_keys(rng: SeededEntropy, at: Time, count: int, _conditions: Conditions) -> Iterator[Operation]:
+def _unique_keys(rng: SeededEntropy, at: float, count: int, _conditions: Conditions) -> Iterator[Operation]:
     params = UniqueParams(
         unique_key=f"u{rng.below(2)}",
-        delay_s=round(rng.between(0.05, 1.0), 3) if rng.with_probability(0.4) else 0.0,
-        run_s=round(rng.between(0.01, 0.5), 3),
+        delay_s=rng.rounded(0.05, 1.0, 3) if rng.with_probability(0.4) else 0.0,
+        run_s=rng.rounded(0.01, 0.5, 3),
         fails=rng.with_probability(0.3),
-        repeat_after_s=round(rng.between(0.1, 3.0), 3),
+        repeat_after_s=rng.rounded(0.1, 3.0, 3),
     )
     yield Operation(at=at, do="submit_unique", key=f"unique{count}", params=params)
 
 
-def _debounce(rng: SeededEntropy, at: Time, count: int, _conditions: Conditions) -> Iterator[Operation]:
+def _debounce(rng: SeededEntropy, at: float, count: int, _conditions: Conditions) -> Iterator[Operation]:
     for n in range(1 + rng.below(8)):
         # The run time is the argument by which the checker recognizes a submission.
         params = UniqueParams("d", debounce_s=0.4, debounce_max_s=1.0, run_s=rng.between(0.01, 0.6))
-        yield Operation(at=round(at + n * 0.2, 4), do="submit_unique", key=f"debounce{count}.{n}", params=params)
+        yield Operation(at=at + n * 0.2, do="submit_unique", key=f"debounce{count}.{n}", params=params)
 
 
-def _workflows(rng: SeededEntropy, at: Time, count: int, _conditions: Conditions) -> Iterator[Operation]:
+def _workflows(rng: SeededEntropy, at: float, count: int, _conditions: Conditions) -> Iterator[Operation]:
     actions = [rng.choice(ACTIONS) for _ in range(1 + rng.below(6))]
     stop = rng.choice(STOPS)
     if stop == "retry":
@@ -334,16 +300,16 @@ def _workflows(rng: SeededEntropy, at: Time, count: int, _conditions: Conditions
     params = WorkflowParams(
         actions=tuple(actions),
         is_saga=rng.with_probability(0.2 if stop == "retry" else 0.6),
-        run_s=round(rng.between(0.005, 0.3), 3),
+        run_s=rng.rounded(0.005, 0.3, 3),
         signals=actions.count("signal") + actions.count("race") + rng.below(2),
         stop=stop,
-        stop_s=round(rng.between(0.01, 3.0), 3),
-        change_s=round(rng.between(0.05, 1.0), 3) if rng.with_probability(0.3) else 0.0,
+        stop_s=rng.rounded(0.01, 3.0, 3),
+        change_s=rng.rounded(0.05, 1.0, 3) if rng.with_probability(0.3) else 0.0,
     )
     yield Operation(at=at, do="run_workflow", key=f"workflow{count}", params=params)
 
 
-def _tenants(rng: SeededEntropy, at: Time, _count: int, _conditions: Conditions) -> Iterator[Operation]:
+def _tenants(rng: SeededEntropy, at: float, _count: int, _conditions: Conditions) -> Iterator[Operation]:
     params = NamespaceParams(
         weight=1 + rng.below(5),
         live=30 + rng.below(40) if rng.with_probability(0.5) else 0,
@@ -353,17 +319,17 @@ def _tenants(rng: SeededEntropy, at: Time, _count: int, _conditions: Conditions)
     yield Operation(at=at, do="set_namespace", key=rng.choice(NAMESPACES), params=params)
 
 
-def _pauses(rng: SeededEntropy, at: Time, _count: int, _conditions: Conditions) -> Iterator[Operation]:
+def _pauses(rng: SeededEntropy, at: float, _count: int, _conditions: Conditions) -> Iterator[Operation]:
     key = rng.choice(PAUSED)
     yield Operation(at=at, do="pause", key=key)
-    yield Operation(at=round(at + rng.random() * MAX_PAUSE_S, 4), do="resume", key=key)
+    yield Operation(at=at + rng.random() * MAX_PAUSE_S, do="resume", key=key)
 
 
-def _priorities(rng: SeededEntropy, at: Time, _count: int, _conditions: Conditions) -> Iterator[Operation]:
+def _priorities(rng: SeededEntropy, at: float, _count: int, _conditions: Conditions) -> Iterator[Operation]:
     yield Operation(at=at, do="prioritize", key=f"k{1 + int(at * 10)}", params=PriorityParams(priority=rng.below(100)))
 
 
-def _kv(rng: SeededEntropy, at: Time, count: int, _conditions: Conditions) -> Iterator[Operation]:
+def _kv(rng: SeededEntropy, at: float, count: int, _conditions: Conditions) -> Iterator[Operation]:
     key = f"v{rng.below(4)}"
     if rng.with_probability(0.35):
         yield Operation(at=at, do="kv_get", key=key)
@@ -372,15 +338,15 @@ def _kv(rng: SeededEntropy, at: Time, count: int, _conditions: Conditions) -> It
     yield Operation(at=at, do="kv_put", key=key, params=KvParams(value=value, compare=rng.with_probability(0.6)))
 
 
-def _purges(rng: SeededEntropy, at: Time, count: int, _conditions: Conditions) -> Iterator[Operation]:
+def _purges(rng: SeededEntropy, at: float, count: int, _conditions: Conditions) -> Iterator[Operation]:
     key = f"gone{count}"
     failures = 9 if rng.with_probability(0.3) else 0
     yield Operation(at=at, do="submit", key=key, flow=TaskFlow(failures=failures))
     after_s = rng.between(0.3, 4.0)
     if failures:
-        yield Operation(at=round(at + after_s / 2, 4), do="retry", key=key)
-    yield Operation(at=round(at + after_s, 4), do="purge", key=key)
-    yield Operation(at=round(at + after_s + READ_AFTER_PURGE_S, 4), do="get", key=key)
+        yield Operation(at=at + after_s / 2, do="retry", key=key)
+    yield Operation(at=at + after_s, do="purge", key=key)
+    yield Operation(at=at + after_s + READ_AFTER_PURGE_S, do="get", key=key)
 
 
 RULES: tuple[OnConflict, ...] = ("keep_majority", "keep_first", "compensate", "keep_latest", "merge")
@@ -388,7 +354,7 @@ RULES: tuple[OnConflict, ...] = ("keep_majority", "keep_first", "compensate", "k
 ON_PARTITION: tuple[OnPartition, ...] = ("stop", "finish", "continue")
 
 
-def _outbox(rng: SeededEntropy, at: Time, count: int, conditions: Conditions) -> Iterator[Operation]:
+def _outbox(rng: SeededEntropy, at: float, count: int, conditions: Conditions) -> Iterator[Operation]:
     """Generate a submission to a peer's local outbox. The same submission is often sent to several peers.
 
     Some tasks run long enough to span a network partition.
@@ -408,7 +374,7 @@ def _outbox(rng: SeededEntropy, at: Time, count: int, conditions: Conditions) ->
         yield Operation(at=at, do="submit_outbox", via=via, key=f"outbox{count}", params=params)
 
 
-def _rollouts(rng: SeededEntropy, at: Time, count: int, _conditions: Conditions) -> Iterator[Operation]:
+def _rollouts(rng: SeededEntropy, at: float, count: int, _conditions: Conditions) -> Iterator[Operation]:
     if count and rng.with_probability(0.4):
         yield Operation(at=at, do="promote" if rng.with_probability(0.4) else "roll_back", key=HANDLER)
         return
@@ -416,17 +382,16 @@ def _rollouts(rng: SeededEntropy, at: Time, count: int, _conditions: Conditions)
     yield Operation(at=at, do="roll_out", key=HANDLER, params=params)
 
 
-def _namespace_moves(rng: SeededEntropy, at: Time, _count: int, _conditions: Conditions) -> Iterator[Operation]:
+def _namespace_moves(rng: SeededEntropy, at: float, _count: int, _conditions: Conditions) -> Iterator[Operation]:
     """Generate an attempt to move a namespace to another shard and back, with writes before, during and after it."""
     key, start = f"moving-{rng.below(MOVING_NAMESPACES)}", at
-    steps = ("empty_namespace", "empty_namespace", "transfer_namespace", "receive_namespace")
-    for do in steps:
-        yield Operation(at=round(at, 4), do=do, key=key)
+    for do in ("empty_namespace", "empty_namespace", "transfer_namespace", "receive_namespace"):
+        yield Operation(at=at, do=do, key=key)
         at += rng.between(0.005, 0.25)
     at += rng.between(0.1, 1.0)
-    yield Operation(at=round(at, 4), do="return_namespace", key=key)
+    yield Operation(at=at, do="return_namespace", key=key)
     for do in ("write_namespace",) * 3 + ("replay_owners",) * 2:
-        yield Operation(at=round(rng.between(start, at + 0.5), 4), do=do, key=key)
+        yield Operation(at=rng.rounded(start, at + 0.5, 4), do=do, key=key)
 
 
 GENERATORS: dict[str, OperationGenerator] = {

@@ -5,16 +5,12 @@ it disconnects, and resumes on any peer after the last event that it read.
 """
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 
-from quorate.consensus.replica.reactor import IndexedEvent, Subscription
-from quorate.netsim.checkers.core.client_record import GAP, ClientRecord, ObservedStream, ObservedWait
+from quorate.consensus.replica.reactor import IndexedEvent
+from quorate.netsim.checkers.core.client_record import GAP, ObservedStream, ObservedWait
 from quorate.netsim.checkers.core.event_log import summarize_event
-from quorate.netsim.scenario.scenario import Operation
-from quorate.netsim.world.clock import SeededEntropy
-from quorate.netsim.world.faults.base import resolve_peers
-from quorate.netsim.world.host import SimHost
-from quorate.netsim.world.world import World
+from quorate.netsim.workload.base import SimClient
 from quorate.scheduling.model.task import TaskId
 
 RETRY_DELAY_S = 0.2
@@ -23,147 +19,77 @@ DISCONNECT_PROBABILITY = 0.3
 """Probability that a subscriber disconnects at each poll."""
 FAST_POLL_S = 0.1
 """Polling interval after the workload has stopped, when subscribers read all available events."""
+WAITING = "clients are still waiting for a task to end"
 
 
-def pick_live_host(world: World, via: str, rng: SeededEntropy) -> SimHost | None:
-    """Return the host `via` if it is running, otherwise a random running host, or None if there is none."""
-    live = world.live()
-    if via != "any":
-        named = resolve_peers(world, (via,), [])
-        for host in live:
-            if host.id in named:
-                return host
-    return rng.choice(live) if live else None
-
-
-class SlowClients:
-    """Starts the simulated clients that read events slowly or wait for tasks."""
-
-    def __init__(self, world: World, record: ClientRecord) -> None:
-        self.world = world
-        self.record = record
-        self.is_slow = True
-        """Whether the clients are deliberately slow.
-
-        It becomes False when the workload ends, so that they catch up.
-        """
-        self.waiting = 0
-
-    def subscribe(self, operation: Operation, rng: SeededEntropy) -> None:
-        stream = ObservedStream()
-        self.record.streams.append(stream)
-        SlowSubscriber(self, stream, operation.via, rng).resume()
-
-    def wait(self, task: TaskId, operation: Operation, rng: SeededEntropy) -> None:
-        self.waiting += 1
-        SlowWaiter(self, task, operation.via, rng).connect()
-
-    def outstanding(self) -> str:
-        return f"{self.waiting} clients are still waiting for a task to end" if self.waiting else ""
-
-
-class SlowSubscriber:
+class SlowSubscriber(SimClient):
     """An event subscriber that is disconnected when its buffer on the peer overflows."""
 
-    def __init__(self, clients: SlowClients, stream: ObservedStream, via: str, rng: SeededEntropy) -> None:
-        self._clients = clients
-        self._world = clients.world
-        self._stream = stream
-        self._via = via
-        self._rng = rng
-        self._poll_interval_s = rng.between(0.05, 0.6)
-        self._batch_size = 1 + rng.below(30)
-        self._buffer_events = 20 + rng.below(200)
-        self._buffer: deque[IndexedEvent | None] = deque()
-        """Events that the subscriber has not read yet.
+    def start(self) -> None:
+        self._stream = ObservedStream()
+        self.record.streams.append(self._stream)
+        self._poll_interval_s = self.rng.between(0.05, 0.6)
+        self._batch_size = 1 + self.rng.below(30)
+        self._buffer_events = 20 + self.rng.below(200)
+        self._resume()
 
-        None marks a point at which the peer reported missing events.
-        """
-        self._buffer_limit = 0
-        """The number of unread events at which the subscriber is disconnected.
-
-        It is the number of events that were waiting when the subscriber connected, plus a fixed margin.
-        """
-        self._subscription: Subscription | None = None
-        self._host: SimHost | None = None
-        self._boot_id = 0
-
-    def resume(self) -> None:
-        host = pick_live_host(self._world, self._via, self._rng)
-        self._via = "any"
-        if host is None or host.peer is None:
-            self._world.after(RETRY_DELAY_S, self.resume)
+    def _resume(self) -> None:
+        if (host := self.pick_host()) is None:
+            self.world.after(RETRY_DELAY_S, self._resume)
             return
+        # In the buffer of unread events, None marks a point at which the peer reported missing events.
         buffer: deque[IndexedEvent | None] = deque()
-        self._buffer, self._host, self._boot_id = buffer, host, host.boot_id
-        after = self._stream.position
-        self._subscription = host.peer.subscribe(after, self._sink_of(buffer))
-        if self._subscription.gap:
+        at, n = self._stream.position
+        subscription = host.live_peer.subscribe((at, n), lambda events: buffer.extend(events or (None,)))
+        if subscription.gap:
             self._stream.events.append(GAP)
-        self._buffer_limit = len(buffer) + self._buffer_events
-        at, n = after
-        self._world.trace.record(self._world.now, "subscribe", host.id, after=f"{at}.{n}", gap=self._subscription.gap)
-        self._schedule_poll()
+        self.world.record("subscribe", host.id, after=f"{at}.{n}", gap=subscription.gap)
+        boot_id, limit = host.boot_id, len(buffer) + self._buffer_events
 
-    @staticmethod
-    def _sink_of(buffer: deque[IndexedEvent | None]) -> Callable[[Sequence[IndexedEvent]], None]:
-        return lambda events: buffer.extend(events or (None,))
+        def poll() -> None:
+            is_slow = self.shared.is_running
+            is_lost = host.boot_id != boot_id or len(buffer) > limit
+            if is_lost or (is_slow and self.rng.with_probability(DISCONNECT_PROBABILITY)):
+                subscription.close()
+                self.world.after(self.rng.between(0.02, 1.0), self._resume)
+                return
+            if not host.frozen:
+                self._read(buffer, min(len(buffer), self._batch_size) if is_slow else len(buffer))
+            self._poll_later(poll)
 
-    def _schedule_poll(self) -> None:
-        self._world.after(self._poll_interval_s if self._clients.is_slow else FAST_POLL_S, self._poll)
+        self._poll_later(poll)
 
-    def _poll(self) -> None:
-        host, subscription = self._host, self._subscription
-        assert host is not None
-        assert subscription is not None
-        if host.boot_id != self._boot_id or len(self._buffer) > self._buffer_limit or self._should_disconnect():
-            subscription.close()
-            self._world.after(self._rng.between(0.02, 1.0), self.resume)
-            return
-        if self._buffer and not host.frozen:
-            self._read()
-        self._schedule_poll()
+    def _poll_later(self, poll: Callable[[], None]) -> None:
+        self.world.after(self._poll_interval_s if self.shared.is_running else FAST_POLL_S, poll)
 
-    def _read(self) -> None:
-        waiting = len(self._buffer)
-        for _ in range(min(waiting, self._batch_size) if self._clients.is_slow else waiting):
-            indexed = self._buffer.popleft()
-            if indexed is None:
+    def _read(self, buffer: deque[IndexedEvent | None], count: int) -> None:
+        for _ in range(count):
+            if (indexed := buffer.popleft()) is None:
                 self._stream.events.append(GAP)
             else:
                 self._stream.add_event(indexed.at, indexed.n, summarize_event(indexed.event))
 
-    def _should_disconnect(self) -> bool:
-        return self._clients.is_slow and self._rng.with_probability(DISCONNECT_PROBABILITY)
 
-
-class SlowWaiter:
+class SlowWaiter(SimClient):
     """Waits for a task to end. After a timeout it disconnects and later retries on any peer."""
 
-    def __init__(self, clients: SlowClients, task: TaskId, via: str, rng: SeededEntropy) -> None:
-        self._clients = clients
-        self._world = clients.world
-        self._task = task
-        self._via = via
-        self._rng = rng
-        self._wait: ObservedWait | None = None
-        self._stop: Callable[[], None] = lambda: None
+    def start(self) -> None:
+        if task := self.shared.accepted.get(self.key):
+            self.shared.pending[WAITING] += 1
+            self._wait(task)
 
-    def connect(self) -> None:
-        host = pick_live_host(self._world, self._via, self._rng)
-        self._via = "any"
-        if host is None or host.peer is None:
-            self._world.after(RETRY_DELAY_S, self.connect)
+    def _wait(self, task: TaskId) -> None:
+        if (host := self.pick_host()) is None:
+            self.world.after(RETRY_DELAY_S, self._wait, task)
             return
-        self._wait = self._clients.record.add_wait(host.id, self._task)
-        self._world.trace.record(self._world.now, "wait", host.id, task=self._task)
-        self._stop = host.peer.wait(self._task, self._wait.notify)
-        self._world.after(self._rng.between(0.02, 1.0), self._on_timeout)
+        wait = self.record.add_wait(host.id, task)
+        self.world.record("wait", host.id, task=task)
+        disconnect = host.live_peer.wait(task, wait.notify)
+        self.world.after(self.rng.between(0.02, 1.0), self._on_timeout, wait, disconnect)
 
-    def _on_timeout(self) -> None:
-        assert self._wait is not None
-        if self._wait.calls or self._task in self._clients.record.purge_requested:
-            self._clients.waiting -= 1
-            return
-        self._stop()  # This is harmless if the peer has crashed.
-        self._world.after(self._rng.between(0.1, 4.0), self.connect)
+    def _on_timeout(self, wait: ObservedWait, disconnect: Callable[[], None]) -> None:
+        if wait.calls or wait.task in self.record.purge_requested:
+            self.shared.pending[WAITING] -= 1
+        else:
+            disconnect()  # This is harmless if the peer has crashed.
+            self.world.after(self.rng.between(0.1, 4.0), self._wait, wait.task)

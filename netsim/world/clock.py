@@ -6,7 +6,7 @@ Invariant: simulated code never reads a real clock.
 """
 
 import random
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, TypeVar
 
 T = TypeVar("T")
@@ -18,12 +18,12 @@ WALL_START_MS = 1_750_000_000_000
 class VirtualClock:
     """Implements the clock interface for one peer on top of simulation time."""
 
-    def __init__(self, world: "TimeSource", rate: float = 1.0, wall_offset_ms: int = 0) -> None:
+    def __init__(self, world: "TimeSource", rate: float = 1.0) -> None:
         self._world = world
-        self._rate = rate
+        self.rate = rate
         self._from_world = 0.0
         self._from_own = 0.0
-        self._offset_ms = self._greatest_offset_ms = wall_offset_ms
+        self._offset_ms = self._greatest_offset_ms = 0
         self.has_jumped = False
         self.skipped_s = 0.0
         """The time that the wall clock has counted and the monotonic clock has not, because it was skipped."""
@@ -39,24 +39,20 @@ class VirtualClock:
         self._offset_ms = offset_ms
         self._greatest_offset_ms = max(self._greatest_offset_ms, offset_ms)
 
-    @property
-    def rate(self) -> float:
-        return self._rate
-
     def set_rate(self, rate: float) -> None:
         """Change the clock's rate without changing its current reading."""
         self._from_own = self.monotonic()
         self._from_world = self._world.now
-        self._rate = rate
+        self.rate = rate
 
     def skip(self, seconds: float) -> None:
         """Hide the next `seconds` of simulation time from the monotonic clock. Call this before `Timeline.skip`."""
         self._from_own = self.monotonic()
         self._from_world = self._world.now + seconds
-        self.skipped_s += seconds * self._rate
+        self.skipped_s += seconds * self.rate
 
     def monotonic(self) -> float:
-        return self._from_own + (self._world.now - self._from_world) * self._rate
+        return self._from_own + (self._world.now - self._from_world) * self.rate
 
     def wall_ms(self) -> int:
         return max(0, self._offset_ms + self._unshifted_ms())
@@ -70,7 +66,7 @@ class VirtualClock:
 
     def world_time(self, monotonic: float) -> float:
         """Convert a reading of this monotonic clock to simulation time."""
-        return self._from_world + (monotonic - self._from_own) / self._rate
+        return self._from_world + (monotonic - self._from_own) / self.rate
 
 
 class ContinuousClock:
@@ -130,6 +126,15 @@ class SeededEntropy:
 
     def between(self, low: float, high: float) -> float:
         return low + (high - low) * self.random()
+
+    def rounded(self, low: float, high: float, digits: int) -> float:
+        """Return a uniformly distributed number with few decimal places, which keeps a scenario readable."""
+        return round(self.between(low, high), digits)
+
+    def arrivals(self, start: float, end: float, mean_gap_s: float) -> Iterator[float]:
+        """Yield random times between `start` and `end`, in order."""
+        while (start := start + self.random() * 2.0 * mean_gap_s) < end:
+            yield round(start, 4)
 
     def with_probability(self, p: float) -> bool:
         return self.random() < p

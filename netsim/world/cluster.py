@@ -10,7 +10,7 @@ Invariants:
 
 from collections import Counter
 from collections.abc import Callable
-from typing import NamedTuple, Protocol
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -18,7 +18,7 @@ from quorate.consensus.peer import Peer
 from quorate.consensus.protocol import codec
 from quorate.consensus.protocol.commands import PeerDescriptor
 from quorate.consensus.protocol.handler_rpc import RpcRequest, RpcResponse
-from quorate.consensus.protocol.ports import DiskOp, PeerId, Ports, WorkerPort
+from quorate.consensus.protocol.ports import PeerId, Ports, WorkerPort
 from quorate.consensus.raft.core.identity import ForeignDataDirError
 from quorate.consensus.raft.core.recovery import MissingSnapshotError
 from quorate.consensus.replica.settings import PeerSettings
@@ -35,7 +35,7 @@ from quorate.netsim.world.host import NEVER, NOT_OBSERVED, PeerObservation, SimH
 from quorate.netsim.world.network import NetworkPort, SimNetwork
 from quorate.netsim.world.peer_config import create_peer
 from quorate.netsim.world.timeline import Timeline, periodic
-from quorate.netsim.world.workers import FinishedAttempt, SimWorkers, StartedAttempt, WorkObserver
+from quorate.netsim.world.workers import FinishedAttempt, SimWorkers, StartedAttempt
 from quorate.netsim.world.workflows import ScriptedAttempt
 from quorate.scheduling.model.task import Attempt, AttemptOutcome, Stopping, TaskId
 
@@ -46,9 +46,6 @@ TRACED_FAILPOINTS = {"snapshot.taken": "snapshot", "install.done": "installed"}
 """Failpoints that also appear in the trace, with their trace event kind."""
 MIN_STEP_INTERVAL_S = 1e-6
 """Minimum time between two event loop iterations of a peer that receives no input."""
-
-AttemptCallback = Callable[[TaskId, int, AttemptOutcome | Stopping], None]
-WorkerFactory = Callable[[SimHost, AttemptCallback, WorkObserver], WorkerPort]
 
 
 class Rollback(NamedTuple):
@@ -61,12 +58,6 @@ class Rollback(NamedTuple):
 
     disk: str
     witnesses: dict[PeerId, int | None]
-
-
-class BurstClient(Protocol):
-    """The client interface that the `overload` fault uses."""
-
-    def burst(self, peer: PeerId, operations: int) -> None: ...
 
 
 class SimCluster(Timeline):
@@ -115,13 +106,12 @@ class SimCluster(Timeline):
         """The number of injected faults, by kind."""
         self.healed_at = NEVER
         """The time at which `World.heal_everything` was called."""
-        self.clients: BurstClient | None = None
-        self.run_s = self.conditions.run_s
-        """The range of run times for tasks that do not specify one."""
+        self.send_burst: Callable[[PeerId, int], None] | None = None
+        """Sends a number of requests to a peer, for the `overload` fault."""
         self.settings_of: Callable[[PeerId], PeerSettings] = self._settings
         self.info = peer_config.DEFAULT_SESSION_INFO
         """The capabilities that every simulated peer advertises when it opens its session."""
-        self.make_work: WorkerFactory = self._simulated_work
+        self.make_work: Callable[[SimProcess], WorkerPort] = SimProcess.create_scripted_workers
         """Creates the workers for each new process."""
         self.watchers: list[Callable[[SimHost], None]] = []
         self.start_watchers: list[Callable[[SimHost], None]] = []
@@ -131,7 +121,9 @@ class SimCluster(Timeline):
         self.failpoint_watchers: dict[str, list[Callable[[PeerId], None]]] = {}
         """Functions that are called once, with the next peer that passes each failpoint."""
         self.hosts = {peer: SimHost(self, peer, self.stream(f"disk {peer}")) for peer in self.ids}
-        self.network = SimNetwork(self)
+        self.network = SimNetwork(self, self.hosts, self.stream, self.wake)
+        if self.trace.messages:
+            self.network.send_watchers.append(self._trace_message)
         self._apply_conditions()
 
     def stream(self, name: str) -> SeededEntropy:
@@ -146,26 +138,15 @@ class SimCluster(Timeline):
         info = peer_config.build_session_info(self.conditions, peer, self.info, host.newest_level)
         return info if host.deployed is None else replace(info, declared=(*info.declared, host.deployed))
 
-    def _simulated_work(self, host: SimHost, done: AttemptCallback, observer: WorkObserver) -> WorkerPort:
-        work = SimWorkers(
-            self.after, self.stream(f"work {host.id} {host.boot_id}"), done, observer, self._start_workflow
-        )
-        work.run_s = self.run_s
-        work.files = host.blobs if self.conditions.large_share else None
-        return work
-
-    def _start_workflow(self, attempt: Attempt, workers: SimWorkers) -> None:
-        self.workflow_attempts.append(ScriptedAttempt(attempt, workers, self.now))
+    def record(self, kind: str, peer: PeerId = "", /, **fields: str | int | float) -> None:
+        """Add an event to the trace, at the current time."""
+        self.trace.record(self.now, kind, peer, **fields)
 
     def _apply_conditions(self) -> None:
         conditions = self.conditions
-        self._step_delay_s = conditions.step_delay_s
         self.network.delay_s = conditions.delay_s
-        self.network.datagrams = conditions.datagrams
-        region = {peer: name for name, peers in sorted(conditions.regions.items()) for peer in peers}
-        for (source, target), link in self.network.links.items():
-            between = "-".join(sorted((region.get(source, ""), region.get(target, ""))))
-            link.distance_s = conditions.region_delay_s.get(between, 0.0)
+        for pair, link in self.network.links.items():
+            link.distance_s = conditions.region_delay_s.get("-".join(sorted(map(conditions.region_of, pair))), 0.0)
         for host in self.hosts.values():
             host.newest_level = conditions.initial_level
             host.disk.flush_s = conditions.flush_s
@@ -184,11 +165,12 @@ class SimCluster(Timeline):
     def running(self, peer: PeerId) -> Peer | None:
         return self.hosts[peer].peer
 
-    def is_frozen(self, peer: PeerId) -> bool:
-        return self.hosts[peer].freezes > 0
-
     def live(self) -> list[SimHost]:
+        """Return the hosts whose peer is running and not frozen."""
         return [host for host in self.hosts.values() if host.peer is not None and not host.freezes]
+
+    def live_peers(self) -> list[Peer]:
+        return [host.peer for host in self.hosts.values() if host.peer is not None and not host.freezes]
 
     def _open(self, host: SimHost, bootstrap: bool) -> None:
         """Start a process. May raise `Killed` or one of `STARTUP_ERRORS`."""
@@ -200,7 +182,7 @@ class SimCluster(Timeline):
         host.observed = NOT_OBSERVED
         peer.describe(self.info_of(host.id))
         peer.set_slots(self.info.slots)
-        self.trace.record(self.now, "start", host.id, recovery=recovery.kind)
+        self.record("start", host.id, recovery=recovery.kind)
         self.network.dial_all(host.id)
         self.wake(host.id)
 
@@ -209,14 +191,10 @@ class SimCluster(Timeline):
     def start(self, peer_id: PeerId, *, bootstrap: bool = False) -> Peer:
         """Start a peer and return it. Raises `Violation` if the peer fails to start."""
         self.try_start(peer_id, bootstrap=bootstrap)
-        peer = self.hosts[peer_id].peer
-        if peer is None:
-            raise Violation(
-                "no_exception",
-                f"the simulated peer {peer_id} failed to start: {self.hosts[peer_id].startup_error}",
-                self.now,
-            )
-        return peer
+        if (host := self.hosts[peer_id]).peer is None:
+            text = f"the simulated peer {peer_id} failed to start: {host.startup_error}"
+            raise Violation("no_exception", text, self.now)
+        return host.peer
 
     def try_start(self, peer_id: PeerId, *, bootstrap: bool = False) -> None:
         """Try to start a peer, without raising if it crashes at a failpoint or finds its disk corrupted.
@@ -236,7 +214,7 @@ class SimCluster(Timeline):
                 raise
             host.startup_error = str(error)
             host.boot_id += 1
-            self.trace.record(self.now, "refused", peer_id)
+            self.record("refused", peer_id)
             self.after(OPERATOR_POLL_S, self._replace_disk, host, host.boot_id)
         else:
             for watcher in self.start_watchers:
@@ -266,7 +244,7 @@ class SimCluster(Timeline):
 
     def _on_killed(self, killed: Killed) -> None:
         host = self.hosts[killed.peer]
-        self.trace.record(self.now, "killed_at", killed.peer, point=killed.point)
+        self.record("killed_at", killed.peer, point=killed.point)
         self.injected["power_at" if host.loses_power else "kill_at"] += 1
         (self.lose_power if host.loses_power else self.kill)(killed.peer)
         self.keep_down(killed.peer)
@@ -274,9 +252,8 @@ class SimCluster(Timeline):
 
     def kill(self, peer_id: PeerId) -> None:
         """Kill a peer's process, like `kill -9`."""
-        host = self.hosts[peer_id]
-        self._end_process(host, "kill")
-        host.disk.kill()
+        self._end_process(self.hosts[peer_id], "kill")
+        self.hosts[peer_id].disk.kill()
 
     def lose_power(self, peer_id: PeerId) -> None:
         self._end_process(self.hosts[peer_id], "power")
@@ -301,7 +278,7 @@ class SimCluster(Timeline):
 
         def revert() -> None:
             self._end_process(host, "kill")
-            self.trace.record(self.now, "revert", peer_id)
+            self.record("revert", peer_id)
             for restore in restorers:
                 restore()
             host.was_reverted = True
@@ -319,7 +296,7 @@ class SimCluster(Timeline):
     def _end_process(self, host: SimHost, cause: str) -> None:
         if host.peer is None:
             return
-        self.trace.record(self.now, cause, host.id)
+        self.record(cause, host.id)
         host.peer = host.work = None
         host.boot_id += 1
         host.step_at = NEVER
@@ -331,14 +308,14 @@ class SimCluster(Timeline):
 
     def install(self, peer_id: PeerId, newest_level: int) -> None:
         """Kill a peer and simulate installing a release whose highest protocol version is `newest_level`."""
-        self.trace.record(self.now, "install", peer_id, newest_level=newest_level)
+        self.record("install", peer_id, newest_level=newest_level)
         self.hosts[peer_id].newest_level = newest_level
         self.kill(peer_id)
 
     def freeze(self, peer_id: PeerId) -> None:
         """Suspend a peer, like SIGSTOP. Its connections stay open, but it reads nothing."""
         host = self.hosts[peer_id]
-        self.trace.record(self.now, "freeze", peer_id)
+        self.record("freeze", peer_id)
         host.freezes += 1
         host.step_at = NEVER
 
@@ -349,11 +326,11 @@ class SimCluster(Timeline):
         host.freezes -= 1
         if host.freezes:
             return
-        self.trace.record(self.now, "thaw", peer_id)
-        held, host.held_inputs = host.held_inputs, []
-        for call, boot_id in held:
-            if host.peer is not None and host.boot_id == boot_id:
-                self.call_catching_kill(call, host.peer)
+        self.record("thaw", peer_id)
+        peer, held, host.held_inputs = host.peer, host.held_inputs, []
+        for call in held:
+            if host.peer is peer:  # An earlier input may have killed the process.
+                self.call_catching_kill(call, peer)
         if host.peer is not None:
             self.network.on_thaw(peer_id)
             self.wake(peer_id)
@@ -375,28 +352,15 @@ class SimCluster(Timeline):
         if host.peer is None:
             return
         if host.freezes:
-            host.held_inputs.append((call, host.boot_id))
+            host.held_inputs.append(call)
             return
-        self._wake(host)
+        self.wake(host.id)
         call(host.peer)
-
-    def deliver(self, source: PeerId, target: PeerId, frame: bytes) -> bool:
-        """Deliver a frame, or return False if the target is frozen. A frame for a stopped peer is dropped."""
-        host = self.hosts[target]
-        if host.freezes:
-            return False
-        if host.peer is not None:
-            self._wake(host)
-            host.peer.on_frame(source, frame)
-        return True
 
     def wake(self, peer_id: PeerId) -> None:
         """Schedule one iteration of the peer's event loop, which processes all input that has arrived by then."""
-        self._wake(self.hosts[peer_id])
-
-    def _wake(self, host: SimHost) -> None:
-        delay_s = self._step_delay_s + sum(host.step_delays_s) if host.step_delays_s else self._step_delay_s
-        at = self.now + delay_s
+        host = self.hosts[peer_id]
+        at = self.now + (self.conditions.step_delay_s + sum(host.step_delays_s))
         if at < host.step_at and host.peer is not None and not host.freezes:
             host.step_at = at
             self.at(at, self._step, host)
@@ -417,9 +381,7 @@ class SimCluster(Timeline):
         for watcher in self.watchers:
             watcher(host)
         wait_s = max(host.clock.world_time(peer.wake_at()) - now, MIN_STEP_INTERVAL_S)
-        if host.step_delays_s:
-            wait_s += sum(host.step_delays_s)
-        at = now + wait_s
+        at = now + (wait_s + sum(host.step_delays_s))
         if at < host.step_at:
             host.step_at = at
             if at != host.wakes_at:  # Usually this wake-up is already in the queue.
@@ -435,21 +397,21 @@ class SimCluster(Timeline):
             host.wakes_at += seconds
         self.network.skip(seconds)
         super().skip(seconds)
-        for host in self.hosts.values():
-            self._wake(host)
+        for peer_id in self.ids:
+            self.wake(peer_id)
 
     def _trace_changes(self, host: SimHost, peer: Peer, observed: PeerObservation) -> None:
         before, host.observed = host.observed, observed
         role, term, commit, applied, _ = observed
         if (role, term) != before[:2]:
-            self.trace.record(self.now, "role", host.id, role=role, term=term)
+            self.record("role", host.id, role=role, term=term)
         if commit != before[2]:
-            self.trace.record(self.now, "commit", host.id, index=commit)
+            self.record("commit", host.id, index=commit)
         if applied != before[3]:
             host.observed_hash = peer.machine.state_hash
             self.trace.update_digest(f"{host.id} {applied} {host.observed_hash.hex()}")
 
-    def trace_message(self, source: PeerId, target: PeerId, frame: bytes) -> None:
+    def _trace_message(self, source: PeerId, target: PeerId, frame: bytes) -> None:
         """Store a network message in the trace. Messages are not included in the hash that is used to compare runs."""
         message = codec.decode_message(frame)
         fields: dict[str, str | int | float] = {"to": target, "what": type(message).__name__, "bytes": len(frame)}
@@ -459,14 +421,8 @@ class SimCluster(Timeline):
 
     def leader(self) -> Peer | None:
         """Return the running leader with the highest term, or None."""
-        leader: Peer | None = None
-        for host in self.hosts.values():
-            peer = host.peer
-            if peer is None or host.freezes or peer.raft.role != "leader":
-                continue
-            if leader is None or peer.raft.term > leader.raft.term:
-                leader = peer
-        return leader
+        leaders = [peer for peer in self.live_peers() if peer.raft.role == "leader"]
+        return max(leaders, key=lambda peer: peer.raft.term, default=None)
 
 
 class SimProcess:
@@ -476,11 +432,12 @@ class SimProcess:
     """
 
     def __init__(self, world: SimCluster, host: SimHost) -> None:
-        self._world = world
-        self._host = host
-        self.work: WorkerPort = world.make_work(host, self._work_done, self)
-        host.disk.before_op = self._before_disk_op
-        host.disk.attach(self._flushed, self._disk_failed)
+        self.world = world
+        self.host = host
+        self.work_rng = world.stream(f"work {host.id} {host.boot_id}")
+        self.work: WorkerPort = world.make_work(self)
+        host.disk.before_op = lambda op: self.hit(DISK_FAILPOINTS[type(op)])
+        host.disk.attach(lambda ticket: self._deliver(lambda peer: peer.on_flushed(ticket)), self._disk_failed)
         host.history.restart()
         host.blobs.inbox.clear()
         self._blob_entropy = world.stream(f"blobs {host.id} {host.boot_id}")
@@ -498,71 +455,68 @@ class SimProcess:
             zones=host.zones,
         )
 
-    def _flushed(self, ticket: int) -> None:
-        self._world.deliver_input(self._host, lambda peer: peer.on_flushed(ticket))
+    @property
+    def is_running(self) -> bool:
+        return self.host.work is self.work
+
+    def _deliver(self, call: Callable[[Peer], None]) -> None:
+        if self.is_running:
+            self.world.deliver_input(self.host, call)
 
     def _after_disk_delay(self, call: Callable[[], None]) -> None:
-        def deliver() -> None:
-            if self._host.work is self.work:
-                self._world.deliver_input(self._host, lambda _peer: call())
-
-        self._world.after(self._blob_job_s * self._blob_entropy.random(), deliver)
+        self.world.after(self._blob_job_s * self._blob_entropy.random(), self._deliver, lambda _peer: call())
 
     def _disk_failed(self, error: OSError) -> None:
-        self._host.failure = str(error)
-        self._world.kill(self._host.id)
-
-    def _work_done(self, task: TaskId, fence: int, outcome: AttemptOutcome | Stopping) -> None:
-        if self._host.work is self.work:
-            self._world.deliver_input(self._host, lambda peer: peer.on_work_done(task, fence, outcome))
+        self.host.failure = str(error)
+        self.world.kill(self.host.id)
 
     # --- Failpoints
 
     def hit(self, point: str) -> None:
-        world, host = self._world, self._host
+        world, host = self.world, self.host
         world.reached[point] += 1
-        if point in world.failpoint_watchers:
-            for watcher in world.failpoint_watchers.pop(point):
-                watcher(host.id)
+        for watcher in world.failpoint_watchers.pop(point, ()):
+            watcher(host.id)
         if host.armed == point:
             host.armed = None
             raise Killed(host.id, point)
         if point in TRACED_FAILPOINTS:
-            world.trace.record(world.now, TRACED_FAILPOINTS[point], host.id)
+            world.record(TRACED_FAILPOINTS[point], host.id)
 
-    def _before_disk_op(self, op: DiskOp) -> None:
-        self.hit(DISK_FAILPOINTS[type(op)])
+    # --- Workers
 
-    # --- WorkObserver
+    def create_scripted_workers(self) -> SimWorkers:
+        files = self.host.blobs if self.world.conditions.large_share else None
+        return SimWorkers(
+            self.world.after, self.work_rng, self, self._start_workflow, files, self.world.conditions.run_s
+        )
+
+    def _start_workflow(self, attempt: Attempt, workers: SimWorkers) -> None:
+        self.world.workflow_attempts.append(ScriptedAttempt(attempt, workers, self.world.now))
 
     def on_start(self, attempt: Attempt) -> None:
-        world, peer = self._world, self._host.peer
-        lease_valid = peer is not None and peer.proctor.trusted(peer.now())
-        start = StartedAttempt(self._host.id, self._host.boot_id, attempt, lease_valid)
+        world, host = self.world, self.host
+        start = StartedAttempt(host.id, host.boot_id, attempt, host.has_lease)
         if attempt.fence:
             world.started_attempts.append(start)
         else:
             world.offline_attempts.append((world.now, start))
-        world.trace.record(
-            world.now, "attempt", self._host.id, task=attempt.task, fence=attempt.fence, handler=attempt.handler
-        )
+        world.record("attempt", host.id, task=attempt.task, fence=attempt.fence, handler=attempt.handler)
 
-    def on_finish(self, attempt: Attempt, outcome: str) -> None:
-        world, peer_id = self._world, self._host.id
-        if self._host.work is not self.work:
+    def on_stopping(self, attempt: Attempt, report: Stopping) -> None:
+        self._deliver(lambda peer: peer.on_work_done(attempt.task, attempt.fence, report))
+
+    def on_finish(self, attempt: Attempt, label: str, outcome: AttemptOutcome) -> None:
+        world, host, task, fence = self.world, self.host, attempt.task, attempt.fence
+        if not self.is_running:
             return  # The worker died with its process.
-        if not attempt.fence:
-            if outcome == "succeeded":
-                world.offline_successes.add(attempt.task)
-            return
-        world.finished_attempts.append(
-            FinishedAttempt(
-                world.now, peer_id, self._host.boot_id, attempt.task, attempt.attempt, attempt.fence, outcome
-            )
-        )
-        world.trace.record(world.now, "attempt_over", peer_id, task=attempt.task, fence=attempt.fence, how=outcome)
+        if fence:
+            finished = FinishedAttempt(world.now, host.id, host.boot_id, task, attempt.attempt, fence, label)
+            world.finished_attempts.append(finished)
+            world.record("attempt_over", host.id, task=task, fence=fence, how=label)
+        elif label == "succeeded":
+            world.offline_successes.add(task)
+        self._deliver(lambda peer: peer.on_work_done(task, fence, outcome))
 
     def call_peer(self, request: RpcRequest, reply: Callable[[RpcResponse], None]) -> None:
-        if self._host.work is not self.work:
-            return
-        self._world.deliver_input(self._host, lambda peer: peer.handler_rpc.handle(request, reply))
+        self._deliver(lambda peer: peer.handler_rpc.handle(request, reply))

@@ -17,6 +17,7 @@ from quorate.netsim.world.clock import SeededEntropy
 from quorate.netsim.world.failpoints import Killed
 
 SECTOR = 512
+FREE_BYTES = 1 << 40
 HANG_POLL_S = 0.05
 
 
@@ -41,6 +42,10 @@ class SimFile:
             self.data.extend(bytes(offset - len(self.data)))
         self.data[offset : offset + len(data)] = data
 
+    def sync(self) -> None:
+        self.unsynced.clear()
+        self.name_synced = True
+
     def lose_power(self, entropy: SeededEntropy, keep: float) -> None:
         """Revert unsynced sectors. Each sector survives with probability `keep`."""
         for offset, before, length in reversed(self.unsynced):
@@ -62,10 +67,6 @@ class SimFile:
             del self.data[length:]
 
 
-class SimDiskError(OSError):
-    """A fatal I/O error of the simulated disk."""
-
-
 class CallLater(Protocol):
     def __call__(self, delay_s: float, call: Callable[..., None], *args: Any) -> None: ...
 
@@ -80,7 +81,7 @@ class SimDisk:
         self._schedule = schedule
         self._now = now
         self._entropy = entropy
-        self.before_op: Callable[[DiskOp], None] = _ignore_op
+        self.before_op: Callable[[DiskOp], None] = lambda _op: None
         self.flush_listeners: list[Callable[[Sequence[DiskOp]], None]] = []
         """Called with each batch when it becomes durable, before the peer is notified."""
         self.wipe_listeners: list[Callable[[], None]] = []
@@ -93,22 +94,19 @@ class SimDisk:
         self.flush_s = (0.0002, 0.001)
         self.added_s: list[float] = []
         """Extra flush latency from each active fault."""
-        self.hangs = 0
-        """Number of active faults that keep flushes from completing."""
+        self.hangs: list[object] = []
+        """The active faults that keep flushes from completing."""
         self.last_flush_s = 0.0
         self._started_at = 0.0
-        self.free = 1 << 40
-        self.full = 0
-        """Number of active faults that make file creation fail with ENOSPC."""
-        self.low_space = 0
-        """Number of active faults that make the disk report no free space while writes still succeed."""
+        self.shortages: list[object] = []
+        """The mode of each active fault that makes the disk report no free space. `enospc` also fails new files."""
         self.fail_next: str | None = None
         self.corrupted = False
         self.flushes = 0
         self._boot_id = 0
         self._queue: list[tuple[int, Sequence[DiskOp]]] = []
-        self._done: Callable[[int], None] = _ignore_flush
-        self._failed: Callable[[OSError], None] = _ignore_failure
+        self._done: Callable[[int], None] = lambda _ticket: None
+        self._failed: Callable[[OSError], None] = lambda _error: None
 
     def attach(self, done: Callable[[int], None], failed: Callable[[OSError], None]) -> None:
         """Connect the disk to a newly started peer process, and discard the writes that the previous one had queued."""
@@ -138,7 +136,7 @@ class SimDisk:
             self._start()
 
     def free_bytes(self) -> int:
-        return 0 if self.full or self.low_space else self.free
+        return 0 if self.shortages else FREE_BYTES
 
     def apply_offline(self, ops: Sequence[DiskOp]) -> None:
         """Apply and sync operations at once, as an operator would while the peer is stopped."""
@@ -150,18 +148,12 @@ class SimDisk:
 
     def _sync(self, ops: Sequence[DiskOp]) -> None:
         for op in ops:
-            file = self.files.get(op.new if isinstance(op, Rename) else op.name)
-            if file is not None:
-                file.unsynced.clear()
-                file.name_synced = True
+            if file := self.files.get(op.new if isinstance(op, Rename) else op.name):
+                file.sync()
 
     def _start(self) -> None:
         self._started_at = self._now()
-        low, high = self.flush_s
-        duration_s = low + (high - low) * self._entropy.random()
-        if self.added_s:
-            duration_s += sum(self.added_s)
-        self._schedule(duration_s, self._finish, self._boot_id)
+        self._schedule(self._entropy.between(*self.flush_s) + sum(self.added_s), self._finish, self._boot_id)
 
     def _finish(self, boot_id: int) -> None:
         if boot_id != self._boot_id or not self._queue:
@@ -172,11 +164,11 @@ class SimDisk:
         self.last_flush_s = self._now() - self._started_at
         ticket, ops = self._queue[0]
         reason, self.fail_next = self.fail_next, None
-        if reason is None and self.full and any(type(op) is Create for op in ops):
+        if reason is None and "enospc" in self.shortages and any(type(op) is Create for op in ops):
             reason = "ENOSPC"
         if reason is not None:
             self._queue.clear()
-            self._failed(SimDiskError(reason))
+            self._failed(OSError(reason))
             return
         for done, op in enumerate(ops):
             try:
@@ -212,16 +204,13 @@ class SimDisk:
             listener(done[:durable])
 
     def _execute(self, op: DiskOp) -> None:
-        if type(op) is Write:  # Fast path for the most common operation.
-            file = self.files.get(op.name)
-            if file is None:
-                file = self.files[op.name] = SimFile()
-            file.write(op.offset, op.data)
-            return
         match op:
+            case Write():
+                if op.name not in self.files:
+                    self.files[op.name] = SimFile()
+                self.files[op.name].write(op.offset, op.data)
             case Sync(name):
-                self._file(name).unsynced.clear()
-                self._file(name).name_synced = True
+                self._file(name).sync()
             case Create(name, size):
                 self.files[name] = SimFile(size)
             case Rename(old, new):
@@ -265,17 +254,16 @@ class SimDisk:
         for name in sorted(self.files):
             self.files[name].tear(self._entropy)
 
-    def flip_bits(self, entropy: SeededEntropy, bits: int) -> bool:
-        """Flip random bits in the used part of one file. Returns False if the disk holds no data."""
+    def flip_bits(self, entropy: SeededEntropy, bits: int) -> None:
+        """Flip random bits in the used part of one file."""
         names = [name for name in sorted(self.files) if any(self.files[name].data)]
         if not names:
-            return False
+            return
         data = self.files[entropy.choice(names)].data
         used = len(data.rstrip(b"\0"))
         for _ in range(bits):
             data[entropy.below(used)] ^= 1 << entropy.below(8)
         self.corrupted = True
-        return True
 
     def take_image(self) -> Callable[[], None]:
         """Copy the disk, and return a function that replaces its contents with the copy."""
@@ -296,15 +284,3 @@ class SimDisk:
         self.corrupted = False
         for listener in self.wipe_listeners:
             listener()
-
-
-def _ignore_flush(ticket: int) -> None:
-    """Ignore a flush while no process is attached."""
-
-
-def _ignore_failure(error: OSError) -> None:
-    """Ignore an error while no process is attached."""
-
-
-def _ignore_op(op: DiskOp) -> None:
-    """Do nothing. This is the default `before_op` hook."""

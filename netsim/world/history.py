@@ -6,18 +6,18 @@ Only its observable behavior is simulated: rows are readable at once and become 
 from collections.abc import Callable, Iterable, Sequence
 from copy import copy
 
-from quorate.netsim.world.disk import HANG_POLL_S
+from quorate.netsim.world.disk import HANG_POLL_S, CallLater
 from quorate.scheduling.model.task import Task, TaskId
 
 
 class SimHistory:
     """The task history of one host. Call `restart` when its process restarts."""
 
-    def __init__(self, schedule: Callable[[float, Callable[[], None]], None]) -> None:
+    def __init__(self, schedule: CallLater) -> None:
         self._schedule = schedule
         self.flush_s = 0.02
-        self.hangs = 0
-        """Number of active faults that keep rows from becoming durable."""
+        self.hangs: list[object] = []
+        """The active faults that keep rows from becoming durable."""
         self._rows: dict[int, Task] = {}
         self._by_id: dict[TaskId, Task] = {}
         self._by_key: dict[tuple[str, str], Task] = {}
@@ -39,8 +39,7 @@ class SimHistory:
         self._rows.update(self._unflushed_purges)
         self._unflushed_purges = {}
         self._purged = set()
-        for end in [end for end in self._rows if end > self._durable_end]:
-            del self._rows[end]
+        self._rows = {end: row for end, row in self._rows.items() if end <= self._durable_end}
         self._last_end = self._durable_end
         self._complete_to = min(self._complete_to, self._durable_end)
         self._applied = self._durable_index
@@ -72,14 +71,13 @@ class SimHistory:
         self._applied = max(self._applied, index)
         if not self._flushing:
             self._flushing = True
-            boot_id = self._boot_id
-            self._schedule(self.flush_s, lambda: self._flush(boot_id))
+            self._schedule(self.flush_s, self._flush, self._boot_id)
 
     def _flush(self, boot_id: int) -> None:
         if boot_id != self._boot_id:
             return
         if self.hangs:
-            self._schedule(HANG_POLL_S, lambda: self._flush(boot_id))
+            self._schedule(HANG_POLL_S, self._flush, boot_id)
             return
         self._flushing = False
         self._durable_end = self._last_end
@@ -113,10 +111,7 @@ class SimHistory:
 
     def rows_between(self, after_end: int, upto_end: int, limit_bytes: int) -> list[Task]:
         rows: list[Task] = []
-        for end in range(after_end + 1, upto_end + 1):
-            row = self._rows.get(end)
-            if row is None:
-                continue
+        for row in filter(None, map(self._rows.get, range(after_end + 1, upto_end + 1))):
             rows.append(row)
             limit_bytes -= len(row.args) + len(row.result or b"") + 200
             if limit_bytes <= 0:

@@ -63,7 +63,7 @@ class SimHost:
         """The time of the peer's next step (one iteration of its event loop)."""
         self.wakes_at = NEVER
         """The latest wake-up time that the peer requested."""
-        self.held_inputs: list[tuple[Callable[[Peer], None], int]] = []
+        self.held_inputs: list[Callable[[Peer], None]] = []
         self.failure: str | None = None
         self.startup_error: str | None = None
         """The reason why the peer rejected its data directory at the last start."""
@@ -83,6 +83,11 @@ class SimHost:
     @property
     def frozen(self) -> bool:
         return self.freezes > 0
+
+    @property
+    def has_lease(self) -> bool:
+        """Whether the peer is running and considers its session valid."""
+        return self.peer is not None and self.peer.proctor.trusted(self.peer.now())
 
     def update_clock_rate(self) -> None:
         self.clock.set_rate(math.prod(self.rates, start=1.0))

@@ -5,7 +5,7 @@ Invariant: a peer gets the same configuration after every restart.
 
 from typing import Final
 
-import msgspec
+from msgspec import msgpack
 from msgspec.structs import replace
 
 from quorate.consensus.fsm.codec import read_command, read_entry
@@ -67,15 +67,11 @@ def build_session_info(conditions: Conditions, peer: PeerId, base: PeerDescripto
         base = replace(base, handlers=(*base.handlers, WORKFLOW), declared=declared)
     if peer in conditions.versions:
         base = replace(base, versions={HANDLER: conditions.versions[peer]})
-    region = next((name for name, peers in conditions.regions.items() if peer in peers), "")
-    resources = conditions.resources.get(peer, {})
+    region, resources = conditions.region_of(peer), conditions.resources.get(peer, {})
     return replace(base, region=region, resources=resources) if region or resources else base
 
 
-UNDECODABLE = msgspec.msgpack.encode(None)
-
-_encode = msgspec.msgpack.Encoder().encode
-_decode = msgspec.msgpack.Decoder().decode
+UNDECODABLE = msgpack.encode(None)
 
 
 def create_peer(settings: PeerSettings, ports: Ports, *, bootstrap: bool) -> Peer:
@@ -103,10 +99,8 @@ def downgrade_entry(entry: bytes, newest: int) -> bytes:
     decoded = read_entry(entry)
     if decoded is None:
         return entry
-    ops = [
-        op if _is_known(op.command, newest) else msgspec.structs.replace(op, command=UNDECODABLE) for op in decoded.ops
-    ]
-    return _encode(replace(decoded, ops=ops))
+    ops = [op if _is_known(op.command, newest) else replace(op, command=UNDECODABLE) for op in decoded.ops]
+    return msgpack.encode(replace(decoded, ops=ops))
 
 
 def _is_known(data: bytes, newest: int) -> bool:
@@ -114,6 +108,6 @@ def _is_known(data: bytes, newest: int) -> bool:
     if command is None:
         return False
     try:
-        return bool(_decode(levels.encode(command, newest)) == _decode(data))
+        return bool(msgpack.decode(levels.encode(command, newest)) == msgpack.decode(data))
     except levels.FeatureLevelError:
         return False

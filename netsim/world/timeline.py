@@ -72,13 +72,10 @@ class Timeline(TimeSource):
         heapify(self._calls)
 
     def run(self, seconds: float) -> None:
-        self._advance(None, seconds)
+        self.run_until(None, seconds)
 
-    def run_until(self, condition: Callable[[], bool], within_s: float) -> bool:
+    def run_until(self, condition: Callable[[], bool] | None, within_s: float) -> bool:
         """Run until `condition()` is true. Returns False if that takes more than `within_s` virtual seconds."""
-        return self._advance(condition, within_s)
-
-    def _advance(self, condition: Callable[[], bool] | None, within_s: float) -> bool:
         calls, end = self._calls, self.now + within_s
         heappush(calls, (end, LAST_SEQUENCE, None, ()))
         self._ends.append(end)
@@ -100,10 +97,7 @@ class Timeline(TimeSource):
                 self.now = max(self.now, end)
                 return condition is not None and condition()
             self.now = at
-            try:
-                call(*args)
-            except Killed as killed:
-                self._on_killed(killed)
+            self.call_catching_kill(call, *args)
         return True
 
     def call_catching_kill(self, call: Callable[..., object], *args: Any) -> None:

@@ -4,7 +4,8 @@ Invariant: every started attempt ends exactly once, and never synchronously insi
 its fencing token.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
+from dataclasses import dataclass, field
 from functools import partial
 from typing import NamedTuple, Protocol
 
@@ -12,9 +13,9 @@ import msgspec
 
 from quorate.consensus.protocol.commands import Refused, SaveCheckpoint
 from quorate.consensus.protocol.handler_rpc import FetchBlob, RpcRequest, RpcResponse
-from quorate.consensus.protocol.ports import Entropy
 from quorate.conversion.blobs import find_blobs
 from quorate.netsim.world.blobs import SimBlobFiles, attach_blob
+from quorate.netsim.world.clock import SeededEntropy
 from quorate.netsim.world.disk import CallLater
 from quorate.scheduling.model.effects import Checkpoint, CustomEvent, PutValue, checksum_of
 from quorate.scheduling.model.task import (
@@ -45,6 +46,7 @@ SNOOZE_MS = 150
 WORKER_LOST = "the simulated worker was lost"
 VALUE_LOST = "ValueLostError"
 FETCH_AGAIN_S = 0.05
+ERROR = TaskError("SimulatedError", "injected by scenario")
 
 
 class StartedAttempt(NamedTuple):
@@ -97,6 +99,9 @@ class HandlerBehavior(msgspec.Struct, frozen=True, omit_defaults=True):
     target: str = ""
     generations: int = 0
 
+    def encode(self) -> bytes:
+        return msgspec.json.encode(self)
+
 
 def result_of(fence: int) -> bytes:
     """Return the result of a successful attempt.
@@ -120,15 +125,6 @@ def fences_in(result: bytes) -> list[int]:
     return decoded["of"] if "of" in decoded else [decoded["fence"]]
 
 
-def merge_results(results: Iterable[bytes]) -> bytes:
-    return _ENCODER.encode({"of": sorted([fence for result in results for fence in fences_in(result)])})
-
-
-def checkpoint_of(fence: int, nth: int) -> bytes:
-    """Return the content of an attempt's n-th checkpoint."""
-    return b'{"fence":%d,"n":%d}' % (fence, nth)
-
-
 def value_key(task: TaskId) -> str:
     """Return the key in the key-value store that a simulated task writes when it succeeds."""
     return f"of {task}"
@@ -137,16 +133,26 @@ def value_key(task: TaskId) -> str:
 CUSTOM_EVENT = "staged"
 
 
-def success_with_effects(attempt: Attempt, behavior: HandlerBehavior) -> Succeeded:
+def _outcome_of(attempt: Attempt, behavior: HandlerBehavior) -> tuple[str, AttemptOutcome]:
+    """Return the outcome of a scripted attempt, with its label in the trace."""
+    if behavior.loses_worker and not attempt.isolated and attempt.fence:
+        return "lost", Returned(WORKER_LOST, isolate=True)
+    if attempt.attempt <= behavior.snoozes:
+        return "snoozed", Snoozed(SNOOZE_MS)
+    if attempt.attempt <= behavior.snoozes + behavior.failures:
+        return "failed", Failed(ERROR)
+    return "succeeded", _success_with_effects(attempt, behavior) if behavior.stages else Succeeded(
+        result_of(attempt.fence)
+    )
+
+
+def _success_with_effects(attempt: Attempt, behavior: HandlerBehavior) -> Succeeded:
     """Build a successful outcome that also commits child tasks, a key-value write and a custom event."""
     namespace = behavior.target or attempt.namespace
     args = _QUICK
     if behavior.generations:
-        args = _ENCODER.encode(HandlerBehavior(0.01, 0, stages=behavior.stages, generations=behavior.generations - 1))
-    tasks = [
-        NewTask(child, HANDLER, args, namespace=namespace)
-        for child in [derive(attempt.task, n) for n in range(behavior.stages)]
-    ]
+        args = HandlerBehavior(0.01, 0, stages=behavior.stages, generations=behavior.generations - 1).encode()
+    tasks = [NewTask(derive(attempt.task, n), HANDLER, args, namespace=namespace) for n in range(behavior.stages)]
     if behavior.invalid:
         unknown = derive(attempt.task, behavior.stages)
         tasks.append(NewTask(derive(attempt.task, behavior.stages + 1), HANDLER, _QUICK, after=(unknown,)))
@@ -160,39 +166,34 @@ class WorkObserver(Protocol):
 
     def on_start(self, attempt: Attempt) -> None: ...
 
-    def on_finish(self, attempt: Attempt, outcome: str) -> None: ...
+    def on_stopping(self, attempt: Attempt, report: Stopping) -> None: ...
+
+    def on_finish(self, attempt: Attempt, label: str, outcome: AttemptOutcome) -> None: ...
 
     def call_peer(self, request: RpcRequest, reply: Callable[[RpcResponse], None]) -> None:
         """Send a request from a running attempt to its peer."""
 
 
+@dataclass(eq=False)
 class SimWorkers:
     """Implements the worker interface for one peer.
 
-    Outcomes are reported through `done(task, fence, outcome)`.
+    Attributes:
+        files: The peer's blobs, if the handlers use large values.
+        run_s: The range of run times for tasks that do not specify one.
+        running: The running attempts that have not been cancelled, by task and fencing token.
     """
 
-    def __init__(
-        self,
-        schedule: CallLater,
-        entropy: Entropy,
-        done: Callable[[TaskId, int, AttemptOutcome | Stopping], None],
-        observer: WorkObserver,
-        start_workflow: Callable[[Attempt, "SimWorkers"], None],
-    ) -> None:
-        self.schedule = schedule
-        self._entropy = entropy
-        self._done = done
-        self._start_workflow = start_workflow
-        self.observer = observer
-        self.running: dict[tuple[TaskId, int], Attempt] = {}
-        """The running attempts that have not been cancelled, by task and fencing token."""
-        self.lease_losses = 0
-        self.run_s = (0.001, 0.2)
-        self.failure_rate = 0.1
-        self.short_slots = 0
-        self.files: SimBlobFiles | None = None
-        """The peer's blobs, if the handlers use large values."""
+    schedule: CallLater
+    rng: SeededEntropy
+    observer: WorkObserver
+    start_workflow: Callable[[Attempt, "SimWorkers"], None]
+    files: SimBlobFiles | None
+    run_s: tuple[float, float]
+    failure_rate: float = 0.1
+    short_slots: int = 0
+    lease_losses: int = 0
+    running: dict[tuple[TaskId, int], Attempt] = field(default_factory=dict)
 
     def start(self, attempt: Attempt) -> None:
         self.running[(attempt.task, attempt.fence)] = attempt
@@ -222,62 +223,42 @@ class SimWorkers:
 
     def _run(self, attempt: Attempt) -> None:
         if attempt.handler == WORKFLOW:
-            self._start_workflow(attempt, self)
-            return
-        if attempt.handler == MERGE_HANDLER:
-            self.schedule(
-                MERGE_S, self.finish, attempt, "succeeded", Succeeded(merge_results(attempt.results.values()))
-            )
-            return
-        if attempt.args.startswith(b'{"run_s"'):
+            self.start_workflow(attempt, self)
+        elif attempt.handler == MERGE_HANDLER:
+            fences = sorted(fence for result in attempt.results.values() for fence in fences_in(result))
+            self.schedule(MERGE_S, self.finish, attempt, "succeeded", Succeeded(msgspec.json.encode({"of": fences})))
+        elif attempt.args.startswith(b'{"run_s"'):
             self._run_script(attempt, _BEHAVIOR_DECODER.decode(attempt.args))
-            return
-        low, high = self.run_s
-        run_s = low + (high - low) * self._entropy.random()
-        self.schedule(run_s, self._end, attempt, self._entropy.random() < self.failure_rate)
+        else:
+            run_s, fails = self.rng.between(*self.run_s), self.rng.with_probability(self.failure_rate)
+            self._run_script(attempt, HandlerBehavior(run_s, attempt.attempt if fails else 0))
 
     def _run_script(self, attempt: Attempt, behavior: HandlerBehavior) -> None:
         for n in range(behavior.saves):
             self.schedule(behavior.run_s * (n + 1) / (behavior.saves + 1), self._save, attempt, n)
-        if behavior.loses_worker and not attempt.isolated and attempt.fence:
-            self.schedule(behavior.run_s, self.finish, attempt, "lost", Returned(WORKER_LOST, isolate=True))
-        elif attempt.attempt <= behavior.snoozes:
-            self.schedule(behavior.run_s, self.finish, attempt, "snoozed", Snoozed(SNOOZE_MS))
-        elif attempt.attempt > behavior.snoozes + behavior.failures and behavior.stages:
-            self.schedule(behavior.run_s, self.finish, attempt, "succeeded", success_with_effects(attempt, behavior))
-        else:
-            self.schedule(behavior.run_s, self._end, attempt, attempt.attempt <= behavior.snoozes + behavior.failures)
+        self.schedule(behavior.run_s, self.finish, attempt, *_outcome_of(attempt, behavior))
 
     def _save(self, attempt: Attempt, nth: int) -> None:
         if (attempt.task, attempt.fence) in self.running:
-            state = self.enlarge(attempt, checkpoint_of(attempt.fence, nth))
+            state = self.enlarge(attempt, b'{"fence":%d,"n":%d}' % (attempt.fence, nth))
             request = SaveCheckpoint(attempt.task, attempt.fence, Checkpoint(state, checksum_of(state)))
-            self.observer.call_peer(request, _ignore_reply)
+            self.observer.call_peer(request, lambda _reply: None)  # A checker examines the next attempt.
 
     def finish(self, attempt: Attempt, label: str, outcome: AttemptOutcome) -> None:
         if self.running.pop((attempt.task, attempt.fence), None) is not None:
             self._report(attempt, label, outcome)
 
-    def _end(self, attempt: Attempt, failed: bool) -> None:
-        if self.running.pop((attempt.task, attempt.fence), None) is None:
-            return
-        if failed:
-            self._report(attempt, "failed", Failed(TaskError("SimulatedError", "injected by scenario")))
-        else:
-            self._report(attempt, "succeeded", Succeeded(result_of(attempt.fence)))
-
     def _report(self, attempt: Attempt, label: str, outcome: AttemptOutcome) -> None:
         if isinstance(outcome, Succeeded):
             outcome = msgspec.structs.replace(outcome, result=self.enlarge(attempt, outcome.result))
-        self.observer.on_finish(attempt, label)
-        self._done(attempt.task, attempt.fence, outcome)
+        self.observer.on_finish(attempt, label, outcome)
 
     def cancel(self, task: TaskId, fence: int) -> None:
         attempt = self.running.pop((task, fence), None)
         if attempt is not None:
             # Every other handler is slow to stop. The choice uses no randomness, so that it shifts no other event.
             if fence % 2:
-                self.schedule(0.0, self._done, task, fence, Stopping(f"the stack of attempt {fence}"))
+                self.schedule(0.0, self.observer.on_stopping, attempt, Stopping(f"the stack of attempt {fence}"))
             self.schedule(fence % 2 * SLOW_STOP_S, self._report, attempt, "cancelled", Returned("cancelled"))
 
     def slots_for(self, _handler: str) -> int:
@@ -295,10 +276,5 @@ class SimWorkers:
         self.lease_losses += 1
 
 
-def _ignore_reply(_response: RpcResponse) -> None:
-    """Ignore the reply to saving a checkpoint. A checker verifies the checkpoint when the next attempt starts."""
-
-
 _BEHAVIOR_DECODER = msgspec.json.Decoder(HandlerBehavior)
-_ENCODER = msgspec.json.Encoder()
-_QUICK = _ENCODER.encode(HandlerBehavior(0.01, 0))
+_QUICK = HandlerBehavior(0.01, 0).encode()

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from quorate.consensus.protocol.commands import AppendJournal, StageTasks
 from quorate.consensus.protocol.handler_rpc import ReadJournal, RpcResponse
 from quorate.netsim.scenario.operations import WorkflowAction
-from quorate.netsim.world.workers import HANDLER, WORKFLOW, HandlerBehavior, SimWorkers, result_of
+from quorate.netsim.world.workers import ERROR, HANDLER, WORKFLOW, HandlerBehavior, SimWorkers, result_of
 from quorate.scheduling.model.journal import (
     AcceptCancel,
     Called,
@@ -38,7 +38,6 @@ CHANGE_S = 2.0
 FOREVER_S = 1_000.0
 LATENCY_S = 0.0005
 RESEND_S = 0.2
-ERROR = TaskError("SimulatedError", "injected by scenario")
 
 Code = Generator[None, None, None]
 

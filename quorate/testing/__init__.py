@@ -3,15 +3,16 @@
 Installing Quorate provides the pytest fixture `cluster`. Without pytest, use `with Cluster(seed=1) as cluster:`.
 """
 
+from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from quorate.netsim.scenario.violation import Violation
+    from quorate.netsim.world.faults.base import InjectedFault
     from quorate.testing.backend import UnsupportedOperationError
     from quorate.testing.cluster import Cluster
     from quorate.testing.driver import WaitLimitError
     from quorate.testing.effects import Effect, MissingEffectWarning, UnknownEffectError
-    from quorate.testing.fault import InjectedFault
     from quorate.testing.ledger import Ledger, LedgerFenceError
     from quorate.testing.lockstep import HandlerStuckError, PeerDied, WrongThreadError
     from quorate.testing.workflows import NondeterminismError
@@ -33,32 +34,15 @@ __all__ = [
     "WrongThreadError",
 ]
 
-_LAZY_EXPORTS = {
-    "Cluster": "quorate.testing.cluster",
-    "Effect": "quorate.testing.effects",
-    "InjectedFault": "quorate.testing.fault",
-    "HandlerStuckError": "quorate.testing.lockstep",
-    "Ledger": "quorate.testing.ledger",
-    "MissingEffectWarning": "quorate.testing.effects",
-    "NondeterminismError": "quorate.testing.workflows",
-    "PeerDied": "quorate.testing.lockstep",
-    "LedgerFenceError": "quorate.testing.ledger",
-    "UnknownEffectError": "quorate.testing.effects",
-    "UnsupportedOperationError": "quorate.testing.backend",
-    "Violation": "quorate.netsim.scenario.violation",
-    "WaitLimitError": "quorate.testing.driver",
-    "WrongThreadError": "quorate.testing.lockstep",
-}
+_MODULES = ("cluster", "backend", "driver", "effects", "ledger", "lockstep", "workflows")
+"""The modules that provide the exports. They are imported on first use, because every pytest run loads this package."""
 
 
 def __getattr__(name: str) -> Any:
-    if name not in _LAZY_EXPORTS:
+    if name not in __all__:
         raise AttributeError(f"module 'quorate.testing' has no attribute {name!r}")
-    import importlib
-
-    value = getattr(importlib.import_module(_LAZY_EXPORTS[name]), name)
-    globals()[name] = value
-    return value
+    modules = (vars(import_module(f"{__name__}.{module}")) for module in _MODULES)
+    return next(module[name] for module in modules if name in module)
 
 
 def __dir__() -> list[str]:

@@ -7,8 +7,9 @@ count the skipped time. The timers of long polls and failover do not, like those
 import asyncio
 import itertools
 import re
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mapping
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, nullcontext
+from functools import partial
 from typing import Any, Final
 
 from quorate.api import cluster as cluster_api
@@ -72,12 +73,9 @@ class ClientHost:
         self.client_numbers = itertools.count(1)
         self.timeouts_s: dict[asyncio.Task[Any] | None, float] = {}
         """The longest timeout that each operation in progress has set."""
-        self._first_peer = self.entropy.below(len(world.ids))
-
-    @property
-    def all_peers(self) -> Sequence[str]:
+        first = self.entropy.below(len(world.ids))
+        self.all_peers = world.ids[first:] + world.ids[:first]
         """All peer IDs, starting with one that the seed selects."""
-        return self.world.ids[self._first_peer :] + self.world.ids[: self._first_peer]
 
 
 class CallerBackend(AsyncioBackend):
@@ -182,72 +180,23 @@ class TransportBackend(CallerBackend):
         return {host}
 
     async def open(self, endpoint: str, request: ClientRequest) -> ResponseStream:
-        for name, unsupported in UNSUPPORTED.items():
-            if _is_request_to(unsupported, request):
+        for name, route in UNSUPPORTED.items():
+            if request.method == route.method and re.fullmatch(re.sub("{.*}", "[^/]+", route.path), request.path):
                 raise UnsupportedOperationError(
                     f"{name} is not available in a simulated cluster, whose peers are fixed; choose their number "
                     "with @pytest.mark.quorate(peers=N), and stop one with cluster.kill(...)"
                 )
-        changed = asyncio.Event()
-        peer = endpoint.removeprefix("http://")
-        exchange = self._host.servers.send(
-            peer, request.method, request.target, request.headers, request.body, changed.set
-        )
-        is_maintenance = asyncio.current_task() in self._maintenance
-        pending = None if is_maintenance else PendingRequest(peer, self._is_repeated(request))
-        response = _Response(exchange, changed, self._host.activity, pending)
+        # The client sends an event stream or a long poll again when it times out.
+        is_repeated = request.wait_s > 0 or request.headers.get("Accept") == "text/event-stream"
+        pending = PendingRequest(endpoint.removeprefix("http://"), is_repeated)
+        is_maintenance = asyncio.current_task() in self._maintenance  # No caller waits for such a request.
+        exchange = Exchange(nullcontext if is_maintenance else partial(self._host.activity.track_request, pending))
+        self._host.servers.send(pending.peer, request, exchange)
         try:
-            await response.wait_until(lambda: exchange.status)
+            await exchange.wait_until(lambda: exchange.status)
         except ConnectionRefusedError as error:
             raise UnreachableError(str(error)) from None
         except BaseException:
-            response.close()
+            exchange.close()
             raise
-        return response
-
-    def _is_repeated(self, request: ClientRequest) -> bool:
-        """Return whether a request is an event stream, or a long poll that the client sends again when it times out."""
-        if request.headers.get("Accept") == "text/event-stream":
-            return True
-        return request.wait_s > 0
-
-
-def _is_request_to(endpoint: Endpoint[Any], request: ClientRequest) -> bool:
-    return request.method == endpoint.method and bool(
-        re.fullmatch(re.sub("{.*}", "[^/]+", endpoint.path), request.path)
-    )
-
-
-class _Response:
-    def __init__(
-        self, exchange: Exchange, changed: asyncio.Event, activity: ClientActivity, pending: PendingRequest | None
-    ) -> None:
-        self._exchange = exchange
-        self._changed = changed
-        self._activity = activity
-        self._pending = pending
-
-    @property
-    def status(self) -> int:
-        return self._exchange.status
-
-    @property
-    def headers(self) -> Mapping[str, str]:
-        return self._exchange.headers
-
-    async def wait_until(self, condition: Callable[[], object]) -> None:
-        while not condition():
-            if self._exchange.error is not None:
-                raise self._exchange.error
-            self._changed.clear()
-            with self._activity.track_request(self._pending):
-                await self._changed.wait()
-
-    async def read(self) -> bytes:
-        exchange = self._exchange
-        await self.wait_until(lambda: exchange.chunks or exchange.is_complete)
-        return exchange.chunks.popleft() if exchange.chunks else b""
-
-    def close(self) -> None:
-        if not self._exchange.is_complete:
-            self._exchange.close()
+        return exchange

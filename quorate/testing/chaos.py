@@ -6,24 +6,15 @@ Each seed enables only a few kinds of fault, because one kind can mask the bugs 
 
 from collections.abc import Sequence
 
-from quorate.netsim.runner.swarm import FAULT_RANGES
 from quorate.netsim.scenario.scenario import Fault
-from quorate.netsim.world.faults.registry import FAULT_KINDS, ActiveFault
+from quorate.netsim.world.faults.base import ActiveFault
+from quorate.netsim.world.faults.registry import FAULT_KINDS
 from quorate.netsim.world.world import World
 from quorate.testing.effects import Effect, ExternalSystems
 
 DEFAULT_KINDS = (
-    "kill",
-    "freeze",
-    "partition",
-    "one_way",
-    "drop",
-    "power",
-    "slow_link",
-    "disk_slow",
-    "transfer",
-    "clock_jump",
-)
+    "kill", "freeze", "partition", "one_way", "drop", "power", "slow_link", "disk_slow", "transfer", "clock_jump"
+)  # fmt: skip
 """The kinds of fault that are injected by default. Faults with permanent damage, such as disk loss, are excluded."""
 COMMON_KINDS = frozenset({"kill", "freeze", "partition"})
 """The kinds of fault that are enabled most often, because they affect running handlers directly."""
@@ -95,13 +86,13 @@ class ChaosInjector:
             self._inject(effect.peer)
 
     def _inject(self, peer: str) -> None:
-        self._rules = [rule for rule in self._rules if rule.is_active]
+        self._rules = [rule for rule in self._rules if not rule.is_over]
         tolerated = (len(self._world.ids) - 1) // 2
         if len(self._rules) >= tolerated and not self._random.with_probability(QUORUM_LOSS_PROBABILITY):
             return
         kind = self._random.choice(self._mix)
         duration_s = self._random.between(*(SHORT_S if self._random.with_probability(SHORT_PROBABILITY) else LONG_S))
-        amount = FAULT_RANGES[kind].amount(self._random) if FAULT_KINDS[kind].needs_amount else None
+        amount = FAULT_KINDS[kind].amount.draw(self._random) if FAULT_KINDS[kind].amount.is_required else None
         rule = self._world.inject(Fault(at=self._world.now, do=kind, on=(peer,), for_s=duration_s, amount=amount))
         if rule is not None:
             self._rules.append(rule)

@@ -40,7 +40,7 @@ class SimulatedClient(Client):
         tasks = list(tasks)
         handles, world = super()._submit(tasks, is_atomic=is_atomic), self._host.world
         for task, handle in zip(tasks, handles, strict=True):
-            world.trace.record(world.now, "submit", "", task=handle.id, key=handle.key, handler=task.get("handler", ""))
+            world.record("submit", "", task=handle.id, key=handle.key, handler=task.get("handler", ""))
         return handles
 
     def _make_runner(self, timeout_s: float, connect_s: float) -> BlockingRunner:
@@ -79,18 +79,18 @@ class _Runner(BlockingRunner):
 
     def _drive(self, coroutine: Coroutine[Any, Any, T]) -> T:
         loop, driver, timeouts_s = self._host.loop, self._driver, self._host.timeouts_s
-        task, started = loop.create_task(coroutine), driver.now
+        task, started = loop.create_task(coroutine), driver.world.now
         timeouts_s[task] = 0.0
         try:
             loop.run_pending()
             if not task.done():
                 driver.wait_up_to_limit(task.done)
-            waited_s = driver.now - started
+            waited_s = driver.world.now - started
             while not task.done():
                 limit_s = timeouts_s[task] + TIMEOUT_MARGIN_S
                 if waited_s >= limit_s:
                     raise driver.limit_error(waited_s)
-                driver.wait(task.done, started + limit_s - driver.now)
+                driver.wait(task.done, started + limit_s - driver.world.now)
                 waited_s = limit_s
             return task.result()
         finally:

@@ -10,9 +10,9 @@ Invariants:
 
 import math
 import random
-from collections.abc import Callable, Coroutine, Mapping, Sequence
+from collections.abc import Callable, Collection, Coroutine, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
-from types import ModuleType, TracebackType
+from types import ModuleType
 from typing import Any, ParamSpec, Self, TypeVar, overload
 
 import msgspec
@@ -24,17 +24,15 @@ from quorate.client.protocol.tasks import RequestFactory, TypedHandler
 from quorate.client.sync import Client
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import PeerDescriptor
-from quorate.consensus.protocol.ports import WorkerPort
 from quorate.conversion.durations import Duration, to_seconds
 from quorate.errors import ConnectError, NotFoundError
 from quorate.netsim.scenario.scenario import MAX_PEERS, Conditions
-from quorate.netsim.scenario.scenario import Fault as FaultData
 from quorate.netsim.scenario.trace import Trace
 from quorate.netsim.scenario.violation import Violation
-from quorate.netsim.world.cluster import AttemptCallback
-from quorate.netsim.world.faults.registry import FAULT_KINDS, ActiveFault
-from quorate.netsim.world.host import SimHost
-from quorate.netsim.world.workers import SLOTS, WorkObserver
+from quorate.netsim.world.cluster import SimProcess
+from quorate.netsim.world.faults.base import InjectedFault
+from quorate.netsim.world.faults.registry import FAULT_KINDS
+from quorate.netsim.world.workers import SLOTS
 from quorate.netsim.world.world import World
 from quorate.node.handlers import builtin
 from quorate.node.handlers.builtin_workflows import ready_made_workflows
@@ -52,9 +50,8 @@ from quorate.testing.backend import ClientHost
 from quorate.testing.chaos import DEFAULT_KINDS, ChaosInjector
 from quorate.testing.client import SimulatedClient
 from quorate.testing.crashes import CrashPoints
-from quorate.testing.driver import MAX_WAIT_S, Driver
+from quorate.testing.driver import MAX_WAIT_S, WAIT_LIMIT_S, Driver
 from quorate.testing.effects import Action, Effect, ExternalSystems
-from quorate.testing.fault import InjectedFault
 from quorate.testing.guarantees import GuaranteeChecker
 from quorate.testing.hooks import HookRunner
 from quorate.testing.idle.condition import PolledCondition, VisibleClock
@@ -74,6 +71,8 @@ MIN_WAIT_LIMIT_S = 120.0
 STARTUP_TIMEOUT_S = 15.0
 START_YEARS = range(1971, 2200)
 CRASH_KINDS = frozenset({"kill", "power"})
+BUILTIN_HANDLERS = [Handler(f"builtin.{name}", getattr(builtin, name)) for name in ("echo", "noop", "sleep", "fail")]
+"""The built-in handlers that perform no I/O."""
 
 
 class Cluster(SimulatedClient):
@@ -104,40 +103,30 @@ class Cluster(SimulatedClient):
         self.seed = seed
         self.random = random.Random(f"{seed} test")
         """A seeded random number generator for tests and handlers."""
-        self._trace = Trace(keep=True)
-        self._world = World(seed, conditions=Conditions(peers=peers), trace=self._trace)
+        self._world = World(seed, conditions=Conditions(peers=peers), trace=Trace(keep=True))
         if start is not None:
             self._world.wall_start_ms = _start_ms(start)
         for peer_host in self._world.hosts.values():
             peer_host.zones = load_zone
-        self._registry = HandlerRegistry(_builtin_handlers())
+        self._registry = HandlerRegistry([*BUILTIN_HANDLERS, *ready_made_workflows()])
         self._hooks = HookRunner(self._registry.hooks)
-        self._workers: list[LockstepWorkers] = []
+        self._workers: dict[str, LockstepWorkers] = {}
         self._world.make_work = self._make_workers
+        self._world.stop_watchers.append(lambda host: self._workers[host.id].kill_all())
         self._servers = SimulatedServers(self._world)
         self._advertise_handlers()
         self._crashes = CrashPoints(self._world)
         self._workflows = WorkflowMonitor(self._find, self._find_unregistered)
-        self._external = ExternalSystems(self._world, self._crashes, self._record)
+        self._external = ExternalSystems(self._world, self._crashes)
         self._ledgers: dict[str, Ledger] = {}
         self._guarantees = GuaranteeChecker(self._world)
-        self._down: dict[str, list[ActiveFault]] = {}
-        """The active crash faults of each peer."""
         self._chaos: list[ChaosInjector] = []
         self._is_started = False
         self._peer_clients: dict[str, Client] = {}
         self._clock = VisibleClock(self._world)
         host = ClientHost(self._world, self._servers)
         skipper = IdleSkipper(self._world, host.activity)
-        driver = Driver(
-            self._world,
-            self._external,
-            self._crashes,
-            self._workflows,
-            skipper,
-            self._ensure_started,
-            self._reap_workers,
-        )
+        driver = Driver(self._world, self._external, self._crashes, self._workflows, skipper, self._ensure_started)
         super().__init__(host, driver, host.all_peers)
 
     def register(self, *handlers: Definition | ModuleType) -> None:
@@ -208,8 +197,7 @@ class Cluster(SimulatedClient):
         Returns:
             A client that works in virtual time.
         """
-        if peers:
-            self._check_peers(peers)
+        _check_names("peers", peers or self.peers, self.peers)
         return SimulatedClient(self._host, self._driver, peers or self._host.all_peers, **options)
 
     def via(self, peer: str) -> Client:
@@ -271,8 +259,7 @@ class Cluster(SimulatedClient):
 
     def _replicas(self) -> list[Peer]:
         """Return the running peers, starting with the one that has applied the most log entries."""
-        peers = [host.peer for host in self._world.live() if host.peer is not None]
-        return sorted(peers, key=lambda peer: -peer.machine.index)
+        return sorted(self._world.live_peers(), key=lambda peer: -peer.machine.index)
 
     @property
     def now(self) -> float:
@@ -292,14 +279,14 @@ class Cluster(SimulatedClient):
         is 600, and it does not count the idle time that is skipped to reach a timer, such as a task's delay. A limit
         that the test sets counts all virtual time.
         """
-        return self._driver.wait_limit_s
+        return self._driver.wait_limit_s or WAIT_LIMIT_S
 
     @wait_limit.setter
     def wait_limit(self, seconds: Duration) -> None:
         seconds = to_seconds(seconds)
         if not MIN_WAIT_LIMIT_S <= seconds < math.inf:
             raise ValueError(f"wait_limit: got {seconds!r}, expected at least {MIN_WAIT_LIMIT_S:g} virtual seconds")
-        self._driver.set_wait_limit(seconds)
+        self._driver.wait_limit_s = seconds
 
     @overload
     def run(self, seconds: float | timedelta, /) -> None: ...
@@ -334,7 +321,7 @@ class Cluster(SimulatedClient):
             raise TypeError(f"cluster.run({target!r}) advances time and takes no further arguments")
         if not 0 <= seconds <= MAX_WAIT_S:
             raise ValueError(f"seconds: got {seconds!r}, expected 0 to {MAX_WAIT_S:,.0f} virtual seconds")
-        self._driver.wait(_never, seconds)
+        self._driver.wait(lambda: False, seconds)
         return None
 
     def run_until(self, condition: Callable[[], bool], timeout: float | timedelta | None = None) -> None:
@@ -350,8 +337,7 @@ class Cluster(SimulatedClient):
         Raises:
             TimeoutError: The condition did not become true in time.
         """
-        self._external.require_test_thread("run_until")
-        self._ensure_started()
+        self._take_control("run_until")
         polled, started = PolledCondition(self._world, self._clock, condition), self._world.now
         if timeout is None:
             is_met = self._driver.wait(polled.is_met, MAX_WAIT_S, DEFAULT_TIMEOUT_S, polled.unmet_until)
@@ -400,7 +386,7 @@ class Cluster(SimulatedClient):
         Returns:
             The active fault.
         """
-        return self._inject("partition", peers, for_s)
+        return self.fault("partition", *peers, for_s=for_s)
 
     def freeze(self, *peers: str, for_s: Duration | None = None) -> InjectedFault:
         """Suspend peers and their handlers, as SIGSTOP does.
@@ -412,7 +398,7 @@ class Cluster(SimulatedClient):
         Returns:
             The active fault.
         """
-        return self._inject("freeze", peers, for_s)
+        return self.fault("freeze", *peers, for_s=for_s)
 
     def kill(self, *peers: str, for_s: Duration | None = None) -> InjectedFault:
         """Crash peers, as `kill -9` does. `PeerDied` is raised inside their running handlers.
@@ -424,7 +410,7 @@ class Cluster(SimulatedClient):
         Returns:
             The active fault.
         """
-        return self._inject("kill", peers, for_s)
+        return self.fault("kill", *peers, for_s=for_s)
 
     def lose_power(self, *peers: str, for_s: Duration | None = None) -> InjectedFault:
         """Crash peers and discard a random subset of their unflushed disk sectors.
@@ -436,7 +422,7 @@ class Cluster(SimulatedClient):
         Returns:
             The active fault.
         """
-        return self._inject("power", peers, for_s)
+        return self.fault("power", *peers, for_s=for_s)
 
     def fault(
         self, kind: str, *peers: str, for_s: Duration | None = None, amount: Duration | str | None = None
@@ -455,7 +441,13 @@ class Cluster(SimulatedClient):
         Raises:
             ValueError: The kind, a peer or the amount is invalid. The message lists the valid values.
         """
-        return self._inject(kind, peers, for_s, amount)
+        _check_names("fault", (kind,), FAULT_KINDS)
+        amount = amount if isinstance(amount, str) else to_seconds(amount)
+        if expected := FAULT_KINDS[kind].amount.check(amount):
+            raise ValueError(f"amount of {kind}: got {amount!r}, expected {expected}")
+        self._take_control(kind)
+        _check_names("peers", peers, self.peers)
+        return self._world.fault(kind, *peers, for_s=to_seconds(for_s), amount=amount)
 
     def restart(self, *peers: str) -> None:
         """Restart crashed peers.
@@ -466,26 +458,24 @@ class Cluster(SimulatedClient):
         Raises:
             ValueError: A peer is unknown or already running.
         """
-        self._external.require_test_thread("restart")
-        self._ensure_started()
-        self._check_peers(peers)
+        self._take_control("restart")
+        _check_names("peers", peers, self.peers)
         for peer in peers:
             if self._world.running(peer) is not None:
                 raise ValueError(f"peer {peer!r} is already running")
-            for rule in self._down.pop(peer, []):
-                rule.end()
+            for fault in [fault for fault in self._world.active_faults if fault.spec.do in CRASH_KINDS]:
+                fault.restart(peer)
+                if not fault.down:
+                    fault.end()
             if self._world.running(peer) is None:
                 self._world.try_start(peer)
 
     def heal(self) -> None:
         """End all faults, stop the random fault injection started by `chaos`, and restart all crashed peers."""
-        self._external.require_test_thread("heal")
-        self._ensure_started()
-        for chaos in self._chaos:
-            chaos.stop()
-        self._chaos.clear()
+        self._take_control("heal")
+        while self._chaos:
+            self._chaos.pop().stop()
         self._world.heal_everything()
-        self._reap_workers()
 
     def chaos(self, seconds: Duration, *, kinds: Sequence[str] = DEFAULT_KINDS) -> None:
         """Inject random temporary faults in the background. This call returns immediately.
@@ -494,45 +484,13 @@ class Cluster(SimulatedClient):
             seconds: Virtual seconds for which to keep injecting faults.
             kinds: Fault kinds from which the seed selects a subset.
         """
-        self._external.require_test_thread("chaos")
-        self._ensure_started()
-        self._check_kinds(kinds)
+        self._take_control("chaos")
+        _check_names("fault", kinds, FAULT_KINDS)
         self._chaos.append(ChaosInjector(self._world, self._external, to_seconds(seconds), kinds))
 
-    def _inject(
-        self, kind: str, peers: Sequence[str], for_s: Duration | None, amount: Duration | str | None = None
-    ) -> InjectedFault:
-        self._check_kinds((kind,))
-        for_s, amount = to_seconds(for_s), amount if isinstance(amount, str) else to_seconds(amount)
-        if expected := FAULT_KINDS[kind].check_amount(amount):
-            raise ValueError(f"amount of {kind}: got {amount!r}, expected {expected}")
-        self._external.require_test_thread(kind)
+    def _take_control(self, operation: str) -> None:
+        self._external.require_test_thread(operation)
         self._ensure_started()
-        self._check_peers(peers)
-        # Inject a separate fault for each crashed peer, so that each peer can be restarted separately.
-        groups = [(peer,) for peer in peers] if kind in CRASH_KINDS else [tuple(peers)]
-        rules: list[ActiveFault] = []
-        for group in groups:
-            rule = self._world.inject(FaultData(at=self.now, do=kind, on=group, for_s=for_s, amount=amount))
-            if rule is None:
-                raise ValueError(f"cannot inject {kind} on {', '.join(group)}; check that the peer is running")
-            rules.append(rule)
-            if kind in CRASH_KINDS:
-                self._down.setdefault(group[0], []).append(rule)
-        self._reap_workers()
-        return InjectedFault(f"{kind} of {', '.join(peers)}", rules)
-
-    def _check_kinds(self, kinds: Sequence[str]) -> None:
-        unknown = [kind for kind in kinds if kind not in FAULT_KINDS]
-        if unknown or not kinds:
-            got = ", ".join(map(repr, unknown)) or "none"
-            raise ValueError(f"fault: got {got}, expected one or more of {', '.join(sorted(FAULT_KINDS))}")
-
-    def _check_peers(self, peers: Sequence[str]) -> None:
-        unknown = [peer for peer in peers if peer not in self._world.ids]
-        if unknown or not peers:
-            got = ", ".join(map(repr, unknown)) or "none"
-            raise ValueError(f"peers: got {got}, expected one or more of {', '.join(self._world.ids)}")
 
     def effect(self, name: str, **data: Any) -> None:
         """Record that a side effect, such as a payment, has happened, so that the test can assert on it.
@@ -656,7 +614,6 @@ class Cluster(SimulatedClient):
         if self._is_started:
             self.heal()
             self._guarantees.settle(to_seconds(timeout))
-            self._reap_workers()
             self._guarantees.check()
 
     def close(self) -> None:
@@ -665,9 +622,8 @@ class Cluster(SimulatedClient):
         Raises:
             HandlerStuckError: A handler could not be stopped.
         """
-        pools, self._workers = self._workers, []
         try:
-            for workers in pools:
+            for workers in self._workers.values():
                 workers.kill_all()
         finally:
             simulated_clusters[:] = [cluster for cluster in simulated_clusters if cluster is not self]
@@ -678,11 +634,11 @@ class Cluster(SimulatedClient):
     @property
     def digest(self) -> str:
         """A hash of all events so far, as 32 hexadecimal digits. Identical runs have identical digests."""
-        return self._trace.digest
+        return self._world.trace.digest
 
     def transcript(self) -> str:
         """Return a readable log of the submissions, task attempts, recorded side effects and faults so far."""
-        return format_transcript(self._trace.events)
+        return format_transcript(self._world.trace.events)
 
     def __repr__(self) -> str:
         return f"<simulated cluster of {len(self.peers)} peers, seed {self.seed}>"
@@ -691,40 +647,21 @@ class Cluster(SimulatedClient):
         simulated_clusters.append(self)
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
+    def __exit__(self, kind: type[BaseException] | None, *_error: object) -> None:
         self.close()
-        if error is None:
+        if kind is None:
             self.check_actions()
 
-    def _make_workers(self, host: SimHost, done: AttemptCallback, observer: WorkObserver) -> WorkerPort:
-        workers = LockstepWorkers(
-            self._world,
-            host,
-            self._registry,
-            done,
-            observer,
-            self._hooks.variables,
-            self._crashes,
-            self._workflows,
-        )
-        self._workers.append(workers)
+    def _make_workers(self, process: SimProcess) -> LockstepWorkers:
+        workers = LockstepWorkers(process, self._registry, self._hooks.variables, self._crashes, self._workflows)
+        self._workers[process.host.id] = workers
         return workers
 
-    def _reap_workers(self) -> None:
-        dead, self._workers = (
-            [workers for workers in self._workers if workers.is_over],
-            [workers for workers in self._workers if not workers.is_over],
-        )
-        for workers in dead:
-            workers.kill_all()
 
-    def _record(self, effect: Effect) -> None:
-        details = " ".join(f"{name}={value!r}" for name, value in effect.data.items())
-        self._trace.record(
-            effect.at, "effect", effect.peer, name=effect.name, what=details, task=effect.task, fence=effect.fence
-        )
+def _check_names(argument: str, names: Sequence[str], valid: Collection[str]) -> None:
+    if (unknown := [name for name in names if name not in valid]) or not names:
+        got = ", ".join(map(repr, unknown)) or "none"
+        raise ValueError(f"{argument}: got {got}, expected one or more of {', '.join(sorted(valid))}")
 
 
 def _add_handlers(registry: HandlerRegistry, handlers: Sequence[Definition | ModuleType]) -> HandlerRegistry:
@@ -743,18 +680,3 @@ def _start_ms(start: object) -> int:
             f"{START_YEARS[-1]}, such as datetime(2030, 1, 1, tzinfo=UTC)"
         )
     return round(start.timestamp() * 1000)
-
-
-def _never() -> bool:
-    return False
-
-
-def _builtin_handlers() -> list[Handler]:
-    """Return the built-in handlers that perform no I/O."""
-    return [
-        Handler("builtin.echo", builtin.echo),
-        Handler("builtin.noop", builtin.noop),
-        Handler("builtin.sleep", builtin.sleep),
-        Handler("builtin.fail", builtin.fail),
-        *ready_made_workflows(),
-    ]

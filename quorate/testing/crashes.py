@@ -43,7 +43,7 @@ class CrashPoints:
         if self.count != self.target or world.running(peer) is None:
             return False
         self.crash, self.recovers_at = f"peer {peer} crashed {where}", world.now + RECOVERY_S
-        world.trace.record(world.now, "crash_point", peer, text=f"crash point {self.count}: {self.crash}")
+        world.record("crash_point", peer, text=f"crash point {self.count}: {self.crash}")
         world.injected["kill"] += 1
         world.kill(peer)
         world.start(peer)
@@ -55,8 +55,7 @@ class CrashPoints:
         world = self._world
 
         def has_recovered() -> bool:
-            peers = [host.peer for host in world.live() if host.peer is not None]
-            return world.leader() is not None and all(peer.proctor.trusted(peer.now()) for peer in peers)
+            return world.leader() is not None and all(host.has_lease for host in world.live())
 
         if self._is_recovering:
             self._is_recovering = False

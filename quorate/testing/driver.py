@@ -6,6 +6,7 @@ another one may take its place, as the threads of a web framework's test client 
 
 import math
 from collections.abc import Callable
+from dataclasses import dataclass
 
 from quorate.errors import QuorateError
 from quorate.netsim.world.timeline import periodic
@@ -28,50 +29,31 @@ class WaitLimitError(QuorateError, AssertionError):
     """A client call without a timeout waited for longer than `Cluster.wait_limit`."""
 
 
+@dataclass(eq=False)
 class Driver:
     """Waits in virtual time.
 
-    Args:
-        world: The simulation.
+    Attributes:
         external: Identifies the calling thread.
         crashes: Tells until when the cluster recovers from a crash that the test does not know about.
         workflows: Explains why a wait does not end.
         skipper: Advances the simulation.
-        before: Called before the simulation advances.
-        after: Called after it has advanced.
+        ensure_started: Called before the simulation advances.
+        wait_limit_s: The value of `Cluster.wait_limit`, if the test has set it.
     """
 
-    def __init__(
-        self,
-        world: World,
-        external: ExternalSystems,
-        crashes: CrashPoints,
-        workflows: WorkflowMonitor,
-        skipper: IdleSkipper,
-        before: Callable[[], None],
-        after: Callable[[], None],
-    ) -> None:
-        self.wait_limit_s = WAIT_LIMIT_S
-        self._workflows = workflows
-        self._is_default_limit = True
-        self._world = world
-        self._external = external
-        self._crashes = crashes
-        self._skipper = skipper
-        self._before = before
-        self._after = after
-
-    @property
-    def now(self) -> float:
-        return self._world.now
-
-    def set_wait_limit(self, seconds: float) -> None:
-        self.wait_limit_s, self._is_default_limit = seconds, False
+    world: World
+    external: ExternalSystems
+    crashes: CrashPoints
+    workflows: WorkflowMonitor
+    skipper: IdleSkipper
+    ensure_started: Callable[[], None]
+    wait_limit_s: float | None = None
 
     def wait_up_to_limit(self, condition: Callable[[], bool]) -> bool:
         """Wait until the condition holds, and return False if `Cluster.wait_limit` is reached first."""
-        if self._is_default_limit:
-            return self.wait(condition, MAX_WAIT_S, self.wait_limit_s)
+        if self.wait_limit_s is None:
+            return self.wait(condition, MAX_WAIT_S, WAIT_LIMIT_S)
         return self.wait(condition, self.wait_limit_s)
 
     def wait(
@@ -90,38 +72,34 @@ class Driver:
             unmet_until: See `IdleSkipper.run_until`.
         """
         timeout_s = min(timeout_s, MAX_WAIT_S)
-        context = self._external.handler_context()
-        if context is not None:
-            return self._wait_in_handler(context, condition, self._skipper.limits(timeout_s, busy_timeout_s))
-        with self._external.as_test_thread():
-            self._before()
-            self._workflows.diverged.clear()
-            is_met = self._skipper.run_until(condition, self._skipper.limits(timeout_s, busy_timeout_s), unmet_until)
-            if not is_met and timeout_s and self.now < self._crashes.recovers_at:
-                is_met = self._world.run_until(condition, self._crashes.recovers_at - self.now)
-            self._crashes.await_recovery()
-            self._after()
+        if (context := self.external.handler_context()) is not None:
+            return self._wait_in_handler(context, condition, self.skipper.limits(timeout_s, busy_timeout_s))
+        with self.external.as_test_thread():
+            self.ensure_started()
+            self.workflows.diverged.clear()
+            is_met = self.skipper.run_until(condition, self.skipper.limits(timeout_s, busy_timeout_s), unmet_until)
+            if not is_met and timeout_s and self.world.now < self.crashes.recovers_at:
+                is_met = self.world.run_until(condition, self.crashes.recovers_at - self.world.now)
+            self.crashes.await_recovery()
             return is_met
 
     def _wait_in_handler(self, context: VirtualContext, condition: Callable[[], bool], limits: WaitLimits) -> bool:
         is_waiting = True
 
         def is_over() -> bool:
-            return condition() or self._world.now >= self._skipper.end_of(limits)
+            return condition() or self.world.now >= self.skipper.end_of(limits)
 
         @periodic
         def poll() -> None:
-            if not is_waiting:
-                return
-            if is_over():
-                context.wake()
-            else:
-                self._world.after(POLL_S, poll)
+            if is_waiting and is_over():
+                context.run.wake()
+            elif is_waiting:
+                self.world.after(POLL_S, poll)
 
         if not is_over():
-            self._world.after(POLL_S, poll)
+            self.world.after(POLL_S, poll)
             try:
-                with self._skipper.track_handler_wait(limits):
+                with self.skipper.track_handler_wait(limits):
                     context.notifier.wait_until(is_over, None)
             finally:
                 is_waiting = False
@@ -130,5 +108,5 @@ class Driver:
     def limit_error(self, waited_s: float) -> WaitLimitError:
         return WaitLimitError(
             f"a call without a timeout was still waiting after {waited_s:g} virtual seconds; if it should take "
-            f"that long, pass a timeout or increase cluster.wait_limit{self._workflows.describe_waits()}"
+            f"that long, pass a timeout or increase cluster.wait_limit{self.workflows.describe_waits()}"
         )

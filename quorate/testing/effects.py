@@ -16,7 +16,7 @@ from typing import Any, NamedTuple, ParamSpec, TypeVar
 
 from quorate.errors import QuorateError
 from quorate.netsim.world.world import World
-from quorate.node.handlers.context import NoContextError, current
+from quorate.node.handlers.context import current_or_none
 from quorate.testing.attempt import VirtualContext
 from quorate.testing.crashes import CrashPoints, calling_line
 from quorate.testing.lockstep import WrongThreadError
@@ -74,14 +74,13 @@ class MissingEffectWarning(UserWarning):
 
 
 class ExternalSystems:
-    """Simulates calls from handlers to external services, and reports each side effect to the `record` callback."""
+    """Simulates calls from handlers to external services, and records their side effects."""
 
-    def __init__(self, world: World, crashes: CrashPoints, record: Callable[[Effect], None]) -> None:
+    def __init__(self, world: World, crashes: CrashPoints) -> None:
         self.effects: list[Effect] = []
         self.latency_s = LATENCY_S
         self._world = world
         self._crashes = crashes
-        self._record = record
         self._entropy = world.stream("outside")
         self._thread = threading.get_ident()
         self._turn = threading.RLock()
@@ -98,33 +97,33 @@ class ExternalSystems:
         where = f"the effect {name} at {calling_line()}, in {context.describe()}"
 
         def arrive() -> None:
-            if self._crashes.reach(context.peer, f"before {where}"):
+            if self._crashes.reach(context.run.peer, f"before {where}"):
                 return
-            with self._on_behalf_of(context):
-                try:
-                    result.set_result(function(*args, **kwargs))
-                # Pass every exception on to the caller.
-                except Exception as error:  # noqa: BLE001
-                    result.set_exception(error)
-            self._crashes.reach(context.peer, f"after {where}")
-            self._world.after(self._one_way_latency_s(), context.wake)
+            self._current_caller = context
+            try:
+                result.set_result(function(*args, **kwargs))
+            except Exception as error:  # noqa: BLE001 - the caller receives every exception
+                result.set_exception(error)
+            finally:
+                self._current_caller = None
+            self._crashes.reach(context.run.peer, f"after {where}")
+            self._world.after(self._entropy.between(*self.latency_s), context.run.wake)
 
-        context.check_may_act()
-        self._world.after(self._one_way_latency_s(), arrive)
+        context.run.check_may_act()
+        self._world.after(self._entropy.between(*self.latency_s), arrive)
         context.notifier.wait_until(result.done, None)
         return result.result()
 
     def effect(self, name: str, data: Mapping[str, Any]) -> None:
         """Record a side effect, such as a payment, and run the callbacks that `cluster.when` registered for it."""
         if len(self.effects) >= EFFECTS_MAX:
-            raise TooManyEffectsError(
-                f"cannot record {name!r}: more than {EFFECTS_MAX:,} effects; check for a looping handler"
-            )
+            raise TooManyEffectsError(f"cannot record {name!r} after {EFFECTS_MAX:,} effects; is a handler looping?")
         caller = self._current_caller
-        origin = ("", 0, 0, "") if caller is None else (caller.task, caller.attempt, caller.fence, caller.peer)
+        origin = ("", 0, 0, "") if caller is None else (caller.task, caller.attempt, caller.fence, caller.run.peer)
         effect = Effect(self._world.now, name, dict(data), *origin)
         self.effects.append(effect)
-        self._record(effect)
+        details = " ".join(f"{field}={value!r}" for field, value in data.items())
+        self._world.record("effect", effect.peer, name=name, what=details, task=effect.task, fence=effect.fence)
         for action in (*self._actions.pop(name, ()), *self._actions.pop(None, ())):
             action(effect)
 
@@ -143,21 +142,13 @@ class ExternalSystems:
         If the name looks like a misspelling of a recorded one, raise `UnknownEffectError` instead.
         """
         recorded = sorted({effect.name for effect in self.effects})
-        waiting = self.unmet()
-        for name in waiting:
-            del self._actions[name]  # report each name only once
-        for name in waiting:
-            similar = difflib.get_close_matches(name, recorded, n=1, cutoff=TYPO_SIMILARITY)
-            if similar:
-                raise UnknownEffectError(
-                    f"cluster.when({name!r}, ...): the effect never occurred; did you mean {similar[0]!r}?"
-                )
+        for name in self.unmet():
+            del self._actions[name]  # Each name is reported only once.
+            problem = f"cluster.when({name!r}, ...): the effect never occurred"
+            if similar := difflib.get_close_matches(name, recorded, n=1, cutoff=TYPO_SIMILARITY):
+                raise UnknownEffectError(f"{problem}; did you mean {similar[0]!r}?")
             others = ", ".join(map(repr, recorded)) or "nothing"
-            warnings.warn(
-                f"cluster.when({name!r}, ...): the effect never occurred; recorded effects: {others}",
-                MissingEffectWarning,
-                stacklevel=2,
-            )
+            warnings.warn(f"{problem}; recorded effects: {others}", MissingEffectWarning, stacklevel=2)
 
     def require_test_thread(self, operation: str) -> None:
         """Raise `WrongThreadError` if a handler calls `operation`, which is reserved for the test's own thread."""
@@ -181,11 +172,8 @@ class ExternalSystems:
         """Return the calling handler's context, or None if the caller is not a handler."""
         if threading.get_ident() == self._thread:
             return None
-        try:
-            context = current()
-        except NoContextError:
-            return None
-        if context.workflow is not None and context.workflow.is_in_body:
+        context = current_or_none()
+        if context is not None and context.workflow is not None and context.workflow.is_in_body:
             raise RuntimeError(
                 f"the body of the workflow {context.handler} cannot use a client or an external system, because every "
                 "replay would repeat the call; move it into a @quorate.step or a task"
@@ -206,15 +194,3 @@ class ExternalSystems:
         finally:
             self._thread = previous
             self._turn.release()
-
-    @contextmanager
-    def _on_behalf_of(self, context: VirtualContext) -> Iterator[None]:
-        self._current_caller = context
-        try:
-            yield
-        finally:
-            self._current_caller = None
-
-    def _one_way_latency_s(self) -> float:
-        low, high = self.latency_s
-        return low + (high - low) * self._entropy.random()

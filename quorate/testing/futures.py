@@ -26,9 +26,9 @@ class _Event(threading.Event):
     def wait(self, timeout: float | None = None) -> bool:
         if timeout is not None:
             return self._driver.wait(self.is_set, max(0.0, timeout))
-        started = self._driver.now
+        started = self._driver.world.now
         if not self._driver.wait_up_to_limit(self.is_set):
-            raise self._driver.limit_error(self._driver.now - started)
+            raise self._driver.limit_error(self._driver.world.now - started)
         return True
 
 
@@ -42,8 +42,8 @@ class _AsCompletedEvent(_Event):
             return super().wait()
         if self._deadline is None:
             # Rounding up removes the real time that has already passed, which would make the run irreproducible.
-            self._deadline = self._driver.now + math.ceil(timeout * 10) / 10
-        if not super().wait(self._deadline - self._driver.now):
+            self._deadline = self._driver.world.now + math.ceil(timeout * 10) / 10
+        if not super().wait(self._deadline - self._driver.world.now):
             raise TimeoutError("some futures did not finish in time")
         return True
 

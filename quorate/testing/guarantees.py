@@ -16,18 +16,14 @@ class GuaranteeChecker:
 
     def all_peers_ready(self) -> bool:
         """Return whether every peer is running and has a valid session lease."""
-        peers = [host.peer for host in self._world.hosts.values()]
-        return all(peer is not None and peer.proctor.trusted(peer.now()) for peer in peers)
+        return all(host.has_lease for host in self._world.hosts.values())
 
     def settle(self, timeout_s: float) -> None:
         """Advance time until all replicas converge, and report a violation if they do not."""
         if not self._world.run_until(self._is_settled, timeout_s):
             missing = self._watch.outstanding() or "a peer has no session"
-            raise Violation(
-                "progress",
-                f"the replicas did not converge within {timeout_s:g} s of healing: {missing}",
-                self._world.now,
-            )
+            text = f"the replicas did not converge within {timeout_s:g} s of healing: {missing}"
+            raise Violation("progress", text, self._world.now)
 
     def _is_settled(self) -> bool:
         return self.all_peers_ready() and not self._watch.outstanding()

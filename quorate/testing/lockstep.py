@@ -11,7 +11,7 @@ import ctypes
 import sys
 import threading
 import traceback
-from collections.abc import Callable
+from abc import ABC, abstractmethod
 
 from quorate.errors import QuorateError
 
@@ -35,21 +35,22 @@ class WrongThreadError(QuorateError, RuntimeError):
     """The simulated cluster was used from an unrelated thread, or a handler called a method reserved for the test."""
 
 
-class LockstepThread:
+class LockstepThread(ABC):
     """A handler thread that takes turns with the simulation's thread. The first `resume` call starts it."""
 
-    def __init__(self, name: str, body: Callable[[], None]) -> None:
+    def __init__(self, name: str) -> None:
         self.ended = False
         self.is_dead = False
         """Whether the handler's peer was killed."""
         self.is_abandoned = False
         """Whether the thread could not be stopped because it is blocked outside the simulation, as in `time.sleep`."""
-        self._body = body
-        self._timeout_s = STUCK_TIMEOUT_S
         self._resumed = threading.Semaphore(0)
         self._yielded = threading.Semaphore(0)
         # A handler that never returns must not prevent the interpreter from exiting.
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
+
+    @abstractmethod
+    def run_body(self) -> None: ...
 
     def resume(self) -> None:
         """Run the handler's thread until it yields or ends. Raise `HandlerStuckError` if that takes too long."""
@@ -57,8 +58,8 @@ class LockstepThread:
             self._thread.start()
         else:
             self._resumed.release()
-        if not self._yielded.acquire(timeout=self._timeout_s):
-            raise HandlerStuckError(self._stop())
+        if not self._yielded.acquire(timeout=STUCK_TIMEOUT_S):
+            raise HandlerStuckError(self._interrupt())
         if self.ended:
             self._thread.join()
 
@@ -68,7 +69,7 @@ class LockstepThread:
         if self._thread.ident is not None and not self.ended and not self.is_abandoned:
             self.resume()
 
-    def _stop(self) -> str:
+    def _interrupt(self) -> str:
         """Try to stop a stuck thread, and return an error message with its stack."""
         frame = sys._current_frames().get(self._thread.ident or 0)
         stack = "".join(traceback.format_stack(frame)[-4:]) if frame is not None else ""
@@ -80,36 +81,35 @@ class LockstepThread:
         else:
             self.is_abandoned = True
         return (
-            f"{self._thread.name} ran for {self._timeout_s:g} real seconds without yielding to the "
+            f"{self._thread.name} ran for {STUCK_TIMEOUT_S:g} real seconds without yielding to the "
             "simulation. Use quorate.current().sleep(...) instead of time.sleep(...), and call fakes "
             f"through cluster.call_external(...) instead of doing real I/O. Stack:\n{stack}"
         )
 
     def park(self) -> None:
         """Yield to the simulation until the next `resume`. Raise `PeerDied` if the peer was killed."""
-        self.check_thread()
-        if self.is_dead:
-            raise PeerDied
+        self.check_may_act()
         self._yielded.release()
         self._resumed.acquire()
-        if self.is_dead:
-            raise PeerDied
+        self.check_may_act()
 
     @property
     def is_current(self) -> bool:
         return threading.get_ident() == self._thread.ident
 
-    def check_thread(self) -> None:
-        """Raise `WrongThreadError` unless the caller is running on the handler's own thread."""
+    def check_may_act(self) -> None:
+        """Raise `WrongThreadError` if called from another thread, or `PeerDied` if the handler's peer was killed."""
         if not self.is_current:
             raise WrongThreadError(
                 f"thread {threading.current_thread().name} used the context of {self._thread.name}; in a "
                 "simulated cluster, only the handler's own thread may use it"
             )
+        if self.is_dead:
+            raise PeerDied
 
     def _run(self) -> None:
         try:
-            self._body()
+            self.run_body()
         except PeerDied:
             return
         finally:

@@ -10,7 +10,7 @@ import asyncio
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from contextvars import Context
 from typing import Any, TypeVarTuple
 
@@ -73,8 +73,6 @@ class ProcessLoop(asyncio.BaseEventLoop, ABC):
 
     def close(self) -> None:
         """Cancel all tasks and let them finish now, so that the garbage collector does not run their cleanup later."""
-        if self._is_stopped:
-            return
         self._is_stopped = True
         while tasks := asyncio.all_tasks(self):
             for task in tasks:
@@ -100,7 +98,7 @@ class ProcessLoop(asyncio.BaseEventLoop, ABC):
         if self._is_stopped:
             return
         if self._host is not None and self._host.frozen:
-            self._host.held_inputs.append((lambda _peer: self._step(), self._host.boot_id))
+            self._host.held_inputs.append(lambda _peer: self._step())
             return
         self._is_scheduled = False
         self.run_pending()
@@ -123,13 +121,10 @@ class ProcessLoop(asyncio.BaseEventLoop, ABC):
 def switch_loop(loop: asyncio.AbstractEventLoop | None) -> Iterator[None]:
     """Replace the thread's running loop. If the test is itself a coroutine, this suspends its loop and its task."""
     outer_loop = asyncio._get_running_loop()
-    outer_task = None if outer_loop is None else asyncio.current_task()
-    if outer_loop is not None and outer_task is not None:
-        asyncio._leave_task(outer_loop, outer_task)
-    asyncio._set_running_loop(loop)
-    try:
+    with ExitStack() as stack:
+        if outer_loop is not None and (outer_task := asyncio.current_task()) is not None:
+            asyncio._leave_task(outer_loop, outer_task)
+            stack.callback(asyncio._enter_task, outer_loop, outer_task)
+        asyncio._set_running_loop(loop)
+        stack.callback(asyncio._set_running_loop, outer_loop)
         yield
-    finally:
-        asyncio._set_running_loop(outer_loop)
-        if outer_loop is not None and outer_task is not None:
-            asyncio._enter_task(outer_loop, outer_task)

@@ -11,12 +11,15 @@ Invariants:
 import asyncio
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractContextManager
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
 from multidict import CIMultiDict
 from prometheus_client import CollectorRegistry
 
+from quorate.client.protocol.messages import ClientRequest
 from quorate.consensus.fsm import SeqRange, TaskFilter
 from quorate.netsim.world.failpoints import Killed
 from quorate.netsim.world.host import SimHost
@@ -36,27 +39,27 @@ LATENCY_S = 0.0002
 """One-way latency between a client and a peer."""
 
 
+@dataclass(eq=False)
 class Exchange:
     """The client's view of one HTTP request and its response.
+
+    The client is inside the context `_track_wait()` whenever it waits for the peer.
 
     Attributes:
         status: The response status, or 0 until the headers have arrived.
         headers: The response headers.
-        chunks: The parts of the response body that have arrived and that the client has not consumed yet.
-        is_complete: Whether the whole response has arrived.
-        error: The reason why the connection failed, if it did.
+        close: Closes the connection, which cancels the request's handler if it is still running.
     """
 
-    def __init__(self, on_change: Callable[[], None]) -> None:
-        self.status = 0
-        self.headers: CIMultiDict[str] = CIMultiDict()
-        self.chunks: deque[bytes] = deque()
-        self.is_complete = False
-        self.error: ConnectionError | None = None
-        self.close: Callable[[], None] = lambda: None
-        """Closes the connection, which cancels the request's handler if it is still running."""
-        self._on_change = on_change
-        self._head = b""
+    _track_wait: Callable[[], AbstractContextManager[None]]
+    status: int = 0
+    headers: CIMultiDict[str] = field(default_factory=CIMultiDict)
+    close: Callable[[], None] = lambda: None
+    _head: bytes = b""
+    _chunks: deque[bytes] = field(default_factory=deque)
+    _is_complete: bool = False
+    _error: ConnectionError | None = None
+    _changed: asyncio.Event = field(default_factory=asyncio.Event)
 
     def on_data(self, data: bytes) -> None:
         if not self.status:
@@ -68,14 +71,26 @@ class Exchange:
             self.status = int(status_line.split()[1])
             self.headers.extend((name, value.strip()) for name, _, value in (line.partition(":") for line in lines))
         if data:
-            self.chunks.append(data)
-        self._on_change()
+            self._chunks.append(data)
+        self._changed.set()
 
     def on_end(self, error: ConnectionError | None) -> None:
         if error is None and not self.status:
             error = ConnectionResetError("the peer closed the connection without a response")
-        self.is_complete, self.error = error is None, error
-        self._on_change()
+        self._is_complete, self._error = error is None, error
+        self._changed.set()
+
+    async def wait_until(self, condition: Callable[[], object]) -> None:
+        while not condition():
+            if self._error is not None:
+                raise self._error
+            self._changed.clear()
+            with self._track_wait():
+                await self._changed.wait()
+
+    async def read(self) -> bytes:
+        await self.wait_until(lambda: self._chunks or self._is_complete)
+        return self._chunks.popleft() if self._chunks else b""
 
 
 class SimulatedServers:
@@ -88,25 +103,15 @@ class SimulatedServers:
         self._servers: dict[str, _PeerServer] = {}
         world.stop_watchers.append(self._on_stop)
 
-    def send(
-        self,
-        peer: str,
-        method: str,
-        target: str,
-        headers: Mapping[str, str],
-        body: bytes,
-        on_change: Callable[[], None],
-    ) -> Exchange:
-        """Send a request on a new connection. `on_change` is called whenever the returned exchange changes."""
-        fields = {**headers, "Host": "localhost", "Content-Length": len(body)}
+    def send(self, peer: str, request: ClientRequest, exchange: Exchange) -> None:
+        """Send a request on a new connection."""
+        fields = {**request.headers, "Host": "localhost", "Content-Length": len(request.body)}
         lines = "".join(f"{name}: {value}\r\n" for name, value in fields.items())
         # An HTTP/1.0 response has no chunked encoding, and it ends when the connection closes.
-        data = f"{method} {target} HTTP/1.0\r\n{lines}\r\n".encode() + body
-        exchange = Exchange(on_change)
+        data = f"{request.method} {request.target} HTTP/1.0\r\n{lines}\r\n".encode() + request.body
         transport = _ServerTransport(self._world, exchange)
-        exchange.close = partial(self._world.after, LATENCY_S, transport.on_client_closed)
+        exchange.close = transport.on_client_closed
         self._world.after(LATENCY_S, self._connect, self._world.hosts[peer], transport, data)
-        return exchange
 
     def close(self) -> None:
         while self._servers:
@@ -121,8 +126,7 @@ class SimulatedServers:
         self._servers[host.id].accept(transport, data)
 
     def _on_stop(self, host: SimHost) -> None:
-        server = self._servers.pop(host.id, None)
-        if server is not None:
+        if server := self._servers.pop(host.id, None):
             server.stop()
 
 
@@ -139,14 +143,13 @@ class _PeerServer:
     """The HTTP server of one peer process."""
 
     def __init__(self, world: World, host: SimHost, declarations: Mapping[str, Declaration]) -> None:
-        assert host.peer is not None
         self._world = world
         self._host = host
         self._loop = _ServerLoop(world, host)
         self._transports: dict[_ServerTransport, None] = {}
         with switch_loop(self._loop):
             self._http = create_server(
-                host.peer,
+                host.live_peer,
                 HttpSettings(handlers=declarations, tokens={hash_token(TOKEN): PRINCIPAL}),
                 self._list_history,
                 wake=self._wake,
@@ -221,7 +224,8 @@ class _ServerTransport(asyncio.Transport):
         self.end(ConnectionResetError("the peer reset the connection"))
 
     def on_client_closed(self) -> None:
-        self.end(ConnectionAbortedError("the client closed the connection"))
+        if not self._is_closing:
+            self._world.after(LATENCY_S, self.end, ConnectionAbortedError("the client closed the connection"))
 
     def is_closing(self) -> bool:
         return self._is_closing

@@ -12,20 +12,8 @@ ID_SUFFIX_LENGTH = 4
 GENERATED_KEY_PREFIX = "auto-"
 
 TASK_EVENTS = frozenset({"attempt", "attempt_over", "crash_point", "effect", "submit"})
-SHOWN_EVENTS = TASK_EVENTS | {
-    "fault",
-    "fault_over",
-    "freeze",
-    "heal",
-    "kill",
-    "killed_at",
-    "power",
-    "start",
-    "thaw",
-    "truncated",
-    "violation",
-    "wipe",
-}
+FAULT_EVENTS = {"fault", "fault_over", "freeze", "heal", "kill", "killed_at", "power", "start", "thaw", "wipe"}
+SHOWN_EVENTS = TASK_EVENTS | FAULT_EVENTS | {"truncated", "violation"}
 
 
 def format_transcript(events: Sequence[TraceEvent]) -> str:

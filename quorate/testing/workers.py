@@ -9,6 +9,7 @@ Invariants:
 
 import contextvars
 from collections.abc import Callable
+from dataclasses import dataclass, field
 from functools import partial
 
 from msgspec.structs import replace
@@ -16,10 +17,8 @@ from msgspec.structs import replace
 from quorate.consensus.protocol.handler_rpc import AwaitGrant, ReadJournal, RpcRequest, RpcResponse
 from quorate.conversion.blobs import VALUE_MAX_BYTES
 from quorate.netsim.world.clock import ContinuousClock
-from quorate.netsim.world.cluster import AttemptCallback
-from quorate.netsim.world.host import SimHost
-from quorate.netsim.world.workers import SLOTS, WorkObserver
-from quorate.netsim.world.world import World
+from quorate.netsim.world.cluster import SimProcess
+from quorate.netsim.world.workers import SLOTS
 from quorate.node.handlers.registry import HandlerRegistry
 from quorate.node.workers.interruption import CLEANUP_S, find_threads, format_stack, grace_s, timeout_error
 from quorate.node.workers.invocation import copy_variables, invoke_handler
@@ -34,70 +33,36 @@ from quorate.testing.workflows import WorkflowMonitor, describe_wait
 
 START_S = (0.0001, 0.003)
 """Minimum and maximum virtual seconds between assigning an attempt to a worker and starting its handler."""
-STEP_S = (0.00001, 0.0002)
-"""Minimum and maximum virtual seconds that pass each time a handler yields to the simulation."""
 
 
+@dataclass(eq=False)
 class LockstepWorkers:
-    """The worker pool of a simulated peer. A restarted peer gets a new one."""
+    """The worker pool of a simulated peer. A restarted peer gets a new one.
 
-    def __init__(
-        self,
-        world: World,
-        host: SimHost,
-        registry: HandlerRegistry,
-        done: AttemptCallback,
-        observer: WorkObserver,
-        variables: contextvars.Context,
-        crashes: CrashPoints,
-        workflows: WorkflowMonitor,
-    ) -> None:
-        self.runs: dict[tuple[TaskId, int], VirtualAttempt] = {}
-        """Attempts whose threads may still be running, even if an outcome such as a timeout was already reported."""
-        self.pending_requests = 0
-        """The number of unanswered requests from handlers to the peer, other than long polls for a lock."""
-        self._world = world
-        self._host = host
-        self._incarnation = host.boot_id
-        self._registry = registry
-        self._done = done
-        self._observer = observer
-        self._entropy = world.stream(f"work {host.id} {host.boot_id}")
-        self._variables = variables
-        self._crashes = crashes
-        self._workflows = workflows
+    Attributes:
+        runs: Attempts whose threads may still be running, even if an outcome such as a timeout was already reported.
+        pending_requests: The number of unanswered requests from handlers to the peer, other than long polls for a lock.
+    """
 
-    @property
-    def is_over(self) -> bool:
-        """Whether the peer process has died."""
-        return self._host.boot_id != self._incarnation
+    process: SimProcess
+    registry: HandlerRegistry
+    variables: contextvars.Context
+    crashes: CrashPoints
+    workflows: WorkflowMonitor
+    runs: dict[tuple[TaskId, int], "_Run"] = field(default_factory=dict)
+    pending_requests: int = 0
 
     def start(self, attempt: Attempt) -> None:
-        handler = self._registry.get(attempt.handler, attempt.version)
-        if handler is None:
+        if (handler := self.registry.get(attempt.handler, attempt.version)) is not None:
+            self.process.on_start(attempt)
+            self.runs[attempt.task, attempt.fence] = _Run(self, attempt, handler)
+        else:
             error = TaskError("UnknownHandler", f"the cluster fixture has no handler {attempt.handler!r}; register it")
-            self._world.after(0.0, self._deliver, attempt, Failed(error))
-            return
-        clock = ContinuousClock(self._host.clock)
-        run = VirtualAttempt(
-            attempt,
-            self._host.id,
-            clock,
-            partial(self._body, handler),
-            self._wake_after,
-            self._step_s,
-            self._send_request,
-        )
-        self.runs[(attempt.task, attempt.fence)] = run
-        self._observer.on_start(attempt)
-        self._wake_after(run, self._between(START_S))
-        if attempt.timeout_ms:
-            self._world.after(self._world_s(attempt.timeout_ms / 1000), self._when_awake, self._stop, run)
+            self.process.world.after(0.0, self.report, attempt, Failed(error))
 
     def cancel(self, task: TaskId, fence: int) -> None:
-        run = self.runs.get((task, fence))
-        if run is not None:
-            self._stop(run, "cancelled")
+        if run := self.runs.get((task, fence)):
+            run.stop("cancelled")
 
     def slots_for(self, _handler: str) -> int:
         return SLOTS
@@ -112,140 +77,131 @@ class LockstepWorkers:
     def kill_all(self) -> None:
         """Stop every running handler with `PeerDied`. Raise `HandlerStuckError` if one does not stop."""
         while self.runs:
-            _, run = self.runs.popitem()
-            run.thread.kill()
+            self.runs.popitem()[1].kill()
 
-    def _wake_after(self, run: VirtualAttempt, delay_s: float) -> None:
-        self._world.after(self._world_s(delay_s), self._resume, run, run.pause_count)
+    def report(self, attempt: Attempt, outcome: AttemptOutcome) -> None:
+        if self.process.is_running:
+            self.process.on_finish(attempt, _describe_outcome(outcome), outcome)
+            self.workflows.record(attempt, outcome)
 
-    def _world_s(self, local_s: float) -> float:
-        """Convert a duration on this host's drifting clock to simulation time."""
+
+class _Run(VirtualAttempt):
+    _outcome: AttemptOutcome | None = None
+    _timeout: Failed | None = None
+    """The failure of an attempt that has timed out, which replaces the handler's own outcome."""
+    _journal_length = 0
+    """The length of a workflow's journal when the attempt first read it."""
+
+    def __init__(self, pool: LockstepWorkers, attempt: Attempt, handler: Handler) -> None:
+        self._pool, self._handler = pool, handler
+        self._process, self._world, self._host = pool.process, pool.process.world, pool.process.host
+        super().__init__(attempt, self._host.id, ContinuousClock(self._host.clock))
+        self.resume_after(0.0, START_S)
+        if attempt.timeout_ms:
+            self._after(attempt.timeout_ms / 1000, partial(self.stop, "timeout"))
+
+    def resume_after(self, delay_s: float, at_least_s: tuple[float, float] | None = None) -> None:
+        minimum_s = 0.0 if at_least_s is None else self._process.work_rng.between(*at_least_s)
+        self._after(max(delay_s, minimum_s), partial(self._continue, self.pause_count))
+
+    def _after(self, local_s: float, action: Callable[[], None]) -> None:
+        """Act after a duration on this host's drifting clock, or after a freeze, unless the attempt has ended."""
         clock = self._host.clock
-        return clock.world_time(clock.monotonic() + local_s) - self._world.now
+        self._world.after(clock.world_time(clock.monotonic() + local_s) - self._world.now, self._when_awake, action)
 
-    def _resume(self, run: VirtualAttempt, number: int) -> None:
-        if run.pause_count != number or run.thread.ended:
+    @property
+    def _is_running(self) -> bool:
+        return (self.attempt.task, self.attempt.fence) in self._pool.runs
+
+    def _when_awake(self, action: Callable[[], None]) -> None:
+        if self._is_running and self._host.frozen:
+            self._host.held_inputs.append(lambda _peer: self._when_awake(action))
+        elif self._is_running:
+            action()
+
+    def _continue(self, pause: int) -> None:
+        if pause != self.pause_count or self.ended:
             return
-        if self.is_over:
-            self.kill_all()
-        elif self._host.frozen:
-            self._host.held_inputs.append((lambda _peer: self._resume(run, number), self._incarnation))
-        else:
-            self._run(run)
+        if not self.has_started and (reason := self.context.find_stop_reason()):
+            self._finish(Returned(reason))
+            return
+        self.has_started = True
+        self.resume()
+        if self._outcome is not None:
+            self._finish(self._outcome)
 
-    def _run(self, run: VirtualAttempt) -> None:
-        if not run.has_started:
-            run.has_started = True
-            stop = run.context.find_stop_reason()
-            if stop:
-                self._finish(run, Returned(stop))
-                return
-        run.thread.resume()
-        if run.thread.ended and run.outcome is not None:
-            self._finish(run, run.outcome)
-
-    def _body(self, handler: Handler, run: VirtualAttempt) -> None:
-        run.context.started_at = run.clock.monotonic()
-        run.context.blob_files = self._host.blobs
-        run.context.hooks = self._registry.hooks
-        run.context.find_handler = self._registry.get
+    def run_body(self) -> None:
+        context, registry, handler = self.context, self._pool.registry, self._handler
+        context.started_at, context.blob_files = self.clock.monotonic(), self._host.blobs
+        context.hooks, context.find_handler = registry.hooks, registry.get
         if handler.is_workflow:  # As in a real worker, a replay must not repeat any output.
             capture_log_records()
             copy_printed_lines()
-        run.outcome = copy_variables(self._variables).run(
-            invoke_workflow if handler.is_workflow else invoke_handler,
-            handler,
-            run.attempt,
-            run.context,
-            VALUE_MAX_BYTES,
+        invoke = invoke_workflow if handler.is_workflow else invoke_handler
+        self._outcome = copy_variables(self._pool.variables).run(
+            invoke, handler, self.attempt, context, VALUE_MAX_BYTES
         )
 
-    def _finish(self, run: VirtualAttempt, outcome: AttemptOutcome) -> None:
-        self.runs.pop((run.attempt.task, run.attempt.fence), None)
-        outcome = run.timeout or outcome
-        where = f"the commit of the outcome [{_describe_outcome(outcome)}] of {run.context.describe()}"
+    def _finish(self, outcome: AttemptOutcome) -> None:
+        self._pool.runs.pop((self.attempt.task, self.attempt.fence), None)
+        outcome = self._timeout or outcome
+        where = f"the commit of the outcome [{_describe_outcome(outcome)}] of {self.context.describe()}"
         if not self._crashes_at(f"before {where}"):
-            self._crashes.expect_commit(self._host, run.attempt, where)
-            self._deliver(run.attempt, outcome)
+            self._pool.crashes.expect_commit(self._host, self.attempt, where)
+            self._pool.report(self.attempt, outcome)
 
     def _crashes_at(self, where: str) -> bool:
         """Pass a crash point, and return whether this peer process has died."""
-        return self.is_over or self._crashes.reach(self._host.id, where)
+        return not self._process.is_running or self._pool.crashes.reach(self.peer, where)
 
-    def _is_running(self, run: VirtualAttempt) -> bool:
-        return not self.is_over and (run.attempt.task, run.attempt.fence) in self.runs
-
-    def _when_awake(self, action: Callable[[VirtualAttempt], None], run: VirtualAttempt) -> None:
-        if self._is_running(run) and self._host.frozen:
-            self._host.held_inputs.append((lambda _peer: self._when_awake(action, run), self._incarnation))
-        elif self._is_running(run):
-            action(run)
-
-    def _stop(self, run: VirtualAttempt, reason: str = "timeout") -> None:
-        if run.context.cancelled.reason:
+    def stop(self, reason: str) -> None:
+        if self.context.cancelled.reason:
             return
-        stack = format_stack(next(iter(find_threads(run.context).values()), []))
+        stack = format_stack(next(iter(find_threads(self.context).values()), []))
         if reason == "timeout":
-            run.timeout = Failed(timeout_error(run.attempt, stack), run.attempt.timeout_ms)
-        run.stopped_at = run.clock.monotonic()
-        run.context.cancelled.set(reason)
-        self._world.after(0.0, self._report_stopping, run, Stopping(stack, run.timeout))
-        self._world.after(self._world_s(grace_s(run.context) + CLEANUP_S), self._when_awake, self._kill, run)
+            self._timeout = Failed(timeout_error(self.attempt, stack), self.attempt.timeout_ms)
+        self.stopped_at = self.clock.monotonic()
+        self.context.cancelled.set(reason)
+        self._after(0.0, partial(self._process.on_stopping, self.attempt, Stopping(stack, self._timeout)))
+        self._after(grace_s(self.context) + CLEANUP_S, self._replace_worker)
 
-    def _report_stopping(self, run: VirtualAttempt, report: Stopping) -> None:
-        if self._is_running(run):
-            self._done(run.attempt.task, run.attempt.fence, report)
+    def _replace_worker(self) -> None:
+        """End a stuck handler, as a real peer does."""
+        self.kill()
+        self._finish(Returned(self.context.cancelled.reason))
 
-    def _kill(self, run: VirtualAttempt) -> None:
-        """End a stuck handler, as a real peer does by replacing its worker."""
-        run.thread.kill()
-        self._finish(run, Returned(run.context.cancelled.reason))
-
-    def _deliver(self, attempt: Attempt, outcome: AttemptOutcome) -> None:
-        if self.is_over:
-            return
-        self._observer.on_finish(attempt, _describe_outcome(outcome))
-        self._done(attempt.task, attempt.fence, outcome)
-        self._workflows.record(attempt, outcome)
-
-    def _send_request(self, run: VirtualAttempt, request: RpcRequest, reply: Callable[[RpcResponse], None]) -> None:
+    def send_request(self, request: RpcRequest, reply: Callable[[RpcResponse], None]) -> None:
         """Deliver a handler's request to its peer in the next simulation step.
 
         The request waits while the peer is frozen, and is dropped if the peer has crashed.
         """
-        if not run.thread.is_current:  # A thread of the handler cannot wait for a simulation step.
-            self._observer.call_peer(request, reply)
+        pool = self._pool
+        if not self.is_current:  # A thread of the handler cannot wait for a simulation step.
+            self._process.call_peer(request, reply)
             return
-        if isinstance(request, ReadJournal) and self._workflows.should_replay(run.journal_length, request.start):
+        if isinstance(request, ReadJournal) and pool.workflows.should_replay(self._journal_length, request.start):
             request = replace(request, wait_ms=0)
         is_counted = not isinstance(request, AwaitGrant)
-        self.pending_requests += is_counted
-        write = self._crashes.describe_write(request)
-        where = write and f"{write} of {run.context.describe()}"
+        pool.pending_requests += is_counted
+        write = pool.crashes.describe_write(request)
+        where = write and f"{write} of {self.context.describe()}"
 
         def on_response(response: RpcResponse) -> None:
-            self.pending_requests -= is_counted
+            pool.pending_requests -= is_counted
             if isinstance(response, JournalPage):
-                run.journal_length = run.journal_length or response.length
-                if self._workflows.should_replay(run.journal_length, response.length):
+                self._journal_length = self._journal_length or response.length
+                if pool.workflows.should_replay(self._journal_length, response.length):
                     response = replace(response, should_suspend=True)
             reply(response)
             if where:  # This runs within a step of the peer, which cannot crash until that step ends.
                 self._world.after(0.0, self._crashes_at, f"after {where}")
-            run.wake()
+            self.wake()
 
         def send() -> None:
-            if not (self._crashes_at(f"before {where}") if where else self.is_over):
-                self._observer.call_peer(request, on_response)
+            if not (where and self._crashes_at(f"before {where}")):
+                self._process.call_peer(request, on_response)
 
         self._world.after(0.0, send)
-
-    def _step_s(self) -> float:
-        return self._between(STEP_S)
-
-    def _between(self, bounds: tuple[float, float]) -> float:
-        low, high = bounds
-        return low + (high - low) * self._entropy.random()
 
 
 def _describe_outcome(outcome: AttemptOutcome) -> str:

@@ -173,12 +173,15 @@ class ForgedCluster:
         hints = self.hints()
         for command in commands:
             message = messages.Forward([msgspec.Raw(encode(self.operation(command, hints)))], reserved=False)
-            self.world.deliver(self.sender, self.victim_id, codec.encode_message(message))
+            self._deliver(codec.encode_message(message))
         self.run(0.02)
 
     def deliver(self, frame: bytes, then_s: float = 0.02) -> None:
-        self.world.deliver(self.sender, self.victim_id, frame)
+        self._deliver(frame)
         self.run(then_s)
+
+    def _deliver(self, frame: bytes) -> None:
+        self.world.deliver_input(self.world.hosts[self.victim_id], lambda peer: peer.on_frame(self.sender, frame))
 
     def handshake(self, payload: bytes) -> None:
         try:

@@ -4,6 +4,9 @@ from collections.abc import Callable
 
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import Done, Outcome
+from quorate.netsim.runner.play import RunResult, play
+from quorate.netsim.runner.profiles import Profile
+from quorate.netsim.runner.swarm import generate_scenario
 from quorate.netsim.world.workers import SimWorkers
 from quorate.netsim.world.world import World
 from quorate.scheduling.model.task import NewTask, State, TaskId
@@ -112,3 +115,11 @@ def workers_of(world: World, peer_id: str) -> SimWorkers:
     work = world.hosts[peer_id].work
     assert isinstance(work, SimWorkers), f"{peer_id} is not running"
     return work
+
+
+def run(seed: int, profile: Profile) -> RunResult:
+    """Generate a scenario from a seed and run it. Raises `Violation` if a check fails."""
+    result = play(generate_scenario(seed, profile))
+    if result.violation is not None:
+        raise result.violation
+    return result

@@ -11,8 +11,8 @@ import pytest
 
 from quorate.consensus.protocol.rejections import MESSAGES
 from quorate.netsim.checkers import attempts, deadlines
-from quorate.netsim.workload.clients import PERMANENT_REJECTIONS
-from quorate.netsim.workload.coordination.requester import TRANSIENT_REJECTIONS
+from quorate.netsim.workload.coordination.base import TRANSIENT_REJECTIONS
+from quorate.netsim.workload.tasks import PERMANENT_REJECTIONS
 
 pytestmark = pytest.mark.slow
 

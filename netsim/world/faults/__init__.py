@@ -1,7 +1,7 @@
-"""Fault injection, with one class for each kind of fault.
+"""Fault injection, with one function for each kind of fault.
 
 Invariants:
-- Injecting a fault returns a function that ends it. The effect of overlapping faults lasts until all of them have
+- A fault registers how to undo each change that it makes. The effect of overlapping faults lasts until all of them have
   ended.
 - Each fault has its own random number generator, derived from its time, kind and targets.
 """

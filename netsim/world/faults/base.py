@@ -1,105 +1,123 @@
-"""The base class of all fault kinds, and the resolution of roles such as `leader` to peer IDs."""
+"""A fault in progress, and the resolution of roles such as `leader` to peer IDs."""
 
-from abc import ABC, abstractmethod
-from collections.abc import Callable
-from typing import ClassVar
+from collections.abc import Callable, Container
+from functools import partial
+from typing import Any, Self, TypeVar
 
+from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.ports import PeerId
 from quorate.netsim.scenario.scenario import Fault
-from quorate.netsim.world.clock import SeededEntropy
+from quorate.netsim.scenario.streams import FAULT_STREAMS
 from quorate.netsim.world.cluster import SimCluster
+from quorate.netsim.world.network import SimLink
 
-EndFault = Callable[[], None]
+T = TypeVar("T")
 
 
-class FaultKind(ABC):
-    """A kind of fault. The class attributes declare which `Fault` fields it uses.
+class InjectedFault:
+    """A fault that has been injected into a simulated cluster.
+
+    It ends when its `with` block exits, its duration elapses, `end` is called, or the cluster is healed.
+    """
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+        self.is_over = False
+        """Whether the fault has ended."""
+        self._undo: list[Callable[[], object]] = []
+
+    def end(self) -> None:
+        """End the fault now. Further calls do nothing."""
+        self.is_over = True
+        while self._undo:
+            self._undo.pop(0)()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_error: object) -> None:
+        self.end()
+
+    def __repr__(self) -> str:
+        return f"<{self.name}{', over' if self.is_over else ''}>"
+
+
+class ActiveFault(InjectedFault):
+    """One injection of a fault, as the function that implements it sees it.
 
     Attributes:
-        counted_when_triggered: The fault is counted when it takes effect instead of when it is injected.
-        bounds: The minimum and maximum of a numeric `amount`.
-        choices: The allowed values of a string `amount`.
-        needs_amount: `amount` has no default.
-        has_other_side: The fault uses `to`.
-        is_cluster_wide: The fault ignores `on`.
-        has_duration: The fault uses `for_s`.
+        targets: The peers in `Fault.on` when the fault started. The default is all peers.
+        other_side: The peers in `Fault.to` that are not targets. The default is all other peers.
+        took_effect: Whether the fault found anything to act on. `on_end` sets it, and so must a fault with no undo.
+        down: The peers that this fault keeps from restarting.
     """
 
-    counted_when_triggered: ClassVar[bool] = False
-    bounds: ClassVar[tuple[float, float] | None] = None
-    choices: ClassVar[frozenset[str]] = frozenset()
-    needs_amount: ClassVar[bool] = False
-    has_other_side: ClassVar[bool] = False
-    is_cluster_wide: ClassVar[bool] = False
-    has_duration: ClassVar[bool] = True
+    def __init__(self, world: SimCluster, spec: Fault, number: int) -> None:
+        super().__init__(f"{spec.do} of {', '.join(spec.on)}")
+        self.world = world
+        self.spec = spec
+        label = FAULT_STREAMS.get(spec.do, spec.do)
+        self.rng = world.stream(f"fault {spec.at!r} {label} {','.join(spec.on)} {','.join(spec.to)}")
+        self.targets = resolve_peers(world, spec.on or ("all",))
+        self.hosts = [world.hosts[peer] for peer in self.targets]
+        named = resolve_peers(world, spec.to or ("others",), self.targets)
+        self.other_side = [peer for peer in named if peer not in self.targets]
+        self.took_effect = False
+        self.down: list[PeerId] = []
+        self._number = number
+        self._undo.append(partial(self.trace, "fault_over"))
 
-    def __init__(self, fault: Fault, rng: SeededEntropy) -> None:
-        self.fault = fault
-        self.rng = rng
+    def links(self) -> list[SimLink]:
+        """Return the links from the targets to the other side."""
+        return [self.world.network.links[a, b] for a in self.targets for b in self.other_side]
 
-    @abstractmethod
-    def inject(self, world: SimCluster) -> EndFault | None:
-        """Apply the fault and return a function that ends it, or None if the fault had no target."""
-
-    def targets(self, world: SimCluster) -> list[PeerId]:
-        """Return the peers that the fault targets (`Fault.on`), resolving roles such as `leader`.
-
-        Defaults to all peers.
-        """
-        return resolve_peers(world, self.fault.on, []) if self.fault.on else list(world.ids)
-
-    def other_side(self, world: SimCluster) -> list[PeerId]:
-        """Return the peers on the other side of a network fault (`Fault.to`). Defaults to all that are not targets."""
-        targets = self.targets(world)
-        return [peer for peer in resolve_peers(world, self.fault.to or ("others",), targets) if peer not in targets]
-
-    @classmethod
-    def check_amount(cls, amount: float | str | None) -> str:
-        """Describe the expected amount if `amount` is invalid. Otherwise return an empty string."""
-        if isinstance(amount, str):
-            is_valid = amount in cls.choices
-        elif amount is None:
-            is_valid = not cls.needs_amount
-        else:
-            is_valid = cls.bounds is not None and cls.bounds[0] <= amount <= cls.bounds[1]
-        if is_valid:
-            return ""
-        if cls.bounds is not None:
-            return f"a number from {cls.bounds[0]:g} to {cls.bounds[1]:g}"
-        return f"one of {', '.join(sorted(cls.choices))}" if cls.choices else "none"
+    def live_peers(self) -> list[Peer]:
+        return [peer for peer in self.world.live_peers() if peer.id in self.targets]
 
     def amount_or(self, default: float) -> float:
-        return float(self.fault.amount) if isinstance(self.fault.amount, int | float) else default
+        return float(self.spec.amount) if isinstance(self.spec.amount, int | float) else default
 
     def duration_or(self, default: float) -> float:
-        return default if self.fault.for_s is None else self.fault.for_s
+        return default if self.spec.for_s is None else self.spec.for_s
+
+    def on_end(self, undo: Callable[..., object], *args: Any) -> None:
+        """Call a function when the fault ends. The functions are called in the order of their registration."""
+        self.took_effect = True
+        self._undo.append(partial(undo, *args))
+
+    def add(self, effects: list[T], effect: T) -> None:
+        """Keep an item in a list until the fault ends."""
+        effects.append(effect)
+        self.on_end(effects.remove, effect)
+
+    def keep_down(self, peer: PeerId) -> None:
+        """Prevent the restart of a peer until `restart` is called or the fault ends."""
+        self.world.keep_down(peer)
+        self.down.append(peer)
+        self.on_end(self.restart, peer)
+
+    def restart(self, peer: PeerId) -> None:
+        if peer in self.down:
+            self.down.remove(peer)
+            self.world.allow_restart(peer)
+
+    def trace(self, event: str) -> None:
+        spec = self.spec
+        optional = {"on": ", ".join(spec.on), "to": ", ".join(spec.to), "amount": spec.amount, "when": spec.when}
+        fields = {name: value for name, value in optional.items() if value is not None and value != ""}
+        self.world.record(event, "", n=self._number, do=spec.do, **fields)
 
 
-def resolve_peers(world: SimCluster, names: tuple[str, ...], targets: list[PeerId]) -> list[PeerId]:
+def resolve_peers(world: SimCluster, names: tuple[str, ...], targets: Container[PeerId] = ()) -> list[PeerId]:
     """Convert peer IDs and role names, such as `leader`, to a sorted list of distinct peer IDs.
 
-    The role name `others` selects all peers that are not in `targets`.
+    The role `follower` selects one running peer, and `others` all peers that are not in `targets`.
     """
-    found: set[PeerId] = set()
-    for name in names:
-        if name in ("leader", "follower"):
-            found.update(_with_role(world, name))
-        elif name == "all":
-            found.update(world.ids)
-        elif name == "others":
-            found.update(peer for peer in world.ids if peer not in targets)
-        else:
-            found.add(name)
-    return [peer for peer in world.ids if peer in found]
-
-
-def _with_role(world: SimCluster, role: str) -> list[PeerId]:
-    """Return a list with one running peer that has the given role (leader or follower), or an empty list."""
     leader = world.leader()
-    if role == "leader":
-        return [] if leader is None else [leader.id]
-    return [host.id for host in world.live() if leader is None or host.id != leader.id][:1]
-
-
-def nothing_to_undo() -> None:
-    """Do nothing. This is the cleanup function for faults that have no lasting effect."""
+    roles = {
+        "leader": [] if leader is None else [leader.id],
+        "follower": [peer.id for peer in world.live_peers() if peer is not leader][:1],
+        "all": list(world.ids),
+        "others": [peer for peer in world.ids if peer not in targets],
+    }
+    return [peer for peer in world.ids if any(peer in roles.get(name, [name]) for name in names)]

@@ -1,6 +1,5 @@
 """Disk faults, including those that use a copy of a data directory, as a hypervisor's snapshots and clones do."""
 
-from collections.abc import Callable
 from copy import deepcopy
 
 from msgspec.structs import replace
@@ -9,164 +8,88 @@ from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.failpoints import NO_FAILPOINTS
 from quorate.consensus.protocol.messages import Hello
 from quorate.consensus.protocol.ports import PeerId
-from quorate.netsim.world.cluster import Rollback, SimCluster
+from quorate.netsim.world.cluster import Rollback
 from quorate.netsim.world.disk import SimDisk
-from quorate.netsim.world.faults.base import EndFault, FaultKind
+from quorate.netsim.world.faults.base import ActiveFault
 from quorate.netsim.world.history import SimHistory
 from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.peer_config import create_peer
-
-MAX_BITS = 10_000.0
-MAX_FLUSH_DELAY_S = 600.0
-
-
-class Wipe(FaultKind):
-    """Replaces a peer's disk with an empty one and restarts it after `for_s`.
-
-    The fault is skipped unless the cluster can tolerate losing the disk (`SimCluster.may_lose_disk`).
-    """
-
-    def inject(self, world: SimCluster) -> EndFault | None:
-        peers = self.targets(world)[:1]
-        if not peers or not world.may_lose_disk(peers[0]):
-            return None
-        world.keep_down(peers[0])
-        world.wipe(peers[0])
-        return lambda: world.allow_restart(peers[0])
-
-
-class BitRot(FaultKind):
-    """Kills a peer, flips `amount` bits (default 3) in one of its files, and restarts it after `for_s` seconds.
-
-    The fault is skipped unless the cluster can tolerate losing that peer's data (`SimCluster.may_lose_disk`).
-    """
-
-    bounds = (1.0, MAX_BITS)
-
-    def inject(self, world: SimCluster) -> EndFault | None:
-        peers = self.targets(world)[:1]
-        if not peers or not world.may_lose_disk(peers[0]):
-            return None
-        host = world.hosts[peers[0]]
-        world.keep_down(host.id)
-        world.kill(host.id)
-        host.disk.flip_bits(self.rng, int(self.amount_or(3.0)))
-        return lambda: world.allow_restart(host.id)
-
-
-class DiskSlow(FaultKind):
-    """Adds `amount` seconds (default 0.05) to every flush."""
-
-    bounds = (0.0, MAX_FLUSH_DELAY_S)
-
-    def inject(self, world: SimCluster) -> EndFault | None:
-        added = self.amount_or(0.05)
-        disks = [world.hosts[peer].disk for peer in self.targets(world)]
-        for disk in disks:
-            disk.added_s.append(added)
-
-        def restore() -> None:
-            for disk in disks:
-                disk.added_s.remove(added)
-
-        return restore if disks else None
-
-
-class DiskHang(FaultKind):
-    """Keeps flushes from completing until the fault ends. With `amount: history`, only the task history hangs."""
-
-    choices = frozenset(("all", "history"))
-
-    def inject(self, world: SimCluster) -> EndFault | None:
-        hosts = [world.hosts[peer] for peer in self.targets(world)]
-
-        def add_hangs(count: int) -> None:
-            for host in hosts:
-                host.history.hangs += count
-                host.disk.hangs += 0 if self.fault.amount == "history" else count
-
-        add_hangs(1)
-        return (lambda: add_hangs(-1)) if hosts else None
-
-
-class DiskError(FaultKind):
-    """Fails the next flush with EIO, which stops the peer. It restarts with a healthy disk after `for_s`."""
-
-    def inject(self, world: SimCluster) -> EndFault | None:
-        live = {host.id for host in world.live()}
-        hosts = [world.hosts[peer] for peer in self.targets(world) if peer in live]
-        for host in hosts:
-            world.keep_down(host.id)
-            host.disk.fail_next = "EIO"
-
-        def restore() -> None:
-            for host in hosts:
-                host.disk.fail_next = None
-                world.allow_restart(host.id)
-
-        return restore if hosts else None
-
-
-class DiskFull(FaultKind):
-    """Simulates a full disk in one of two modes, which the fault's `amount` field selects.
-
-    In the mode `floor` (the default), the disk reports less free space than the peer requires, so the peer rejects
-    submissions but keeps running. In the mode `enospc`, creating a file also fails, which stops the peer.
-    """
-
-    choices = frozenset(("floor", "enospc"))
-
-    def inject(self, world: SimCluster) -> EndFault | None:
-        peers = self.targets(world)
-        is_enospc = self.fault.amount == "enospc"
-        for peer in peers:
-            disk = world.hosts[peer].disk
-            disk.full += is_enospc
-            disk.low_space += 1
-            world.keep_down(peer)
-
-        def restore() -> None:
-            for peer in peers:
-                disk = world.hosts[peer].disk
-                disk.full -= is_enospc
-                disk.low_space -= 1
-                world.allow_restart(peer)
-
-        return restore if peers else None
-
 
 POLL_S = 0.05
 DIAL_INTERVAL_S = 0.2
 
 
-class Revert(FaultKind):
-    """Copies a peer's data directory, and after `for_s` kills the peer and restarts it from the copy.
+def wipe(fault: ActiveFault) -> None:
+    """Replace a peer's disk with an empty one, if the cluster can tolerate that, and restart the peer after `for_s`."""
+    if fault.targets and fault.world.may_lose_disk(peer := fault.targets[0]):
+        fault.keep_down(peer)
+        fault.world.wipe(peer)
+
+
+def flip_bits(fault: ActiveFault) -> None:
+    """Kill a peer and flip `amount` bits (default 3) in one of its files, if the cluster can tolerate losing them."""
+    if fault.targets and fault.world.may_lose_disk(peer := fault.targets[0]):
+        fault.keep_down(peer)
+        fault.world.kill(peer)
+        fault.hosts[0].disk.flip_bits(fault.rng, int(fault.amount_or(3.0)))
+
+
+def slow_down(fault: ActiveFault) -> None:
+    """Add `amount` seconds (default 0.05) to every flush."""
+    for host in fault.hosts:
+        fault.add(host.disk.added_s, fault.amount_or(0.05))
+
+
+def hang(fault: ActiveFault) -> None:
+    """Keep flushes from completing until the fault ends. With `amount: history`, only the task history hangs."""
+    for host in fault.hosts:
+        fault.add(host.history.hangs, fault)
+        if fault.spec.amount != "history":
+            fault.add(host.disk.hangs, fault)
+
+
+def fail(fault: ActiveFault) -> None:
+    """Fail the next flush with EIO, which stops the peer. It restarts with a healthy disk after `for_s`."""
+    for peer in fault.live_peers():
+        disk = fault.world.hosts[peer.id].disk
+        disk.fail_next = "EIO"
+        fault.on_end(setattr, disk, "fail_next", None)
+        fault.keep_down(peer.id)
+
+
+def fill(fault: ActiveFault) -> None:
+    """Simulate a full disk in one of two modes, which `amount` selects.
+
+    In the mode `floor` (the default), the disk reports less free space than the peer requires, so the peer rejects
+    submissions but keeps running. In the mode `enospc`, creating a file also fails, which stops the peer.
+    """
+    for host in fault.hosts:
+        fault.add(host.disk.shortages, fault.spec.amount or "floor")
+        fault.keep_down(host.id)
+
+
+def revert(fault: ActiveFault) -> None:
+    """Copy a peer's data directory, and after `for_s` kill the peer and restart it from the copy.
 
     If `amount` is `stopped`, the peer is restarted when the copy is taken. The default is `running`.
 
     No protocol survives a rollback that loses data and that nobody can detect. The rollback therefore waits until the
     cluster can lose the disk, and every other peer either knows of a later process or has all of the peer's log.
     """
-
-    choices = frozenset(("running", "stopped"))
-    counted_when_triggered = True
-
-    def inject(self, world: SimCluster) -> EndFault | None:
-        host = next((world.hosts[peer] for peer in self.targets(world)), None)
-        if host is None or host.peer is None:
-            return None
-        copy = _Copy(world, host, host.peer)
-        if self.fault.amount == "stopped":
-            world.keep_down(host.id)
-            world.kill(host.id)
-            world.allow_restart(host.id)
-        copy.poll()
-        return copy.request_rollback
+    if not fault.hosts or (host := fault.hosts[0]).peer is None:
+        return
+    copy, fault.took_effect = _Copy(fault, host, host.peer), True
+    if fault.spec.amount == "stopped":
+        fault.keep_down(host.id)
+        fault.world.kill(host.id)
+        fault.restart(host.id)
+    copy.poll()
 
 
 class _Copy:
-    def __init__(self, world: SimCluster, host: SimHost, peer: Peer) -> None:
-        self._world = world
+    def __init__(self, fault: ActiveFault, host: SimHost, peer: Peer) -> None:
+        self._fault = fault
+        self._world = world = fault.world
         self._host = host
         self._others = [other for other in world.hosts.values() if other is not host]
         self._revert = world.take_image(host.id)
@@ -177,10 +100,6 @@ class _Copy:
         """For each process of another peer, its disk's flush count when it was first seen connected to a later run."""
         self._informed: dict[PeerId, int] = {}
         """The wipe count of each disk that records a later run."""
-        self._is_due = False
-
-    def request_rollback(self) -> None:
-        self._is_due = True
 
     def poll(self) -> None:
         world, host = self._world, self._host
@@ -189,7 +108,7 @@ class _Copy:
         for other in self._others:
             if self._has_stored_later_run(other):
                 self._informed[other.id] = other.disk.wipes
-        witnesses = self._find_witnesses() if self._is_due and self._is_cluster_intact() else None
+        witnesses = self._find_witnesses() if self._fault.is_over and self._is_cluster_intact() else None
         if witnesses is None:
             world.after(POLL_S, self.poll)
             return
@@ -208,10 +127,9 @@ class _Copy:
 
     def _find_witnesses(self) -> dict[PeerId, int | None] | None:
         """Return the peers that must detect a rollback at this instant, or None if it could do undetectable harm."""
-        assert self._host.peer is not None
         if all(self._informed.get(other.id) == other.disk.wipes for other in self._others):
             return dict.fromkeys(other.id for other in self._others)
-        raft, leader = self._host.peer.raft, self._world.leader()
+        raft, leader = self._host.live_peer.raft, self._world.leader()
         if leader is None or not all(_follows(host.peer, leader, raft.last_index) for host in self._others):
             return None
         if raft.term != leader.raft.term:
@@ -238,49 +156,33 @@ def _follows(peer: Peer | None, leader: Peer, index: int) -> bool:
     return is_current and raft.flushed_index >= max(index, leader.raft.first_of_term)
 
 
-class Clone(FaultKind):
-    """Starts a second process from a copy of a running peer's data directory, which dials the other peers for `for_s`.
+def clone(fault: ActiveFault) -> None:
+    """Start a second process from a copy of a running peer's data directory, which dials the other peers for `for_s`.
 
     The clone dials only the peers that must reject it: those that are connected to the original, and those that have
     already called it a clone. To any other peer, it would be a rollback.
     """
-
-    def inject(self, world: SimCluster) -> EndFault | None:
-        host = next((world.hosts[peer] for peer in self.targets(world)), None)
-        if host is None or host.peer is None:
-            return None
-        disk = SimDisk(world.after, self.rng)
-        disk.files = deepcopy(host.disk.files)
-        ports = replace(
-            host.peer.ports, disk=disk, history=SimHistory(world.after), entropy=self.rng, failpoints=NO_FAILPOINTS
-        )
-        clone = create_peer(world.settings_of(host.id), ports, bootstrap=False)
-        clone.open()
-        return _dial_until_stopped(world, clone.hello())
+    if not fault.hosts or (host := fault.hosts[0]).peer is None:
+        return
+    world, fault.took_effect = fault.world, True
+    disk, history = SimDisk(world.after, fault.rng), SimHistory(world.after)
+    disk.files = deepcopy(host.disk.files)
+    ports = replace(host.peer.ports, disk=disk, history=history, entropy=fault.rng, failpoints=NO_FAILPOINTS)
+    second = create_peer(world.settings_of(host.id), ports, bootstrap=False)
+    second.open()
+    _dial(fault, second.hello(), set())
 
 
-def _dial_until_stopped(world: SimCluster, hello: Hello) -> Callable[[], None]:
-    is_running = True
-    certain: set[tuple[PeerId, int]] = set()
-
-    def dial() -> None:
-        if not is_running:
-            return
-        world.after(DIAL_INTERVAL_S, dial)
-        for host in world.live():
-            link, process = world.network.links.get((host.id, hello.peer)), (host.id, host.boot_id)
-            if host.peer is None or link is None or not (link.connection or process in certain):
-                continue
+def _dial(fault: ActiveFault, hello: Hello, informed: set[tuple[PeerId, int]]) -> None:
+    if fault.is_over:
+        return
+    world = fault.world
+    world.after(DIAL_INTERVAL_S, _dial, fault, hello, informed)
+    for host in world.live():
+        link, process = world.network.links.get((host.id, hello.peer)), (host.id, host.boot_id)
+        if link is not None and (link.connection or process in informed):
             world.wake(host.id)
-            reason = host.peer.on_hello(hello)
-            if reason is None:
+            if (reason := host.live_peer.on_hello(hello)) is None:
                 world.admitted_clones.append(f"peer {host.id} accepted a clone of {hello.peer}")
             elif "is a clone" in reason:
-                certain.add(process)
-
-    def stop() -> None:
-        nonlocal is_running
-        is_running = False
-
-    dial()
-    return stop
+                informed.add(process)

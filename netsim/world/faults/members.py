@@ -12,47 +12,31 @@ from quorate.consensus.protocol.messages import AppendEntries, ConfChangeRequest
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.protocol.revocations import Certificate, Revocation, RevocationChange
 from quorate.netsim.world.cluster import SimCluster
-from quorate.netsim.world.faults.base import EndFault, FaultKind, nothing_to_undo
+from quorate.netsim.world.faults.base import ActiveFault
 
 ROLES: dict[str, Role | None] = {"voter": "voter", "nonvoter": "nonvoter", "out": None}
 REVOKE_TIMEOUT_S = 5.0
 UNKNOWN_PEER = "unknown"
 
 
-class MembershipFault(FaultKind):
-    """Asks the leader to change the cluster membership of the target peer.
-
-    The fault's `amount` field holds the new role: `voter`, `nonvoter`, or `out` to remove the peer.
-    """
-
-    choices = frozenset(ROLES)
-    needs_amount = True
-    has_duration = False
-
-    def inject(self, world: SimCluster) -> EndFault | None:
-        leader = world.leader()
-        if leader is None or world.has_unverified_disk():
-            return None
-        role = ROLES[str(self.fault.amount)]
-        accepted = [isinstance(leader.raft.change(ConfChange(peer, role)), int) for peer in self.targets(world)]
-        world.wake(leader.id)
-        return nothing_to_undo if any(accepted) else None
+def change_role(fault: ActiveFault) -> None:
+    """Ask the leader to give the targets the role `amount`: `voter`, `nonvoter`, or `out` to remove them."""
+    leader = fault.world.leader()
+    if leader is None or fault.world.has_unverified_disk():
+        return
+    for peer in fault.targets:
+        fault.took_effect |= isinstance(leader.raft.change(ConfChange(peer, ROLES[str(fault.spec.amount)])), int)
+    fault.world.wake(leader.id)
 
 
-class Revoke(FaultKind):
-    """Revokes a token through each target peer."""
-
-    has_duration = False
-
-    def inject(self, world: SimCluster) -> EndFault | None:
-        targets = self.targets(world)
-        peers = [host.peer for host in world.live() if host.id in targets and host.peer is not None]
-        for peer in peers:
-            entry = Revocation("token", f"{self.rng.getrandbits(256):064x}", "leaked", 0)
-            reply = partial(_record_revocation, world, peer, entry)
-            peer.membership.change(RevocationChange((entry,)), peer.now() + REVOKE_TIMEOUT_S, reply)
-            world.wake(peer.id)
-        return nothing_to_undo if peers else None
+def revoke(fault: ActiveFault) -> None:
+    """Revoke a token through each target."""
+    for peer in fault.live_peers():
+        entry = Revocation("token", f"{fault.rng.getrandbits(256):064x}", "leaked", 0)
+        reply = partial(_record_revocation, fault.world, peer, entry)
+        peer.membership.change(RevocationChange((entry,)), peer.now() + REVOKE_TIMEOUT_S, reply)
+        fault.world.wake(peer.id)
+        fault.took_effect = True
 
 
 def _record_revocation(world: SimCluster, peer: Peer, entry: Revocation, outcome: Outcome, index: int) -> None:
@@ -60,29 +44,21 @@ def _record_revocation(world: SimCluster, peer: Peer, entry: Revocation, outcome
         world.acknowledged_revocations.append((peer.raft.bootstrap_id, index, entry.id))
 
 
-class Impostor(FaultKind):
-    """Attacks the target peers with the keys of removed peers and of a peer that was never a member.
+def impersonate(fault: ActiveFault) -> None:
+    """Attack the targets with the keys of removed peers and of a peer that was never a member.
 
     The impostor claims a newer configuration and a higher term. It sends its frames even if the handshake is rejected,
     as it could on a connection from before its removal.
     """
-
-    has_duration = False
-
-    def inject(self, world: SimCluster) -> EndFault | None:
-        targets = self.targets(world)
-        victims = [host.peer for host in world.live() if host.id in targets and host.peer is not None]
-        victims = [peer for peer in victims if _knows_members(peer)]
-        for victim in victims:
-            raft = victim.raft
-            has_leader = raft.leader in raft.config.members and victim.isolated_s < raft.settings.election_min_s
-            for name in (*world.ids, UNKNOWN_PEER):
-                is_outsider = has_leader and name not in raft.config.members
-                if f"peer:{name}" in raft.config.revocations or (is_outsider and name not in raft.contacts.peers):
-                    _forge_handshake(world, victim, name)
-                if is_outsider:
-                    _forge_frames(world, victim, name)
-        return nothing_to_undo if victims else None
+    for victim in filter(_knows_members, fault.live_peers()):
+        raft, fault.took_effect = victim.raft, True
+        has_leader = raft.leader in raft.config.members and victim.isolated_s < raft.settings.election_min_s
+        for name in (*fault.world.ids, UNKNOWN_PEER):
+            is_outsider = has_leader and name not in raft.config.members
+            if f"peer:{name}" in raft.config.revocations or (is_outsider and name not in raft.contacts.peers):
+                _forge_handshake(fault.world, victim, name)
+            if is_outsider:
+                _forge_frames(fault.world, victim, name)
 
 
 def _knows_members(peer: Peer) -> bool:

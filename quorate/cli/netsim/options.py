@@ -40,9 +40,9 @@ PROFILE = click.option(
 
 def validate_profiles(profiles: tuple[str, ...]) -> tuple[str, ...]:
     """Check that each name is a known simulation profile and return the names, or raise `click.BadParameter`."""
-    from quorate.netsim.runner.campaign import profile_names
+    from quorate.netsim.runner.profiles import PROFILES
 
     for name in profiles:
-        if name not in profile_names():
-            raise click.BadParameter(f"got {name!r}, expected one of: {', '.join(profile_names())}")
+        if name not in PROFILES:
+            raise click.BadParameter(f"got {name!r}, expected one of: {', '.join(PROFILES)}")
     return profiles

@@ -11,7 +11,7 @@ from quorate.cli.common.options import OUTPUT, resolve_output
 from quorate.cli.netsim.options import OUT, validate_profiles
 
 if TYPE_CHECKING:
-    from quorate.netsim.runner.failures import RecordedRun
+    from quorate.netsim.runner.play import RunResult
     from quorate.netsim.scenario.scenario import Scenario
 
 
@@ -39,7 +39,7 @@ def replay(
     Times are in simulated seconds. The printed digest is a hash of the run's events and is the same on every machine.
     Exits with code 7 if an invariant was violated.
     """
-    from quorate.netsim.runner.failures import record_run
+    from quorate.netsim.runner.play import record_run
 
     scenario, file = _load_scenario(source, profile)
     if write_transcript and file is None:
@@ -65,7 +65,6 @@ def replay(
 
 def _load_scenario(source: str, profile: str | None) -> "tuple[Scenario, Path | None]":
     from quorate.netsim.runner import loader
-    from quorate.netsim.runner.campaign import profile_names
     from quorate.netsim.runner.profiles import PROFILES
     from quorate.netsim.runner.swarm import generate_scenario
 
@@ -76,26 +75,26 @@ def _load_scenario(source: str, profile: str | None) -> "tuple[Scenario, Path | 
             )
         return loader.load_scenario(Path(source)), Path(source)
     if profile is None:
-        names = ", ".join(profile_names())
+        names = ", ".join(PROFILES)
         raise click.UsageError(f"Seed {source} requires --profile, with one of: {names}.")
     (name,) = validate_profiles((profile,))
     return generate_scenario(int(source), PROFILES[name]), None
 
 
-def _format_trace(result: "RecordedRun") -> str:
+def _format_trace(result: "RunResult") -> str:
     from quorate.netsim.report.formatter import EventFormatter
 
     formatter = EventFormatter(result.events)
     return "".join(f"{event.at:12.6f}  {formatter.describe(event)}\n" for event in result.events)
 
 
-def _document(result: "RecordedRun", *, trace: bool) -> dict[str, Any]:
+def _document(result: "RunResult", *, trace: bool) -> dict[str, Any]:
     names = ("check", "text", "at", "virtual_s", "digest")
     document = {name: getattr(result, name) for name in names}
     return {**document, "events" if trace else "transcript": result.events if trace else result.transcript}
 
 
-def write_html(path: Path, result: "RecordedRun") -> None:
+def write_html(path: Path, result: "RunResult") -> None:
     """Write the HTML report of a run to `path`."""
     from quorate.netsim.report.page import render_page
     from quorate.netsim.runner import loader
@@ -115,7 +114,7 @@ def write_html(path: Path, result: "RecordedRun") -> None:
     click.echo(f"Wrote the HTML report to {path}", err=True)
 
 
-def summarize(result: "RecordedRun") -> str:
+def summarize(result: "RunResult") -> str:
     verdict = "no violations" if not result.check or result.check == "ok" else f"{result.check} was violated"
     expected = (
         f", as expected ({result.scenario.expect})" if result.scenario.expect != "ok" and not result.failed else ""
@@ -123,7 +122,7 @@ def summarize(result: "RecordedRun") -> str:
     return f"{verdict}{expected}; {result.virtual_s:.3f} virtual seconds, digest {result.digest}"
 
 
-def _violation_error(result: "RecordedRun") -> CommandError:
+def _violation_error(result: "RunResult") -> CommandError:
     from quorate.netsim.runner.campaign import last_line
 
     if result.check == "ok":

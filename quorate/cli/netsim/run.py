@@ -17,15 +17,16 @@ from quorate.cli.common.output import TABLE, Output
 from quorate.cli.netsim.options import JOBS, OUT, PROFILE, validate_profiles
 
 if TYPE_CHECKING:
-    from quorate.netsim.runner.campaign import CampaignJob, CampaignStats, JobResult
+    from quorate.netsim.runner.campaign import CampaignJob, CampaignStats
     from quorate.netsim.runner.failures import MinimizedFailure
+    from quorate.netsim.runner.play import RunResult
     from quorate.netsim.scenario.scenario import Scenario
 
 
 LINE_INTERVAL_S = 10.0
 
 
-def with_progress(results: "Iterable[JobResult]", total: int) -> "Iterator[JobResult]":
+def with_progress(results: "Iterable[RunResult]", total: int) -> "Iterator[RunResult]":
     """Yield the results, and report each violation at once and the progress periodically."""
     started = printed_at = time.monotonic()
     failed = 0
@@ -41,7 +42,7 @@ def with_progress(results: "Iterable[JobResult]", total: int) -> "Iterator[JobRe
         yield result
 
 
-def _describe_violation(result: "JobResult") -> str:
+def _describe_violation(result: "RunResult") -> str:
     from quorate.netsim.runner.campaign import last_line
 
     return f"{result.profile}-{result.seed} violated {result.check}: {last_line(result.text)}"
@@ -143,7 +144,8 @@ def _build_jobs(
     import msgspec
 
     from quorate.netsim.runner import loader
-    from quorate.netsim.runner.campaign import CampaignJob, interleave_jobs, profile_names
+    from quorate.netsim.runner.campaign import CampaignJob, interleave_jobs
+    from quorate.netsim.runner.profiles import PROFILES
 
     jobs: list[CampaignJob] = []
     for file in scenarios:
@@ -153,7 +155,7 @@ def _build_jobs(
             CampaignJob(file.stem, seed, msgspec.structs.replace(scenario, seed=seed))
             for seed in range(start, start + (seeds or 1))
         )
-    names = profiles or (() if scenarios else tuple(profile_names()))
+    names = profiles or (() if scenarios else tuple(PROFILES))
     start = first or 0
     jobs += interleave_jobs(names, range(start, start + (seeds or SEEDS)))
     return jobs
@@ -166,7 +168,7 @@ def _until_deadline(jobs: "list[CampaignJob]", deadline: float | None) -> "Itera
         yield job
 
 
-def shrink_failures(jobs: "list[CampaignJob]", failed: "list[JobResult]") -> "list[MinimizedFailure]":
+def shrink_failures(jobs: "list[CampaignJob]", failed: "list[RunResult]") -> "list[MinimizedFailure]":
     from quorate.netsim.runner.failures import FAILURES_DIR, minimize_failure
 
     scenarios = {(job.profile, job.seed): job for job in jobs}
@@ -183,7 +185,7 @@ def shrink_failures(jobs: "list[CampaignJob]", failed: "list[JobResult]") -> "li
 
 def _write_html(path: Path, scenario: "Scenario") -> None:
     from quorate.cli.netsim.replay import write_html
-    from quorate.netsim.runner.failures import record_run
+    from quorate.netsim.runner.play import record_run
 
     write_html(path, record_run(scenario, messages=True))
 
@@ -227,7 +229,7 @@ def _summary(stats: "CampaignStats") -> str:
     return f"No violations in {runs:,} {'run' if runs == 1 else 'runs'}, {virtual_s:,.0f} virtual seconds."
 
 
-def _partial_summary(stats: "CampaignStats", failed: "list[JobResult]", planned: int) -> str:
+def _partial_summary(stats: "CampaignStats", failed: "list[RunResult]", planned: int) -> str:
     runs = sum(row.seeds for row in stats.profiles.values())
     names = ", ".join(f"{result.profile}-{result.seed} ({result.check})" for result in failed)
     return f"After {runs:,} of {planned:,} runs: " + (f"violations in {names}." if failed else "no violations.")
@@ -257,7 +259,7 @@ def print_failure(failure: "MinimizedFailure") -> None:
 
 
 def _as_document(
-    stats: "CampaignStats", failed: "list[JobResult]", minimized: "list[MinimizedFailure]"
+    stats: "CampaignStats", failed: "list[RunResult]", minimized: "list[MinimizedFailure]"
 ) -> dict[str, Any]:
     return {
         "failed": [
@@ -270,7 +272,7 @@ def _as_document(
 
 
 def violation_error(
-    stats: "CampaignStats", failed: "list[JobResult]", minimized: "list[MinimizedFailure]"
+    stats: "CampaignStats", failed: "list[RunResult]", minimized: "list[MinimizedFailure]"
 ) -> CommandError:
     from quorate.netsim.runner.campaign import last_line
 

@@ -53,11 +53,8 @@ class ClientActivity:
         self._deadlines[task] = deadline
 
     @contextmanager
-    def track_request(self, request: PendingRequest | None) -> Iterator[None]:
-        """Track the wait for a response. None stands for a keepalive or another request that no caller awaits."""
-        if request is None:
-            yield
-            return
+    def track_request(self, request: PendingRequest) -> Iterator[None]:
+        """Track a caller's wait for a response."""
         self._requests.append(request)
         try:
             yield

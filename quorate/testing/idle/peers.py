@@ -36,7 +36,7 @@ class PeerActivity:
             return {}
         return {
             peer.id: peer
-            for peer in self._running()
+            for peer in self._world.live_peers()
             if peer.raft.leader == leader.id and peer.id in leader.machine.sessions and peer.proctor.trusted(peer.now())
         }
 
@@ -67,7 +67,7 @@ class PeerActivity:
         """Advance the peers' application timers, and deliver the cluster time as a status reply would."""
         world, leader = self._world, self._world.leader()
         skipped_s = {host.id: seconds * host.clock.rate for host in world.hosts.values()}
-        for peer in self._running():
+        for peer in self._world.live_peers():
             peer.skip_time(skipped_s)
         if leader is None:
             return
@@ -78,13 +78,10 @@ class PeerActivity:
             peer.replica.cluster_time.observe(leader.raft.term, elapsed)
             peer.replica.renewals.record({name: elapsed for name in sessions if name in renewed})
 
-    def _running(self) -> list[Peer]:
-        return [host.peer for host in self._world.live() if host.peer is not None]
-
     def _has_settled(self, serving: Mapping[str, Peer]) -> bool:
         """Return whether the peers have had enough time to react to the latest fault."""
-        world, peers = self._world, self._running()
-        faults = [fault.kind for fault in world.active_faults]
+        world, peers = self._world, self._world.live_peers()
+        faults = [fault.spec.do for fault in world.active_faults]
         if not world.injected and not faults:
             return len(serving) == len(world.ids)
         boot_ids = [host.boot_id for host in world.hosts.values()]
@@ -124,8 +121,7 @@ def _is_leader_idle(leader: Peer, serving: Mapping[str, Peer]) -> bool:
 
 def _delays_s(host: SimHost, serving: Mapping[str, Peer], renewed: Container[str]) -> Iterator[float]:
     """Yield the time until each application timer of a peer on its own clock, or 0 if the peer is busy."""
-    peer = host.peer
-    assert peer is not None
+    peer = host.live_peer
     machine, elapsed = peer.machine, peer.replica.cluster_time.elapsed()
     yield peer.island.runner.wake_at() - peer.now()
     if peer.id not in serving:

@@ -24,7 +24,7 @@ from quorate.scheduling.model.task import State, Task, TaskId
 
 class _Ports:
     def __init__(self) -> None:
-        self.history = SimHistory(lambda _delay_s, _call: None)
+        self.history = SimHistory(lambda *_later: None)
         self.failpoints = NO_FAILPOINTS
         self.clock = SimpleNamespace(monotonic=lambda: 0.0)
 

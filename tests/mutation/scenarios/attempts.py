@@ -281,7 +281,7 @@ def _check_lease_safety(link_s: float, since_s: float) -> None:
         return task is None or task.peer != slow or task.state is not State.RUNNING
 
     first, second = cluster.others(slow)
-    with cluster.world.stalled(slow, first), cluster.world.stalled(slow, second):
+    with cluster.world.fault("stall", slow, to=(first,)), cluster.world.fault("stall", slow, to=(second,)):
         cluster.run_until(
             lambda: work.lease_losses > losses_before or is_reassigned(),
             20.0,

@@ -97,7 +97,7 @@ def _two_candidates(seed: int) -> tuple[ScenarioCluster, MessageInterceptor, lis
     cluster.peer(voter).raft.stand_down()
     cluster.run(3.0)
     interceptor.rule = lambda _source, _target, message: None if isinstance(message, RequestVote) else message
-    cluster.world.unblock_links([link for link in links if voter in link])
+    cluster.reconnect([link for link in links if voter in link])
 
     def both() -> bool:
         first, second = cluster.peer(peer_a).raft, cluster.peer(peer_b).raft
@@ -277,5 +277,5 @@ def isolated_leader_steps_down() -> None:
         "check_quorum",
         f"{isolated} is still the leader after 2.5 s of isolation",
     )
-    cluster.world.unblock_links(links)
+    cluster.reconnect(links)
     cluster.finish()

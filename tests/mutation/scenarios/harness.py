@@ -201,14 +201,21 @@ class ScenarioCluster:
 
     # --- faults
 
-    def partition(self, *side: PeerId) -> AbstractContextManager[None]:
-        return self.world.partition(*side)
+    def partition(self, *side: PeerId) -> AbstractContextManager[object]:
+        return self.world.fault("partition", *side)
 
     def isolate(self, *peers: PeerId) -> list[tuple[PeerId, PeerId]]:
-        """Disconnect each of the peers from all others, and return the links to pass to `World.unblock_links`."""
+        """Disconnect each of the peers from all others, and return the links to pass to `reconnect`."""
         links = [(a, b) for a in self.ids for b in self.ids if a < b and (a in peers or b in peers)]
-        self.world.block_links(links)
+        for a, b in links:
+            self.world.network.block(a, b)
+            self.world.network.block(b, a)
         return links
+
+    def reconnect(self, links: Sequence[tuple[PeerId, PeerId]]) -> None:
+        for a, b in links:
+            self.world.network.unblock(a, b)
+            self.world.network.unblock(b, a)
 
     def abandon(self, replies: Iterable[ReplyRecorder]) -> None:
         """Exclude these requests from the final checks, because their peer is killed before it can reply."""

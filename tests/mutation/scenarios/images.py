@@ -1,6 +1,5 @@
 """Scenarios in which a data directory is reverted to a copy, or cloned."""
 
-from quorate.netsim.scenario.scenario import Fault
 from tests.mutation.scenarios.harness import ScenarioCluster, require
 
 
@@ -37,7 +36,7 @@ def rollback_during_power_loss() -> None:
     for peer in cluster.ids:
         world.start(peer)
     cluster.run(0.2)
-    with world.frozen(leader):
+    with world.fault("freeze", leader):
         cluster.run(10.0)
     cluster.finish()
 
@@ -48,7 +47,7 @@ def power_loss_during_slow_flush() -> None:
     world, leader = cluster.world, cluster.leader()
     follower = cluster.others(leader)[0]
     for _ in range(5):
-        with world.slow_disk(follower, 2.0):
+        with world.fault("disk_slow", follower, amount=2.0):
             cluster.write(leader)
             cluster.run(0.5)
             world.lose_power(follower)
@@ -62,11 +61,11 @@ def original_restarts_beside_its_clone() -> None:
     cluster = ScenarioCluster(1)
     world, leader = cluster.world, cluster.leader()
     original = cluster.others(leader)[0]
-    with world.with_fault(Fault(at=world.now, do="clone", on=(original,))):
+    with world.fault("clone", original):
         dropped = world.network.dropped_connections
         cluster.run(10.0)
         require(world.network.dropped_connections == dropped, "clones_rejected", "the original was disconnected")
-        with world.down(original):
+        with world.fault("kill", original):
             cluster.run(3.0)
         cluster.run_until(lambda: cluster.has_session(original), 1.0, "the original is serving again")
     cluster.finish()

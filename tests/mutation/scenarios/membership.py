@@ -5,7 +5,6 @@ from quorate.consensus.protocol.messages import AppendEntries, Message
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.protocol.revocations import Revocation, RevocationChange
 from quorate.netsim.scenario.scenario import Fault
-from quorate.netsim.world.faults.registry import inject_fault
 from tests.mutation.scenarios.harness import SETUP, ReplyRecorder, ScenarioCluster, require
 from tests.mutation.scenarios.interceptor import MessageInterceptor, pass_through
 
@@ -42,7 +41,7 @@ def concurrent_membership_changes_across_terms() -> None:
         cluster.run(0.05)
     cluster.run(2.0)
     interceptor.rule = pass_through
-    cluster.world.unblock_links(links)
+    cluster.reconnect(links)
     cluster.run(5.0)
     _restore_all_voters(cluster)
     cluster.finish()
@@ -83,10 +82,10 @@ def impostor_after_removal() -> None:
     cluster.run(0.5)
     require(_try_remove(cluster, leader, cluster.others(leader)[0]), SETUP, "the follower could not be removed")
     cluster.run(3.0)
-    inject_fault(cluster.world, Fault(at=cluster.world.now, do="impostor"), 0)
+    cluster.world.inject(Fault(at=cluster.world.now, do="impostor"))
     _restore_all_voters(cluster)
     cluster.run(0.5)
-    inject_fault(cluster.world, Fault(at=cluster.world.now, do="impostor"), 1)
+    cluster.world.inject(Fault(at=cluster.world.now, do="impostor"))
     cluster.finish()
 
 
@@ -121,7 +120,7 @@ def partition_during_voter_replacement() -> None:
     interceptor.rule = split_on_change
     links = cluster.isolate(offline)
     cluster.run_until(lambda: set(cluster.peer(leader).raft.voters) != before, 30.0, "the offline voter is replaced")
-    cluster.world.unblock_links(links)
+    cluster.reconnect(links)
     cluster.run(4.0)
     interceptor.rule = pass_through
     cluster.run(5.0)

@@ -6,8 +6,7 @@ from msgspec.structs import replace
 
 from quorate.consensus.protocol.commands import Done
 from quorate.consensus.protocol.ports import PeerId
-from quorate.netsim.workload.outbox import merge_handler_for
-from quorate.netsim.world.workers import fences_in
+from quorate.netsim.world.workers import MERGE_HANDLER, fences_in
 from quorate.scheduling.model.options import OnConflict, PartitionOptions
 from quorate.scheduling.model.task import Task, TaskId, TaskOptions
 from tests.mutation.scenarios.harness import ReplyRecorder, ScenarioCluster, require
@@ -40,7 +39,7 @@ def _winning_peer(order: Sequence[int]) -> PeerId:
             "the island has run the task",
         )
     for n in order:
-        cluster.world.unblock_links(partitions[n])
+        cluster.reconnect(partitions[n])
         cluster.run_until(
             lambda n=n: not cluster.peer(islands[n]).island.offline_log.episodes,  # type: ignore[misc]
             20.0,
@@ -73,7 +72,7 @@ def offline_upload_is_interrupted() -> None:
         "the island has run all tasks",
     )
     for iteration in range(3):
-        cluster.world.unblock_links(links)
+        cluster.reconnect(links)
         cluster.run_until(lambda: bool(_uploaded_count(cluster)), 20.0, "the first offline results are committed")
         if iteration < 2:
             cluster.world.kill(island)
@@ -113,7 +112,7 @@ def concurrent_merges_with_island_restart() -> None:
             "the island has run the task",
         )
     for links in partitions:
-        cluster.world.unblock_links(links)
+        cluster.reconnect(links)
     conflicts = cluster.peer(leader).machine.reconciliation.conflicts
     cluster.run_until(
         lambda: [item.phase for item in conflicts()] == ["merging"] * 2, 10.0, "both conflicts are being merged"
@@ -122,7 +121,7 @@ def concurrent_merges_with_island_restart() -> None:
     links = cluster.isolate(islands[0])
     cluster.world.start(islands[0])
     cluster.run(4.0)
-    cluster.world.unblock_links(links)
+    cluster.reconnect(links)
     cluster.finish()
     parts = fences_in(_wait_until_ended(cluster, task).result or b"")
     require(len(parts) == 3, "conflict_resolution", f"expected a merge of three results, got {parts}")
@@ -137,7 +136,9 @@ def _submit_to_outbox(
 ) -> list[TaskId]:
     """Submit tasks that may run without a quorum to the peer's outbox, its local queue during network partitions."""
     cluster.workers(peer_id).run_s, cluster.workers(peer_id).failure_rate = (0.02, 0.05), 0.0
-    options = TaskOptions(partition=PartitionOptions(run=True, on_conflict=rule, merge=merge_handler_for(rule)))
+    options = TaskOptions(
+        partition=PartitionOptions(run=True, on_conflict=rule, merge=MERGE_HANDLER if rule == "merge" else "")
+    )
     tasks = [replace(cluster.new_task(peer_id, key=key), options=options) for _ in range(count)]
     cluster.record.outbox_keys.update({task.id: key for task in tasks if key})
     cluster.record.outbox_owners.update({task.id: peer_id for task in tasks})

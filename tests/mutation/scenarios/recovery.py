@@ -162,7 +162,7 @@ def old_majority_meets_recovered_peer() -> None:
     _run_task(cluster, "b")
     _run_task(cluster, "a")
     cluster.world.kill("e")
-    cluster.world.unblock_links([("a", "b")])
+    cluster.reconnect([("a", "b")])
     _require_superseded(cluster, "b", "c", "d")
     cluster.world.kill("a")
     cluster.world.start("e")
@@ -186,7 +186,7 @@ def attempt_runs_when_cluster_is_superseded() -> None:
     cluster.submit("b", [replace(cluster.new_task("b"), options=options)])
     cluster.run_until(lambda: any(each.running for each in workers), 15.0, "the attempt starts")
     losses = [each.lease_losses for each in workers]
-    cluster.world.unblock_links([("a", "b"), ("a", "c")])
+    cluster.reconnect([("a", "b"), ("a", "c")])
     _require_superseded(cluster, "b", "c")
     for each, before in zip(workers, losses, strict=True):
         require(each.lease_losses > before, SUPERSEDED_CHECK, "the handlers were not notified that the lease is lost")
@@ -225,11 +225,11 @@ def removed_peer_recovers_its_data() -> None:
     cluster.run(1.0)
     require(removed not in cluster.peer(leader).raft.config.members, SETUP, f"{removed} is still a member")
     links = [link for link in cluster.isolate(stale) if link != tuple(sorted((stale, removed)))]
-    cluster.world.unblock_links([(min(stale, removed), max(stale, removed))])
+    cluster.reconnect([(min(stale, removed), max(stale, removed))])
     _start_new_cluster(cluster, removed)
     cluster.world.start(stale)
     _require_superseded(cluster, stale)
-    cluster.world.unblock_links(links)
+    cluster.reconnect(links)
     cluster.run(5.0)
     cluster.peer(leader).raft.change(ConfChange(removed, "voter"))  # The operator forgets to empty its directory.
     cluster.world.wake(leader)

@@ -134,7 +134,7 @@ def redelivered_append_of_matching_entries() -> None:
     interceptor.deliver(seen[0])
     cluster.world.kill(leader)
     cluster.run(0.05)
-    cluster.world.unblock_links(links)
+    cluster.reconnect(links)
     cluster.write(cluster.leader())
     cluster.finish()
 
@@ -200,7 +200,7 @@ def snapshot_of_matching_log_prefix() -> None:
     cluster.run_until(
         lambda: cluster.peer(holder).raft.counters.snapshots_installed > 0, 5.0, "the snapshot is installed"
     )
-    cluster.world.unblock_links(links)
+    cluster.reconnect(links)
     cluster.write(cluster.leader())
     cluster.finish()
 

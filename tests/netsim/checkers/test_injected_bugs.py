@@ -16,12 +16,11 @@ from quorate.netsim.checkers import ClientRecord, all_checkers, raft_checkers
 from quorate.netsim.checkers.core.checker import CheckTrigger
 from quorate.netsim.checkers.core.event_log import MergedEventLog
 from quorate.netsim.checkers.requests import ReadsSeeAcknowledged
-from quorate.netsim.runner.play import play
+from quorate.netsim.runner.play import play, record_run
 from quorate.netsim.runner.profiles import HETEROGENEOUS_PEERS, PROFILES
 from quorate.netsim.runner.swarm import expand_load, generate_scenario
 from quorate.netsim.scenario.operations import DeployParams, LockParams, OutboxParams, WorkflowParams
 from quorate.netsim.scenario.scenario import (
-    COORDINATION_OPERATIONS,
     Conditions,
     Fault,
     Load,
@@ -511,10 +510,10 @@ def test_expected_checker_detects_injected_bug(injected: InjectedBug, monkeypatc
 def test_scenario_passes_without_injected_bug(scenario: Scenario) -> None:
     outcome = play(scenario)
     assert outcome.violation is None
-    assert outcome.report.accepted > 0
-    unused = {name for name, count in outcome.report.checks.items() if not count}
+    assert outcome.failpoints["claim.grant"] > 0
+    unused = {name for name, count in outcome.checks.items() if not count}
     operations = {operation.do for operation in expand_load(scenario).operations}
-    has_coordination = not operations.isdisjoint((*COORDINATION_OPERATIONS, "write_namespace"))
+    has_coordination = not operations.isdisjoint(("acquire", "arrive", "vote", "increment", "write_namespace"))
     assert unused == (set() if has_coordination else COORDINATION_CHECKERS), (
         "every checker must run, except coordination checkers in scenarios without coordination"
     )
@@ -522,9 +521,9 @@ def test_scenario_passes_without_injected_bug(scenario: Scenario) -> None:
 
 def test_resource_rejects_write_from_lock_holder_with_stale_fencing_token() -> None:
     """A lock holder freezes until its session expires, and then writes with its outdated fencing token."""
-    outcome = play(ONE_LOCK)
+    outcome = record_run(ONE_LOCK)
     assert outcome.violation is None
-    assert outcome.report.stale_writes >= 3
+    assert sum("is stale" in str(event.fields.get("action")) for event in outcome.events) >= 3
 
 
 def test_every_checker_is_tested_with_an_injected_bug() -> None:

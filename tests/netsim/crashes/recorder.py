@@ -6,7 +6,7 @@ verified immediately.
 
 from quorate.consensus.protocol.commands import Outcome
 from quorate.consensus.protocol.ports import PeerId
-from quorate.netsim.scenario.scenario import Conditions, Fault
+from quorate.netsim.scenario.scenario import Conditions
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.workers import HANDLER
@@ -115,7 +115,7 @@ class DiskRecorder:
         if kind == 0:
             leader = world.leader()
             peer = leader.id if leader is not None else peer
-            with world.with_fault(Fault(at=world.now, do="one_way", on=(peer,))):
+            with world.fault("one_way", peer):
                 world.run(1.0 + rng.random())
         elif kind == 1 and world.may_lose_disk(peer):
             world.wipe(peer)

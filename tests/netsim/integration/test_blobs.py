@@ -239,7 +239,7 @@ def test_value_that_is_deleted_while_its_submission_is_in_flight_is_stored_again
     leader = leader_id(world)
     blob, first = submit_large(world, leader)
     world.run(0.5)
-    with world.stalled(sender := others(world, leader)[0], leader):
+    with world.fault("stall", sender := others(world, leader)[0], to=(leader,)):
         reply = submit(world, sender, held=True, args=arguments(blob))
         world.run(0.1)
         purge_only_task(world, first.task)
@@ -257,7 +257,7 @@ def test_delayed_submission_waits_for_the_copies_of_a_value_that_was_deleted_and
     leader = leader_id(start_peers(world))
     blob, first = submit_large(world, leader)
     world.run(0.5)
-    with world.stalled(sender := others(world, leader)[0], leader):
+    with world.fault("stall", sender := others(world, leader)[0], to=(leader,)):
         reply = submit(world, sender, held=True, args=arguments(blob), deadline_s=30.0)
         world.run(0.1)
         purge_only_task(world, first.task)
@@ -297,7 +297,7 @@ def test_wiped_peer_is_not_promoted_while_the_only_holder_is_disconnected(monkey
     world.run(2.0)
     assert (leader_id(world), holders(world, blob)) == (leader, {holder})
     restart(world, holder)
-    with world.partition(holder):
+    with world.fault("partition", holder):
         assert not world.run_until(lambda: is_voter(world, wiped), 3.0)
     starved.clear()
     assert world.run_until(lambda: is_voter(world, wiped), 20.0)
@@ -362,7 +362,7 @@ def wait_for_upload(world: World, *tasks: TaskId) -> list[str]:
 
 def test_lost_argument_of_an_offline_task_does_not_hold_up_the_other_results() -> None:
     world = start_peers(World(1, conditions=Conditions(large_share=1.0)))
-    with world.partition("a"):
+    with world.fault("partition", "a"):
         tasks = run_offline(world, "lost"), run_offline(world, "intact")
         files = world.hosts["a"].blobs.flushed
         (blob,) = [blob for blob, data in files.items() if data.startswith(b"lost")]
@@ -373,6 +373,6 @@ def test_lost_argument_of_an_offline_task_does_not_hold_up_the_other_results() -
 def test_offline_result_above_the_quota_fails_instead_of_holding_up_the_upload() -> None:
     world = start_peers(World(1, conditions=Conditions(large_share=1.0)))
     propose(world, "a", SetNamespace("default", blob_bytes=1))
-    with world.partition("a"):
+    with world.fault("partition", "a"):
         task = run_offline(world, "argument")
     assert wait_for_upload(world, task) == ["failed"]

@@ -90,7 +90,7 @@ def test_task_in_outbox_survives_correction_of_peer_restart_counter() -> None:
     submission = Operation(at=3.0, do="submit_outbox", via="c", key="letter", params=OutboxParams())
     outcome = play(Scenario(seconds=10.0, faults=faults, operations=(submission,)))
     assert outcome.violation is None
-    assert outcome.report.faults["wipe"] == outcome.report.failpoints["outbox.delivered"] == 1
+    assert outcome.faults["wipe"] == outcome.failpoints["outbox.delivered"] == 1
 
 
 @pytest.mark.parametrize("offset_ms", [DAY_MS, -DAY_MS])

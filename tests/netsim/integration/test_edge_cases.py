@@ -107,7 +107,7 @@ def test_due_timer_causes_no_busy_loop_during_leadership_transfer() -> None:
         steps += stepped is host
 
     world.watchers.append(count)
-    with world.partition(others(world, leader)[0]):
+    with world.fault("partition", others(world, leader)[0]):
         world.run(0.1)
         assert wait_for_reply(world, submit_tasks(world, leader, [held_task(peer)]))
         assert peer.raft.transfer(others(world, leader)[0])

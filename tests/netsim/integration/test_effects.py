@@ -32,8 +32,7 @@ def end_with_effects(world: World, peer: str, task: TaskId, fence: int) -> TaskI
         effects=(PutValue("default", "k", b"1"), CustomEvent("paid"), checkpoint(b"9")),
     )
     work = workers_of(world, peer)
-    work.running.pop((task, fence))
-    work._done(task, fence, outcome)
+    work.finish(work.running[task, fence], "succeeded", outcome)
     return child
 
 

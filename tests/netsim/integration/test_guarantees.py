@@ -59,7 +59,7 @@ def test_partitioned_follower_rejects_submission_by_request_deadline() -> None:
     """The follower never forwarded the request, so it can report with certainty that nothing was committed."""
     world = cluster()
     isolated = others(world, leader_id(world))[0]
-    with world.partition(isolated):
+    with world.fault("partition", isolated):
         world.run(5.0)
         reply = submit(world, isolated, deadline_s=3.0)
         assert world.run_until(lambda: reply.answered, 3.1)
@@ -71,7 +71,7 @@ def test_partitioned_leader_reports_unknown_outcome() -> None:
     """The submission is in the leader's log and could still commit. Retrying with its idempotency key is safe."""
     world = cluster()
     leader = leader_id(world)
-    with world.partition(leader):
+    with world.fault("partition", leader):
         reply = submit(world, leader, key="k", digest=b"d" * 16, deadline_s=4.0)
         assert world.run_until(lambda: reply.answered, 4.1)
         assert isinstance(reply.outcome, Unknown)
@@ -179,7 +179,7 @@ def _expire_lease_with_slow_clock(link_s: float, since_s: float) -> tuple[float,
     losses = work.lease_losses
     world.network.delay_s = (0.0001, 0.001)  # Let the other peers expire the session as early as possible.
     first, other = others(world, slow)
-    with world.stalled(slow, first), world.stalled(slow, other):
+    with world.fault("stall", slow, to=(first,)), world.fault("stall", slow, to=(other,)):
         elsewhere = running(world, first)
 
         def reassigned() -> bool:
@@ -234,7 +234,7 @@ def test_partitioned_leader_serves_no_linearizable_read() -> None:
     leader = leader_id(world)
     peer = world.running(leader)
     assert peer is not None
-    with world.partition(leader):
+    with world.fault("partition", leader):
         seen: list[int | None] = []
         peer.read(peer.now() + 3.0, seen.append)
         world.wake(leader)
@@ -245,7 +245,7 @@ def test_partitioned_leader_serves_no_linearizable_read() -> None:
 def test_partitioned_follower_serves_no_linearizable_read() -> None:
     world = cluster(seed=6)
     follower = others(world, leader_id(world))[0]
-    with world.partition(follower):
+    with world.fault("partition", follower):
         seen: list[int | None] = []
         running(world, follower).read(running(world, follower).now() + 3.0, seen.append)
         world.wake(follower)
@@ -277,7 +277,7 @@ def test_stale_read_reports_its_age() -> None:
     world = cluster(seed=12)
     leader = leader_id(world)
     for isolated in (leader, others(world, leader)[0]):
-        with world.partition(isolated):
+        with world.fault("partition", isolated):
             world.run(7.0)
             assert running(world, isolated).status().stale_s >= 6.5
         world.run(3.0)
@@ -382,7 +382,7 @@ def test_deposed_leader_measures_staleness_from_last_quorum_contact() -> None:
     world.run(20.0)
     leader = leader_id(world)
     peer = running(world, leader)
-    with world.partition(leader):
+    with world.fault("partition", leader):
         world.run(10.0)
         assert peer.raft.role != "leader"
         assert 9.0 < peer.status().stale_s < 10.5

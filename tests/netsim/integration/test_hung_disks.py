@@ -4,7 +4,7 @@ import pytest
 
 from quorate.consensus.protocol.commands import Done, Refused
 from quorate.netsim.scenario.scenario import Fault
-from quorate.netsim.world.faults.registry import ActiveFault
+from quorate.netsim.world.faults.base import ActiveFault
 from quorate.netsim.world.world import World
 from tests.netsim.cluster import cluster, leader_id, others, running, submit, wait_for_reply
 

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from quorate.consensus.protocol.commands import Refused
 from quorate.consensus.protocol.messages import DiskMark
 from quorate.consensus.raft.core.identity import MAX_RUNS
-from quorate.netsim.scenario.scenario import Conditions, Fault
+from quorate.netsim.scenario.scenario import Conditions
 from quorate.netsim.world.world import World
 from quorate.scheduling.model.task import TaskId
 from tests.netsim.cluster import cluster, has_session, leader_id, others, running, start_peers, submit, wait_for_reply
@@ -77,7 +77,7 @@ def test_rollback_is_detected_after_the_copy_has_been_restarted_more_often_than_
     before, revert = disk_ids(world), world.take_image(peer)
     restart(world, peer)
     tasks = write(world, peer)
-    with world.partition(peer):
+    with world.fault("partition", peer):
         revert()
         for _ in range(5):
             restart(world, peer)
@@ -166,7 +166,7 @@ def test_reverted_majority_elects_no_leader_and_says_why() -> None:
 def test_many_unseen_restarts_are_not_a_rollback() -> None:
     world = cluster()
     before = disk_ids(world)
-    with world.partition("c"):
+    with world.fault("partition", "c"):
         for _ in range(MAX_RUNS + 2):
             restart(world, "c")
             world.run(0.01)
@@ -222,7 +222,7 @@ def test_peer_with_contradicted_commits_is_quarantined_and_the_others_continue(e
     assert_quarantined(world, holder, lost)
     assert_serving(world, tasks, majority)
     assert running(world, majority[0]).raft.term == term
-    with world.partition(holder):
+    with world.fault("partition", holder):
         restart(world, holder)
         assert_quarantined(world, holder, lost)
 
@@ -246,7 +246,7 @@ def test_contradicted_witness_does_not_demote_the_reverted_peer() -> None:
     before, revert = disk_ids(world), world.take_image(reverted)
     world.kill(stale)
     lost = write(world, holder, 20)
-    with world.partition(holder):
+    with world.fault("partition", holder):
         revert()
         world.start(stale)
         world.start(reverted)
@@ -293,7 +293,7 @@ def test_process_that_is_called_a_clone_stops_serving_unless_a_peer_has_accepted
 
 def test_rollback_does_not_bring_back_a_disk_hang_that_has_ended() -> None:
     world = cluster()
-    with world.with_fault(Fault(at=world.now, do="disk_hang", on=("c",))):
+    with world.fault("disk_hang", "c"):
         revert = world.take_image("c")
     revert()
     assert not world.hosts["c"].history.hangs

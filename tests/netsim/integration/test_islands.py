@@ -48,7 +48,7 @@ def wait_for_offline_results(world: World, peer_id: str, *tasks: TaskId) -> bool
 def test_peer_detects_network_partition_after_two_to_three_seconds(peers: int) -> None:
     world = cluster(peers=peers)
     for island in (leader_id(world), others(world, leader_id(world))[0]):
-        with world.partition(island):
+        with world.fault("partition", island):
             world.run(2.0)
             assert not running(world, island).island.active
             world.run(1.0)
@@ -74,7 +74,7 @@ def test_majority_without_leader_does_not_consider_itself_a_minority_partition()
 def test_offline_task_runs_once_on_the_peer_that_accepted_it() -> None:
     world = cluster(peers=5)
     two = others(world, leader_id(world))[:2]
-    with world.partition(*two):
+    with world.fault("partition", *two):
         world.run(3.5)
         assert running(world, two[0]).island.members == tuple(two)
         tasks = [accept(world, two[1], run_s=1.0) for _ in range(20)]
@@ -90,7 +90,7 @@ def test_offline_task_runs_once_on_the_peer_that_accepted_it() -> None:
 def test_key_that_two_outbox_entries_share_runs_once() -> None:
     world = cluster()
     island = others(world, leader_id(world))[0]
-    with world.partition(island):
+    with world.fault("partition", island):
         world.run(3.5)
         first, peer = accept(world, island, key="k", run_s=5.0), running(world, island)
         args = msgspec.json.encode(HandlerBehavior(0.1, 0))
@@ -107,7 +107,7 @@ def test_peer_with_a_full_offline_log_starts_no_more_tasks(monkeypatch: pytest.M
     monkeypatch.setattr("quorate.consensus.islands.offline_log.MAX_RESULTS", 3)
     world = cluster()
     island = others(world, leader_id(world))[0]
-    with world.partition(island):
+    with world.fault("partition", island):
         world.run(3.5)
         tasks = [accept(world, island) for _ in range(6)]
         world.run(3.0)
@@ -127,7 +127,7 @@ def all_ended(world: World, *tasks: TaskId) -> bool:
 def test_results_computed_without_quorum_survive_power_loss_and_second_partition() -> None:
     world = cluster()
     island = others(world, leader_id(world))[0]
-    with world.partition(island):
+    with world.fault("partition", island):
         world.run(3.5)
         tasks = [accept(world, island) for _ in range(3)]
         assert wait_for_offline_results(world, island, *tasks)
@@ -138,7 +138,7 @@ def test_results_computed_without_quorum_survive_power_loss_and_second_partition
         tasks.append(accept(world, island))
         assert wait_for_offline_results(world, island, *tasks)
     world.run(0.7)
-    with world.partition(island):
+    with world.fault("partition", island):
         world.run(4.0)
     assert all_ended(world, *tasks)
     assert world.run_until(lambda: not running(world, island).island.offline_log.episodes, 10.0)
@@ -155,7 +155,7 @@ def test_upload_of_results_computed_without_quorum_is_split_when_large() -> None
     leader = leader_id(world)
     island = others(world, leader)[0]
     large = msgspec.json.encode({"run_s": 0.01, "failures": 0, "more": "x" * 250_000})
-    with world.partition(island):
+    with world.fault("partition", island):
         done = [submit(world, leader, key=f"k{n}", digest=b"same", args=large) for n in range(24)]
         assert all(wait_for_reply(world, reply) for reply in done)
         assert world.run_until(lambda: all(finished(world, leader, reply.task) for reply in done), 20.0)
@@ -182,7 +182,7 @@ def test_running_task_attempt_can_finish_during_network_partition(mode: OnPartit
     world.wake(leader)
     assert wait_for_reply(world, reply)
     assert world.run_until(lambda: runs_of(world, reply.task) == [island], 5.0)
-    with world.partition(island):
+    with world.fault("partition", island):
         world.run(14.0)
         assert wait_for_offline_results(world, island, reply.task)
     assert all_ended(world, reply.task)
@@ -204,7 +204,7 @@ def test_checkers_allow_loss_of_tasks_that_were_stored_only_in_outbox_of_wiped_p
     )
     outcome = play(scenario)
     assert outcome.violation is None
-    assert outcome.report.faults == {"wipe": 1}
+    assert outcome.faults == {"wipe": 1}
 
 
 def test_corrupted_outbox_entry_is_reported_as_unreadable() -> None:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from quorate.consensus.islands.outbox import OutboxEntry
+from quorate.consensus.outbox import OutboxEntry
 from quorate.consensus.protocol.commands import Cancel, Done, Refused, SetNamespace
 from quorate.netsim.world.world import World
 from quorate.scheduling.model.task import NewTask, State
@@ -41,7 +41,7 @@ def succeeds(world: World, peer_id: str, reply: ReplyRecorder) -> bool:
 def test_peer_forwards_tasks_from_its_outbox_even_after_a_power_loss() -> None:
     world = cluster()
     island = others(world, leader_id(world))[0]
-    with world.partition(island):
+    with world.fault("partition", island):
         world.run(5.0)
         first, second = accept(world, island), accept(world, island, key="order-1", digest=b"1")
         assert outbox_entry(world, island, first).state == "waiting"
@@ -60,7 +60,7 @@ def test_same_idempotency_key_on_both_sides_of_network_partition_creates_one_tas
     world = cluster()
     leader = leader_id(world)
     island = others(world, leader)[0]
-    with world.partition(island):
+    with world.fault("partition", island):
         world.run(5.0)
         local = accept(world, island, key="order-1", digest=b"1")
         again = accept(world, island, key="order-1", digest=b"1")
@@ -83,10 +83,10 @@ def test_same_idempotency_key_on_both_sides_of_network_partition_creates_one_tas
 
 
 def test_tasks_already_forwarded_do_not_count_towards_outbox_capacity(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorate.consensus.islands.outbox.MAX_DELIVERED_BYTES", 300)
+    monkeypatch.setattr("quorate.consensus.outbox.MAX_DELIVERED_BYTES", 300)
     world = cluster()
     island = others(world, leader_id(world))[0]
-    with world.partition(island):
+    with world.fault("partition", island):
         world.run(5.0)
         last = [accept(world, island) for _ in range(4)][-1]
     assert wait_until_drained(world, island)
@@ -102,7 +102,7 @@ def test_outbox_retries_forwarding_tasks_that_hit_a_rate_limit() -> None:
     peer.propose(SetNamespace("default", rate=1, burst=1), peer.now() + 10.0, limited)
     world.wake(leader)
     assert wait_for_reply(world, limited)
-    with world.partition(island):
+    with world.fault("partition", island):
         world.run(5.0)
         replies = [accept(world, island) for _ in range(4)]
     assert wait_until_drained(world, island)
@@ -119,7 +119,7 @@ def test_outbox_tasks_for_full_namespace_wait_without_blocking_other_namespaces(
     world.wake(leader)
     assert wait_for_reply(world, limited)
     assert wait_for_reply(world, held)
-    with world.partition(island):
+    with world.fault("partition", island):
         world.run(5.0)
         blocked, unblocked = accept(world, island), accept(world, island, namespace="other")
     assert world.run_until(lambda: outbox_entry(world, island, unblocked).state == "delivered", 20.0)
@@ -134,10 +134,10 @@ def test_outbox_tasks_for_full_namespace_wait_without_blocking_other_namespaces(
 def test_full_outbox_rejects_entries_until_one_is_deleted(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("quorate.consensus.islands.outbox.MAX_WAITING", 2)
+    monkeypatch.setattr("quorate.consensus.outbox.MAX_WAITING", 2)
     world = cluster()
     island = others(world, leader_id(world))[0]
-    with world.partition(island):
+    with world.fault("partition", island):
         world.run(5.0)
         first, _ = accept(world, island), accept(world, island)
         third = accept(world, island)
@@ -162,7 +162,7 @@ def test_entry_that_may_have_been_delivered_cannot_be_withdrawn() -> None:
     world.run(15.0)
     unsent = outbox_entry(world, site, accept(world, site))
     assert not running(world, site).outbox.delete(sent.number)
-    with world.partition(site):
+    with world.fault("partition", site):
         world.lose_power(site)
         world.start(site)
         world.run(3.0)
@@ -176,7 +176,7 @@ def test_entry_that_may_have_been_delivered_cannot_be_withdrawn() -> None:
 def test_outbox_sequence_numbers_are_not_reused_after_restart() -> None:
     world = cluster()
     island = others(world, leader_id(world))[0]
-    with world.partition(island):
+    with world.fault("partition", island):
         world.run(5.0)
         number = outbox_entry(world, island, accept(world, island)).number
         assert running(world, island).outbox.delete(number)

@@ -305,7 +305,7 @@ def test_lagging_peer_detects_duplicate_submission_of_task_that_leader_has_archi
     assert wait_for_reply(world, first)
     assert world.run_until(ended_everywhere(world, first.task), 30.0)
     lagging = others(world, leader)[0]
-    with world.partition(lagging):
+    with world.fault("partition", lagging):
         run_until_tombstones_deleted(world)
         assert first.task in running(world, lagging).machine.tombstones
         assert first.task not in running(world, leader).machine.tombstones
@@ -344,7 +344,7 @@ def test_each_keepalive_in_a_batch_times_out_at_its_own_deadline() -> None:
         )
         world.wake("a")
 
-    with world.partition("a"):
+    with world.fault("partition", "a"):
         for number in range(12):
             renew(f"s{number}", 2.0)
             world.run(0.7)

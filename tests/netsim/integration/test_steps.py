@@ -69,7 +69,7 @@ def digest_of(profile: str) -> str:
     """Run a short simulation with the given profile and return the hash of its event trace."""
     outcome = play(generate_scenario(1, replace(PROFILES[profile], seconds=2.0)))
     assert outcome.violation is None
-    return outcome.report.digest
+    return outcome.digest
 
 
 def disable_idle_checks(patch: Patcher) -> None:
@@ -102,9 +102,9 @@ def test_skipping_idle_peer_components_does_not_change_trace_of_long_outages(
 ) -> None:
     """Long outages exercise rare code: catching up on snapshots and history, session loss and work without a quorum."""
     scenario = load_scenario(SCENARIOS_DIR / f"{name}.yaml")
-    before = play(scenario).report.digest
+    before = play(scenario).digest
     disable_idle_checks(monkeypatch)
-    assert play(scenario).report.digest == before
+    assert play(scenario).digest == before
 
 
 RARE_INPUTS: dict[str, Callable[[Peer], None]] = {

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from quorate.netsim.runner import loader
-from quorate.netsim.runner.failures import record_run
+from quorate.netsim.runner.play import record_run
 
 SCENARIOS_DIR = Path(loader.__file__).parents[1] / "scenarios"
 SCENARIOS = sorted(SCENARIOS_DIR.glob("*.yaml"))

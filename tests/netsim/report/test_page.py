@@ -11,7 +11,7 @@ import pytest
 
 from quorate.netsim.report.page import build_chart, render_page
 from quorate.netsim.runner import loader
-from quorate.netsim.runner.failures import RecordedRun, record_run
+from quorate.netsim.runner.play import RunResult, record_run
 from quorate.netsim.scenario.trace import TraceEvent
 
 SCENARIOS = Path(loader.__file__).parents[1] / "scenarios"
@@ -56,12 +56,12 @@ def outline(text: str) -> Outline:
 
 
 @pytest.fixture(scope="module")
-def run() -> RecordedRun:
+def run() -> RunResult:
     return record_run(loader.load_scenario(SCENARIOS / "old_leader_returns.yaml"), messages=True)
 
 
 @pytest.fixture(scope="module")
-def text(run: RecordedRun) -> str:
+def text(run: RunResult) -> str:
     return render_page("old leader", ["a", "b", "c"], run.events, {"seed": "4"}, run.transcript)
 
 
@@ -78,7 +78,7 @@ def test_page_has_every_element_that_its_script_uses(text: str) -> None:
     assert referenced <= set(outline(text).ids)
 
 
-def test_page_includes_transcript(text: str, run: RecordedRun) -> None:
+def test_page_includes_transcript(text: str, run: RunResult) -> None:
     assert run.transcript.splitlines()[3].strip() in text
     assert "<noscript>" in text
 
@@ -102,7 +102,7 @@ def test_page_escapes_text_from_the_run() -> None:
     assert json.loads(parsed.data)["title"] == EVIL
 
 
-def test_timeline_chart_shows_the_events_recorded_in_the_simulation_trace(run: RecordedRun) -> None:
+def test_timeline_chart_shows_the_events_recorded_in_the_simulation_trace(run: RunResult) -> None:
     chart = build_chart("t", ["a", "b", "c"], run.events, {})
     leaders = [(span.peer, span.term) for span in chart.spans if span.kind == "leader"]
     assert leaders[:2] == [("b", 1), ("c", 2)]

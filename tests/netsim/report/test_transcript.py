@@ -5,8 +5,8 @@ import pytest
 from quorate.netsim.live.plan import FAULT_DESCRIPTIONS
 from quorate.netsim.report.formatter import FAULT_TEXT, EventFormatter
 from quorate.netsim.report.transcript import MAX_LISTED_REQUESTS, format_transcript
-from quorate.netsim.scenario.scenario import CONTROL_OPERATIONS, OUTBOX_OPERATIONS
 from quorate.netsim.scenario.trace import Trace, TraceEvent
+from quorate.netsim.workload.clients import ADMINISTRATIVE
 from quorate.netsim.world.faults.registry import FAULT_KINDS
 
 STARTS = [TraceEvent(0.0, "start", peer, {"recovery": "fresh"}) for peer in "abc"]
@@ -129,7 +129,7 @@ def test_truncated_trace_keeps_beginning_and_violations(
     assert "only violations follow" in format_transcript([*STARTS, *trace.events])
 
 
-@pytest.mark.parametrize("do", [*CONTROL_OPERATIONS, *OUTBOX_OPERATIONS])
+@pytest.mark.parametrize("do", [*ADMINISTRATIVE, "submit_outbox"])
 def test_administrative_requests_are_described_in_plain_words(do: str) -> None:
     trace = Trace(keep=True)
     trace.record(1.0, "control", "b", do=do, key="trip")

@@ -1,15 +1,16 @@
 """Tests of faults that are aimed at failpoints, and of the `raft` profile, which uses them."""
 
+import re
 from pathlib import Path
 
 import pytest
 
-from quorate.netsim.runner.failures import failing_check, minimize_failure, record_run
+from quorate.netsim.runner.failures import minimize_failure
 from quorate.netsim.runner.loader import load_scenario, parse_scenario
-from quorate.netsim.runner.play import play
+from quorate.netsim.runner.play import play, record_run
 from quorate.netsim.runner.profiles import PROFILES
 from quorate.netsim.runner.swarm import generate_scenario
-from quorate.netsim.runner.validation import find_problems
+from quorate.netsim.runner.validation import ScenarioProblem, validate
 from quorate.netsim.scenario.scenario import Conditions, Fault, Operation, Scenario
 from tests.mutation.mutants import in_flight
 
@@ -49,12 +50,13 @@ def test_aimed_fault_hits_the_first_peer_that_passes_the_failpoint_after_its_sta
     ],
 )
 def test_scenario_that_could_not_work_as_written_is_rejected(scenario: Scenario, field: str) -> None:
-    assert [problem.field for problem in find_problems(scenario)] == [field]
+    with pytest.raises(ScenarioProblem, match=re.escape(field)):
+        validate(scenario)
 
 
 @pytest.mark.slow
 def test_raft_profile_repeats_exactly() -> None:
-    first, second = ([play(generate_scenario(seed, RAFT)).report for seed in range(5)] for _ in range(2))
+    first, second = ([play(generate_scenario(seed, RAFT)) for seed in range(5)] for _ in range(2))
     assert first == second
 
 
@@ -64,9 +66,9 @@ def test_failure_in_raft_profile_shrinks_to_a_file_that_reproduces_it(
 ) -> None:
     in_flight.keep_configuration_at_truncation_point(monkeypatch)
     scenarios = (generate_scenario(seed, RAFT) for seed in range(200))
-    scenario = next(scenario for scenario in scenarios if failing_check(scenario) != "ok")
+    scenario = next(scenario for scenario in scenarios if play(scenario).check != "ok")
     failure = minimize_failure(scenario, "raft", tmp_path)
     assert failure is not None
     minimal = load_scenario(failure.file)
-    assert failing_check(minimal) == "configuration_in_force"
+    assert play(minimal).check == "configuration_in_force"
     assert len(minimal.faults) + len(minimal.operations) < (len(scenario.faults) + len(scenario.operations)) / 2

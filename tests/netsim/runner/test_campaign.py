@@ -3,18 +3,8 @@
 import pytest
 
 from quorate.consensus.protocol.failpoints import FAILPOINTS
-from quorate.netsim.runner import campaign
-from quorate.netsim.runner.campaign import (
-    ERROR,
-    OK,
-    CampaignJob,
-    CampaignStats,
-    JobResult,
-    empty_stats,
-    interleave_jobs,
-    run,
-    run_job,
-)
+from quorate.netsim.runner.campaign import CampaignJob, CampaignStats, empty_stats, interleave_jobs, run, run_job
+from quorate.netsim.runner.play import OK, RunResult
 from quorate.netsim.scenario.scenario import Fault, Operation, Scenario
 from quorate.netsim.world.failpoints import DISK_FAILPOINTS
 from quorate.netsim.world.faults.registry import FAULT_KINDS
@@ -36,9 +26,9 @@ def test_results_of_parallel_simulations_arrive_in_submission_order() -> None:
 def test_closing_result_iterator_stops_remaining_simulations() -> None:
     played = []
 
-    def runner(job: CampaignJob) -> JobResult:
+    def runner(job: CampaignJob) -> RunResult:
         played.append(job.seed)
-        return JobResult(job.profile, job.seed, OK)
+        return RunResult(job.profile, job.seed, OK)
 
     results = run(interleave_jobs(("x",), range(1_000)), 1, runner)
     assert next(results).seed == 0
@@ -47,25 +37,16 @@ def test_closing_result_iterator_stops_remaining_simulations() -> None:
 
 
 def test_result_of_failing_simulation_contains_the_invariant_violation(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(campaign, "play", fake_play.play)
+    fake_play.install(monkeypatch)
     result = run_job(CampaignJob("mine", 0, BAD))
     assert (result.check, result.text, result.at, result.failed) == ("fake_check", "a peer was killed", 1.0, True)
 
 
 def test_simulation_that_expects_an_invariant_violation_fails_when_none_occurs(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(campaign, "play", fake_play.play)
+    fake_play.install(monkeypatch)
     expected_failure = Scenario(faults=BAD.faults, operations=BAD.operations, expect="fake_check")
     assert not run_job(CampaignJob("mine", 0, expected_failure)).failed
     assert run_job(CampaignJob("mine", 0, Scenario(expect="fake_check"))).failed
-
-
-def test_simulator_exception_counts_as_failure(monkeypatch: pytest.MonkeyPatch) -> None:
-    def fails(_scenario: Scenario) -> None:
-        raise ZeroDivisionError("by zero")
-
-    monkeypatch.setattr(campaign, "play", fails)
-    result = run_job(CampaignJob("mine", 0, BAD))
-    assert (result.check, result.text, result.failed) == (ERROR, "ZeroDivisionError: by zero", True)
 
 
 def test_combined_statistics_list_faults_and_failpoints_that_no_simulation_exercised() -> None:
@@ -75,10 +56,10 @@ def test_combined_statistics_list_faults_and_failpoints_that_no_simulation_exerc
         f"failpoint {point}" for point in points
     }
     stats.add(
-        JobResult("p", 3, OK, faults={"kill": 2}, failpoints={"flush.done": 1}, checks={"fake_check": 5}, virtual_s=2.0)
+        RunResult("p", 3, OK, faults={"kill": 2}, failpoints={"flush.done": 1}, checks={"fake_check": 5}, virtual_s=2.0)
     )
-    stats.add(JobResult("p", 4, "fake_check", faults={"kill": 1}, checks={"fake_check": 1}, virtual_s=3.0))
-    stats.add(JobResult("p", 5, "fake_check"))
+    stats.add(RunResult("p", 4, "fake_check", faults={"kill": 1}, checks={"fake_check": 1}, virtual_s=3.0))
+    stats.add(RunResult("p", 5, "fake_check"))
     row = stats.profiles["p"]
     assert (row.seeds, row.failed, row.first_failed, row.virtual_s) == (3, 2, 4, 5.0)
     assert (stats.faults["kill"], stats.checks["fake_check"], stats.violations) == (3, 6, {"fake_check": 2})

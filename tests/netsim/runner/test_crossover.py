@@ -3,11 +3,11 @@
 import pytest
 
 from quorate.netsim.runner import profiles
-from quorate.netsim.runner.play import run
 from quorate.netsim.runner.profiles import PROFILES, combine_profiles
 from quorate.netsim.runner.swarm import generate_scenario
 from quorate.netsim.workload.generators import GENERATORS
 from quorate.netsim.world.faults.registry import FAULT_KINDS
+from tests.netsim.cluster import run
 
 CROSSED = PROFILES["crossed"]
 

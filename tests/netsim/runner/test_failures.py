@@ -3,14 +3,14 @@
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
-from quorate.netsim.runner import failures, loader
-from quorate.netsim.runner.failures import minimize_failure, record_run
-from quorate.netsim.runner.play import RunOutcome
+from quorate.netsim.runner import loader
+from quorate.netsim.runner.failures import minimize_failure
+from quorate.netsim.runner.play import RunResult, record_run
 from quorate.netsim.scenario.operations import TaskOptionsSpec
 from quorate.netsim.scenario.scenario import Conditions, Fault, Load, Operation, Scenario, TaskFlow
 from quorate.netsim.scenario.trace import Trace
-from quorate.netsim.scenario.violation import Violation
 from tests.netsim import fake_play
 
 BAD = Scenario(
@@ -22,7 +22,7 @@ BAD = Scenario(
 
 @pytest.fixture
 def faked(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(failures, "play", fake_play.play)
+    fake_play.install(monkeypatch)
 
 
 @pytest.mark.usefixtures("faked")
@@ -47,14 +47,14 @@ def test_minimized_scenario_stays_valid(tmp_path: Path, monkeypatch: pytest.Monk
     Without that region the task could never run, and this new failure would be mistaken for the original one.
     """
 
-    def play(scenario: Scenario, *, trace: Trace | None = None) -> RunOutcome:
+    def play(scenario: Scenario, *, trace: Trace | None = None) -> RunResult:
         placed = any(
             isinstance(operation.flow, TaskFlow) and operation.flow.options for operation in scenario.operations
         )
         passing = fake_play.play(Scenario(), trace=trace)
-        return RunOutcome(passing.report, Violation("tasks_finish", "it has not ended", 1.0) if placed else None)
+        return replace(passing, scenario=scenario, check="tasks_finish" if placed else "ok")
 
-    monkeypatch.setattr(failures, "play", play)
+    fake_play.install(monkeypatch, play)
     conditions = Conditions(regions={"east": ("a",), "west": ("b", "c")}, resources={"a": {"gpu": 1}}, peers=3)
     task = TaskFlow(options=TaskOptionsSpec(regions=("east",), requires={"gpu": 1}))
     scenario = Scenario(conditions=conditions, operations=(Operation(at=1.0, do="submit", key="k", flow=task),))
@@ -67,15 +67,3 @@ def test_minimized_scenario_stays_valid(tmp_path: Path, monkeypatch: pytest.Monk
 def test_passing_run_writes_no_file(tmp_path: Path) -> None:
     assert minimize_failure(Scenario(), "plain-1", tmp_path / "failures") is None
     assert not (tmp_path / "failures").exists()
-
-
-def test_trace_recorded_before_simulator_exception_is_kept(monkeypatch: pytest.MonkeyPatch) -> None:
-    def fails(scenario: Scenario, *, trace: Trace | None = None) -> None:
-        if trace is not None:
-            trace.record(1.0, "kill", "a")
-        raise ZeroDivisionError("by zero")
-
-    monkeypatch.setattr(failures, "play", fails)
-    run = record_run(Scenario(operations=(Operation(at=1.0, do="read"),)))
-    assert (run.check, run.failed, run.at) == ("error", True, 1.0)
-    assert run.transcript.splitlines()[-1].strip() == "1.000  VIOLATION of error: ZeroDivisionError: by zero"

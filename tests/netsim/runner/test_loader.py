@@ -9,7 +9,7 @@ from quorate.netsim.runner import loader
 from quorate.netsim.runner.loader import ScenarioError, dump_scenario, load_scenario, parse_scenario
 from quorate.netsim.runner.profiles import PROFILES
 from quorate.netsim.runner.swarm import expand_load, generate_scenario
-from quorate.netsim.runner.validation import find_problems
+from quorate.netsim.runner.validation import is_valid
 from quorate.netsim.scenario.scenario import (
     Conditions,
     Fault,
@@ -59,7 +59,7 @@ def test_randomly_generated_scenarios_pass_scenario_file_validation(profile: str
     for seed in range(5):
         scenario = generate_scenario(seed, PROFILES[profile])
         assert parse_scenario(dump_scenario(scenario)) == scenario
-        assert next(find_problems(expand_load(scenario)), None) is None
+        assert is_valid(expand_load(scenario))
 
 
 def test_dump_uses_one_line_per_fault_and_operation() -> None:
@@ -88,7 +88,7 @@ def test_yaml_words_on_and_no_are_parsed_as_strings_not_booleans() -> None:
         ("seed: 1\nspeed: 2", 2, "speed", "unknown field"),
         ("faults:\n  - at: 1\n    do: kill\n    om: [a]", 4, "faults[0].om", "at, do, on, to, for_s, amount"),
         ("faults:\n  - {at: 1, do: kill}\n  - {do: kill}", 3, "faults[1]", "missing required field `at`"),
-        ("faults:\n  - {at: 1, do: kill, on: [d]}", 2, "faults[0].on", "(a, b, c) or a role (leader"),
+        ("faults:\n  - {at: 1, do: kill, on: [d]}", 2, "faults[0].on", "one of a, b, c, leader"),
         ("faults:\n  - {at: -1, do: kill}", 2, "faults[0].at", "from 0 to"),
         ("faults:\n  - {at: 1, do: explode}", 2, "faults[0].do", "explode"),
         ("faults:\n  - {at: 1, do: kill_at}", 2, "faults[0].amount", "got none, expected one of"),
@@ -97,7 +97,7 @@ def test_yaml_words_on_and_no_are_parsed_as_strings_not_booleans() -> None:
         ("faults:\n  - {at: 1, do: clock_rate, amount: 0}", 2, "faults[0].amount", "from 0.95 to 1.05"),
         ("faults:\n  - {at: 1, do: kill, amount: 1}", 2, "faults[0].amount", "expected none"),
         ("conditions:\n  regions: {east: [d]}", 2, "conditions.regions.east", "a, b, c"),
-        ("seed: 1\nconditions:\n  peers: 30", 3, "conditions.peers", "from 1 to 9"),
+        ("seed: 1\nconditions:\n  peers: 30", 3, "conditions.peers", "got 30, expected `int` <= 9"),
         ("conditions:\n  delay_s: [1, 0]", 2, "conditions.delay_s", "got 0"),
         ("conditions:\n  delay_s: [1]", 2, "conditions.delay_s", "length 2"),
         ("operations:\n - {at: 1, do: sub}", 2, "operations[0].do", "submit, cancel"),
@@ -119,9 +119,9 @@ def test_yaml_words_on_and_no_are_parsed_as_strings_not_booleans() -> None:
             "conditions.region_delay_s.west-east",
             "Use one of east-east, east-west, west-west",
         ),
-        ("conditions:\n  resources: {z: {gpu: 1}}", 2, "conditions.resources.z", "unknown peer"),
+        ("conditions:\n  resources: {z: {gpu: 1}}", 2, "conditions.resources.z", "got 'z'. Use one of a, b, c"),
         ("conditions:\n  leader_regions: [north]", 2, "conditions.leader_regions", "'north'"),
-        ("conditions:\n  initial_level: 99", 2, "conditions.initial_level", "from 1 to"),
+        ("conditions:\n  initial_level: 99", 2, "conditions.initial_level", "got 99"),
         ("faults:\n  - {at: 1, do: kill, on: [a], to: [b]}", 2, "faults[0].to", "does not use `to`"),
         ("faults:\n  - {at: 1, do: kill_all, on: [a]}", 2, "faults[0].on", "does not use `on`"),
         ("faults:\n  - {at: 1, do: drop, on: [a], for_s: 1}", 2, "faults[0].for_s", "has no duration"),

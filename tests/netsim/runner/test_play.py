@@ -9,7 +9,7 @@ from itertools import pairwise
 import pytest
 from msgspec.structs import replace
 
-from quorate.netsim.runner.play import play, run
+from quorate.netsim.runner.play import play, record_run
 from quorate.netsim.runner.profiles import PROFILES
 from quorate.netsim.runner.swarm import expand_load, generate_scenario
 from quorate.netsim.scenario.scenario import Fault, Operation, Scenario, TaskFlow
@@ -18,10 +18,11 @@ from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.world import World
 from tests.consensus.fsm.store.test_task_records import pack_after_every_entry
+from tests.netsim.cluster import run
 
 SHORT = replace(PROFILES["all-faults"], seconds=3.0)
 PROGRAM = """
-from quorate.netsim.runner.play import run
+from tests.netsim.cluster import run
 from quorate.netsim.runner.profiles import PROFILES
 from msgspec.structs import replace
 print(run(7, replace(PROFILES["all-faults"], seconds=3.0)).digest)
@@ -63,9 +64,9 @@ def test_simulation_trace_is_independent_of_python_version(python: str) -> None:
 
 @pytest.mark.slow
 def test_trace_hash_is_the_same_whether_or_not_events_are_stored() -> None:
-    quiet = play(generate_scenario(3, SHORT)).report.digest
+    quiet = play(generate_scenario(3, SHORT)).digest
     trace = Trace(keep=True, messages=True)
-    assert play(generate_scenario(3, SHORT), trace=trace).report.digest == quiet
+    assert play(generate_scenario(3, SHORT), trace=trace).digest == quiet
     assert {"start", "role", "commit", "fault", "invoke", "response", "attempt", "message"} <= {
         e.kind for e in trace.events
     }
@@ -77,7 +78,7 @@ def test_replacing_random_workload_with_the_requests_it_generates_does_not_chang
     scenario = generate_scenario(4, SHORT)
     assert expand_load(scenario) == expand_load(scenario)
     assert expand_load(expand_load(scenario)) == expand_load(scenario)
-    assert play(scenario).report.digest == play(expand_load(scenario)).report.digest
+    assert play(scenario).digest == play(expand_load(scenario)).digest
 
 
 def test_seeds_generate_different_fault_mixes() -> None:
@@ -114,7 +115,7 @@ def test_simulation_stops_with_the_invariant_violation_that_an_observer_callback
     assert outcome.violation is not None
     assert outcome.violation.check == "injected"
     assert outcome.violation.at > 1.0
-    assert outcome.report.virtual_s < 2.0
+    assert outcome.virtual_s < 2.0
 
 
 def test_exception_in_peer_is_reported_as_invariant_violation_with_traceback() -> None:
@@ -143,9 +144,11 @@ def test_every_task_operation_is_answered() -> None:
     kinds = ("cancel", "retry", "get", "read", "list")
     operations = tuple(Operation(at=3.0 + position / 10, do=do, key="k") for position, do in enumerate(kinds))
     scenario = Scenario(seed=1, seconds=4.0, operations=(Operation(at=1.5, do="submit", via="a", key="k"), *operations))
-    outcome = play(scenario)
+    outcome = record_run(scenario)
     assert outcome.violation is None
-    assert outcome.report.operations == len(operations) + 1
+    responses = [event.fields["outcome"] for event in outcome.events if event.kind == "response"]
+    assert len(responses) == len(operations) + 1
+    assert "gone" not in responses
 
 
 def test_running_task_attempts_end_when_their_peer_is_killed() -> None:

@@ -8,11 +8,12 @@ import pytest
 from quorate.consensus.fsm.records.core import unpack_task
 from quorate.consensus.fsm.store import tables, task_records
 from quorate.netsim.runner import campaign
-from quorate.netsim.runner.campaign import OK, CampaignJob, JobResult
+from quorate.netsim.runner.campaign import CampaignJob
 from quorate.netsim.runner.loader import parse_scenario
-from quorate.netsim.runner.play import play, run
+from quorate.netsim.runner.play import OK, RunResult, play
 from quorate.netsim.runner.profiles import PROFILES
 from quorate.scheduling.model.task import Task
+from tests.netsim.cluster import run
 
 ESSENTIAL = {
     "clocks",
@@ -43,7 +44,7 @@ def profile_param(profile: str, *values: object, slow: bool = True) -> object:
 
 
 @cache
-def run_seed(profile: str, seed: int) -> JobResult:
+def run_seed(profile: str, seed: int) -> RunResult:
     return campaign.run_job(CampaignJob(profile, seed))
 
 

@@ -107,12 +107,12 @@ def test_shrink_returns_smallest_failing_scenario_so_far_when_budget_runs_out(ru
     assert needs_two_faults_and_one_failing_task(small.scenario)
 
 
-def test_shrink_stops_when_should_continue_callback_returns_false() -> None:
-    assert shrink(LARGE, always, should_continue=lambda: False).scenario == LARGE
+def test_shrink_stops_when_time_is_up() -> None:
+    assert shrink(LARGE, always, 300, until=0.0).scenario == LARGE
 
 
 def test_shrink_returns_empty_scenario_when_every_scenario_fails() -> None:
-    small = shrink(LARGE, always).scenario
+    small = shrink(LARGE, always, 300).scenario
     assert (small.faults, small.operations, small.load, small.conditions) == ((), (), None, Conditions(peers=1))
 
 
@@ -123,7 +123,7 @@ def test_shrink_does_not_change_scenario_that_is_already_minimal() -> None:
 
 def test_shrink_keeps_peer_targeted_by_the_fault_that_causes_the_failure() -> None:
     five = replace(LARGE, faults=(Fault(at=1.0, do="kill", on=("e",)),), operations=(), load=None)
-    small = shrink(five, lambda scenario: any(fault.on == ("e",) for fault in scenario.faults))
+    small = shrink(five, lambda scenario: any(fault.on == ("e",) for fault in scenario.faults), 300)
     assert small.scenario.conditions.peers == 5
 
 

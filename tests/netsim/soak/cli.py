@@ -11,8 +11,9 @@ from quorate.cli.common.errors import CommandError, ExitCode, describe_error
 from quorate.cli.common.options import OUTPUT, resolve_output
 from quorate.cli.netsim.options import JOBS, PROFILE, validate_profiles
 from quorate.cli.netsim.run import print_failure, print_stats, shrink_failures
-from quorate.netsim.runner.campaign import CampaignStats, JobResult, last_line
+from quorate.netsim.runner.campaign import CampaignStats, last_line
 from quorate.netsim.runner.failures import FAILURES_DIR
+from quorate.netsim.runner.play import RunResult
 from quorate.netsim.scenario.violation import Violation
 from tests.netsim.soak import table as soak_table
 from tests.netsim.soak.revision import code_revision
@@ -160,7 +161,7 @@ def _rows(results: SoakTable) -> Iterator[dict[str, object]]:
             }
 
 
-def _violation_error(result: JobResult) -> CommandError:
+def _violation_error(result: RunResult) -> CommandError:
 
     minimized = shrink_failures([job_of(result.profile, result.seed)], [result])
     for failure in minimized:

@@ -16,15 +16,8 @@ import msgspec
 from msgspec.structs import replace
 
 from quorate.netsim.runner import loader
-from quorate.netsim.runner.campaign import (
-    CampaignJob,
-    CampaignStats,
-    JobResult,
-    ProfileStats,
-    empty_stats,
-    profile_names,
-    run,
-)
+from quorate.netsim.runner.campaign import CampaignJob, CampaignStats, ProfileStats, empty_stats, run
+from quorate.netsim.runner.play import RunResult
 from quorate.netsim.runner.profiles import PROFILES
 from tests.netsim.crashes.campaign import campaign
 
@@ -91,7 +84,7 @@ def soak(
     profiles: tuple[str, ...] = (),
     *,
     goal: int,
-) -> Generator[tuple[JobResult, CampaignStats], None, None]:
+) -> Generator[tuple[RunResult, CampaignStats], None, None]:
     """Run simulations with new seeds and add their results to the file at `path`.
 
     Yields each result together with the totals for the current code revision. Stops at the first failure, when
@@ -122,7 +115,7 @@ def remaining_seeds(stats: CampaignStats, profiles: tuple[str, ...], goal: int) 
     """Return the number of seeds that each profile still has to run. Empty `profiles` means all profiles."""
     return {
         name: max(0, goal * PROFILES[name].seed_factor - stats.profiles.get(name, ProfileStats()).seeds)
-        for name in profiles or profile_names()
+        for name in profiles or PROFILES
     }
 
 

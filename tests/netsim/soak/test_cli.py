@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from quorate.netsim.runner import campaign, failures
+from quorate.netsim.runner import campaign
 from tests.netsim import fake_play
 from tests.netsim.soak.cli import main
 from tests.quorate.cli.test_netsim import BAD, GOOD, CliResult
@@ -17,8 +17,7 @@ Soak = Callable[..., CliResult]
 @pytest.fixture
 def soak(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Soak:
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(campaign, "play", fake_play.play)
-    monkeypatch.setattr(failures, "play", fake_play.play)
+    fake_play.install(monkeypatch)
     return lambda *args: CliResult(main(args), *capsys.readouterr())
 
 

@@ -6,7 +6,8 @@ from pathlib import Path
 import pytest
 
 from quorate.netsim.runner import campaign
-from quorate.netsim.runner.campaign import CampaignJob, JobResult
+from quorate.netsim.runner.campaign import CampaignJob
+from quorate.netsim.runner.play import RunResult
 from quorate.netsim.runner.profiles import PROFILES
 from tests.netsim.soak import table as soak
 
@@ -15,11 +16,11 @@ from tests.netsim.soak import table as soak
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
     """Replace simulations with a stub in which seed 5 fails."""
 
-    def fake_job(job: CampaignJob) -> JobResult:
+    def fake_job(job: CampaignJob) -> RunResult:
         fails = job.seed == 5 and job.scenario is None
-        return JobResult(job.profile, job.seed, "fake_check" if fails else "ok", faults={"kill": 1}, virtual_s=1.0)
+        return RunResult(job.profile, job.seed, "fake_check" if fails else "ok", faults={"kill": 1}, virtual_s=1.0)
 
-    def run(jobs: Iterator[CampaignJob], processes: int) -> Iterator[JobResult]:
+    def run(jobs: Iterator[CampaignJob], processes: int) -> Iterator[RunResult]:
         return campaign.run(jobs, processes, fake_job)
 
     monkeypatch.setattr(soak, "run", run)

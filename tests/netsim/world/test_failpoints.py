@@ -60,5 +60,5 @@ def test_scenario_files_reach_every_failpoint() -> None:
     for job in soak.scenario_jobs(0):
         outcome = play(job.build_scenario())
         assert outcome.violation is None
-        reached.update(outcome.report.failpoints)
+        reached.update(outcome.failpoints)
     assert [point for point in sorted(ALL_FAILPOINTS) if not reached[point]] == []

@@ -13,7 +13,7 @@ from quorate.netsim.scenario.scenario import Conditions, Fault, Load, Scenario
 from quorate.netsim.world.clock import SeededEntropy
 from quorate.netsim.world.disk import SECTOR, SimDisk, SimFile
 from quorate.netsim.world.faults.registry import FAULT_KINDS
-from quorate.netsim.world.network import SimConnection, SimLink
+from quorate.netsim.world.network import SimConnection, SimLink, SimNetwork
 from quorate.netsim.world.world import World
 from tests.netsim.cluster import cluster, has_session, leader_id, others, running, submit, wait_for_reply
 
@@ -32,14 +32,14 @@ def test_cluster_survives_each_fault_kind(do: str) -> None:
     scenario = Scenario(seed=11, seconds=5.0, load=Load(rate=20.0), faults=(fault,), conditions=conditions)
     outcome = play(scenario)
     assert outcome.violation is None
-    assert outcome.report.faults == {do: 1}
+    assert outcome.faults == {do: 1}
 
 
 def test_link_stays_blocked_until_overlapping_partitions_end() -> None:
     world = cluster()
     link = world.network.links["a", "b"]
-    with world.partition("a"):
-        with world.partial("a", "b"):
+    with world.fault("partition", "a"):
+        with world.fault("partial", "a", to=("b",)):
             assert link.blocked == 2
         assert link.blocked == 1
         assert world.network.links["a", "c"].blocked == 1
@@ -48,8 +48,8 @@ def test_link_stays_blocked_until_overlapping_partitions_end() -> None:
 
 def test_peer_stays_down_until_all_overlapping_kill_faults_have_ended() -> None:
     world = cluster()
-    with world.down("a"):
-        with world.down("a"):
+    with world.fault("kill", "a"):
+        with world.fault("kill", "a"):
             assert world.running("a") is None
         world.run(1.0)
         assert world.running("a") is None
@@ -68,9 +68,15 @@ def test_healing_everything_also_ends_faults_that_have_no_time_limit() -> None:
     assert not any(link.blocked or link.stalled or link.added_s for link in links)
 
 
+def test_fault_without_a_target_is_not_counted() -> None:
+    world = World(1)
+    assert world.inject(Fault(at=0.0, do="kill_twice", on=("leader",))) is None
+    assert not world.injected
+
+
 def test_partial_network_partition_blocks_only_one_pair_of_peers() -> None:
     world = cluster()
-    with world.partial("a", "b"):
+    with world.fault("partial", "a", to=("b",)):
         assert {pair for pair, link in world.network.links.items() if link.blocked} == {("a", "b"), ("b", "a")}
 
 
@@ -79,7 +85,7 @@ def test_stalled_link_buffers_frames_and_keeps_connection() -> None:
     leader = leader_id(world)
     follower = others(world, leader)[0]
     dropped = world.network.dropped_connections
-    with world.stalled(leader, follower):
+    with world.fault("stall", leader, to=(follower,)):
         world.run(3.0)
         link = world.network.links[leader, follower]
         assert link.connection is not None
@@ -92,7 +98,7 @@ def test_half_open_connection_silently_drops_frames() -> None:
     world = cluster()
     leader = leader_id(world)
     follower = others(world, leader)[0]
-    with world.with_fault(Fault(at=0.0, do="half_open", on=(leader,), to=(follower,))):
+    with world.fault("half_open", leader, to=(follower,)):
         world.run(0.01)
         last_index = running(world, follower).raft.last_index
         reply = submit(world, leader, held=True)
@@ -139,7 +145,7 @@ def test_peer_dies_at_armed_failpoint_and_restarts(point: str) -> None:
 
 def test_peer_with_low_disk_space_rejects_submissions_and_keeps_running() -> None:
     world = cluster()
-    with world.with_fault(Fault(at=0.0, do="disk_full", on=("a",), amount="floor")):
+    with world.fault("disk_full", "a", amount="floor"):
         reply = submit(world, "a")
         assert wait_for_reply(world, reply)
         assert isinstance(reply.outcome, Refused)
@@ -166,7 +172,7 @@ def test_peer_detects_bit_rot_and_rejoins_with_empty_disk() -> None:
 def test_simulator_wipes_a_disk_only_when_all_other_voters_are_running() -> None:
     """Wiping a disk while another voter is down could lose a majority of the replicas, which Raft cannot tolerate."""
     world = cluster()
-    with world.down("a"):
+    with world.fault("kill", "a"):
         assert world.inject(Fault(at=0.0, do="wipe", on=("b",))) is None
     single_peer = cluster(peers=1)
     assert single_peer.inject(Fault(at=0.0, do="wipe", on=("a",))) is None
@@ -182,11 +188,16 @@ def test_region_delay_applies_only_between_regions() -> None:
     assert far == {("a", "c"), ("c", "a"), ("b", "c"), ("c", "b")}
 
 
-def test_cluster_survives_lost_duplicated_and_reordered_frames() -> None:
-    conditions = Conditions(datagrams=True, delay_s=(0.001, 0.01))
-    outcome = play(Scenario(seed=3, seconds=5.0, load=Load(rate=10.0), conditions=conditions))
+def test_cluster_survives_lost_duplicated_and_reordered_frames(monkeypatch: pytest.MonkeyPatch) -> None:
+    def send_datagram(network: SimNetwork, link: SimLink, connection: SimConnection, frame: bytes) -> None:
+        for _ in range(link.entropy.weighted_choice(((2, 0), (96, 1), (2, 2)))):
+            delay_s = link.entropy.between(0.001, 0.1 if link.entropy.with_probability(0.02) else 0.01)
+            network._timeline.after(delay_s, network._deliver, link, connection, frame)
+
+    monkeypatch.setattr(SimNetwork, "_deliver_later", send_datagram)
+    outcome = play(Scenario(seed=3, seconds=5.0, load=Load(rate=10.0)))
     assert outcome.violation is None
-    assert outcome.report.accepted > 0
+    assert outcome.failpoints["claim.grant"] > 0
 
 
 @pytest.mark.slow

@@ -11,6 +11,7 @@ import pytest
 from quorate.cli import main
 from quorate.cli.netsim import netsim, run
 from quorate.netsim.runner import campaign, failures, loader
+from quorate.netsim.runner.play import RunResult
 from quorate.netsim.scenario.scenario import Fault, Operation, Scenario
 from tests.netsim import fake_play
 
@@ -50,8 +51,7 @@ class Workspace:
 @pytest.fixture
 def workspace(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Workspace:
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(campaign, "play", fake_play.play)
-    monkeypatch.setattr(failures, "play", fake_play.play)
+    fake_play.install(monkeypatch)
     return Workspace(capsys)
 
 
@@ -109,7 +109,7 @@ def test_progress_lines_are_printed_without_terminal(workspace: Workspace, monke
 
 
 def test_violation_is_printed_immediately(workspace: Workspace, monkeypatch: pytest.MonkeyPatch) -> None:
-    def slow(jobs: Iterator[campaign.CampaignJob], _processes: int) -> Iterator[campaign.JobResult]:
+    def slow(jobs: Iterator[campaign.CampaignJob], _processes: int) -> Iterator[RunResult]:
         yield campaign.run_job(next(jobs))
         raise KeyboardInterrupt
 
@@ -122,7 +122,7 @@ def test_violation_is_printed_immediately(workspace: Workspace, monkeypatch: pyt
 def test_interrupted_run_prints_partial_summary(
     workspace: Workspace, monkeypatch: pytest.MonkeyPatch, scenario: Scenario, so_far: str
 ) -> None:
-    def interrupted(jobs: Iterator[campaign.CampaignJob], _processes: int) -> Iterator[campaign.JobResult]:
+    def interrupted(jobs: Iterator[campaign.CampaignJob], _processes: int) -> Iterator[RunResult]:
         yield campaign.run_job(next(jobs))
         raise KeyboardInterrupt
 

@@ -581,7 +581,7 @@ def test_nothing_happens_in_the_time_that_would_be_skipped(seed: int, monkeypatc
     skips: list[float] = []
 
     def simulate_instead(_skipper: skipper.IdleSkipper, seconds: float) -> None:
-        events = cluster._trace.events
+        events = cluster._world.trace.events
         count, started = len(events), cluster.now
         cluster._world.run(seconds)
         assert not events[count:], f"the skip at {started} would have passed these events"

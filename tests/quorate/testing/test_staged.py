@@ -99,13 +99,13 @@ def test_handler_side_effects_are_all_or_nothing_when_the_peer_is_killed(cluster
 
 
 def test_a_task_resumes_from_its_last_checkpoint_on_another_peer(cluster: Cluster) -> None:
-    starts: list[tuple[Any, str]] = []
+    starts: list[int] = []
 
     @quorate.task("t.count")
     def count(upto: int) -> int:
         context = quorate.current()
         n = context.restored or 0
-        starts.append((n, getattr(context, "peer", "")))
+        starts.append(n)
         while n < upto:
             n += 1
             context.sleep(0.05)
@@ -124,9 +124,8 @@ def test_a_task_resumes_from_its_last_checkpoint_on_another_peer(cluster: Cluste
     cluster.when("step", kill)
     handle = cluster.submit(count, 9)
     assert handle.result() == 9
-    (first, at), (second, then) = starts
-    assert (first, second) == (0, 5)
-    assert at != then
+    assert starts == [0, 5]
+    assert len({effect.peer for effect in cluster.effects("step")}) == 2
     assert sorted(effect.data["n"] for effect in cluster.effects("step")) == list(range(1, 10))
 
 
