@@ -2,7 +2,7 @@
 
 import pytest
 
-from quorate.consensus.outbox import OutboxEntry
+from quorate.consensus.islands.outbox import OutboxEntry
 from quorate.consensus.protocol.commands import Cancel, Done, Refused, SetNamespace
 from quorate.netsim.world.world import World
 from quorate.scheduling.model.task import NewTask, State
@@ -83,7 +83,7 @@ def test_same_idempotency_key_on_both_sides_of_network_partition_creates_one_tas
 
 
 def test_tasks_already_forwarded_do_not_count_towards_outbox_capacity(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorate.consensus.outbox.MAX_DELIVERED_BYTES", 300)
+    monkeypatch.setattr("quorate.consensus.islands.outbox.MAX_DELIVERED_BYTES", 300)
     world = cluster()
     island = others(world, leader_id(world))[0]
     with world.fault("partition", island):
@@ -134,7 +134,7 @@ def test_outbox_tasks_for_full_namespace_wait_without_blocking_other_namespaces(
 def test_full_outbox_rejects_entries_until_one_is_deleted(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("quorate.consensus.outbox.MAX_WAITING", 2)
+    monkeypatch.setattr("quorate.consensus.islands.outbox.MAX_WAITING", 2)
     world = cluster()
     island = others(world, leader_id(world))[0]
     with world.fault("partition", island):
