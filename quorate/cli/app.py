@@ -8,9 +8,11 @@ from typing import Any
 
 import click
 
-from quorate.cli.common.connection import common_options
-from quorate.cli.common.errors import ExitCode, describe_error
+from quorate.cli.common.connection import COMMON_OPTIONS
+from quorate.cli.common.errors import CommandError, ExitCode, describe_error
 from quorate.cli.common.help import LazyGroup
+from quorate.cli.common.options import with_options
+from quorate.cli.common.output import warn
 from quorate.platforms.streams import open_closed_streams
 
 SECTIONS = {
@@ -48,7 +50,7 @@ SECTIONS = {
         "conflict, 5 no quorum, 6 unknown outcome, 7 the awaited task or check failed."
     ),
 )
-@common_options
+@with_options(COMMON_OPTIONS)
 @click.version_option(package_name="quorate", prog_name="quorate")
 def quorate(**_options: Any) -> None:
     """Run and manage a Quorate cluster, a peer-to-peer task queue built on Raft.
@@ -78,18 +80,15 @@ def main(args: Sequence[str] | None = None) -> int:
 
 def _report_error(error: BaseException, *, debug: bool) -> int:
     if isinstance(error, click.exceptions.NoArgsIsHelpError):
-        click.echo(error.format_message(), err=True)
+        warn(error.format_message())
         return ExitCode.REJECTED
-    report = describe_error(error)
+    hint = "This is a bug. Please run the command with QUORATE_DEBUG=1 and report the output."
+    report = describe_error(error) or CommandError(f"unexpected {type(error).__name__}: {error}", hint)
     if debug:
         import traceback
 
         traceback.print_exception(error)
-    if report is None:
-        click.echo(f"Error: unexpected {type(error).__name__}: {error}", err=True)
-        click.echo("This is a bug. Please run the command with QUORATE_DEBUG=1 and report the output.", err=True)
-        return ExitCode.REJECTED
-    click.echo(f"Error: {report.message}", err=True)
+    warn(f"Error: {report.message}")
     if report.hint:
-        click.echo(report.hint, err=True)
+        warn(report.hint)
     return report.code

@@ -62,6 +62,12 @@ def retry_during_outage(
             time.sleep(pause_s)
 
 
+def election_arguments(settings: StandbySettings, program: str, namespace: str) -> dict[str, Any]:
+    """Return the arguments of `client.election` for a candidate that runs `program`."""
+    timing = {"ttl": settings.ttl_s, "heartbeat": settings.heartbeat_frequency}
+    return {"name": settings.election, "value": process_label(Path(program).name), "namespace": namespace, **timing}
+
+
 class Standby:
     """A standby candidate, created by `quorate.standby`.
 
@@ -70,12 +76,7 @@ class Standby:
 
     def __init__(self, settings: StandbySettings, namespace: str, client: "Client | AsyncClient | None") -> None:
         self._settings = settings
-        self._options: dict[str, Any] = {
-            "value": process_label(Path(sys.argv[0]).name),
-            "ttl": settings.ttl_s,
-            "heartbeat": settings.heartbeat_frequency,
-            "namespace": namespace,
-        }
+        self._arguments = election_arguments(settings, sys.argv[0], namespace)
         self._client = client
         self._entered: dict[str, Any] = {}
         """The active context manager of each thread or asyncio task."""
@@ -106,7 +107,7 @@ class Standby:
             client = stack.enter_context(Client()) if self._client is None else self._client
             if not isinstance(client, Client):
                 raise TypeError("got an AsyncClient, but `with` and plain functions need a Client")
-            election = client.election(self._settings.election, **self._options)
+            election = client.election(**self._arguments)
             election.info()  # fail fast on a wrong address; only later outages are retried
             yield election
 
@@ -141,7 +142,7 @@ class Standby:
             client = await stack.enter_async_context(AsyncClient()) if self._client is None else self._client
             if not isinstance(client, AsyncClient):
                 raise TypeError("got a Client, but `async with` and coroutine functions need an AsyncClient")
-            election = client.election(self._settings.election, **self._options)
+            election = client.election(**self._arguments)
             await election.info()
             yield election
 
@@ -285,12 +286,10 @@ def standby(
     Raises:
         ValueError: A setting is invalid.
     """
-    heartbeat_frequency = to_seconds(heartbeat_frequency)
-    given: dict[str, object] = {
+    given = {
         "group_id": group,
         "task_id": task,
+        "heartbeat_frequency": to_seconds(heartbeat_frequency),
         "liveness_check_interval": to_seconds(liveness_check_interval),
     }
-    if heartbeat_frequency is not None:
-        given["heartbeat_frequency"] = heartbeat_frequency
     return Standby(parse_settings(given), namespace, client)

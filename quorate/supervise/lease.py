@@ -14,23 +14,22 @@ MAX_MARGIN_S = 1.0
 
 
 class HeldLease(Protocol):
-    """A held lock or leadership. The supervisor calls it from one thread."""
+    """A held lock or leadership, such as a `quorate.Grant`. The supervisor uses it from one thread."""
 
     @property
     def fence(self) -> int:
         """The fencing token, which is greater than that of every earlier holder."""
 
+    @property
     def trusted_until(self) -> float:
-        """Return the lease deadline in CLOCK_BOOTTIME seconds. It is in the past once another may hold the lease."""
+        """The lease deadline in CLOCK_BOOTTIME seconds. It is in the past once another may hold the lease."""
 
-    def is_lost(self) -> bool:
-        """Return whether the lease is permanently lost, in which case the supervised command must stop now."""
+    @property
+    def has_ended(self) -> bool:
+        """Whether the lease is permanently lost, in which case the supervised command must stop now."""
 
     def release(self) -> None:
-        """Release the lease after the supervised command has exited.
-
-        This must not raise, even if the lease is lost.
-        """
+        """Release the lease after the supervised command has exited."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,7 +1,7 @@
 """Run a command only while a lease is held, once or repeatedly.
 
 Invariants:
-- `run` releases the lease and returns only after every process of the command has exited, even if it is interrupted.
+- `supervise` releases the lease only after every process of the command has exited, even if it is interrupted.
 - The watchdog enforces the lease deadline; the supervisor only sends it updates. If the watchdog misses a deadline that
   it has acknowledged, the supervisor kills it and the command.
 - The calling process becomes the parent of any orphaned processes of the command, so it should do nothing but
@@ -17,9 +17,10 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
 from types import FrameType
+from typing import NamedTuple
 
+from quorate.errors import QuorateError
 from quorate.platforms import boottime_s, require_linux
 from quorate.supervise import watchdog
 from quorate.supervise.lease import HeldLease, StopPolicy
@@ -29,29 +30,18 @@ TERMINATION_SIGNALS = frozenset(each for each in signal.Signals if each.name[3:]
 FORWARDED = TERMINATION_SIGNALS | {each for each in signal.Signals if each.name[3:] in ("USR1", "USR2", "WINCH")}
 
 
-class TerminationRequested(BaseException):
-    """A termination signal arrived while waiting for the lease. Like `KeyboardInterrupt`, it is not an `Exception`."""
-
-    def __init__(self, number: int) -> None:
-        self.number = number
-        super().__init__(f"interrupted by {signal.Signals(number).name}")
-
-    @property
-    def exit_code(self) -> int:
-        return 128 + self.number
-
-
 class SignalForwarder:
     """A context manager that installs signal handlers, which forward signals to the supervised command.
 
-    While no command is running, a termination signal raises `TerminationRequested` instead. Use it in the main thread.
+    While no command is running, a termination signal raises `SystemExit` instead. Use it in the main thread.
     A signal that is already ignored, such as SIGHUP under `nohup`, stays ignored.
     """
 
     def __init__(self) -> None:
         self.termination_requested = False
         """Whether a termination signal has arrived, in which case the command must not be restarted."""
-        self._target: Callable[[int], None] | None = None
+        self.target: Callable[[int], None] | None = None
+        """Passes a signal on to the supervised command. It is None while no command is running."""
         self._previous_handlers: dict[signal.Signals, signal._HANDLER] = {}
 
     def __enter__(self) -> "SignalForwarder":
@@ -66,16 +56,12 @@ class SignalForwarder:
         for number, previous in self._previous_handlers.items():
             signal.signal(number, previous)
 
-    def forward_to(self, target: Callable[[int], None] | None) -> None:
-        """Set the function that passes signals on to the supervised command. Pass None when no command is running."""
-        self._target = target
-
     def _handle(self, number: int, _: FrameType | None) -> None:
         self.termination_requested |= number in TERMINATION_SIGNALS
-        if self._target:
-            self._target(number)
+        if self.target:
+            self.target(number)
         elif number in TERMINATION_SIGNALS:
-            raise TerminationRequested(number)
+            sys.exit(SIGNAL_BASE + number)
 
 
 LEASE_LOST = 75
@@ -85,45 +71,11 @@ NOT_FOUND = 127
 SIGNAL_BASE = 128
 
 
-@dataclass(frozen=True, slots=True)
-class CommandExited:
-    """The supervised command exited on its own. `status` is its wait(2) status."""
+class _Outcome(NamedTuple):
+    """How one run of the command ended. `problem` is empty if the command exited on its own."""
 
-    status: int
-
-    @property
-    def exit_code(self) -> int:
-        code = os.waitstatus_to_exitcode(self.status)
-        return code if code >= 0 else SIGNAL_BASE - code
-
-
-@dataclass(frozen=True, slots=True)
-class CommandStopped:
-    """The supervised command was stopped, because its lease was lost or the process that enforces the lease failed."""
-
-    reason: str
-
-    @property
-    def exit_code(self) -> int:
-        return LEASE_LOST
-
-
-@dataclass(frozen=True, slots=True)
-class CommandNotStarted:
-    """The command could not be started, because execve(2) failed with this errno."""
-
-    error_number: int
-
-    @property
-    def reason(self) -> str:
-        return os.strerror(self.error_number)
-
-    @property
-    def exit_code(self) -> int:
-        return NOT_FOUND if self.error_number == errno.ENOENT else CANNOT_RUN
-
-
-CommandOutcome = CommandExited | CommandStopped | CommandNotStarted
+    exit_code: int
+    problem: str = ""
 
 
 NS = 1_000_000_000
@@ -139,32 +91,39 @@ Retrying faster would not help: a process that survives SIGKILL belongs to anoth
 ReportCallback = Callable[[str], None]
 
 
-def run(
+def supervise(
+    campaign: Callable[[], HeldLease],
     command: Sequence[str],
-    lease: HeldLease,
     policy: StopPolicy,
-    signals: SignalForwarder,
     env: Mapping[str, str],
     report: ReportCallback,
-) -> CommandOutcome:
-    """Supervise a command until it ends, then release the lease. Call this from the main thread.
+    *,
+    restart: bool = False,
+) -> int:
+    """Acquire a lease, run a command while it is held, and return the exit code. Call this from the main thread.
 
-    The command's environment is extended with `env` and `QUORATE_FENCE`. `report` receives messages for the operator.
+    Args:
+        campaign: Blocks until it has acquired the lease. If a signal interrupts it, it must withdraw its request.
+        command: The program and its arguments.
+        policy: The timing for stopping the command.
+        env: Variables to add to the command's environment, in addition to `QUORATE_FENCE`.
+        report: Receives messages for the operator.
+        restart: If the command had to be stopped, campaign again and restart it.
 
     Raises:
+        SystemExit: A termination signal arrived while no command was running.
         OSError: The watchdog could not be started.
     """
-    supervision = _Supervision(lease, policy, report)
-    signals.forward_to(supervision.forward)
-    try:
-        supervision.start(command, {**os.environ, **env, "QUORATE_FENCE": str(lease.fence)})
-        return supervision.watch()
-    finally:
-        # Keep forwarding signals until every process is dead, so that a signal cannot interrupt the cleanup.
-        supervision.kill_all()
-        signals.forward_to(None)
-        supervision.close()
-        lease.release()
+    # On other systems, the child processes of a command could escape and outlive the lease.
+    require_linux("Supervising a command", "use `client.lock()` or `quorate.standby()` in Python")
+    with SignalForwarder() as signals:
+        while True:
+            exit_code, problem = _Supervision(campaign(), policy, report).run(command, env, signals)
+            must_restart = restart and problem and exit_code == LEASE_LOST and not signals.termination_requested
+            if problem:
+                report(f"{problem}; returning to standby" if must_restart else problem)
+            if not must_restart:
+                return exit_code
 
 
 class _Supervision:
@@ -182,8 +141,24 @@ class _Supervision:
         incoming, self._watchdog_outgoing = os.pipe()
         self._watchdog_incoming, outgoing = os.pipe()
         self._channel = PipeChannel(incoming, outgoing)
-        self._sent_deadline = self._acked_deadline = int(lease.trusted_until() * NS)
+        self._sent_deadline = self._acked_deadline = int(lease.trusted_until * NS)
         """The last lease deadline sent to the watchdog, and the last one that it acknowledged."""
+
+    def run(self, command: Sequence[str], env: Mapping[str, str], signals: SignalForwarder) -> _Outcome:
+        """Supervise the command until it ends, and then release the lease."""
+        signals.target = self.forward
+        try:
+            self.start(command, {**os.environ, **env, "QUORATE_FENCE": str(self._lease.fence)})
+            return self.watch()
+        finally:
+            # Keep forwarding signals until every process is dead, so that a signal cannot interrupt the cleanup.
+            self.kill_all()
+            signals.target = None
+            self._channel.close()
+            self._terminal.close()
+            # Errors are harmless: an unreleased lock expires with its session, and a lost lock is reported anyway.
+            with contextlib.suppress(QuorateError):
+                self._lease.release()
 
     def start(self, command: Sequence[str], environment: Mapping[str, str]) -> None:
         watchdog.prctl(watchdog.PR_SET_CHILD_SUBREAPER, 1)
@@ -207,7 +182,7 @@ class _Supervision:
     def forward(self, number: int) -> None:
         self._channel.send("terminate" if number in (signal.SIGTERM, signal.SIGINT) else "signal", number)
 
-    def watch(self) -> CommandOutcome:
+    def watch(self) -> _Outcome:
         poll = select.poll()
         poll.register(self._channel.incoming, select.POLLIN)
         while True:
@@ -222,24 +197,24 @@ class _Supervision:
             if messages is None:
                 return self._stopped("the watchdog died")
             for message, number in messages:
-                outcome = self._handle_message(message, number)
-                if outcome:
+                if outcome := self._handle_message(message, number):
                     return outcome
             if now > self._acked_deadline - self._margin // 2:
                 return self._stopped("the watchdog missed its deadline")
 
-    def _stopped(self, reason: str) -> CommandStopped:
-        return CommandStopped("the lease was lost" if self._lease.is_lost() else reason)
+    def _stopped(self, reason: str) -> _Outcome:
+        reason = "the lease was lost" if self._lease.has_ended else reason
+        return _Outcome(LEASE_LOST, f"the command was stopped: {reason}")
 
     def _send_deadline(self) -> None:
-        deadline = int(self._lease.trusted_until() * NS)
+        deadline = int(self._lease.trusted_until * NS)
         if deadline != self._sent_deadline:
             self._channel.send("until", deadline)
             self._sent_deadline = deadline
-        if self._lease.is_lost():
+        if self._lease.has_ended:
             self._channel.send("stop")
 
-    def _handle_message(self, message: str, number: int) -> CommandOutcome | None:
+    def _handle_message(self, message: str, number: int) -> _Outcome | None:
         self._watchdog_started = True
         self._all_exited = message in watchdog.FINAL_MESSAGES
         match message:
@@ -250,9 +225,11 @@ class _Supervision:
             case "unkillable":
                 self._report(f"cannot stop process {number}, which belongs to another user")
             case "failed":
-                return CommandNotStarted(number)
+                code = NOT_FOUND if number == errno.ENOENT else CANNOT_RUN
+                return _Outcome(code, f"the command could not be started: {os.strerror(number)}")
             case "ended":
-                return CommandExited(number)
+                code = os.waitstatus_to_exitcode(number)
+                return _Outcome(code if code >= 0 else SIGNAL_BASE - code)
             case "stopped":
                 return self._stopped("the lease was not renewed in time")
         return None
@@ -262,18 +239,13 @@ class _Supervision:
 
         The lease is not renewed meanwhile and may expire.
         """
-        woken = False
-
-        def wake(*_: object) -> None:
-            nonlocal woken
-            woken = True
-
-        before = signal.signal(signal.SIGCONT, wake)
+        continued: list[int] = []
+        before = signal.signal(signal.SIGCONT, lambda number, _: continued.append(number))
         # The kernel ignores this in an orphaned process group, where no shell could resume the job.
         os.kill(0, signal.SIGTSTP)
         signal.signal(signal.SIGCONT, before)
         self._terminal.refresh()
-        if woken or self._terminal.is_foreground:
+        if continued or self._terminal.is_foreground:
             self._channel.send("resume")
 
     def kill_all(self) -> None:
@@ -291,40 +263,3 @@ class _Supervision:
             time.sleep(pause_s)
             pause_s = min(2 * pause_s, MAX_KILL_INTERVAL_S)
         self._terminal.reclaim()
-
-    def close(self) -> None:
-        self._channel.close()
-        self._terminal.close()
-
-
-Campaign = Callable[[], HeldLease]
-"""A function that blocks until it has acquired the lease. If a signal interrupts it, it must withdraw its request."""
-
-# On other systems, the child processes of a command could escape and outlive the lease.
-_REQUIREMENT = ("Supervising a command", "use `client.lock()` or `quorate.standby()` in Python")
-
-
-def run_once(
-    campaign: Campaign, command: Sequence[str], policy: StopPolicy, env: Mapping[str, str], report: ReportCallback
-) -> CommandOutcome:
-    """Acquire the lease and run the command once. A signal that ends the wait raises `TerminationRequested`."""
-    require_linux(*_REQUIREMENT)
-    with SignalForwarder() as signals:
-        return run(command, campaign(), policy, signals, env, report)
-
-
-def run_standby(
-    campaign: Campaign, command: Sequence[str], policy: StopPolicy, env: Mapping[str, str], report: ReportCallback
-) -> CommandOutcome:
-    """Run a service, restarting it each time the lease is lost and regained.
-
-    Returns when the command exits, cannot be started, or is terminated by a signal. A termination signal during the
-    wait raises `TerminationRequested`.
-    """
-    require_linux(*_REQUIREMENT)
-    with SignalForwarder() as signals:
-        while True:
-            outcome = run(command, campaign(), policy, signals, env, report)
-            if signals.termination_requested or not isinstance(outcome, CommandStopped):
-                return outcome
-            report(f"the command was stopped: {outcome.reason}; returning to standby")

@@ -139,7 +139,12 @@ class Terminal:
 
     def hand_to(self, group: int) -> None:
         if self.is_foreground:
-            self._set_foreground(group)
+            # The kernel stops a background process that calls tcsetpgrp, unless SIGTTOU is blocked.
+            before = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTTOU})
+            # The terminal may have hung up, or the group may have exited.
+            with contextlib.suppress(OSError):
+                os.tcsetpgrp(self._fd, group)
+            signal.pthread_sigmask(signal.SIG_SETMASK, before)
 
     def reclaim(self) -> None:
         self.hand_to(self._supervisor_group)
@@ -147,14 +152,6 @@ class Terminal:
     def close(self) -> None:
         if self.exists:
             os.close(self._fd)
-
-    def _set_foreground(self, group: int) -> None:
-        # The kernel stops a background process that calls tcsetpgrp, unless SIGTTOU is blocked.
-        before = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTTOU})
-        # The terminal may have hung up, or the group may have exited.
-        with contextlib.suppress(OSError):
-            os.tcsetpgrp(self._fd, group)
-        signal.pthread_sigmask(signal.SIG_SETMASK, before)
 
 
 class Watchdog:
@@ -259,9 +256,8 @@ class Watchdog:
             self._signal_all(signal.SIGTERM)
             # A stopped process handles SIGTERM only after it is continued.
             self._signal_all(signal.SIGCONT)
-        if any(
-            since is not None and now >= self._kill_at(since) for since in (self._stopping_since, self._terminated_at)
-        ):
+        starts = (self._stopping_since, self._terminated_at)
+        if any(since is not None and now >= self._kill_at(since) for since in starts):
             self._signal_all(signal.SIGKILL)
 
     def _kill_at(self, stopping_since: int) -> int:
@@ -366,9 +362,8 @@ def main(incoming: str, outgoing: str, *numbers_and_command: str) -> None:
     _install_signal_handlers()
     prctl(PR_SET_NAME, b"quorate-watch")
     prctl(PR_SET_CHILD_SUBREAPER, 1)
-    Watchdog(channel, Terminal(supervisor_group), supervisor, deadline, grace, margin).run(
-        list(numbers_and_command[5:])
-    )
+    watchdog = Watchdog(channel, Terminal(supervisor_group), supervisor, deadline, grace, margin)
+    watchdog.run(list(numbers_and_command[5:]))
 
 
 if __name__ == "__main__":

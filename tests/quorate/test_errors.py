@@ -17,9 +17,7 @@ T = TypeVar("T")
 CONTROL_FLOW = (quorate.Fail, quorate.RetryAfter, quorate.Snooze)
 
 
-@pytest.mark.parametrize(
-    "package", ["quorate", "quorate.context", "quorate.guards", "quorate.supervise", "quorate.testing"]
-)
+@pytest.mark.parametrize("package", ["quorate", "quorate.context", "quorate.guards", "quorate.testing"])
 def test_public_errors_derive_from_quorate_error(package: str) -> None:
     module = importlib.import_module(package)
     exports = [getattr(module, name) for name in module.__all__]

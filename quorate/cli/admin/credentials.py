@@ -7,11 +7,15 @@ from pathlib import Path
 import click
 import msgspec
 
-from quorate.cli.common.connection import CliConnection, with_connection
-from quorate.cli.common.errors import CommandError, ExitCode
+from quorate.cli.common.connection import CliConnection, ClientCommand
+from quorate.cli.common.errors import CommandError
 from quorate.cli.common.help import examples
 from quorate.cli.common.options import CLUSTER_FILE
+from quorate.cli.common.output import warn
 from quorate.cli.common.revocations import revoke
+from quorate.node.config import ClusterConfig, TlsConfig, load
+from quorate.node.security import certs as security_certs
+from quorate.node.security import tokens as security_tokens
 
 SERIAL = re.compile(r"[0-9a-fA-F:]+")
 PEM_CERTIFICATE = re.compile(r"-----BEGIN CERTIFICATE-----.*?-----END CERTIFICATE-----", re.DOTALL)
@@ -23,9 +27,13 @@ DIRECTORY = click.option(
     help="Certificate directory (default: taken from the cluster file).",
 )
 LIFETIME = click.IntRange(1, 36_500)
-RENEWED_DAYS = click.option(
-    "--days", type=LIFETIME, metavar="DAYS", help="Lifetime of the certificates (default: that of the existing ones)."
-)
+RENEWED_DAYS = click.option("--days", type=LIFETIME, metavar="DAYS", help="Lifetime (default: that of the old ones).")
+
+
+def _load(file: Path, directory: Path | None) -> tuple[ClusterConfig, Path]:
+    """Read a cluster file, and return it with the directory of its certificates."""
+    config = load(file)
+    return config, directory or security_certs.certificate_directory(config)
 
 
 @click.group()
@@ -43,14 +51,10 @@ def create_certs(file: Path, directory: Path | None, days: int | None, ca_days: 
 
     FILE is the cluster file that lists the peers.
     """
-    from quorate.node.config import load
-    from quorate.node.security import certs as security_certs
-
-    config = load(file)
-    target = directory or security_certs.certificate_directory(config)
+    config, target = _load(file, directory)
     _print_paths(security_certs.create(config, target, days, ca_days))
     if config.tls is None:
-        click.echo(f"Add to {file}:\n\n{_tls_section(target, file.absolute().parent)}", err=True)
+        warn(f"Add to {file}:\n\n{_tls_section(target, file.absolute().parent)}")
 
 
 @certs.command("add", epilog=examples("certs add cluster.yaml"))
@@ -62,14 +66,10 @@ def add_certs(file: Path, directory: Path | None, days: int | None) -> None:
 
     Run this after you add peers or a shard to FILE. Existing certificates and keys are not changed.
     """
-    from quorate.node.config import load
-    from quorate.node.security import certs as security_certs
-
-    config = load(file)
-    added = security_certs.add(config, directory or security_certs.certificate_directory(config), days)
+    added = security_certs.add(*_load(file, directory), days)
     _print_paths(added)
     if not added:
-        click.echo(f"Every peer in {file} already has a certificate or a key. No files were written.", err=True)
+        warn(f"Every peer in {file} already has a certificate or a key. No files were written.")
 
 
 @certs.command("rotate", epilog=examples("certs rotate cluster.yaml"))
@@ -82,25 +82,19 @@ def rotate_certs(file: Path, directory: Path | None, days: int | None) -> None:
     Running peers reload them automatically. The replaced certificates are not revoked, because peers and clients use
     them until the new files arrive. The command prints how to revoke them afterwards.
     """
-    from quorate.node.config import load
-    from quorate.node.security import certs as security_certs
-
-    config = load(file)
-    target = directory or security_certs.certificate_directory(config)
+    config, target = _load(file, directory)
     replaced = security_certs.installed_serials(config, target)
     _print_paths(security_certs.rotate(config, target, days))
     if replaced:
-        click.echo(
+        warn(
             f"The replaced certificates ({', '.join(replaced)}) stay valid until they expire or are revoked. Copy the "
             "new files to all peers and clients, and then run:\n\n"
-            f"  quorate certs revoke {' '.join(replaced.values())}",
-            err=True,
+            f"  quorate certs revoke {' '.join(replaced.values())}"
         )
 
 
-@certs.command("revoke", epilog=examples("certs revoke old/admin.pem"))
+@certs.command("revoke", cls=ClientCommand, epilog=examples("certs revoke old/admin.pem"))
 @click.argument("certificates", metavar="CERTIFICATE...", nargs=-1, required=True)
-@with_connection
 def revoke_certs(connection: CliConnection, certificates: tuple[str, ...]) -> None:
     """Revoke client or peer certificates on all peers.
 
@@ -127,12 +121,10 @@ def _read_certificate(argument: str) -> str:
 
 
 def _print_paths(files: list[Path]) -> None:
-    from quorate.node.security.certs import describe_lifetime
-
     for path in files:
         click.echo(path)
     if files:
-        click.echo(describe_lifetime(files[-1]), err=True)
+        warn(security_certs.describe_lifetime(files[-1]))
 
 
 def _tls_section(directory: Path, base: Path) -> str:
@@ -140,8 +132,6 @@ def _tls_section(directory: Path, base: Path) -> str:
 
     Paths are relative where possible, so that one cluster file works on every host.
     """
-    from quorate.node.config import TlsConfig
-
     path = directory.absolute()
     path = path.relative_to(base) if path.is_relative_to(base) else path
     paths = msgspec.to_builtins(TlsConfig.in_directory(path), enc_hook=str)
@@ -161,19 +151,15 @@ def create_token(file: Path, name: str) -> None:
 
     The token is shown only once. Its hash is stored in the token file that is configured in FILE, the cluster file.
     """
-    from quorate.node.config import load
-    from quorate.node.security import tokens as security_tokens
-
     config = load(file)
     if config.tokens is None:
         hint = f"Add this section and try again:\n\ntokens:\n  file: {file.parent / 'tokens.yaml'}"
-        raise CommandError(f"{file} does not configure a token file.", hint, ExitCode.REJECTED)
+        raise CommandError(f"{file} does not configure a token file.", hint)
     click.echo(security_tokens.create(config.tokens.file, name))
 
 
-@tokens.command("revoke", epilog=examples("tokens revoke ci"))
+@tokens.command("revoke", cls=ClientCommand, epilog=examples("tokens revoke ci"))
 @click.argument("names", metavar="NAME...", nargs=-1, required=True)
-@with_connection
 def revoke_tokens(connection: CliConnection, names: tuple[str, ...]) -> None:
     """Revoke tokens on all peers.
 

@@ -16,12 +16,7 @@ COLORS = {"ok": "green", "warning": "yellow", "failed": "red", "skipped": "cyan"
 
 @click.command(epilog=examples("doctor cluster.yaml --peer a"))
 @click.argument("file", envvar="QUORATE_FILE", type=EXISTING_FILE, default="cluster.yaml")
-@click.option(
-    "--peer",
-    "peer_id",
-    metavar="ID",
-    help="ID of the peer that will run on this host (default: all peers whose address belongs to this host).",
-)
+@click.option("--peer", "peer_id", metavar="ID", help="Peer that will run here (default: those with a local address).")
 @OUTPUT
 def doctor(file: Path, peer_id: str | None, output: str | None) -> None:
     """Check a cluster file, this host and its connections.
@@ -47,15 +42,10 @@ def doctor(file: Path, peer_id: str | None, output: str | None) -> None:
             if finding.fix:
                 click.echo(f"{'':<8} {finding.fix}")
         click.echo(f"Summary: {summary}.")
-    if counts["failed"]:
-        raise CommandError(
-            f"{counts['failed']} of {len(findings)} checks failed for {file} ({summary}).",
-            "Fix the items marked `failed`, then run this command again.",
-            ExitCode.REJECTED,
-        )
-    if counts["skipped"]:
-        raise CommandError(
-            f"{counts['skipped']} of {len(findings)} checks could not be run for {file} ({summary}).",
-            "No check failed. The items marked `skipped` explain how to run the remaining ones.",
-            ExitCode.UNKNOWN,
-        )
+    if failed := counts["failed"]:
+        hint = "Fix the items marked `failed`, then run this command again."
+        raise CommandError(f"{failed} of {len(findings)} checks failed for {file} ({summary}).", hint)
+    if skipped := counts["skipped"]:
+        message = f"{skipped} of {len(findings)} checks could not be run for {file} ({summary})."
+        hint = "No check failed. The items marked `skipped` explain how to run the remaining ones."
+        raise CommandError(message, hint, ExitCode.UNKNOWN)

@@ -10,17 +10,17 @@ from typing import TYPE_CHECKING
 
 import click
 
-from quorate.cli.common.connection import CliConnection, with_connection
-from quorate.cli.common.errors import CommandError, ExitCode
+from quorate.cli.common.connection import CliConnection, ClientCommand
+from quorate.cli.common.errors import CommandError
 from quorate.cli.common.help import examples
-from quorate.cli.common.options import EXISTING_FILE, OUTPUT, resolve_output
+from quorate.cli.common.options import CLUSTER_FILE, EXISTING_FILE, OUTPUT, resolve_output
 
 if TYPE_CHECKING:
     from quorate.node.config import ClusterConfig
 
 
 @click.command(epilog=examples("recover cluster.yaml a --yes"))
-@click.argument("file", envvar="QUORATE_FILE", type=EXISTING_FILE)
+@CLUSTER_FILE
 @click.argument("peer_id", metavar="ID")
 @click.option("--yes", is_flag=True, help="Perform the recovery. Without this flag, the command is a dry run.")
 def recover(file: Path, peer_id: str, yes: bool) -> None:
@@ -88,7 +88,6 @@ def _require_quorum_loss(config: ClusterConfig, peer_id: str) -> None:
         raise CommandError(
             f"Recovery is not needed: {survivors} still form a majority of the {len(group)} peers.",
             f"Start {peer_id} normally. Nothing was changed.",
-            ExitCode.REJECTED,
         )
 
 
@@ -102,7 +101,7 @@ def translate_storage_errors() -> Iterator[None]:
     try:
         yield
     except (*DATA_DIRECTORY_ERRORS, InvalidBackupError, RestoreError) as error:
-        raise CommandError(f"{error}.", "Nothing was changed.", ExitCode.REJECTED) from error
+        raise CommandError(f"{error}.", "Nothing was changed.") from error
 
 
 @click.group()
@@ -110,9 +109,8 @@ def snapshot() -> None:
     """Back up and restore the cluster."""
 
 
-@snapshot.command(epilog=examples("snapshot save monday.backup"))
+@snapshot.command(cls=ClientCommand, epilog=examples("snapshot save monday.backup"))
 @click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
-@with_connection
 def save(connection: CliConnection, file: Path) -> None:
     """Write a backup of the cluster to FILE.
 
@@ -145,13 +143,11 @@ def _verify_backup(file: Path) -> dict[str, object]:
     from quorate.consensus.admin.backup import verify_backup
     from quorate.consensus.storage.backup_format import InvalidBackupError
 
-    with file.open("rb") as opened:
-        try:
+    try:
+        with file.open("rb") as opened:
             summary = verify_backup(opened)
-        except InvalidBackupError as error:
-            raise CommandError(
-                f"{file} is not a valid backup: {error}.", "Use another backup file.", ExitCode.REJECTED
-            ) from error
+    except InvalidBackupError as error:
+        raise CommandError(f"{file} is not a valid backup: {error}.", "Use another backup file.") from error
     header, shard = summary.header, summary.machine.shards.local
     return {
         "cluster": header.cluster.partition("/")[0],
@@ -168,7 +164,7 @@ def _verify_backup(file: Path) -> dict[str, object]:
 
 @snapshot.command(epilog=examples("snapshot restore monday.backup cluster.yaml a"))
 @click.argument("backup", type=EXISTING_FILE)
-@click.argument("file", envvar="QUORATE_FILE", type=EXISTING_FILE)
+@CLUSTER_FILE
 @click.argument("peer_id", metavar="ID")
 def restore(backup: Path, file: Path, peer_id: str) -> None:
     """Create a new cluster from a backup.

@@ -10,22 +10,21 @@ from urllib.parse import urlsplit
 import click
 
 from quorate.api.pauses import PauseScope
-from quorate.cli.common.connection import CliConnection, with_connection
-from quorate.cli.common.errors import CommandError, ExitCode
+from quorate.cli.common.connection import CliConnection, ClientCommand, ClientGroup
+from quorate.cli.common.errors import CommandError
 from quorate.cli.common.help import examples
-from quorate.cli.common.options import CONSISTENCY, GRACE_PERIOD, REASON
+from quorate.cli.common.options import CONSISTENCY, GRACE_PERIOD, REASON, Seconds
 from quorate.cli.common.revocations import REVOCATION_COLUMNS
 from quorate.client.protocol.filters import Consistency
 
 
-@click.group()
+@click.group(cls=ClientGroup)
 def leader() -> None:
     """Transfer Raft leadership."""
 
 
 @leader.command("transfer", epilog=examples("cluster leader transfer b"))
 @click.argument("to", required=False)
-@with_connection
 def transfer_leadership(connection: CliConnection, to: str | None) -> None:
     """Transfer leadership to another peer.
 
@@ -35,7 +34,7 @@ def transfer_leadership(connection: CliConnection, to: str | None) -> None:
     connection.output.record(connection.client().operations.transfer_leadership(to))
 
 
-@click.group()
+@click.group(cls=ClientGroup)
 def level() -> None:
     """Raise the cluster's feature level.
 
@@ -46,7 +45,6 @@ def level() -> None:
 
 @level.command("raise", epilog=examples("cluster level raise"))
 @click.argument("to", type=click.IntRange(1, 1_000_000), required=False)
-@with_connection
 def raise_level(connection: CliConnection, to: int | None) -> None:
     """Enable the features of a new version after an upgrade.
 
@@ -60,11 +58,12 @@ PAUSE_COLUMNS = ("kind", "name", "since", "principal", "reason")
 KINDS = get_args(PauseScope)
 
 
-@click.command(epilog=examples("cluster pause queue shop/imports --reason maintenance", "cluster pause cluster"))
+@click.command(
+    cls=ClientCommand, epilog=examples("cluster pause queue shop/imports --reason maintenance", "cluster pause cluster")
+)
 @click.argument("kind", type=click.Choice(KINDS))
 @click.argument("name", default="")
 @REASON
-@with_connection
 def pause(connection: CliConnection, kind: PauseScope, name: str, reason: str) -> None:
     """Stop starting tasks in all or part of the cluster.
 
@@ -74,10 +73,9 @@ def pause(connection: CliConnection, kind: PauseScope, name: str, reason: str) -
     connection.output.record(connection.client().pause(kind, name, reason=reason))
 
 
-@click.command(epilog=examples("cluster resume queue shop/imports"))
+@click.command(cls=ClientCommand, epilog=examples("cluster resume queue shop/imports"))
 @click.argument("kind", type=click.Choice(KINDS))
 @click.argument("name", default="")
-@with_connection
 def resume(connection: CliConnection, kind: PauseScope, name: str) -> None:
     """Let tasks start again after a pause or a drain.
 
@@ -87,29 +85,23 @@ def resume(connection: CliConnection, kind: PauseScope, name: str) -> None:
     connection.output.record({"kind": kind, "name": name, "paused": False})
 
 
-@click.command()
-@with_connection
+@click.command(
+    cls=ClientCommand,
+)
 def list_pauses(connection: CliConnection) -> None:
     """List active pauses and their reasons."""
     connection.output.rows(PAUSE_COLUMNS, connection.client().operations.pauses())
 
 
 @click.command(
+    cls=ClientCommand,
     context_settings={"ignore_unknown_options": True},
     epilog=examples("cluster restart -- ssh {host} sudo systemctl restart quorate@{peer}"),
 )
 @GRACE_PERIOD
 @click.option("--only", metavar="PEER,...", default="", help="Restart only these peers.")
-@click.option(
-    "--ready-timeout",
-    type=click.FloatRange(1, 86_400),
-    default=300.0,
-    show_default=True,
-    metavar="SECONDS",
-    help="Maximum time for a peer to restart and catch up.",
-)
+@click.option("--ready-timeout", type=Seconds(1, 86_400), default=300.0, help="Time to restart and catch up.")
 @click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
-@with_connection
 def restart(
     connection: CliConnection, grace_period: float, only: str, ready_timeout: float, command: tuple[str, ...]
 ) -> None:
@@ -124,39 +116,24 @@ def restart(
     from quorate.node.system.host import environment_without_tokens
 
     def restart_peer(peer: str, http: str) -> None:
-        host = urlsplit(http).hostname or ""
-        argv = [word.replace("{peer}", peer).replace("{host}", host) for word in command]
+        argv = [word.replace("{peer}", peer).replace("{host}", urlsplit(http).hostname or "") for word in command]
         try:
-            code = subprocess.run(
-                argv, env={**environment_without_tokens(), "QUORATE_PEER": peer}, check=False
-            ).returncode
+            code = subprocess.call(argv, env={**environment_without_tokens(), "QUORATE_PEER": peer})
         except OSError as failure:
             raise RollingRestartError(f"`{' '.join(argv)}` cannot be run: {failure.strerror}", peer) from failure
         if code:
             raise RollingRestartError(f"`{' '.join(argv)}` ended with exit code {code}", peer)
 
-    for shard, chosen in _plan(connection, [name for name in only.split(",") if name]).items():
-        try:
-            with connection.client(shard=shard) as client:
-                for peer, status in rolling_restart(
-                    client,
-                    partial(connection.client, shard=""),
-                    chosen,
-                    restart_peer,
-                    RestartTimeouts(grace_period, ready_timeout),
-                ):
-                    click.echo(f"{peer}  {status}")
-        except RollingRestartError as error:
-            resume_hint = (
-                f"{error.drained} is still drained. Once it is healthy, run `quorate cluster resume peer "
-                f"{error.drained}`. "
-            )
-            hint = "To continue, repeat this command with --only and the remaining peers."
-            raise CommandError(
-                f"The rolling restart stopped: {error}.",
-                (resume_hint if error.drained else "") + hint,
-                ExitCode.REJECTED,
-            ) from error
+    connect, timeouts = partial(connection.client, shard=""), RestartTimeouts(grace_period, ready_timeout)
+    try:
+        for shard, peers in _plan(connection, [name for name in only.split(",") if name]).items():
+            for peer, step in rolling_restart(connection.client(shard=shard), connect, peers, restart_peer, timeouts):
+                click.echo(f"{peer}  {step}")
+    except RollingRestartError as error:
+        hint = "To continue, repeat this command with --only and the remaining peers."
+        if peer := error.drained:
+            hint = f"{peer} is still drained. Once it is healthy, run `quorate cluster resume peer {peer}`. {hint}"
+        raise CommandError(f"The rolling restart stopped: {error}.", hint) from error
 
 
 def _plan(connection: CliConnection, only: list[str]) -> dict[str, list[str]]:
@@ -168,19 +145,18 @@ def _plan(connection: CliConnection, only: list[str]) -> dict[str, list[str]]:
         return {"": only}
     if unknown := [peer for peer in only if not any(peer in peers for peers in members.values())]:
         message = f"The rolling restart did not begin: {unknown[0]!r} is not a member of any shard."
-        raise CommandError(message, "`quorate status` lists the shards.", ExitCode.REJECTED)
+        raise CommandError(message, "`quorate status` lists the shards.")
     plan = {shard: [peer for peer in only if peer in peers] for shard, peers in members.items()}
     return {shard: peers for shard, peers in plan.items() if peers or not only}
 
 
-@click.group()
+@click.group(cls=ClientGroup)
 def revocations() -> None:
     """List revoked tokens, certificates and peers."""
 
 
 @revocations.command("list")
 @CONSISTENCY
-@with_connection
 def list_revocations(connection: CliConnection, consistency: Consistency) -> None:
     """List all revocations, oldest first.
 
@@ -194,7 +170,6 @@ def list_revocations(connection: CliConnection, consistency: Consistency) -> Non
 
 @revocations.command("delete", epilog=examples("cluster revocations delete certificate:5f3a9c"))
 @click.argument("revocation_id", metavar="ID")
-@with_connection
 def delete_revocation(connection: CliConnection, revocation_id: str) -> None:
     """Delete a revocation.
 
@@ -204,6 +179,6 @@ def delete_revocation(connection: CliConnection, revocation_id: str) -> None:
     connection.output.record({"id": revocation_id, "deleted": True})
 
 
-@click.group(commands=[leader, level, pause, resume, list_pauses, restart, revocations])
+@click.group(cls=ClientGroup, commands=[leader, level, pause, resume, list_pauses, restart, revocations])
 def cluster() -> None:
     """Pause, restart and upgrade the cluster, or move its leader."""

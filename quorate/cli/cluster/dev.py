@@ -22,7 +22,7 @@ from urllib.parse import urlsplit
 
 import click
 
-from quorate.cli.common.errors import CommandError, ExitCode
+from quorate.cli.common.errors import CommandError
 from quorate.cli.common.help import examples
 from quorate.client.protocol.settings import DEFAULT_ENDPOINTS
 from quorate.node.workers.import_log import IMPORT_LOG_VARIABLE, ImportLog
@@ -50,8 +50,8 @@ class DevServer:
         self._processes = ProcessLauncher()
         self._forwarder: threading.Thread | None = None
 
-    def run(self, watched: Sequence[Path]) -> int:
-        """Watch the directories until a signal arrives, and return the exit code."""
+    def run(self, watched: Sequence[Path]) -> None:
+        """Watch the directories until a signal arrives."""
         # A shell starts background commands with SIGINT ignored, so that handler must be installed too.
         for number in (signal.SIGINT, signal.SIGTERM):
             signal.signal(number, signal.default_int_handler)
@@ -62,7 +62,6 @@ class DevServer:
                 self._supervise(_watch(watched))
             _report("Stopping. Press Ctrl-C again to kill the peer.")
             self._stop_peer()
-        return ExitCode.SUCCESS
 
     def _supervise(self, changes: Iterator[list[str]]) -> None:
         next(changes)  # Activate the watcher first, so that it sees the changes made while the peer starts.
@@ -169,7 +168,7 @@ def watched_directories(modules: Iterable[str], import_path: Sequence[Path]) -> 
         spec = spec or importlib.util.find_spec(package)
         if spec is None:
             hint = "Run the command in the directory that contains the module, or create a project with `quorate init`."
-            raise CommandError(f"cannot find module {package!r} in {Path.cwd()}", hint, ExitCode.REJECTED)
+            raise CommandError(f"cannot find module {package!r} in {Path.cwd()}", hint)
         directories.update(map(Path, spec.submodule_search_locations or ()))
         if spec.has_location and spec.origin:
             directories.add(Path(spec.origin).parent)
@@ -182,19 +181,13 @@ def _listen(port: int) -> socket.socket:
     except OSError as error:
         hint = "Stop the program that uses the port, such as another `quorate dev`, or choose another one with --port."
         reason = os.strerror(error.errno) if error.errno else str(error)
-        raise CommandError(f"cannot listen on {HOST}:{port}: {reason}", hint, ExitCode.REJECTED) from error
+        raise CommandError(f"cannot listen on {HOST}:{port}: {reason}", hint) from error
 
 
 @click.command(epilog=examples("dev shop", "dev shop.py", "dev shop.tasks billing.tasks"))
 @click.argument("modules", metavar="MODULE...", nargs=-1, required=True)
-@click.option(
-    "--port",
-    type=click.IntRange(1, 65535),
-    default=DEFAULT_PORT,
-    metavar="PORT",
-    help=f"HTTP port on {HOST} (default: {DEFAULT_PORT}, which clients use by default).",
-)
-def dev(modules: tuple[str, ...], port: int) -> int:
+@click.option("--port", type=click.IntRange(1, 65535), default=DEFAULT_PORT, show_default=True, help="HTTP port.")
+def dev(modules: tuple[str, ...], port: int) -> None:
     """Run a development cluster that reloads on changes.
 
     MODULE is the name or the file of a Python module that defines handlers. The cluster has one peer and needs no
@@ -208,4 +201,4 @@ def dev(modules: tuple[str, ...], port: int) -> int:
     _listen(port).close()
     relay_standard_streams(may_wait=True)
     with tempfile.TemporaryDirectory(prefix="quorate-dev-", ignore_cleanup_errors=True) as data:
-        return DevServer(names, import_path, port, Path(data)).run(watched)
+        DevServer(names, import_path, port, Path(data)).run(watched)

@@ -1,16 +1,16 @@
 """The peer process that `quorate dev` starts. It builds its configuration from its arguments instead of a file."""
 
 import argparse
+import contextlib
 import os
 import sys
 import threading
 import time
 from pathlib import Path
 
-import click
-
 from quorate.cli.cluster.dev import DEFAULT_PORT, HOST, PEER
 from quorate.cli.common.errors import ExitCode
+from quorate.cli.common.output import warn
 from quorate.node.admin.http_client import send_request
 from quorate.node.config import Address, ClusterConfig, PeerConfig, TimeoutsConfig
 from quorate.node.process import StartupError, run
@@ -40,23 +40,19 @@ def main() -> int:
         # No quorum depends on this peer, and a request that is sent during a reload must see the new handlers.
         return run(config, PEER, require_worker=True, on_loaded=lambda: os.close(arguments.placeholder))
     except StartupError as error:
-        click.echo(f"Error: {error}", err=True)
+        warn(f"Error: {error}")
         return ExitCode.REJECTED
 
 
 def _announce_when_ready(port: int) -> None:
-    while not _is_ready(port):
+    while True:
+        with contextlib.suppress(OSError):
+            if send_request(Address(HOST, port), None, "GET", "/readyz", timeout_s=5).status == 200:
+                break
         time.sleep(POLL_INTERVAL_S)
     hint = "" if port == DEFAULT_PORT else f" Clients need QUORATE_ENDPOINTS={HOST}:{port}."
-    click.echo(f"Ready at http://{HOST}:{port}. Watching for changes; press Ctrl-C to stop.{hint}", err=True)
-    click.echo(f"Dashboard: http://{HOST}:{port}/ui", err=True)
-
-
-def _is_ready(port: int) -> bool:
-    try:
-        return send_request(Address(HOST, port), None, "GET", "/readyz", timeout_s=5).status == 200
-    except OSError:
-        return False
+    warn(f"Ready at http://{HOST}:{port}. Watching for changes; press Ctrl-C to stop.{hint}")
+    warn(f"Dashboard: http://{HOST}:{port}/ui")
 
 
 if __name__ == "__main__":

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import click
 
-from quorate.cli.common.errors import CommandError, ExitCode
+from quorate.cli.common.errors import CommandError
 from quorate.cli.common.help import examples
 
 HANDLER = """\
@@ -83,7 +83,7 @@ def init() -> None:
     """
     if existing := [name for name in FILES if os.path.lexists(name)]:
         hint = "No files were written. Run `quorate init` in an empty directory."
-        raise CommandError(f"refusing to overwrite {', '.join(existing)}", hint, ExitCode.REJECTED)
+        raise CommandError(f"refusing to overwrite {', '.join(existing)}", hint)
     for name, text in FILES.items():
         with Path(name).open("x", encoding="utf-8") as file:
             file.write(text)

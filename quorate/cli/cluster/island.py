@@ -1,22 +1,21 @@
 """The `quorate island` commands, which manage work done on the minority side of a network partition."""
 
-from typing import cast
+from typing import Any
 
 import click
-import msgspec
 
-from quorate.cli.common.connection import CliConnection, with_connection
+from quorate.cli.common.connection import CliConnection, ClientGroup
 from quorate.cli.common.errors import CommandError
 from quorate.cli.common.help import examples
 from quorate.cli.common.options import CONSISTENCY, LIMIT
-from quorate.client.protocol.filters import Consistency
+from quorate.cli.common.output import warn
 from quorate.errors import QuorateError
 from quorate.scheduling.model.limits import ConflictResolution
 
 OUTBOX_COLUMNS = ("number", "state", "accepted_at", "ids", "committed_ids", "offline_results", "reason")
 
 
-@click.group()
+@click.group(cls=ClientGroup)
 def outbox() -> None:
     """Inspect the tasks that wait on one peer for a quorum.
 
@@ -25,22 +24,21 @@ def outbox() -> None:
 
 
 @outbox.command("list")
-@with_connection
 def list_entries(connection: CliConnection) -> None:
     """List the submissions in a peer's outbox.
 
     The outbox holds tasks that were submitted while the peer had no quorum. The table also shows how many of them have
     already run during the network partition and have results that still need to be uploaded.
     """
-    found = [msgspec.to_builtins(entry) for entry in connection.client().outbox.list()]
-    if not connection.output.is_json:
-        found = [{**entry, "offline_results": len(entry["offline_results"]) or None} for entry in found]
-    connection.output.rows(OUTBOX_COLUMNS, found)
+    connection.output.rows(OUTBOX_COLUMNS, connection.client().outbox.list(), _count_results)
+
+
+def _count_results(entry: dict[str, Any]) -> dict[str, Any]:
+    return entry | {"offline_results": len(entry["offline_results"]) or None}
 
 
 @outbox.command(epilog=examples("island outbox delete 7"))
 @click.argument("number", type=click.IntRange(1))
-@with_connection
 def delete(connection: CliConnection, number: int) -> None:
     """Delete an entry from the peer's outbox.
 
@@ -51,10 +49,11 @@ def delete(connection: CliConnection, number: int) -> None:
 
 
 COLUMNS = ("id", "peer", "phase", "partitioned_at", "healed_at", "results", "imported", "adopted", "conflicts", "open")
+PHASES = ("uploading", "open", "settled")
 CONFLICT_COLUMNS = ("id", "task", "handler", "cause", "on_conflict", "phase", "outcome", "detail")
 
 
-@click.group(commands=[outbox])
+@click.group(cls=ClientGroup, commands=[outbox])
 def island() -> None:
     """Manage work done by peers cut off from the majority.
 
@@ -71,27 +70,18 @@ def reconciliation() -> None:
 
 @reconciliation.command("list")
 @click.option("--peer", default="", help="List only the result uploads (reconciliations) of this peer.")
-@click.option(
-    "--phase",
-    type=click.Choice(["uploading", "open", "settled"]),
-    help="List only the result uploads in this phase. `open` means that conflicts remain unresolved.",
-)
+@click.option("--phase", type=click.Choice(PHASES), help="List only this phase. `open` means that conflicts remain.")
 @LIMIT
 @CONSISTENCY
-@with_connection
-def list_reconciliations(
-    connection: CliConnection, peer: str, phase: str | None, limit: int, consistency: Consistency
-) -> None:
+def list_reconciliations(connection: CliConnection, peer: str, **filters: Any) -> None:
     """List reconciliations, newest first.
 
     A reconciliation is one peer's upload of the task results that it produced while cut off from the majority. Peers
     that still have results to upload are reported on stderr.
     """
-    with connection.client() as client:
-        found = client.reconciliations.list(peer=peer, phase=phase or "", limit=limit, consistency=consistency)
-        members = client.cluster().peers
-    connection.output.rows(COLUMNS, found)
-    for member in members:
+    client = connection.client()
+    connection.output.rows(COLUMNS, client.reconciliations.list(peer=peer, **filters))
+    for member in client.cluster().peers:
         if member.connected and member.http and peer in ("", member.id):
             _report_pending_uploads(connection, member.id, member.http)
 
@@ -99,15 +89,14 @@ def list_reconciliations(
 def _report_pending_uploads(connection: CliConnection, peer: str, http: str) -> None:
     """Report on stderr how many task results a peer produced during a network partition and has not uploaded yet."""
     try:
-        with connection.client(http) as client:
-            info = client.reconciliations.pending_upload()
+        info = connection.client(http).reconciliations.pending_upload()
     except (QuorateError, CommandError) as error:
         hint = f" {error.hint}" if isinstance(error, CommandError) else ""
-        click.echo(f"Cannot check peer {peer} for pending uploads: {error}{hint}", err=True)
+        warn(f"Cannot check peer {peer} for pending uploads: {error}{hint}")
         return
     if info.pending_uploads or info.upload_error:
         blocker = f" (blocked by {info.upload_error})" if info.upload_error else ""
-        click.echo(f"Peer {peer} has {info.pending_uploads} offline result(s) left to upload{blocker}.", err=True)
+        warn(f"Peer {peer} has {info.pending_uploads} offline result(s) left to upload{blocker}.")
 
 
 @island.group()
@@ -118,47 +107,32 @@ def conflict() -> None:
 @conflict.command("list")
 @click.option("--open", "is_open", is_flag=True, help="List only unresolved conflicts.")
 @click.option("--namespace", default="", help="List only conflicts over tasks in this namespace.")
-@click.option(
-    "--reconciliation",
-    "reconciliation_id",
-    default="",
-    metavar="ID",
-    help="List only the conflicts found in this upload of results (see `quorate island reconciliation list`).",
-)
+@click.option("--reconciliation", default="", metavar="ID", help="List only the conflicts of this reconciliation.")
 @LIMIT
-@with_connection
-def list_conflicts(
-    connection: CliConnection, is_open: bool, namespace: str, reconciliation_id: str, limit: int
-) -> None:
+def list_conflicts(connection: CliConnection, is_open: bool, **filters: Any) -> None:
     """List conflicts, newest first.
 
     A conflict arises when both sides of a network partition handled the same task.
     """
-    phase = "open" if is_open else ""
-    found = connection.client().reconciliations.conflicts(
-        limit, phase=phase, namespace=namespace, reconciliation=reconciliation_id
-    )
+    found = connection.client().reconciliations.conflicts(phase="open" if is_open else "", **filters)
     connection.output.rows(CONFLICT_COLUMNS, found)
 
 
 @conflict.command(epilog=examples("island conflict resolve 13 island"))
 @click.argument("conflict_id", metavar="ID")
 @click.argument("keep", type=click.Choice(["cluster", "island", "merge", "compensate"]))
-@with_connection
-def resolve(connection: CliConnection, conflict_id: str, keep: str) -> None:
+def resolve(connection: CliConnection, conflict_id: str, keep: ConflictResolution) -> None:
     """Resolve a conflict by choosing which result to keep.
 
     A conflict arises when both sides of a network partition handled the same task. `cluster` keeps the majority's
     result, and `island` keeps the minority's. `merge` combines them with the task's merge handler. `compensate` keeps
     the majority's result and runs a handler that undoes the minority's work.
     """
-    info = connection.client().reconciliations.resolve(conflict_id, cast("ConflictResolution", keep))
-    connection.output.record(info)
+    connection.output.record(connection.client().reconciliations.resolve(conflict_id, keep))
 
 
 @conflict.command("show", epilog=examples("island conflict show 13"))
 @click.argument("conflict_id", metavar="ID")
-@with_connection
 def show_conflict(connection: CliConnection, conflict_id: str) -> None:
     """Show what each side of a network partition did with a task."""
     connection.output.record(connection.client().reconciliations.conflict(conflict_id))

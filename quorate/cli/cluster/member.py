@@ -1,71 +1,54 @@
 """The `quorate member` commands, which manage the peers of a cluster."""
 
+from typing import Any
+
 import click
-import msgspec
 
 from quorate.api.cluster import MemberChangeInfo
-from quorate.cli.common.connection import CliConnection, with_connection
+from quorate.cli.common.connection import CliConnection, ClientGroup
 from quorate.cli.common.errors import CommandError, ExitCode
 from quorate.cli.common.help import examples
-from quorate.cli.common.options import CONSISTENCY, GRACE_PERIOD, REASON
-from quorate.cli.common.output import to_dict
+from quorate.cli.common.options import CONSISTENCY, GRACE_PERIOD, REASON, Seconds
+from quorate.cli.common.output import to_dict, warn
 from quorate.cli.common.revocations import report_pending
 from quorate.client.protocol.filters import Consistency
 from quorate.client.resources.cluster import MemberRole
 
 
-@click.group()
+@click.group(cls=ClientGroup)
 def join_token() -> None:
     """Manage the tokens that let new peers join."""
 
 
 @join_token.command(epilog=examples("member join-token create --voter --ttl 600"))
-@click.option(
-    "--uses", type=click.IntRange(1, 64), default=1, help="Number of peers that can join with the token (default: 1)."
-)
-@click.option(
-    "--ttl",
-    type=click.FloatRange(1, 2_592_000),
-    default=3_600.0,
-    metavar="SECONDS",
-    help="Time until the token expires (default: 3600).",
-)
+@click.option("--uses", type=click.IntRange(1, 64), default=1, help="Number of peers that can join with the token.")
+@click.option("--ttl", type=Seconds(1, 2_592_000), default=3_600.0, help="Time until the token expires.")
 @click.option("--voter", is_flag=True, help="Add the joining peers as voters instead of non-voting members.")
-@with_connection
 def create(connection: CliConnection, uses: int, ttl: float, voter: bool) -> None:
     """Create a join token and print the command that uses it.
 
     The token is shown only once.
     """
-    created = connection.client().operations.create_join_token(
-        uses=uses, ttl=ttl, role="voter" if voter else "nonvoter"
-    )
+    role: MemberRole = "voter" if voter else "nonvoter"
+    created = connection.client().operations.create_join_token(uses=uses, ttl=ttl, role=role)
     if connection.output.is_json:
         connection.output.record(created)
         return
     click.echo(f"quorate peer --join {created.url} --token {created.token}")
     if created.url.startswith("https:") and not created.issues_certificates:
-        click.echo(
-            (
-                "This peer cannot issue certificates. Use a peer that has ca.key next to its ca.pem, or "
-                "provide certificates for the new peer."
-            ),
-            err=True,
-        )
+        hint = "Use a peer that has ca.key next to its ca.pem, or provide certificates for the new peer."
+        warn(f"This peer cannot issue certificates. {hint}")
 
 
 @join_token.command("list")
-@with_connection
 def list_tokens(connection: CliConnection) -> None:
     """List join tokens and the peers that have used them."""
-    connection.output.rows(
-        ("id", "role", "uses", "joined", "expires_at", "principal"), connection.client().operations.join_tokens()
-    )
+    columns = ("id", "role", "uses", "joined", "expires_at", "principal")
+    connection.output.rows(columns, connection.client().operations.join_tokens())
 
 
 @join_token.command(epilog=examples('member join-token revoke "$TOKEN_ID"'))
 @click.argument("token_id", metavar="ID")
-@with_connection
 def revoke(connection: CliConnection, token_id: str) -> None:
     """Revoke a join token.
 
@@ -75,45 +58,19 @@ def revoke(connection: CliConnection, token_id: str) -> None:
     connection.output.record({"id": token_id, "revoked": True})
 
 
-MEMBER_COLUMNS = (
-    "id",
-    "role",
-    "leads",
-    "connected",
-    "lag",
-    "session",
-    "state",
-    "running",
-    "slots",
-    "region",
-    "http",
-    "version",
-    "levels",
-)
+RAFT_COLUMNS = ("id", "role", "leads", "connected", "lag")
+MEMBER_COLUMNS = (*RAFT_COLUMNS, "session", "state", "running", "slots", "region", "http", "version", "levels")
 
-FAILURE_COLUMNS = (
-    "id",
-    "at",
-    "peer",
-    "kind",
-    "running",
-    "quarantined",
-    "dependents",
-    "plan",
-    "expected_s",
-    "recovered_s",
-    "remaining",
-    "returned_s",
-)
+RECOVERY_COLUMNS = ("plan", "expected_s", "recovered_s", "remaining", "returned_s")
+FAILURE_COLUMNS = ("id", "at", "peer", "kind", "running", "quarantined", "dependents", *RECOVERY_COLUMNS)
 
 
-@click.group(commands=[join_token])
+@click.group(cls=ClientGroup, commands=[join_token])
 def member() -> None:
     """Add, remove and inspect the cluster's peers."""
 
 
 @member.command("list")
-@with_connection
 def list_members(connection: CliConnection) -> None:
     """List the members, as seen by the responding peer.
 
@@ -127,33 +84,25 @@ def list_members(connection: CliConnection) -> None:
     connection.output.rows(MEMBER_COLUMNS, peers)
     for peer in peers:
         if peer.get("state") == "offline" and not connection.output.is_json:
-            hint = f"{peer['id']} is offline. Start it, or remove it with: quorate member remove {peer['id']}"
-            click.echo(hint, err=True)
+            warn(f"{peer['id']} is offline. Start it, or remove it with: quorate member remove {peer['id']}")
 
 
 @member.command("add", epilog=examples("member add d --raft 10.0.0.4:7101"))
 @click.argument("peer")
-@click.option(
-    "--raft", default="", metavar="HOST:PORT", help="Raft address of the peer (default: the address that it announces)."
-)
-@click.option(
-    "--nonvoter", is_flag=True, help="Add a member that replicates the log and runs tasks, but does not vote."
-)
-@with_connection
+@click.option("--raft", default="", metavar="HOST:PORT", help="Raft address (default: the one that PEER announces).")
+@click.option("--nonvoter", is_flag=True, help="Add a member that has the log and runs tasks, but does not vote.")
 def add_member(connection: CliConnection, peer: str, raft: str, nonvoter: bool) -> None:
     """Add a peer, or change the address of a member.
 
     The peer can be started before or after this command. It joins as a learner and becomes a voter once it has caught
     up.
     """
-    _print_change(
-        connection, connection.client().operations.add_member(peer, "nonvoter" if nonvoter else "voter", raft)
-    )
+    role: MemberRole = "nonvoter" if nonvoter else "voter"
+    _print_change(connection, connection.client().operations.add_member(peer, role, raft))
 
 
 @member.command("remove", epilog=examples("member remove d"))
 @click.argument("peer")
-@with_connection
 def remove_member(connection: CliConnection, peer: str) -> None:
     """Remove a peer and revoke its identity.
 
@@ -167,7 +116,6 @@ def remove_member(connection: CliConnection, peer: str) -> None:
 @member.command(epilog=examples("member set-role d voter"))
 @click.argument("peer")
 @click.argument("role", type=click.Choice(["voter", "nonvoter"]))
-@with_connection
 def set_role(connection: CliConnection, peer: str, role: MemberRole) -> None:
     """Make a member a voter or a non-voter.
 
@@ -190,7 +138,6 @@ def _print_change(connection: CliConnection, changed: MemberChangeInfo) -> None:
 
 @member.command()
 @CONSISTENCY
-@with_connection
 def failures(connection: CliConnection, consistency: Consistency) -> None:
     """List peer failures and how the cluster recovered.
 
@@ -199,20 +146,17 @@ def failures(connection: CliConnection, consistency: Consistency) -> None:
     that has their handlers. The columns EXPECTED S and RECOVERED S give the estimated and actual seconds until all of
     them ran again.
     """
-    found = [msgspec.to_builtins(entry) for entry in connection.client().operations.failures(consistency)]
-    if not connection.output.is_json:
-        found = [
-            entry | entry["assessment"] | entry["plan"] | entry["result"] | {"plan": entry["plan"]["action"]}
-            for entry in found
-        ]
-    connection.output.rows(FAILURE_COLUMNS, found)
+    connection.output.rows(FAILURE_COLUMNS, connection.client().operations.failures(consistency), _flatten_failure)
+
+
+def _flatten_failure(entry: dict[str, Any]) -> dict[str, Any]:
+    return {**entry, **entry["assessment"], **entry["plan"], **entry["result"], "plan": entry["plan"]["action"]}
 
 
 @member.command(epilog=examples("member drain b --reason 'kernel update'"))
 @click.argument("peer")
 @GRACE_PERIOD
 @REASON
-@with_connection
 def drain(connection: CliConnection, peer: str, grace_period: float, reason: str) -> None:
     """Move all work and leadership away from a peer.
 

@@ -2,13 +2,14 @@
 
 import os
 from pathlib import Path
-from typing import Literal
+from typing import Any
 
 import click
 
 from quorate.cli.common.errors import CommandError, ExitCode
 from quorate.cli.common.help import examples
 from quorate.cli.common.options import EXISTING_FILE
+from quorate.cli.common.output import warn
 from quorate.platforms import require_posix
 
 DIRECTORY = click.Path(file_okay=False, path_type=Path)
@@ -30,16 +31,8 @@ JOIN_TIMEOUT_S = 60.0
     help=f"With --join: the token from `quorate member join-token create`. Prefer {JOIN_TOKEN_VARIABLE}, which "
     "process lists do not show.",
 )
-@click.option(
-    "--dir",
-    "directory",
-    type=DIRECTORY,
-    default="peer",
-    help="With --join: directory for the new peer's configuration and data (default: peer).",
-)
-@click.option(
-    "--id", "requested_id", default="", metavar="ID", help="With --join: ID of the new peer (default: generated)."
-)
+@click.option("--dir", "directory", type=DIRECTORY, default="peer", help="With --join: new directory (default: peer).")
+@click.option("--id", "requested_id", default="", metavar="ID", help="With --join: new peer ID (default: generated).")
 @click.option("--raft", default="", metavar="HOST:PORT", help="With --join: address for connections from other peers.")
 @click.option("--http", default="", metavar="HOST:PORT", help="With --join: address for connections from clients.")
 @click.option("--no-start", is_flag=True, help="With --join: add the new peer to the cluster, but do not start it.")
@@ -49,33 +42,14 @@ JOIN_TIMEOUT_S = 60.0
     help="On the first start, form the cluster as soon as a majority of its peers is up, instead of all of them. A new "
     "or recovered shard also does not wait for unreachable shards.",
 )
-@click.option(
-    "--log-format",
-    type=click.Choice(["text", "json"]),
-    default="text",
-    help="Format of the log on stderr (default: text).",
-)
+@click.option("--log-format", type=click.Choice(["text", "json"]), default="text", help="Log format (default: text).")
 @click.option(
     "--log-level",
     type=click.Choice(["debug", "info", "warning", "error"]),
     default="info",
     help="Lowest level to log, unless the handler modules configure logging themselves (default: info).",
 )
-def peer(
-    file: Path | None,
-    peer_id: str | None,
-    *,
-    address: str | None,
-    token: str | None,
-    directory: Path,
-    requested_id: str,
-    raft: str,
-    http: str,
-    no_start: bool,
-    bootstrap: bool,
-    log_format: Literal["text", "json"],
-    log_level: Literal["debug", "info", "warning", "error"],
-) -> int:
+def peer(file: Path | None, peer_id: str | None, address: str | None, **options: Any) -> int:
     """Run one peer, or join a running cluster.
 
     FILE is the cluster file, and ID names one of its peers. That peer runs until SIGTERM or Ctrl-C. With --join and
@@ -90,32 +64,32 @@ def peer(
         from quorate.node.system.logs import LogSettings, configure_logging
 
     os.environ.pop(JOIN_TOKEN_VARIABLE, None)  # Worker processes must not inherit it.
-    logging = LogSettings(log_format, log_level)
+    logging = LogSettings(options["log_format"], options["log_level"])
     configure_logging(logging)
     if address is not None:
-        if not token:
-            raise click.UsageError("--join requires --token. Create one with `quorate member join-token create`.")
-        file, peer_id = _join(address, token, directory, requested_id, raft, http)
-        if no_start:
+        file, peer_id = _join(address, **options)
+        if options["no_start"]:
             return ExitCode.SUCCESS
     if file is None or peer_id is None:
         raise click.UsageError("Specify FILE and ID, or --join and --token.")
     try:
-        return run(load(file, peer_id), peer_id, logging, bootstrap=bootstrap)
+        return run(load(file, peer_id), peer_id, logging, bootstrap=options["bootstrap"])
     except StartupError as error:
-        raise CommandError(str(error), error.hint, ExitCode.REJECTED) from error
+        raise CommandError(str(error), error.hint) from error
 
 
-def _join(address: str, token: str, directory: Path, requested_id: str, raft: str, http: str) -> tuple[Path, str]:
+def _join(address: str, token: str | None, directory: Path, requested_id: str, **options: str) -> tuple[Path, str]:
     from quorate.node.admin.join import JoinError, JoinOptions, join
 
+    if not token:
+        raise click.UsageError("--join requires --token. Create one with `quorate member join-token create`.")
     try:
         file, peer_id = join(
-            JoinOptions(address, token, directory, requested_id, raft, http),
+            JoinOptions(address, token, directory, requested_id, options["raft"], options["http"]),
             JOIN_TIMEOUT_S,
-            lambda reason: click.echo(f"{reason}. Retrying for up to {JOIN_TIMEOUT_S:g} s.", err=True),
+            lambda reason: warn(f"{reason}. Retrying for up to {JOIN_TIMEOUT_S:g} s."),
         )
     except JoinError as error:
-        raise CommandError(f"{error}.", error.hint, ExitCode.REJECTED) from error
-    click.echo(f"Joined as peer {peer_id}. To start it again, run: quorate peer {file} {peer_id}", err=True)
+        raise CommandError(f"{error}.", error.hint) from error
+    warn(f"Joined as peer {peer_id}. To start it again, run: quorate peer {file} {peer_id}")
     return file, peer_id

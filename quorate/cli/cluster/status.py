@@ -4,7 +4,7 @@ from typing import Any
 
 import click
 
-from quorate.cli.common.connection import CliConnection, with_connection
+from quorate.cli.common.connection import CliConnection, ClientCommand
 from quorate.cli.common.output import format_value, to_dict
 
 STATUS_FIELDS = (
@@ -14,8 +14,9 @@ STATUS_FIELDS = (
 SHARD_COLUMNS = ("shard", "state", "leader", "peers", "online", "live_tasks", "namespaces")
 
 
-@click.command()
-@with_connection
+@click.command(
+    cls=ClientCommand,
+)
 def status(connection: CliConnection) -> None:
     """Show the cluster's health, as seen by the responding peer.
 

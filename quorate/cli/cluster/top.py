@@ -12,17 +12,20 @@ import warnings
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
-from itertools import count, islice
+from functools import partial
+from itertools import islice
 from typing import TYPE_CHECKING
 
 import click
 import msgspec
-from rich.console import Group, RenderableType
-from rich.table import Table
+from rich.console import Console, Group, RenderableType
+from rich.live import Live
+from rich.table import Column, Table
 from rich.text import Text
 
 from quorate.api.cluster import ClusterInfo, MemberInfo
-from quorate.cli.common.connection import CliConnection, with_connection
+from quorate.cli.common.connection import CliConnection, ClientCommand
+from quorate.cli.common.options import Seconds
 from quorate.cli.common.output import format_value
 from quorate.errors import IncompleteListWarning, QuorateError
 
@@ -35,7 +38,7 @@ MAX_RUNNING_TASKS = 200
 _LATEST = datetime.max.replace(tzinfo=UTC)
 
 
-class ClusterSample(msgspec.Struct, frozen=True):
+class ClusterSample(msgspec.Struct):
     """The cluster data shown in one refresh of `quorate top`.
 
     `running` lists the running tasks by start time. The task rates are None at first, because they need two samples.
@@ -47,91 +50,62 @@ class ClusterSample(msgspec.Struct, frozen=True):
     ended_per_s: float | None = None
 
 
-class ClusterSampler:
-    """Polls a cluster and computes rates between consecutive samples."""
+def sample_cluster(client: Client, interval_s: float, may_fail: bool) -> Iterator[tuple[ClusterSample, str]]:
+    """Yield a sample after each interval. With `may_fail`, an error after the first sample repeats the previous one."""
+    sample, sampled_at = _take_sample(client), time.monotonic()
+    last_error = ""
+    while True:
+        yield sample, last_error
+        time.sleep(interval_s)
+        try:
+            previous, sample, last_error = sample.cluster, _take_sample(client), ""
+        except QuorateError as error:
+            if not may_fail:
+                raise
+            last_error = str(error)
+            continue
+        elapsed_s, sampled_at = time.monotonic() - sampled_at, time.monotonic()
+        if previous.shard == sample.cluster.shard:
+            # Clamp rates at zero, because this peer may lag behind the one that served the previous sample.
+            sample.accepted_per_s = round(max(0, sample.cluster.accepted - previous.accepted) / elapsed_s, 1)
+            sample.ended_per_s = round(max(0, sample.cluster.ended - previous.ended) / elapsed_s, 1)
 
-    def __init__(self, client: Client) -> None:
-        self._client = client
-        self._previous: tuple[float, ClusterInfo] | None = None
 
-    def sample(self) -> ClusterSample:
-        cluster, at = self._client.cluster(all_shards=True), time.monotonic()
-        with warnings.catch_warnings(action="ignore", category=IncompleteListWarning):  # The sample has the shards.
-            found = list(islice(self._client.tasks(state="running", consistency="stale"), MAX_RUNNING_TASKS))
-        running = sorted(found, key=lambda task: (task.started_at or _LATEST, task.id))
-        before, self._previous = self._previous, (at, cluster)
-        if before is None or before[1].shard != cluster.shard:
-            return ClusterSample(cluster, running)
-        previous, elapsed_s = before[1], at - before[0]
-        accepted = (cluster.accepted - previous.accepted) / elapsed_s
-        ended = (cluster.ended - previous.ended) / elapsed_s
-        # Clamp rates at zero, because this peer may lag behind the one that served the previous sample.
-        return ClusterSample(cluster, running, round(max(0.0, accepted), 1), round(max(0.0, ended), 1))
+def _take_sample(client: Client) -> ClusterSample:
+    cluster = client.cluster(all_shards=True)
+    with warnings.catch_warnings(action="ignore", category=IncompleteListWarning):  # The sample has the shards.
+        found = list(islice(client.tasks(state="running", consistency="stale"), MAX_RUNNING_TASKS))
+    return ClusterSample(cluster, sorted(found, key=lambda task: (task.started_at or _LATEST, task.id)))
 
 
-@click.command()
-@click.option(
-    "--interval",
-    type=click.FloatRange(0.1, 3600),
-    default=2.0,
-    show_default=True,
-    metavar="SECONDS",
-    help="Time between refreshes.",
+@click.command(
+    cls=ClientCommand,
 )
-@click.option(
-    "--iterations",
-    type=click.IntRange(1),
-    metavar="N",
-    help="Exit after N refreshes (default: unlimited on a terminal, otherwise 1).",
-)
-@with_connection
+@click.option("--interval", type=Seconds(0.1, 3600), default=2.0, help="Time between refreshes.")
+@click.option("--iterations", type=click.IntRange(1), help="Number of refreshes (default: 1 unless on a terminal).")
 def top(connection: CliConnection, interval: float, iterations: int | None) -> None:
     """Show a live view of peers and running tasks.
 
     With -o json, each refresh prints one line. In a sharded cluster, the running tasks are those of all shards, and the
     peers and totals are those of the responding peer's shard.
     """
-    if iterations is None and not sys.stdout.isatty():
-        iterations = 1
-    with connection.client() as client:
-        ticks = _ticks(interval, iterations)
-        if connection.output.is_json:
-            sampler = ClusterSampler(client)
-            for _ in ticks:
-                connection.output.line(sampler.sample())
-        else:
-            _watch(ClusterSampler(client), ticks)
-
-
-def _ticks(interval_s: float, iterations: int | None) -> Iterator[int]:
-    for number in count() if iterations is None else range(iterations):
-        if number:
-            time.sleep(interval_s)
-        yield number
-
-
-def _watch(sampler: ClusterSampler, ticks: Iterator[int]) -> None:
-    """Keep refreshing the cluster view. On a terminal, use the full screen and treat Ctrl-C as a normal exit."""
-    from rich.console import Console
-    from rich.live import Live
-
-    console = Console()
-    if not console.is_terminal:
-        for _ in ticks:
-            console.print(render(sampler.sample(), None))
+    console, is_json = Console(), connection.output.is_json
+    is_live = console.is_terminal and not is_json
+    limit = iterations or (None if sys.stdout.isatty() else 1)
+    samples = islice(sample_cluster(connection.client(), interval, may_fail=is_live), limit)
+    if is_live:
+        with suppress(KeyboardInterrupt), Live(console=console, screen=True, auto_refresh=False) as screen:
+            for sample, last_error in samples:
+                screen.update(render(sample, console.height, last_error), refresh=True)
         return
-    next(ticks)
-    sample = sampler.sample()  # A connection error in the first sample ends the command.
-    with suppress(KeyboardInterrupt), Live(console=console, screen=True, auto_refresh=False) as screen:
-        screen.update(render(sample, console.height), refresh=True)
-        for _ in ticks:
-            last_error = ""
-            try:
-                sample = sampler.sample()
-            except QuorateError as error:
-                last_error = str(error)
-            screen.update(render(sample, console.height, last_error), refresh=True)
+    for sample, _ in samples:
+        if is_json:
+            connection.output.line(sample)
+        else:
+            console.print(render(sample, None))
 
+
+_one_line = partial(Text, no_wrap=True, overflow="ellipsis")
 
 ALERT_STYLE = "bold red"
 HEADER_LINES = 7
@@ -156,7 +130,7 @@ def render(sample: ClusterSample, height: int | None, last_error: str = "") -> R
 
 
 def _status_line(cluster: ClusterInfo, last_error: str) -> Text:
-    line = Text.assemble((format_value(cluster.cluster), "bold"), f" (via {cluster.peer}): ")
+    line = _one_line().append(format_value(cluster.cluster), "bold").append(f" (via {cluster.peer}): ")
     if cluster.shard:
         line.append(f"shard {cluster.shard}, ")
     if cluster.leader:
@@ -170,7 +144,7 @@ def _status_line(cluster: ClusterInfo, last_error: str) -> Text:
             line.append(f"; shard {shard.name}: {shard.state.replace('_', ' ')}", style=ALERT_STYLE)
     if last_error:
         line.append(f"; refresh failed: {format_value(last_error)}", style=ALERT_STYLE)
-    return _one_line(line)
+    return line
 
 
 def _task_summary(sample: ClusterSample) -> Text:
@@ -178,12 +152,7 @@ def _task_summary(sample: ClusterSample) -> Text:
     summary = f"{sample.cluster.live_tasks:,} unfinished tasks" + (f": {by_state}" if by_state else "")
     if sample.accepted_per_s is not None:
         summary += f"; {sample.accepted_per_s:,g}/s accepted, {sample.ended_per_s:,g}/s ended"
-    return _one_line(Text(summary))
-
-
-def _one_line(text: Text) -> Text:
-    text.no_wrap, text.overflow = True, "ellipsis"
-    return text
+    return _one_line(summary)
 
 
 def _peer_row(peer: MemberInfo) -> Sequence[str | Text]:
@@ -196,14 +165,8 @@ def _peer_row(peer: MemberInfo) -> Sequence[str | Text]:
 def _task_row(task: TaskInfo) -> Sequence[str | Text]:
     ran_s = 0.0 if task.started_at is None else max(0.0, (datetime.now(UTC) - task.started_at).total_seconds())
     attempt = Text(f"{task.attempt} (retry)", style="yellow") if task.attempt > 1 else str(task.attempt)
-    return (
-        task.id,
-        format_value(task.handler),
-        format_value(task.namespace),
-        task.peer or "",
-        attempt,
-        _format_duration(ran_s),
-    )
+    handler, namespace = format_value(task.handler), format_value(task.namespace)
+    return task.id, handler, namespace, task.peer or "", attempt, _format_duration(ran_s)
 
 
 def _format_duration(seconds: float) -> str:
@@ -214,9 +177,8 @@ def _format_duration(seconds: float) -> str:
 
 def _table(columns: Iterable[str], rows: Iterable[Sequence[str | Text]]) -> Table:
     """Build a table whose rows never wrap."""
-    table = Table(box=None, pad_edge=False, header_style="bold")
-    for column in columns:
-        table.add_column(column.upper(), no_wrap=True, overflow="ellipsis")
+    headings = (Column(name.upper(), no_wrap=True) for name in columns)
+    table = Table(*headings, box=None, pad_edge=False, header_style="bold")
     for row in rows:
-        table.add_row(*(cell if isinstance(cell, Text) else Text(cell) for cell in row))
+        table.add_row(*map(Text.assemble, row))
     return table

@@ -11,19 +11,17 @@ import subprocess
 import threading
 import time
 from pathlib import Path
-from types import FrameType
 
 import click
 
+from quorate.api import cluster as cluster_api
 from quorate.api import shards as shards_api
 from quorate.cli.common.errors import ExitCode
 from quorate.cli.common.help import examples
 from quorate.cli.common.options import EXISTING_FILE
-from quorate.client.sync import Client
-from quorate.errors import QuorateError, RequestRejectedError
+from quorate.cli.common.output import warn
 from quorate.node import reachability
-from quorate.node.config import ClusterConfig, PeerConfig, load
-from quorate.node.security import certs
+from quorate.node.config import ClusterConfig, load
 from quorate.platforms import require_posix
 from quorate.platforms.launcher import ProcessLauncher, peer_command
 from quorate.platforms.streams import EXIT_STALL_S, relay_standard_streams
@@ -55,12 +53,12 @@ class PeerSupervisor:
 
     def run(self) -> int:
         """Run until all peers have exited, and return the exit code."""
-        signal.signal(signal.SIGTERM, _raise_interrupt)
+        signal.signal(signal.SIGTERM, signal.default_int_handler)
         try:
             for number, peer in enumerate(self._config.peers):
                 self._start(peer.id, COLOURS[number % len(COLOURS)])
             threading.Thread(target=self._print_welcome, daemon=True).start()
-            codes = self._wait_for_exit()
+            codes = [self._report_exit(left) for left in reversed(range(len(self._processes)))]
         except KeyboardInterrupt:
             return self._stop()
         finally:
@@ -85,22 +83,14 @@ class PeerSupervisor:
         process.wait()
         self._exited.put(peer)
 
-    def _wait_for_exit(self) -> list[int]:
-        codes: list[int] = []
-        while len(codes) < len(self._processes):
-            peer = self._exited.get()
-            code = self._processes.wait(peer)
-            codes.append(code)
-            left = len(self._processes) - len(codes)
-            if not self._stopping.is_set():
-                self._print(self._describe_exit(peer, code, left))
-        return codes
-
-    def _describe_exit(self, peer: str, code: int, left: int) -> str:
+    def _report_exit(self, left: int) -> int:
+        """Wait for the next peer to exit, after which `left` peers still run, and return its exit code."""
+        peer = self._exited.get()
+        code = self._processes.wait(peer)
         how = f"was killed by signal {-code}" if code < 0 else f"exited with code {code}"
-        if not left:
-            return f"Peer {peer} {how}. No peers are running."
-        return f"Peer {peer} {how}; {left} still running. To restart it: quorate peer {self._file} {peer}"
+        rest = f"; {left} still running. To restart it: quorate peer {self._file} {peer}"
+        self._print(f"Peer {peer} {how}{rest if left else '. No peers are running.'}")
+        return code
 
     def _stop(self) -> int:
         self._print("Stopping all peers. Press Ctrl-C again to kill them.")
@@ -116,18 +106,17 @@ class PeerSupervisor:
         while self._starting:
             if self._stopping.wait(POLL_INTERVAL_S) or self._processes.exited():
                 return
-        until = time.monotonic() + STARTUP_TIMEOUT_S
-        shards = {shard: self._wait_for_shard(shard, until) for shard in self._config.shards}
-        group = self._config.peers_in(self._config.default_shard or "")
-        endpoints, leader = self._list_endpoints(group), self._wait_for_leader(group)
+        config, until = self._config, time.monotonic() + STARTUP_TIMEOUT_S
+        states = {shard: self._wait_for_shard(shard, until) for shard in config.shards or [""]}
         if self._stopping.is_set() or self._processes.exited():
             return
-        if shards:
-            self._print("".join(f"\nShard {shard} {state}." for shard, (_, state) in shards.items()))
+        if config.shards:
+            self._print("".join(_describe_shard(config, shard, *state) for shard, state in states.items()))
         # The suggested commands kill the leader, so link to another peer.
-        followers = [url for url, peer in zip(endpoints, group, strict=True) if peer.id != leader]
-        dashboard = describe_dashboard((followers or endpoints)[0], self._file, self._config)
-        if leader is None or not all(is_up for is_up, _ in shards.values()):
+        _, leader = states[config.default_shard or ""]
+        linked = min(config.peers_in(config.default_shard or ""), key=lambda peer: peer.id == leader)
+        dashboard = describe_dashboard(f"{config.http_scheme}://{linked.http}", self._file, config)
+        if leader is None or any(problem for problem, _ in states.values()):
             self._print(f"\n{dashboard}\nCtrl-C stops all peers.\n")
             return
         where = f"--cluster {self._file}"
@@ -139,38 +128,25 @@ class PeerSupervisor:
             f"quorate {where} events -f\n{to_kill}\n{dashboard}\nCtrl-C stops all peers.\n"
         )
 
-    def _wait_for_shard(self, shard: str, until: float) -> tuple[bool, str]:
-        """Wait until a shard has a leader and owns its namespaces. Return whether it does, and a description."""
-        config, peers = self._config, self._config.peers_in(shard)
-        credentials = reachability.load_credentials(config, None)
-        while problem := "; ".join(_find_shard_problems(config, peers[0], credentials)):
-            if time.monotonic() > until or self._stopping.wait(POLL_INTERVAL_S):
-                return False, f"is not ready: {problem}"
-        namespaces = [*config.shards[shard].namespaces, *(["all unlisted"] if shard == config.default_shard else [])]
-        leader = self._wait_for_leader(peers) or "not visible without credentials"
-        return True, f"is ready (leader: {leader}; namespaces: {', '.join(namespaces) or 'none'})"
-
-    def _list_endpoints(self, peers: tuple[PeerConfig, ...]) -> list[str]:
-        return [f"{self._config.http_scheme}://{peer.http}" for peer in peers]
-
-    def _wait_for_leader(self, peers: tuple[PeerConfig, ...]) -> str | None:
-        endpoints, access = self._list_endpoints(peers), {"shard": ""}  # Ignore QUORATE_SHARD.
-        if (tls := self._config.tls) is not None:
-            admin = tls.for_peer(certs.ADMIN)
-            access |= {"ca": str(tls.ca), "cert": str(admin.cert), "key": str(admin.key)}
-        until = time.monotonic() + STARTUP_TIMEOUT_S
-        try:
-            with Client(endpoints, timeout=2.0, **access) as client:  # type: ignore[arg-type]  # All values are strings.
-                while time.monotonic() < until and not self._stopping.wait(POLL_INTERVAL_S):
-                    if leader := _current_leader(client):
-                        return leader
-        except (ValueError, RequestRejectedError):  # This host has no client certificate or no valid token.
-            return None
-        return None
+    def _wait_for_shard(self, shard: str, until: float) -> tuple[str, str | None]:
+        """Wait until a shard has a leader and owns its namespaces. Return the remaining problem and the leader."""
+        target = self._config, self._config.peers_in(shard)[0], reachability.load_credentials(self._config, None)
+        while True:
+            try:
+                probe = reachability.probe_http(*target)
+                problems = () if probe.status == 200 else probe.failed_checks or (f"status {probe.status}",)
+            except reachability.ProbeError as error:
+                problems = (str(error),)
+            leader = None
+            with contextlib.suppress(reachability.ProbeError):  # Without credentials, only the readiness is known.
+                problems = problems or tuple(reachability.fetch(*target, shards_api.MAP).problems)
+                leader = reachability.fetch(*target, cluster_api.STATUS).leader
+            if not problems or time.monotonic() > until or self._stopping.wait(POLL_INTERVAL_S):
+                return "; ".join(problems), leader
 
     def _print(self, text: str) -> None:
         with self._print_lock, contextlib.suppress(OSError):  # The output may go to a full disk.
-            click.echo(text, err=True)
+            warn(text)
 
 
 def describe_dashboard(endpoint: str, file: Path, config: ClusterConfig) -> str:
@@ -186,32 +162,10 @@ def describe_dashboard(endpoint: str, file: Path, config: ClusterConfig) -> str:
     return "\n".join(lines)
 
 
-def _find_shard_problems(
-    config: ClusterConfig, peer: PeerConfig, credentials: reachability.ProbeCredentials
-) -> list[str]:
-    try:
-        probe = reachability.probe_http(config, peer, credentials)
-    except reachability.ProbeError as error:
-        return [str(error)]
-    if probe.status != 200:
-        return list(probe.failed_checks) or [f"status {probe.status}"]
-    with contextlib.suppress(reachability.ProbeError):  # Without credentials, only the readiness is known.
-        return list(reachability.fetch(config, peer, credentials, shards_api.MAP).problems)
-    return []
-
-
-def _current_leader(client: Client) -> str | None:
-    try:
-        leader = client.cluster().leader
-    except QuorateError as error:
-        if isinstance(error, RequestRejectedError) and error.status in (401, 403):
-            raise
-        return None
-    return None if leader is None else str(leader)
-
-
-def _raise_interrupt(_number: int, _frame: FrameType | None) -> None:
-    raise KeyboardInterrupt
+def _describe_shard(config: ClusterConfig, shard: str, problem: str, leader: str | None) -> str:
+    namespaces = [*config.shards[shard].namespaces, *(["all unlisted"] if shard == config.default_shard else [])]
+    details = f"leader: {leader or 'not visible without credentials'}; namespaces: {', '.join(namespaces) or 'none'}"
+    return f"\nShard {shard} is not ready: {problem}." if problem else f"\nShard {shard} is ready ({details})."
 
 
 @click.command(epilog=examples("up cluster.example.yaml"))

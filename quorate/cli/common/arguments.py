@@ -35,13 +35,13 @@ def parse_args(words: Sequence[str]) -> dict[str, Any] | list[Any]:
     return args
 
 
-def submit_with_args(words: Sequence[str], submit: Callable[[Any], T]) -> T:
-    """Call `submit` with the parsed arguments. If the handler wants a string for `order=12`, repeat it with "12"."""
+def submit_with_args(task: dict[str, Any], words: Sequence[str], submit: Callable[[Any], T]) -> T:
+    """Submit a task with the parsed arguments. If the handler wants a string for `order=12`, repeat it with "12"."""
     args = parse_args(words)
     texts = dict(word.split("=", 1) for word in words if "=" in word)
     while True:
         try:
-            return submit(args)
+            return submit(task | {"args": args})
         except RequestRejectedError as error:
             name = error.field.removeprefix("task.").removeprefix("args.")
             if not isinstance(args, dict) or name not in texts:

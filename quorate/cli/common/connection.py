@@ -15,25 +15,25 @@ import warnings
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import click
 from click.core import ParameterSource
 
-from quorate.cli.common.errors import CommandError, ExitCode
-from quorate.cli.common.options import EXISTING_FILE, OUTPUT
-from quorate.cli.common.output import TABLE, Output
+from quorate.cli.common.errors import CommandError
+from quorate.cli.common.options import EXISTING_FILE, OUTPUT, Seconds
+from quorate.cli.common.output import TABLE, Output, warn
+from quorate.client.protocol.settings import resolve_settings
 from quorate.errors import IncompleteListWarning
 
 if TYPE_CHECKING:
     from quorate.client.sync import Client
 
-F = TypeVar("F", bound=Callable[..., Any])
 
 TIMEOUT_S = 10.0
 CONNECT_TIMEOUT_S = 2.0
 
-_OPTIONS = (
+COMMON_OPTIONS = (
     click.option(
         "--endpoints", envvar="QUORATE_ENDPOINTS", metavar="HOST:PORT,...", help="Peer addresses, tried in order."
     ),
@@ -66,45 +66,49 @@ _OPTIONS = (
     click.option(
         "--timeout",
         envvar="QUORATE_TIMEOUT",
-        type=click.FloatRange(min=0.1),
-        metavar="SECONDS",
+        type=Seconds(0.1),
         help=f"Time limit per request, including failover (default: {TIMEOUT_S:g}).",
     ),
     OUTPUT,
     click.option("--debug", is_flag=True, default=None, help="Print a traceback on errors."),
 )
 
-_CLIENT_NAMES = ("endpoints", "token", "ca", "cert", "insecure_discovery", "shard")
-"""The options that `Client` accepts under the same name."""
-_NAMES = (*_CLIENT_NAMES, "cluster", "tls_key", "timeout", "output", "debug")
+_ARGUMENTS = {name: name for name in ("endpoints", "token", "ca", "cert", "insecure_discovery", "shard")}
+"""The keyword argument of `Client` for each option."""
+_ARGUMENTS["tls_key"] = "key"
+_NAMES = (*_ARGUMENTS, "cluster", "timeout", "output", "debug")
 
 
-def common_options(command: F) -> F:
-    for option in reversed(_OPTIONS):
-        command = option(command)
-    return command
+class ClientCommand(click.Command):
+    """A command that contacts a cluster. It has the common options, and its first argument is a `CliConnection`."""
 
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        for param in self.params:
+            if isinstance(param, click.Option) and param.default != "":
+                param.show_default = param.show_default or True
+        for option in COMMON_OPTIONS:
+            option(self)
 
-def with_connection(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add the shared options to a command, and pass it a `CliConnection` as its first argument."""
-
-    def wrapped(*args: Any, **kwargs: Any) -> Any:
-        for name in _NAMES:
-            del kwargs[name]
+    def invoke(self, ctx: click.Context) -> Any:
+        assert self.callback is not None
+        arguments = {name: value for name, value in ctx.params.items() if name not in _NAMES}
         with warnings.catch_warnings(action="always", category=IncompleteListWarning):
             warnings.showwarning = partial(_show_warning, warnings.showwarning)
-            return command(CliConnection(click.get_current_context()), *args, **kwargs)
+            return ctx.invoke(self.callback, CliConnection(ctx), **arguments)
 
-    wrapped.__name__ = command.__name__
-    wrapped.__doc__ = command.__doc__
-    wrapped.__click_params__ = getattr(command, "__click_params__", [])  # type: ignore[attr-defined]  # Click stores parameters here.
-    return common_options(wrapped)
+
+class ClientGroup(click.Group):
+    """A group whose commands are `ClientCommand`s, as are those of its subgroups."""
+
+    command_class = ClientCommand
+    group_class = type
 
 
 def _show_warning(default: Callable[..., None], message: Warning | str, *args: Any, **kwargs: Any) -> None:
     """Print an incomplete listing as a message for the user, and leave other warnings to Python."""
     if isinstance(message, IncompleteListWarning):
-        click.echo(f"Warning: {message}.", err=True)
+        warn(f"Warning: {message}.")
     else:
         default(message, *args, **kwargs)
 
@@ -113,9 +117,15 @@ class CliConnection:
     """The resolved connection and output options of one command invocation."""
 
     def __init__(self, context: click.Context) -> None:
-        self._from_command_line = _command_line_options(context.find_root()) | _command_line_options(context)
-        self._from_environment = {name: value for name in _NAMES if (value := context.params[name]) is not None}
-        self._options = self._from_environment | self._from_command_line
+        self._context = context
+        self._options = {name: value for name in _NAMES if (value := context.params[name]) is not None}
+        self._from_command_line = {
+            name: level.params[name]
+            for level in (context.find_root(), context)
+            for name in _NAMES
+            if level.get_parameter_source(name) is ParameterSource.COMMANDLINE
+        }
+        self._options |= self._from_command_line
         self.output = Output(self._options.get("output", TABLE))
         self.shard: str = self._options.get("shard", "")
         """The shard that the user selected, or an empty string."""
@@ -132,52 +142,33 @@ class CliConnection:
             ConfigError: The cluster file is invalid.
             CommandError: The credentials must not be sent to `only`.
         """
-        from quorate.client.protocol.settings import resolve_settings
         from quorate.client.sync import Client
 
-        arguments = self._resolve_arguments()
+        options = self._options
+        if file := options.get("cluster"):
+            from_file, is_explicit = read_cluster_options(file), "cluster" in self._from_command_line
+            options = options | from_file | (self._from_command_line if is_explicit else options)
+        arguments = {argument: options.get(name) for name, argument in _ARGUMENTS.items()}
         if shard is not None:
             arguments["shard"] = shard
         if only:
             if risk := resolve_settings(**arguments).learned_address_risk(only):
                 hint = "List the peer with --endpoints or --cluster. Without TLS, you can pass --insecure-discovery."
-                raise CommandError(f"Refusing to contact a peer: {risk}.", hint, ExitCode.REJECTED)
+                raise CommandError(f"Refusing to contact a peer: {risk}.", hint)
             arguments["endpoints"] = only
-        timeout_s = self._options.get("timeout", TIMEOUT_S)
+        timeout_s = options.get("timeout", TIMEOUT_S)
         client = Client(**arguments, timeout=timeout_s, connect_timeout=min(timeout_s, CONNECT_TIMEOUT_S))
-        context = click.get_current_context()
-        context.call_on_close(client.close)
-        if not only:
-            context.call_on_close(lambda: _warn_if_partitioned(client))
+
+        @self._context.call_on_close
+        def close() -> None:
+            if (island := ", ".join(client.island)) and not only:
+                warn(f"Warning: this response from a minority partition ({island}) may be stale.")
+            client.close()
+
         return client
 
-    def _resolve_arguments(self) -> dict[str, Any]:
-        file = self._options.get("cluster")
-        from_file = {} if file is None else client_arguments_from_file(file)
-        if "cluster" in self._from_command_line:
-            return _client_arguments(self._from_environment) | from_file | _client_arguments(self._from_command_line)
-        return from_file | _client_arguments(self._options)
 
-
-def _command_line_options(context: click.Context) -> dict[str, Any]:
-    params = context.params
-    return {name: params[name] for name in _NAMES if context.get_parameter_source(name) is ParameterSource.COMMANDLINE}
-
-
-def _client_arguments(options: dict[str, Any]) -> dict[str, Any]:
-    """Convert option names to `Client` keyword arguments."""
-    names = {name: name for name in _CLIENT_NAMES} | {"tls_key": "key"}
-    return {names[name]: value for name, value in options.items() if name in names}
-
-
-def _warn_if_partitioned(client: Client) -> None:
-    if client.island:
-        click.echo(
-            f"Warning: this response from a minority partition ({', '.join(client.island)}) may be stale.", err=True
-        )
-
-
-def client_arguments_from_file(file: Path) -> dict[str, Any]:
+def read_cluster_options(file: Path) -> dict[str, Any]:
     """Read endpoints and TLS settings from a cluster file, including the admin certificate if it exists."""
     from quorate.node.config import load
     from quorate.node.security import certs
@@ -188,5 +179,5 @@ def client_arguments_from_file(file: Path) -> dict[str, Any]:
         arguments["ca"] = str(config.tls.ca)
         client = config.tls.for_peer(certs.ADMIN)
         if client.cert.is_file() and client.key.is_file():
-            arguments |= {"cert": str(client.cert), "key": str(client.key)}
+            arguments |= {"cert": str(client.cert), "tls_key": str(client.key)}
     return arguments

@@ -1,7 +1,6 @@
 """Exit codes, and the translation of exceptions into error messages with hints."""
 
 from enum import IntEnum
-from typing import NamedTuple
 
 import click
 
@@ -35,72 +34,67 @@ class ExitCode(IntEnum):
 class CommandError(click.ClickException):
     """A command failure with a message, a hint for the user and an exit code."""
 
-    def __init__(self, message: str, hint: str, code: ExitCode) -> None:
+    def __init__(self, message: str, hint: str = "", code: ExitCode = ExitCode.REJECTED) -> None:
         super().__init__(message)
         self.hint = hint
         self.code = code
 
 
-class ErrorReport(NamedTuple):
-    message: str
-    hint: str
-    code: ExitCode
-
-
-def describe_error(error: BaseException) -> ErrorReport | None:
+def describe_error(error: BaseException) -> CommandError | None:
     """Return the message, hint and exit code for an error, or None if the error is unexpected."""
     match error:
         case CommandError():
-            return ErrorReport(error.message, error.hint, error.code)
+            return error
         case click.UsageError():
             path = error.ctx.command_path if error.ctx else "quorate"
-            return ErrorReport(error.format_message(), f"Run `{path} --help` for usage.", ExitCode.REJECTED)
+            return CommandError(error.format_message(), f"Run `{path} --help` for usage.")
         case click.ClickException():
-            return ErrorReport(error.format_message(), "", ExitCode.REJECTED)
-        case QuorateError():
-            return _describe_local_error(error) or _describe_cluster_error(error)
+            return CommandError(error.format_message())
         case click.Abort() | KeyboardInterrupt():
-            return ErrorReport("Interrupted.", "", ExitCode.INTERRUPTED)
-    return _describe_local_error(error)
+            return CommandError("Interrupted.", code=ExitCode.INTERRUPTED)
+        case OSError():
+            prefix = f"{error.filename}: " if error.filename else ""
+            return CommandError(f"{prefix}{error.strerror or error}", "Fix the problem and try again.")
+        case _ if type(error).__name__ in ("ConfigError", "CertsError", "TokensError"):
+            return CommandError(str(error), "Nothing was changed.")
+        case ValueError():  # This can happen after a write, so do not claim that nothing was changed.
+            return CommandError(str(error), "Fix the problem and try again.")
+        case QuorateError():
+            return CommandError(str(error).removesuffix(CONFIGURATION_ADVICE), *_advise(error))
+    return None
 
 
-def _describe_cluster_error(error: QuorateError) -> ErrorReport:
-    message = str(error)
+def _advise(error: QuorateError) -> tuple[str, ExitCode]:
+    """Return the hint and the exit code for an error of the client."""
     match error:
         case TaskFailedError():
-            return ErrorReport(message, f"Run `quorate task show {error.task}` for details.", ExitCode.FAILED)
+            return f"Run `quorate task show {error.task}` for details.", ExitCode.FAILED
         case TaskCancelledError():
-            return ErrorReport(message, f"`quorate events {error.task}` shows its timeline.", ExitCode.FAILED)
+            return f"`quorate events {error.task}` shows its timeline.", ExitCode.FAILED
         case ConnectError():
-            hint = (
+            return (
                 "Start the peers with `quorate dev MODULE` or `quorate up FILE`, or set their addresses with "
                 "--endpoints or QUORATE_ENDPOINTS. For a TLS cluster, --cluster FILE provides addresses and "
                 "certificates."
-            )
-            return ErrorReport(message.removesuffix(CONFIGURATION_ADVICE), hint, ExitCode.CANNOT_CONNECT)
+            ), ExitCode.CANNOT_CONNECT
         case OutcomeUnknownError():
-            return ErrorReport(
-                message, "The request may have been applied. It is safe to retry with the same --key.", ExitCode.UNKNOWN
-            )
+            return "The request may have been applied. It is safe to retry with the same --key.", ExitCode.UNKNOWN
         case NotFoundError():
             hint = "Check the name or ID, and --namespace. Finished tasks are retained for up to 7 days by default."
-            return ErrorReport(message, hint, ExitCode.NOT_FOUND)
+            return hint, ExitCode.NOT_FOUND
         case ConflictError():
-            hint = _CONFLICT_HINTS.get(
-                error.kind, "Check the current state with the corresponding `show` or `get` command."
-            )
-            return ErrorReport(message, hint, ExitCode.CONFLICT)
+            hint = "Check the current state with the corresponding `show` or `get` command."
+            return _CONFLICT_HINTS.get(error.kind, hint), ExitCode.CONFLICT
         case NoQuorumError():
             hint = (
-                "A majority of the peers must be reachable. Check them with `quorate member list`. "
-                "Without a quorum, you can read with `--consistency stale` and store tasks with `quorate "
-                "submit --outbox`."
+                "A majority of the peers must be reachable. Check them with `quorate member list`. Without a quorum, "
+                "you can read with `--consistency stale` and store tasks with `quorate submit --outbox`."
             )
-            return ErrorReport(message, _UNAVAILABLE_HINTS.get(error.kind, hint), ExitCode.NO_QUORUM)
+            return _UNAVAILABLE_HINTS.get(error.kind, hint), ExitCode.NO_QUORUM
         case RequestRejectedError():
             hint = _STATUS_HINTS.get(error.status, "Nothing was changed. Correct the request and try again.")
-            return ErrorReport(message, _SHARD_HINT if error.field == "Quorate-Shard" else hint, ExitCode.REJECTED)
-    return ErrorReport(message, "", ExitCode.REJECTED)
+            return _SHARD_HINT if error.field == "Quorate-Shard" else hint, ExitCode.REJECTED
+    return "", ExitCode.REJECTED
 
 
 _SHARD_HINT = "Nothing was changed. Select a shard with --shard NAME or QUORATE_SHARD. `quorate status` lists them."
@@ -131,14 +125,3 @@ _CONFLICT_HINTS = {
     "version_mismatch": "Run `quorate kv get KEY` to see the current version.",
 }
 """Hints for HTTP 409 responses, by problem kind."""
-
-
-def _describe_local_error(error: BaseException) -> ErrorReport | None:
-    if isinstance(error, OSError):
-        prefix = f"{error.filename}: " if error.filename else ""
-        return ErrorReport(f"{prefix}{error.strerror or error}", "Fix the problem and try again.", ExitCode.REJECTED)
-    if type(error).__name__ in ("ConfigError", "CertsError", "TokensError"):
-        return ErrorReport(str(error), "Nothing was changed.", ExitCode.REJECTED)
-    if isinstance(error, ValueError):  # This can happen after a write, so do not claim that nothing was changed.
-        return ErrorReport(str(error), "Fix the problem and try again.", ExitCode.REJECTED)
-    return None

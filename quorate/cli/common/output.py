@@ -5,7 +5,7 @@ between versions.
 """
 
 import sys
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 
 import click
@@ -33,7 +33,7 @@ class Output:
 
     def record(self, response: Mapping[str, Any] | msgspec.Struct) -> None:
         """Print one object, as JSON or with one non-empty field per line, followed by its traceback if it has one."""
-        value = _to_fields(response)
+        value = to_dict(response)
         if self.is_json:
             self.document(value)
             return
@@ -46,8 +46,10 @@ class Output:
         if traceback:
             click.echo("\n" + format_text(traceback.rstrip()))
 
-    def rows(self, columns: Sequence[str], values: Iterable[Mapping[str, Any] | msgspec.Struct]) -> None:
-        """Print a table of the given columns, or a JSON array of the complete objects."""
+    def rows(
+        self, columns: Sequence[str], values: Iterable[Any], to_row: Callable[[Any], Mapping[str, Any]] = dict
+    ) -> None:
+        """Print a JSON array of the complete objects, or a table of the `columns` that `to_row` derives from each."""
         if self.is_json:
             self.document(list(values))
             return
@@ -58,8 +60,8 @@ class Output:
         table = Table(box=None, pad_edge=False, header_style="bold")
         for column in columns:
             table.add_column(column.replace("_", " ").upper(), no_wrap=column in NO_WRAP_COLUMNS, overflow="fold")
-        for value in map(_to_fields, values):
-            table.add_row(*(Text(format_field(column, value.get(column))) for column in columns))
+        for row in map(to_row, map(to_dict, values)):
+            table.add_row(*(Text(format_field(column, row.get(column))) for column in columns))
         Console(width=None if sys.stdout.isatty() else PIPE_WIDTH).print(table)
 
 
@@ -103,11 +105,12 @@ def format_value(value: object) -> str:
     return "".join(char if char.isprintable() else " " for char in text)
 
 
-def _to_fields(response: Mapping[str, Any] | msgspec.Struct) -> Mapping[str, Any]:
-    return response if isinstance(response, Mapping) else to_dict(response)
-
-
 def to_dict(response: object) -> dict[str, Any]:
     """Convert a response object to a dictionary of JSON values."""
     fields: dict[str, Any] = msgspec.to_builtins(response)
     return fields
+
+
+def warn(message: str) -> None:
+    """Print a message for the user on stderr, which keeps it out of the piped results."""
+    click.echo(message, err=True)

@@ -2,10 +2,9 @@
 
 from collections.abc import Sequence
 
-import click
-
 from quorate.cli.common.connection import CliConnection
 from quorate.cli.common.errors import CommandError, ExitCode
+from quorate.cli.common.output import warn
 
 REVOCATION_COLUMNS = ("id", "principal", "revoked_at")
 
@@ -23,10 +22,9 @@ def revoke(connection: CliConnection, *, tokens: Sequence[str] = (), certificate
 def report_pending(pending: Sequence[str], pending_shards: Sequence[str]) -> None:
     """Warn about lagging members. Fail if a shard was not reached, because the credentials can still write there."""
     if pending:
-        click.echo(
+        warn(
             f"Warning: not applied yet by {', '.join(pending)}. A peer that is running but cannot reach the leader "
-            "still accepts the revoked credentials.",
-            err=True,
+            "still accepts the revoked credentials."
         )
     if pending_shards:
         raise CommandError(

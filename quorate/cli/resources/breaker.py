@@ -4,19 +4,18 @@ from typing import Literal
 
 import click
 
-from quorate.cli.common.connection import CliConnection, with_connection
+from quorate.cli.common.connection import CliConnection, ClientGroup
 from quorate.cli.common.help import examples
 
 COLUMNS = ("kind", "name", "state", "since", "failed", "succeeded", "probes", "half_open_in")
 
 
-@click.group()
+@click.group(cls=ClientGroup)
 def breaker() -> None:
     """Inspect and reset circuit breakers."""
 
 
 @breaker.command("list")
-@with_connection
 def list_breakers(connection: CliConnection) -> None:
     """List breakers that have tripped or have recent failures."""
     connection.output.rows(COLUMNS, connection.client().operations.breakers())
@@ -25,7 +24,6 @@ def list_breakers(connection: CliConnection) -> None:
 @breaker.command(epilog=examples("breaker reset handler shop.charge"))
 @click.argument("kind", type=click.Choice(["handler", "peer"]))
 @click.argument("name")
-@with_connection
 def reset(connection: CliConnection, kind: Literal["handler", "peer"], name: str) -> None:
     """Reset the circuit breaker of a handler or peer.
 

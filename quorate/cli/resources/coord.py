@@ -5,20 +5,18 @@ from typing import Any, get_args
 import click
 
 from quorate.api.locks import PrimitiveInfo
-from quorate.cli.common.connection import CliConnection, with_connection
+from quorate.cli.common.connection import CliConnection, ClientGroup
 from quorate.cli.common.help import examples
-from quorate.cli.common.options import NAMESPACE, REASON
+from quorate.cli.common.options import NAMESPACE, REASON, Seconds
 from quorate.cli.common.output import to_dict
 from quorate.client.coordination.locks import Lock
 from quorate.scheduling.model.limits import PrimitiveKind
 
 LOCK_COLUMNS = ("name", "holder", "fence", "since", "waiting")
-KIND = click.option(
-    "--kind", type=click.Choice(get_args(PrimitiveKind)), default="lock", show_default=True, help="Kind of lock."
-)
+KIND = click.option("--kind", type=click.Choice(get_args(PrimitiveKind)), default="lock", help="Kind of lock.")
 
 
-@click.group()
+@click.group(cls=ClientGroup)
 def lock() -> None:
     """Inspect and force-release locks of any kind.
 
@@ -30,12 +28,10 @@ def lock() -> None:
 @click.argument("prefix", default="")
 @KIND
 @NAMESPACE
-@with_connection
 def list_locks(connection: CliConnection, prefix: str, kind: PrimitiveKind, namespace: str) -> None:
     """List the locks that are in use."""
-    connection.output.rows(
-        LOCK_COLUMNS, map(_lock_row, connection.client().coordination.locks(prefix, kind=kind, namespace=namespace))
-    )
+    locks = connection.client().coordination.locks(prefix, kind=kind, namespace=namespace)
+    connection.output.rows(LOCK_COLUMNS, map(_lock_row, locks))
 
 
 def _lock_row(info: PrimitiveInfo) -> dict[str, Any]:
@@ -51,7 +47,6 @@ def _lock_row(info: PrimitiveInfo) -> dict[str, Any]:
 @click.argument("name")
 @KIND
 @NAMESPACE
-@with_connection
 def show_lock(connection: CliConnection, name: str, kind: PrimitiveKind, namespace: str) -> None:
     """Show a lock's holders and waiters."""
     connection.output.record(_find_lock(connection, kind, name, namespace).info())
@@ -64,7 +59,6 @@ def show_lock(connection: CliConnection, name: str, kind: PrimitiveKind, namespa
 @click.option("--immediate", is_flag=True, help="Do not wait for the holder to stop. It may still be running.")
 @REASON
 @NAMESPACE
-@with_connection
 def force_release(connection: CliConnection, name: str, kind: PrimitiveKind, namespace: str, **options: Any) -> None:
     """Force the current holder to release NAME.
 
@@ -76,17 +70,15 @@ def force_release(connection: CliConnection, name: str, kind: PrimitiveKind, nam
 
 
 def _find_lock(connection: CliConnection, kind: PrimitiveKind, name: str, namespace: str) -> Lock[Any]:
-    client = connection.client()
-    if kind == "semaphore":
-        return client.semaphore(name, 1, namespace=namespace)
-    found: Lock[Any] = getattr(client, kind)(name, namespace=namespace)
+    limit = [1] if kind == "semaphore" else []
+    found: Lock[Any] = getattr(connection.client(), kind)(name, *limit, namespace=namespace)
     return found
 
 
 BARRIER_COLUMNS = ("name", "state", "present", "parties", "generation", "ends_in")
 
 
-@click.group()
+@click.group(cls=ClientGroup)
 def barrier() -> None:
     """Make processes wait for each other at a barrier."""
 
@@ -94,37 +86,20 @@ def barrier() -> None:
 @barrier.command("wait", epilog=examples("coord barrier wait deploy 3 --party web-1"))
 @click.argument("name")
 @click.argument("parties", type=click.IntRange(1))
-@click.option(
-    "--party",
-    default="",
-    metavar="NAME",
-    help="Name of this participant, so that a restarted process is not counted twice.",
-)
-@click.option(
-    "--wait-timeout",
-    type=click.FloatRange(0.001),
-    default=60.0,
-    show_default=True,
-    metavar="SECONDS",
-    help="Maximum time to wait.",
-)
+@click.option("--party", default="", help="Name of this participant, so that a restarted process is not counted twice.")
+@click.option("--wait-timeout", type=Seconds(0.001), default=60.0, help="Maximum time to wait.")
 @NAMESPACE
-@with_connection
-def wait_at_barrier(
-    connection: CliConnection, name: str, parties: int, party: str, wait_timeout: float, namespace: str
-) -> None:
+def wait_at_barrier(connection: CliConnection, name: str, parties: int, wait_timeout: float, **options: Any) -> None:
     """Wait until PARTIES processes have reached the barrier.
 
     Exits with code 4 if the wait times out or a party fails.
     """
-    info = connection.client().barrier(name, parties, party=party, timeout=wait_timeout, namespace=namespace).wait()
-    connection.output.record(info)
+    connection.output.record(connection.client().barrier(name, parties, timeout=wait_timeout, **options).wait())
 
 
 @barrier.command("list", epilog=examples("coord barrier list deploy"))
 @click.argument("prefix", default="")
 @NAMESPACE
-@with_connection
 def list_barriers(connection: CliConnection, prefix: str, namespace: str) -> None:
     """List barriers that have waiting parties."""
     connection.output.rows(BARRIER_COLUMNS, connection.client().coordination.barriers(prefix, namespace=namespace))
@@ -133,7 +108,6 @@ def list_barriers(connection: CliConnection, prefix: str, namespace: str) -> Non
 @barrier.command("show", epilog=examples("coord barrier show deploy"))
 @click.argument("name")
 @NAMESPACE
-@with_connection
 def show_barrier(connection: CliConnection, name: str, namespace: str) -> None:
     """Show a barrier and the parties that have arrived."""
     connection.output.record(connection.client().barrier(name, 1, namespace=namespace).info())
@@ -141,12 +115,9 @@ def show_barrier(connection: CliConnection, name: str, namespace: str) -> None:
 
 @barrier.command("release", epilog=examples("coord barrier release deploy --broken --reason aborted"))
 @click.argument("name")
-@click.option(
-    "--broken", is_flag=True, help="Make the waiting processes fail with an error instead of letting them continue."
-)
+@click.option("--broken", is_flag=True, help="Make the waiting processes fail instead of letting them continue.")
 @REASON
 @NAMESPACE
-@with_connection
 def release_barrier(connection: CliConnection, name: str, broken: bool, reason: str, namespace: str) -> None:
     """Unblock a barrier before all participants have arrived."""
     connection.client().barrier(name, 1, namespace=namespace).release("broken" if broken else "passed", reason)
@@ -155,7 +126,7 @@ def release_barrier(connection: CliConnection, name: str, broken: bool, reason: 
 VOTE_COLUMNS = ("name", "state", "detail", "value", "ends_in")
 
 
-@click.group()
+@click.group(cls=ClientGroup)
 def vote() -> None:
     """Inspect and close votes."""
 
@@ -163,7 +134,6 @@ def vote() -> None:
 @vote.command(epilog=examples("coord vote close release"))
 @click.argument("name")
 @NAMESPACE
-@with_connection
 def close(connection: CliConnection, name: str, namespace: str) -> None:
     """End a vote now and count the ballots cast so far."""
     connection.output.record(connection.client().vote(name, namespace=namespace).close())
@@ -172,7 +142,6 @@ def close(connection: CliConnection, name: str, namespace: str) -> None:
 @vote.command("list", epilog=examples("coord vote list rel"))
 @click.argument("prefix", default="")
 @NAMESPACE
-@with_connection
 def list_votes(connection: CliConnection, prefix: str, namespace: str) -> None:
     """List open and recently decided votes.
 
@@ -181,6 +150,6 @@ def list_votes(connection: CliConnection, prefix: str, namespace: str) -> None:
     connection.output.rows(VOTE_COLUMNS, connection.client().coordination.votes(prefix, namespace=namespace))
 
 
-@click.group(commands=[lock, barrier, vote])
+@click.group(cls=ClientGroup, commands=[lock, barrier, vote])
 def coord() -> None:
     """Inspect and release locks, barriers and votes."""

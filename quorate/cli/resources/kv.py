@@ -3,9 +3,9 @@
 import click
 
 from quorate.cli.common.arguments import parse_value
-from quorate.cli.common.connection import CliConnection, with_connection
+from quorate.cli.common.connection import CliConnection, ClientGroup
 from quorate.cli.common.help import examples
-from quorate.cli.common.options import LIMIT, NAMESPACE
+from quorate.cli.common.options import LIMIT, NAMESPACE, Seconds
 
 COLUMNS = ("key", "version", "value", "at", "task", "principal")
 EXPECT = click.option(
@@ -16,7 +16,7 @@ EXPECT = click.option(
 )
 
 
-@click.group()
+@click.group(cls=ClientGroup)
 def kv() -> None:
     """Read and write the key-value store."""
 
@@ -24,7 +24,6 @@ def kv() -> None:
 @kv.command(epilog=examples("kv get tax-rate"))
 @click.argument("key")
 @NAMESPACE
-@with_connection
 def get(connection: CliConnection, key: str, namespace: str) -> None:
     """Show a key's value and version."""
     connection.output.record(connection.client().kv.get(key, namespace=namespace))
@@ -34,11 +33,8 @@ def get(connection: CliConnection, key: str, namespace: str) -> None:
 @click.argument("key")
 @click.argument("value")
 @EXPECT
-@click.option(
-    "--ttl", type=click.FloatRange(0), default=0.0, metavar="SECONDS", help="Delete the entry after this time."
-)
+@click.option("--ttl", type=Seconds(0), default=0.0, help="Delete the entry after this time, unless it is 0.")
 @NAMESPACE
-@with_connection
 def put(connection: CliConnection, key: str, value: str, expect: int | None, ttl: float, namespace: str) -> None:
     """Store VALUE under KEY.
 
@@ -52,7 +48,6 @@ def put(connection: CliConnection, key: str, value: str, expect: int | None, ttl
 @click.argument("key")
 @EXPECT
 @NAMESPACE
-@with_connection
 def delete(connection: CliConnection, key: str, expect: int | None, namespace: str) -> None:
     """Delete a key, if it exists."""
     connection.client().kv.delete(key, expect=expect, namespace=namespace)
@@ -63,7 +58,6 @@ def delete(connection: CliConnection, key: str, expect: int | None, namespace: s
 @click.argument("prefix", default="")
 @LIMIT
 @NAMESPACE
-@with_connection
 def list_values(connection: CliConnection, prefix: str, limit: int, namespace: str) -> None:
     """List the entries whose keys start with PREFIX."""
     from itertools import islice

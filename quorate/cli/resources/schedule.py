@@ -1,21 +1,22 @@
 """The `quorate schedule` commands."""
 
+from functools import partial
 from typing import Any
 
 import click
 
-from quorate.api.schedules import FORBIDDEN_TEMPLATE_FIELDS
+from quorate.api.schedules import FORBIDDEN_TEMPLATE_FIELDS, ScheduleRequest
 from quorate.cli.common import arguments
-from quorate.cli.common.connection import CliConnection, with_connection
+from quorate.cli.common.connection import CliConnection, ClientGroup
 from quorate.cli.common.help import examples
 from quorate.cli.common.options import NAMESPACE
 from quorate.cli.common.output import to_dict
-from quorate.cli.common.task_options import collect_task_fields, task_options
+from quorate.cli.common.request_options import collect_fields, request_options, task_options
 
 COLUMNS = ("namespace", "name", "rule", "zone", "next", "paused", "fired", "missed", "problem")
 
 
-@click.group()
+@click.group(cls=ClientGroup)
 def schedule() -> None:
     """Manage cron and interval schedules."""
 
@@ -25,65 +26,25 @@ def schedule() -> None:
 @click.argument("rule")
 @click.argument("handler")
 @click.argument("args", nargs=-1, metavar="[NAME=VALUE...]")
-@click.option("--zone", help="IANA time zone, such as Europe/Berlin (default: UTC).")
-@click.option("--jitter", type=click.FloatRange(min=0), metavar="SECONDS", help="Maximum random delay for each task.")
-@click.option(
-    "--overlap",
-    type=click.Choice(["allow", "skip", "queue", "replace"]),
-    help="What to do if the previous run has not finished (default: skip).",
-)
-@click.option(
-    "--catch-up",
-    type=click.Choice(["none", "last", "all"]),
-    help="Which missed runs to make up for. A run counts as missed once it is over a minute late (default: last).",
-)
-@click.option(
-    "--catch-up-window",
-    type=click.FloatRange(min=0),
-    metavar="SECONDS",
-    help="Never run missed occurrences that are older than this (default: no limit).",
-)
-@click.option(
-    "--deadline-after",
-    type=click.FloatRange(min=0),
-    metavar="SECONDS",
-    help="Deadline of each task, relative to its scheduled time.",
-)
+@request_options(ScheduleRequest, "rule", "task")
 @task_options("namespace", *FORBIDDEN_TEMPLATE_FIELDS)
 @NAMESPACE
-@with_connection
 def set_schedule(
-    connection: CliConnection,
-    name: str,
-    rule: str,
-    handler: str,
-    args: tuple[str, ...],
-    namespace: str,
-    **fields: Any,
+    connection: CliConnection, name: str, rule: str, handler: str, args: tuple[str, ...], **options: Any
 ) -> None:
     """Create or replace a schedule.
 
     RULE is a quoted cron expression or interval, such as '30 2 * * mon-fri', '@daily' or 'every 15m'. Each occurrence
     submits a task for HANDLER.
     """
-    given = collect_task_fields(fields)
-    settings: Any = {field: given.pop(field) for field in SCHEDULE_FIELDS if field in given}
-    task = {"handler": handler, **given}
-    with connection.client() as client:
-        info = arguments.submit_with_args(
-            args,
-            lambda parsed: client.schedules.set(name, rule, task | {"args": parsed}, namespace=namespace, **settings),
-        )
-    connection.output.record(info)
-
-
-SCHEDULE_FIELDS = ("zone", "jitter", "overlap", "catch_up", "catch_up_window", "deadline_after")
-"""Options that apply to the schedule. All other options apply to its tasks."""
+    task = {"handler": handler, **collect_fields(options)}
+    settings = {field: task.pop(field) for field in ("namespace", *ScheduleRequest.__struct_fields__) if field in task}
+    store = partial(connection.client().schedules.set, name, rule, **settings)
+    connection.output.record(arguments.submit_with_args(task, args, store))
 
 
 @schedule.command("list")
 @click.option("--namespace", help="List only schedules in this namespace.")
-@with_connection
 def list_schedules(connection: CliConnection, namespace: str | None) -> None:
     """List schedules."""
     connection.output.rows(COLUMNS, connection.client().schedules.list(namespace))
@@ -91,11 +52,8 @@ def list_schedules(connection: CliConnection, namespace: str | None) -> None:
 
 @schedule.command(epilog=examples("schedule show nightly -n 10"))
 @click.argument("name")
-@click.option(
-    "-n", "count", type=click.IntRange(0, 1_000), default=3, show_default=True, help="Number of occurrences to list."
-)
+@click.option("-n", "count", type=click.IntRange(0, 1_000), default=3, help="Number of occurrences to list.")
 @NAMESPACE
-@with_connection
 def show(connection: CliConnection, name: str, count: int, namespace: str) -> None:
     """Show a schedule and its next occurrences.
 
@@ -116,7 +74,6 @@ def show(connection: CliConnection, name: str, count: int, namespace: str) -> No
 @schedule.command(epilog=examples("schedule pause nightly"))
 @click.argument("name")
 @NAMESPACE
-@with_connection
 def pause(connection: CliConnection, name: str, namespace: str) -> None:
     """Pause a schedule."""
     connection.output.record(connection.client().schedules.pause(name, namespace=namespace))
@@ -125,7 +82,6 @@ def pause(connection: CliConnection, name: str, namespace: str) -> None:
 @schedule.command(epilog=examples("schedule resume nightly"))
 @click.argument("name")
 @NAMESPACE
-@with_connection
 def resume(connection: CliConnection, name: str, namespace: str) -> None:
     """Resume a paused schedule.
 
@@ -143,7 +99,6 @@ def resume(connection: CliConnection, name: str, namespace: str) -> None:
     help="Idempotency key. Repeating the command with this key prints the first task's ID and starts no new run.",
 )
 @NAMESPACE
-@with_connection
 def trigger(connection: CliConnection, name: str, force: bool, key: str, namespace: str) -> None:
     """Run a schedule once now and print the task ID.
 
@@ -159,7 +114,6 @@ def trigger(connection: CliConnection, name: str, force: bool, key: str, namespa
 @schedule.command(epilog=examples("schedule delete nightly"))
 @click.argument("name")
 @NAMESPACE
-@with_connection
 def delete(connection: CliConnection, name: str, namespace: str) -> None:
     """Delete a schedule, if it exists.
 

@@ -16,7 +16,7 @@ from quorate.api.endpoint import Endpoint
 from quorate.api.tasks import TaskInfo
 from quorate.api.types import MAX_PAGE_SIZE
 from quorate.api.workflows import JournalEntryInfo
-from quorate.cli.common.connection import CliConnection, with_connection
+from quorate.cli.common.connection import CliConnection, ClientCommand
 from quorate.cli.common.errors import CommandError, ExitCode
 from quorate.cli.common.help import examples
 from quorate.client.blobs import load_value
@@ -36,10 +36,9 @@ _EVENTS = {kind.__struct_config__.tag: kind for kind in get_args(JournalEvent)}
 _UNFINISHED = [state for state in State if state not in TERMINAL_STATES]
 
 
-@click.command(epilog=examples("task replay shop.workflows"))
+@click.command(cls=ClientCommand, epilog=examples("task replay shop.workflows"))
 @click.argument("modules", metavar="MODULE...", nargs=-1, required=True)
 @click.option("--namespace", help="Check only this namespace.")
-@with_connection
 def replay(connection: CliConnection, modules: tuple[str, ...], namespace: str | None) -> None:
     """Check unfinished workflows against local code.
 
@@ -104,9 +103,8 @@ def _fetch(client: Client, endpoint: Endpoint[T], task: str, **query: str | int 
     untyped: Endpoint[Any] = replace(endpoint, response=bytes)  # type: ignore[arg-type]
     body = client._runner.run(lambda core: core.transport.call(untyped, task, query=query))
     if find_blobs(body):
-        body = encode_json(
-            client._runner.run(lambda core: load_value(core.transport, decode_exact(body), decode_exact))
-        )
+        value = client._runner.run(lambda core: load_value(core.transport, decode_exact(body), decode_exact))
+        body = encode_json(value)
     return msgspec.json.Decoder(endpoint.response, float_hook=parse_exact_number).decode(body)
 
 

@@ -6,12 +6,11 @@ import click
 import msgspec
 
 from quorate.cli.common import arguments
-from quorate.cli.common.connection import CliConnection, with_connection
+from quorate.cli.common.connection import CliConnection, ClientCommand
 from quorate.cli.common.errors import CommandError, ExitCode
 from quorate.cli.common.help import examples
 from quorate.cli.common.options import KEY
-from quorate.cli.common.output import to_dict
-from quorate.cli.common.task_options import collect_task_fields, task_options
+from quorate.cli.common.request_options import collect_fields, task_options
 from quorate.cli.tasks.wait import BINARY, WAIT_TIMEOUT, print_results
 from quorate.client.protocol.tasks import new_key
 from quorate.conversion.plain import decode_exact
@@ -19,12 +18,13 @@ from quorate.errors import OutcomeUnknownError
 
 
 @click.command(
+    cls=ClientCommand,
     epilog=examples(
         "submit builtin.echo hello=world --wait",
         "submit shop.charge order=o-1 cents=999 --key o-1 --retries 3",
         "submit scans.compress pdf=@scan.pdf --wait --binary > small.pdf",
         "submit --file tasks.ndjson",
-    )
+    ),
 )
 @click.argument("handler", required=False)
 @click.argument("args", nargs=-1, metavar="[NAME=VALUE...]")
@@ -33,31 +33,9 @@ from quorate.errors import OutcomeUnknownError
 @BINARY
 @KEY
 @task_options()
-@click.option(
-    "--outbox",
-    is_flag=True,
-    help="If there is no quorum, store the task on the peer, which delivers it later. Print the outbox entry.",
-)
-@click.option(
-    "--file",
-    "source",
-    type=click.File("rb"),
-    metavar="NDJSON",
-    help="Submit the tasks in this file, which has one JSON task request per line. Use - for standard input.",
-)
-@with_connection
-def submit(
-    connection: CliConnection,
-    handler: str | None,
-    args: tuple[str, ...],
-    *,
-    wait: bool,
-    wait_timeout: float | None,
-    binary: bool,
-    source: BinaryIO | None,
-    outbox: bool,
-    **fields: Any,
-) -> None:
+@click.option("--outbox", is_flag=True, help="Without a quorum, store the task on the peer. Print the outbox entry.")
+@click.option("--file", "source", type=click.File("rb"), help="Submit one JSON task request per line. Use - for stdin.")
+def submit(connection: CliConnection, handler: str | None, args: tuple[str, ...], wait: bool, **options: Any) -> None:
     """Submit a task and print its ID.
 
     Pass the handler's arguments as NAME=VALUE pairs, or as one JSON object or array. A value is parsed as JSON if
@@ -67,7 +45,8 @@ def submit(
     Omitted options default to the handler's @quorate.task settings, then to those of the namespace and the cluster
     file.
     """
-    given = collect_task_fields(fields)
+    timeout_s, binary, source, outbox = map(options.pop, ("wait_timeout", "binary", "source", "outbox"))
+    given = collect_fields(options)
     if binary and (source is not None or not wait):
         raise click.UsageError("--binary needs HANDLER and --wait.")
     if outbox and (wait or source is not None):
@@ -75,43 +54,33 @@ def submit(
     if source is not None:
         if handler or given:
             raise click.UsageError("--file cannot be combined with HANDLER or task options.")
-        _submit_file(connection, source, wait=wait, timeout_s=wait_timeout)
+        _submit_file(connection, source, wait=wait, timeout_s=timeout_s)
         return
     if not handler:
         raise click.UsageError("Specify HANDLER or --file.")
-    given["key"] = given.get("key") or new_key()
-    with connection.client() as client:
-        try:
-            if outbox:
-                put = client.outbox.put
-                entry = arguments.submit_with_args(
-                    args, lambda parsed: put({"handler": handler, "args": parsed, **given})
-                )
-                connection.output.record(entry)
-                return
-            handle = arguments.submit_with_args(
-                args, lambda parsed: client.submit({"handler": handler, "args": parsed, **given})
-            )
-        except OutcomeUnknownError as error:
-            hint = f"Retry the command with --key {given['key']}: the task will be created at most once."
-            raise CommandError(str(error), hint, ExitCode.UNKNOWN) from error
-        if wait:
-            print_results(connection, [handle], wait_timeout, is_binary=binary)
-        elif connection.output.is_json:
-            connection.output.record(to_dict(handle.info()))
-        else:
-            click.echo(handle.id)
+    task, client = {"handler": handler, **given, "key": given.get("key") or new_key()}, connection.client()
+    try:
+        if outbox:
+            connection.output.record(arguments.submit_with_args(task, args, client.outbox.put))
+            return
+        handle = arguments.submit_with_args(task, args, client.submit)
+    except OutcomeUnknownError as error:
+        hint = f"Retry the command with --key {task['key']}: the task will be created at most once."
+        raise CommandError(str(error), hint, ExitCode.UNKNOWN) from error
+    if wait:
+        print_results(connection, [handle], timeout_s, is_binary=binary)
+    elif connection.output.is_json:
+        connection.output.record(handle.info())
+    else:
+        click.echo(handle.id)
 
 
 def _submit_file(connection: CliConnection, source: BinaryIO, *, wait: bool, timeout_s: float | None) -> None:
     tasks = [_parse_task(number, line) for number, line in enumerate(source, 1) if line.strip()]
-    if not tasks:
+    handles = connection.client()._submit(tasks, is_atomic=False)  # A file may have tasks for several shards.
+    if wait and handles:
+        print_results(connection, handles, timeout_s)
         return
-    with connection.client() as client:
-        handles = client._submit(tasks, is_atomic=False)  # A file may have tasks for several shards.
-        if wait:
-            print_results(connection, handles, timeout_s)
-            return
     for handle in handles:
         if connection.output.is_json:
             connection.output.line({"id": handle.id, "key": handle.key})

@@ -3,35 +3,31 @@
 import shutil
 import sys
 from itertools import islice
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 import click
 
 from quorate.api.explain import ProgressInfo
 from quorate.api.tasks import TaskInfo
 from quorate.cli.common.arguments import parse_argument
-from quorate.cli.common.connection import CliConnection, with_connection
+from quorate.cli.common.connection import CliConnection, ClientCommand, ClientGroup
 from quorate.cli.common.help import examples
 from quorate.cli.common.options import CONSISTENCY, FILTERS, KEY, LIMIT, REASON, with_options
-from quorate.cli.common.output import format_field, format_value, to_dict
+from quorate.cli.common.output import format_field, format_value, to_dict, warn
 from quorate.cli.tasks.bulk import bulk
 from quorate.cli.tasks.replay import replay
 from quorate.cli.tasks.wait import wait
 
-if TYPE_CHECKING:
-    pass
-
 CHECKPOINT_COLUMNS = ("checkpoint", "at", "attempt", "size_bytes", "valid", "rejected", "selected")
 
 
-@click.group()
+@click.group(cls=ClientGroup)
 def checkpoint() -> None:
     """List and restore a task's checkpoints."""
 
 
 @checkpoint.command("list", epilog=examples("task checkpoint list 01JD2X5Q8ZK4M7N9P3R6T1V0WB"))
 @click.argument("task", metavar="ID")
-@with_connection
 def list_checkpoints(connection: CliConnection, task: str) -> None:
     """List a task's checkpoints, newest first."""
     connection.output.rows(CHECKPOINT_COLUMNS, connection.client().checkpoints.list(task))
@@ -40,7 +36,6 @@ def list_checkpoints(connection: CliConnection, task: str) -> None:
 @checkpoint.command(epilog=examples("task checkpoint restore 01JD2X5Q8ZK4M7N9P3R6T1V0WB 3"))
 @click.argument("task", metavar="ID")
 @click.argument("number", type=click.IntRange(1), metavar="N")
-@with_connection
 def restore(connection: CliConnection, task: str, number: int) -> None:
     """Make a task's next attempt resume from checkpoint N.
 
@@ -49,23 +44,13 @@ def restore(connection: CliConnection, task: str, number: int) -> None:
     connection.output.rows(CHECKPOINT_COLUMNS, connection.client().checkpoints.restore(task, number))
 
 
-PLACEMENT_COLUMNS = (
-    "peer",
-    "score",
-    "capability",
-    "performance",
-    "availability",
-    "free_slots",
-    "region",
-    "blocked_by",
-    "missing",
-)
+SCORE_COLUMNS = ("score", "capability", "performance", "availability")
+PLACEMENT_COLUMNS = ("peer", *SCORE_COLUMNS, "free_slots", "region", "blocked_by", "missing")
 PLACEMENT_SUMMARY = ("id", "state", "reason", "strategy", "requires", "where", "prefer", "tasks_ahead")
 
 
-@click.command(epilog=examples("task placement 01JD2X5Q8ZK4M7N9P3R6T1V0WB"))
+@click.command(cls=ClientCommand, epilog=examples("task placement 01JD2X5Q8ZK4M7N9P3R6T1V0WB"))
 @click.argument("task", metavar="ID")
-@with_connection
 def placement(connection: CliConnection, task: str) -> None:
     """Rank the peers that could run a task.
 
@@ -79,9 +64,8 @@ def placement(connection: CliConnection, task: str) -> None:
     connection.output.record({name: report[name] for name in (*PLACEMENT_SUMMARY, "expected_start", "expected_run_s")})
     suitable = [peer | peer["score_components"] for peer in report["recommended"]]
     unsuitable = [peer | {"blocked_by": "unsuitable"} for peer in report["unsuitable"]]
-    connection.output.rows(
-        PLACEMENT_COLUMNS, [peer | {"missing": "; ".join(peer["missing"])} for peer in [*suitable, *unsuitable]]
-    )
+    peers = [peer | {"missing": "; ".join(peer["missing"])} for peer in [*suitable, *unsuitable]]
+    connection.output.rows(PLACEMENT_COLUMNS, peers)
 
 
 COLUMNS = ("id", "state", "handler", "attempt", "peer", "submitted_at", "ended_at", "reason")
@@ -120,7 +104,7 @@ class _JsonSignal(NamedTuple):
         return parse_argument(text)
 
 
-@click.group(commands=[wait, placement, checkpoint, bulk, replay])
+@click.group(cls=ClientGroup, commands=[wait, placement, checkpoint, bulk, replay])
 def task() -> None:
     """Inspect and control tasks."""
 
@@ -128,34 +112,28 @@ def task() -> None:
 @task.command(epilog=examples("task show 01JD2X5Q8ZK4M7N9P3R6T1V0WB"))
 @click.argument("task_id", metavar="ID")
 @CONSISTENCY
-@with_connection
 def show(connection: CliConnection, task_id: str, consistency: Any) -> None:
     """Show a task, with its progress or its journal.
 
     Fields that have their default value appear only in JSON output.
     """
-    with connection.client() as client:
-        info = client.task(task_id).info(consistency)
-        entries = list(map(to_dict, client.journal(task_id, consistency))) if info.workflow else []
-        progress = (
-            client.diagnostics.progress(task_id, consistency) if info.state == "running" and not info.workflow else None
-        )
+    client = connection.client()
+    info = client.task(task_id).info(consistency)
+    entries = list(map(to_dict, client.journal(task_id, consistency))) if info.workflow else []
     if entries and connection.output.is_json:
         connection.output.document(to_dict(info) | {"journal": entries})
         return
+    is_running = info.state == "running" and not info.workflow
+    progress = client.diagnostics.progress(task_id, consistency) if is_running else None
     _print_task(connection, info, progress if progress and progress.status != "not_reported" else None)
     if entries:
         _print_journal(connection, entries)
 
 
-@task.command(
-    "list",
-    epilog=examples("task list --state failed --ended-after 1h", "task list --parent 01JD2X5Q8ZK4M7N9P3R6T1V0WB"),
-)
+@task.command("list", epilog=examples("task list --state failed --ended-after 1h", "task list --parent $TASK_ID"))
 @with_options(FILTERS)
 @LIMIT
 @CONSISTENCY
-@with_connection
 def list_tasks(connection: CliConnection, limit: int, state_reason: str | None, **filters: Any) -> None:
     """List unfinished and finished tasks, newest first."""
     filters["reason"] = state_reason
@@ -177,7 +155,6 @@ def choose_columns(tasks: list[dict[str, Any]], terminal_width: int | None) -> l
 @click.argument("task_id", metavar="ID")
 @REASON
 @click.option("--force", is_flag=True, help="End a workflow at once, without its cleanup.")
-@with_connection
 def cancel(connection: CliConnection, task_id: str, reason: str, force: bool) -> None:
     """Cancel a task.
 
@@ -187,7 +164,7 @@ def cancel(connection: CliConnection, task_id: str, reason: str, force: bool) ->
     info = connection.client().cancel(task_id, reason, force=force)
     _print_task(connection, info)
     if not info.has_ended:
-        click.echo(f"The workflow was asked to cancel. `quorate task wait {task_id}` waits for its cleanup.", err=True)
+        warn(f"The workflow was asked to cancel. `quorate task wait {task_id}` waits for its cleanup.")
 
 
 @task.command(epilog=examples("task signal 01JD2X5Q8ZK4M7N9P3R6T1V0WB approval true"))
@@ -195,7 +172,6 @@ def cancel(connection: CliConnection, task_id: str, reason: str, force: bool) ->
 @click.argument("name")
 @click.argument("value", default="null")
 @KEY
-@with_connection
 def signal(connection: CliConnection, task_id: str, name: str, value: str, key: str | None) -> None:
     """Send a signal to a workflow.
 
@@ -208,7 +184,6 @@ def signal(connection: CliConnection, task_id: str, name: str, value: str, key: 
 @click.argument("task_id", metavar="ID")
 @click.option("--not-before", metavar="TIME", help="New earliest start time, such as 2026-11-20T18:00:00Z.")
 @click.option("--skip", is_flag=True, help="Make a workflow omit the compensation that has failed.")
-@with_connection
 def ready(connection: CliConnection, task_id: str, not_before: str | None, skip: bool) -> None:
     """Allow a held task to run."""
     _print_task(connection, connection.client().ready(task_id, not_before, skip=skip))
@@ -216,7 +191,6 @@ def ready(connection: CliConnection, task_id: str, not_before: str | None, skip:
 
 @task.command(epilog=examples("task retry 01JD2X5Q8ZK4M7N9P3R6T1V0WB"))
 @click.argument("task_id", metavar="ID")
-@with_connection
 def retry(connection: CliConnection, task_id: str) -> None:
     """Retry a failed task, and reset its retry count.
 
@@ -227,7 +201,6 @@ def retry(connection: CliConnection, task_id: str) -> None:
 
 @task.command(epilog=examples("task why 01JD2X5Q8ZK4M7N9P3R6T1V0WB"))
 @click.argument("task_id", metavar="ID")
-@with_connection
 def why(connection: CliConnection, task_id: str) -> None:
     """Explain why a task is in its current state."""
     explanation = to_dict(connection.client().why(task_id))

@@ -3,43 +3,39 @@
 import sys
 from collections.abc import Iterable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
 from quorate.api.tasks import TaskInfo
-from quorate.cli.common.connection import CliConnection, with_connection
+from quorate.cli.common.connection import CliConnection, ClientCommand
 from quorate.cli.common.errors import CommandError, ExitCode
 from quorate.cli.common.help import examples
-from quorate.cli.common.output import format_result, format_text, to_dict
-from quorate.client.handle import as_completed
+from quorate.cli.common.options import Seconds
+from quorate.cli.common.output import format_result, format_text, warn
+from quorate.client.handle import Handle, as_completed
 from quorate.client.protocol.responses import task_error
 from quorate.conversion.formats import parse_formatted
 from quorate.conversion.plain import require_plain
 from quorate.errors import TaskFailedError
 from quorate.scheduling.model.task import State
 
-if TYPE_CHECKING:
-    from quorate.client.handle import Handle
-
 COLUMNS = ("id", "state", "attempt", "result", "error", "reason")
 
-WAIT_TIMEOUT = click.option(
-    "--wait-timeout", type=click.FloatRange(min=0), metavar="SECONDS", help="Maximum time to wait (default: no limit)."
-)
+WAIT_TIMEOUT = click.option("--wait-timeout", type=Seconds(0), help="Maximum time to wait (default: no limit).")
 BINARY = click.option("--binary", is_flag=True, help="Write a result of type bytes as it is, instead of as base64.")
 
 
 @click.command(
+    cls=ClientCommand,
     epilog=examples(
         "task wait 01JD2X5Q8ZK4M7N9P3R6T1V0WB --wait-timeout 60",
         "task wait 01JD2X5Q8ZK4M7N9P3R6T1V0WB --binary > out.pdf",
-    )
+    ),
 )
 @click.argument("tasks", metavar="ID...", nargs=-1, required=True)
 @WAIT_TIMEOUT
 @BINARY
-@with_connection
 def wait(connection: CliConnection, tasks: tuple[str, ...], wait_timeout: float | None, binary: bool) -> None:
     """Wait for tasks to finish and print their results.
 
@@ -50,23 +46,21 @@ def wait(connection: CliConnection, tasks: tuple[str, ...], wait_timeout: float 
         print_results(connection, [client.task(task) for task in ids], wait_timeout, is_binary=binary)
 
 
-def _wait_for_tasks(handles: Sequence["Handle[Any]"], timeout_s: float | None) -> list[TaskInfo]:
+def _wait_for_tasks(handles: Sequence[Handle[Any]], timeout_s: float | None) -> list[TaskInfo]:
     """Return the finished tasks in their original order, or raise `CommandError` on timeout."""
     pending = {handle.id for handle in handles}
     try:
         for handle in _show_progress(as_completed(handles, timeout_s), len(handles)):
             pending.discard(handle.id)
     except TimeoutError:
-        message = (
-            f"Task {next(iter(pending))} has" if len(pending) == 1 else f"{len(pending)} of {len(handles)} tasks have"
-        )
+        subject = f"Task {min(pending)} has" if len(pending) == 1 else f"{len(pending)} of {len(handles)} tasks have"
         hint = "No tasks were cancelled. Run `quorate task why ID` to see what a task is waiting for."
-        raise CommandError(f"{message} not finished within {timeout_s:g} s.", hint, ExitCode.FAILED) from None
+        raise CommandError(f"{subject} not finished within {timeout_s:g} s.", hint, ExitCode.FAILED) from None
     return [handle.info() for handle in handles]
 
 
 def print_results(
-    connection: CliConnection, handles: Sequence["Handle[Any]"], timeout_s: float | None, *, is_binary: bool = False
+    connection: CliConnection, handles: Sequence[Handle[Any]], timeout_s: float | None, *, is_binary: bool = False
 ) -> None:
     """Wait for tasks, and print the result of one or a table of several. Then raise an error if any did not succeed."""
     if is_binary and len(handles) != 1:
@@ -75,15 +69,15 @@ def print_results(
     if len(ended) == 1:
         ended = [handles[0]._runner.load_result(ended[0])]
     if len(ended) != 1:
-        connection.output.rows(COLUMNS, map(to_dict, ended))
+        connection.output.rows(COLUMNS, ended)
     elif is_binary and ended[0].state is State.SUCCEEDED:
         click.echo(require_plain("result", ended[0].result, partial(parse_formatted, "bytes")), nl=False)
     elif connection.output.is_json and not is_binary:
-        connection.output.document(to_dict(ended[0]))
+        connection.output.document(ended[0])
     elif ended[0].state is State.SUCCEEDED:
         click.echo(format_result(ended[0].result))
     elif (info := ended[0].error) and info.traceback:
-        click.echo(format_text(info.traceback.rstrip()), err=True)
+        warn(format_text(info.traceback.rstrip()))
     failures = [failure for task in ended if (failure := task_error(task))]
     if len(failures) == 1:
         # Click and the CLI would mistake the task's `OSError` or `EOFError` for their own.
@@ -94,7 +88,7 @@ def print_results(
         raise CommandError(message, "Run `quorate task show ID` for details.", ExitCode.FAILED)
 
 
-def _show_progress(ended: Iterable["Handle[Any]"], count: int) -> Iterable["Handle[Any]"]:
+def _show_progress(ended: Iterable[Handle[Any]], count: int) -> Iterable[Handle[Any]]:
     """Show a progress bar on a terminal while several tasks finish."""
     if count < 2 or not sys.stderr.isatty():
         return ended

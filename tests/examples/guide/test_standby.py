@@ -9,7 +9,7 @@ import pytest
 import quorate
 from examples.guide import fences, standby
 from quorate.guards import sql
-from quorate.supervise import read_settings
+from quorate.supervise.settings import read_settings
 from tests.live.processes import ROOT, LiveCluster
 
 PAGES = ROOT / "docs" / "guide"

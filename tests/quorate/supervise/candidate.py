@@ -17,15 +17,8 @@ import threading
 import time
 from pathlib import Path
 
-from quorate.supervise import (
-    CommandNotStarted,
-    CommandStopped,
-    HeldLease,
-    StopPolicy,
-    TerminationRequested,
-    run_once,
-    run_standby,
-)
+from quorate.supervise.lease import HeldLease, StopPolicy
+from quorate.supervise.supervisor import supervise
 
 TTL_S = 1.5
 RENEW_EVERY_S = 0.1
@@ -49,10 +42,12 @@ class FileLease:
     def fence(self) -> int:
         return self._fence
 
+    @property
     def trusted_until(self) -> float:
         return self._until
 
-    def is_lost(self) -> bool:
+    @property
+    def has_ended(self) -> bool:
         return (self._directory / "lost").exists()
 
     def release(self) -> None:
@@ -62,7 +57,7 @@ class FileLease:
 
     def _keep_alive(self) -> None:
         while not self._is_over.wait(RENEW_EVERY_S):
-            if not (self._directory / "cut").exists() and not self.is_lost():
+            if not (self._directory / "cut").exists() and not self.has_ended:
                 self._renew()
 
     def _renew(self) -> None:
@@ -85,14 +80,7 @@ def main(directory: Path, kind: str, command: list[str]) -> int:
     def report(message: str) -> None:
         sys.stderr.write(f"{message}\n")
 
-    run = {"once": run_once, "standby": run_standby}[kind]
-    try:
-        outcome = run(campaign, command, STOP_POLICY, {"QUORATE_LOCK": "door"}, report)
-    except TerminationRequested as termination:
-        return termination.exit_code
-    if isinstance(outcome, CommandStopped | CommandNotStarted):
-        report(outcome.reason)
-    return outcome.exit_code
+    return supervise(campaign, command, STOP_POLICY, {"QUORATE_LOCK": "door"}, report, restart=kind == "standby")
 
 
 if __name__ == "__main__":

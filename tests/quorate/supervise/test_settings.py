@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from quorate.supervise import StandbySettings, StandbySettingsError, StopPolicy, read_settings
-from quorate.supervise.settings import parse_settings
+from quorate.supervise.lease import StopPolicy
+from quorate.supervise.settings import StandbySettings, StandbySettingsError, parse_settings, read_settings
 
 
 @pytest.mark.parametrize(
