@@ -26,6 +26,7 @@ plugins:
         python:
           options:
             docstring_section_style: list
+            extensions: [docs/hooks.py:BlockingMethods]
             filters: ["!^_"]
             heading_level: 3
             inherited_members: true

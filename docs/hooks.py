@@ -42,6 +42,25 @@ def on_page_markdown(markdown: str, **_: object) -> str:
     return re.sub(r"<!-- generate: (\w+) -->", lambda match: "\n\n".join(generators[match[1]]()), markdown)
 
 
+class BlockingMethods(griffe.Extension):  # type: ignore[misc]  # griffe has no type information
+    """Documents `get = blocking(AsyncKeyValues.get)` as a method with the signature and docstring of the async one."""
+
+    def on_attribute(self, *, attr: griffe.Attribute, **_: object) -> None:
+        """Replace the attribute if it is a blocking method."""
+        call = attr.value
+        if not isinstance(call, griffe.ExprCall) or str(call.function) not in ("blocking", "iterating"):
+            return
+        assert attr.parent is not None
+        owner, name = str(call.arguments[0]).split(".")
+        source = attr.modules_collection[attr.module.resolve(owner)].all_members[name]
+        returns = source.returns
+        if str(call.function) == "iterating":
+            returns = griffe.ExprSubscript("Iterator", returns.slice)
+        method = griffe.Function(attr.name, parameters=source.parameters, returns=returns, lineno=attr.lineno)
+        method.docstring = source.docstring
+        attr.parent.set_member(attr.name, method)
+
+
 def _table(header: str, rows: Iterable[Iterable[str]]) -> str:
     lines = [header.split(), ["---"] * len(header.split()), *rows]
     return "\n".join("| " + " | ".join(" ".join(cell.split()) for cell in line) + " |" for line in lines)

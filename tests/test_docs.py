@@ -23,7 +23,6 @@ DIRECTORIES = (
     "examples",
     "bench",
     "docs",
-    "tools",
     "deploy",
 )
 DOCUMENTS = sorted([*ROOT.glob("*.md"), *(page for name in DIRECTORIES for page in (ROOT / name).rglob("*.md"))])

@@ -16,7 +16,7 @@ def run(client: quorate.Client) -> dict[str, Any]:
     licensed = [client.options(requires={"licences": 1}).submit("builtin.sleep", seconds=0.05) for _ in range(6)]
     preferred = client.options(prefer={"region": "eu-central"}, strategy="load").submit("builtin.echo")
     impossible = client.options(requires={"licences": 50}).submit("builtin.echo")
-    unsuitable = impossible.placement().unsuitable
+    unsuitable = client.diagnostics.placement(impossible.id).unsuitable
     reason = impossible.info().reason
     impossible.cancel("no peer has fifty licences")
     return {

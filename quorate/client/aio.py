@@ -1,7 +1,6 @@
 """The asyncio client."""
 
 from collections.abc import AsyncIterator, Coroutine, Iterable, Mapping
-from types import TracebackType
 from typing import Any, ParamSpec, Self, TypeVar, Unpack, cast, overload
 
 from quorate.client.aio_handle import AsyncHandle, as_completed, gather
@@ -107,13 +106,7 @@ class AsyncClient(
     ClientBase,
     AsyncSubmitter,
     AsyncResources,
-    CoordinationFactories[
-        AsyncLock[AsyncGrant],
-        AsyncElection,
-        AsyncBarrier,
-        AsyncMembership,
-        AsyncVoteHandle,
-    ],
+    CoordinationFactories[AsyncLock[AsyncGrant], AsyncElection, AsyncBarrier, AsyncMembership, AsyncVoteHandle],
 ):
     """The asyncio counterpart of `Client`. Any number of tasks on one event loop may share it.
 
@@ -156,9 +149,7 @@ class AsyncClient(
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         await self.close()
 
     async def _submit(self, tasks: Iterable[Mapping[str, Any]], *, is_atomic: bool = True) -> list[AsyncHandle[Any]]:

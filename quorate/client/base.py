@@ -1,10 +1,12 @@
 """The parts that are the same in the blocking and the async clients and handles."""
 
+import os
 import weakref
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Sequence
 from typing import Any, Self, TypeVar
 
+from quorate.api.tasks import TaskInfo
 from quorate.client.core import ClientCore, PreparedTasks
 from quorate.client.pipelining import PendingTask
 from quorate.client.protocol.settings import resolve_settings
@@ -78,12 +80,15 @@ class ClientBase(ABC):
 class HandleBase(HasOutput[R]):
     """The state of `Handle` and `AsyncHandle` that does not depend on how they wait."""
 
-    __slots__ = ("__weakref__", "_batch", "_converter", "_id", "_pending", "_pid", "key")
+    __slots__ = ("__weakref__", "_batch", "_converter", "_future", "_id", "_info", "_pending", "_pid", "key")
 
     def __init__(self, task: str, key: str, converter: Converter | None) -> None:
         self._id = task
         self.key = key
         self._converter = converter
+        self._info: TaskInfo | None = None
+        """The finished task."""
+        self._future: Any = None
         self._pid = 0
         """The process that polls for the result."""
         self._batch: Sequence[weakref.ref[Any]] = ()
@@ -131,8 +136,22 @@ class HandleBase(HasOutput[R]):
         others = [other for reference in batch if type(other := reference()) is type(self)]
         return [self, *(other for other in others if other._pending is None or other._pending.submission.id)]
 
+    def _needs_watch(self) -> bool:
+        """Return whether to start polling for the result: no poll has started in this process, or the last failed."""
+        future = self._future
+        if future is None or self._pid != os.getpid():
+            return True
+        return bool(future.done() and (future.cancelled() or future.exception() is not None))
+
+    def _find_ended(self) -> TaskInfo | None:
+        """Return the task if it is known to have finished."""
+        if self._info is None and not self._needs_watch() and self._future.done():
+            self._info = self._future.result()
+        return self._info
+
     def _can_wait_directly(self, timeout_s: float | None) -> bool:
-        return not self._batch and (timeout_s is None or timeout_s >= MIN_DIRECT_WAIT_S)
+        is_long = timeout_s is None or timeout_s >= MIN_DIRECT_WAIT_S
+        return is_long and self._info is None and not self._batch and self._needs_watch()
 
     def __repr__(self) -> str:
         task = self._id if self._pending is None else self._pending.submission.id

@@ -21,10 +21,9 @@ from quorate.client.blobs import send_with_blobs
 from quorate.client.protocol.messages import format_seconds, namespace_of
 from quorate.client.protocol.settings import ConnectionSettings
 from quorate.client.protocol.tasks import TypedSignal, encode_tasks, ensure_key, resolve_refs
-from quorate.client.sender import Sender
+from quorate.client.sender import Batch, Sender, Submission, build_submission, is_permanent
 from quorate.client.sessions.session import SessionPool
 from quorate.client.sessions.specs import task_owner
-from quorate.client.submissions import Batch, Submission, build_submission, is_permanent
 from quorate.client.transport.backend import Backend
 from quorate.client.transport.deadlocks import DeadlockGuard
 from quorate.client.transport.http import LONG_POLL_S, HttpTransport
@@ -33,7 +32,7 @@ from quorate.conversion.blobs import INLINE_BYTES
 from quorate.conversion.plain import encode_json, require_plain
 from quorate.conversion.untyped import encode_untyped
 from quorate.conversion.uploads import PendingBlobs
-from quorate.errors import OutcomeUnknownError, QuorateError, RequestRejectedError
+from quorate.errors import ConflictError, OutcomeUnknownError, QuorateError, RequestRejectedError
 from quorate.platforms import register_at_fork
 from quorate.scheduling.model.hooks import Hook, apply_submit_middleware
 from quorate.scheduling.model.shards import tag_of
@@ -123,12 +122,12 @@ class ClientCore:
             yield PreparedTasks(requests, self.backend)
 
     @asynccontextmanager
-    async def intercept(self, tasks: Iterable[Mapping[str, Any]]) -> AsyncIterator[list[dict[str, Any]]]:
-        """Wrap a block of one of the client's coroutines in the middleware, and yield the modified requests."""
-        manager = apply_submit_middleware((*self.middleware, *PROCESS_MIDDLEWARE), tasks)
-        requests = await self.backend.call(manager.__enter__)
+    async def prepare_async(self, tasks: Iterable[Mapping[str, Any]]) -> AsyncIterator[PreparedTasks]:
+        """Like `prepare`, for a block in one of the client's coroutines, which must not run the middleware itself."""
+        manager = self.prepare(tasks)
+        prepared = await self.backend.call(manager.__enter__)
         try:
-            yield requests
+            yield prepared
         except BaseException as error:
             await self.backend.call(partial(manager.__exit__, type(error), error, error.__traceback__))
             raise
@@ -163,9 +162,7 @@ class ClientCore:
             if ids_by_ref:
                 bodies = [resolve_refs(body, ids_by_ref) for body in bodies]
             accepted = await self._submit_by_shard(list(map(Submission, tasks, bodies, itertools.count(offset))))
-            ids_by_ref |= {
-                task["ref"]: task_id for task, task_id in zip(tasks, accepted, strict=True) if task.get("ref")
-            }
+            ids_by_ref |= {task["ref"]: found for task, found in zip(tasks, accepted, strict=True) if task.get("ref")}
             ids += accepted
         return ids
 
@@ -227,8 +224,16 @@ class ClientCore:
         if len(encode_json(data)) > INLINE_BYTES:
             with suppress(RequestRejectedError):  # A caller that may not read the task sends the value inline.
                 body = blobs.pack_request(body, (await self.transport.call(tasks_api.GET, task)).namespace)
-        send = partial(self.transport.call, SIGNAL, (task, name), body=body, key=key or self.backend.new_key())
+        send = partial(self.transport.call, SIGNAL, (task, name), body=body, key=key)
         return await send_with_blobs(self.transport, blobs, send)
+
+    async def cancel(self, task: str, reason: str, force: bool) -> bool:
+        """Cancel a task, and return False if it has already succeeded or failed."""
+        try:
+            await self.transport.call(tasks_api.CANCEL, task, body=tasks_api.TaskCancelRequest(reason, force=force))
+        except ConflictError:
+            return False
+        return True
 
     async def wait(self, task: str, consistency: str | None = None) -> TaskInfo:
         """Wait indefinitely for one task to finish."""

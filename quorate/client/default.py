@@ -15,18 +15,16 @@ import importlib
 import os
 import sys
 import weakref
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from concurrent.futures import Future
 from typing import Any, TypedDict, TypeVar, Unpack, cast
 
-from quorate.api.explain import PlacementInfo
 from quorate.api.tasks import TaskInfo
 from quorate.client.aio_handle import AsyncHandle
-from quorate.client.blobs import has_blobs
+from quorate.client.core import ClientCore
 from quorate.client.handle import Handle
 from quorate.client.pipelining import find_pipeline
 from quorate.client.protocol.filters import Consistency
-from quorate.client.protocol.tasks import TypedSignal, V_contra
 from quorate.client.runner import BlockingRunner
 from quorate.client.sync import Client
 from quorate.connections.callers import EMBEDDED_PEERS
@@ -36,6 +34,7 @@ from quorate.errors import NotFoundError
 from quorate.platforms import LAZY_IMPORT_LOCK
 from quorate.scheduling.model.hooks import Hook
 
+R = TypeVar("R")
 T = TypeVar("T")
 
 MAX_THREADS = 64
@@ -199,13 +198,9 @@ class CheckedHandle(Handle[T]):
     def info(self, consistency: Consistency = "linearizable") -> TaskInfo:
         return _check_handler(super().info(consistency), self._converter)
 
-    def cancel(self, reason: str = "", *, force: bool = False) -> bool:
+    def _call(self, operation: Callable[[ClientCore, str], Coroutine[Any, Any, R]]) -> R:
         self.info()
-        return super().cancel(reason, force=force)
-
-    def signal(self, signal: TypedSignal[V_contra] | str, value: V_contra | None = None, *, key: str = "") -> None:
-        self.info()
-        super().signal(signal, value, key=key)
+        return super()._call(operation)
 
     def _wait(self, timeout: float | None) -> TaskInfo:
         return _check_handler(super()._wait(timeout), self._converter)
@@ -230,33 +225,19 @@ class ThreadedHandle(AsyncHandle[T]):
     async def info(self, consistency: Consistency = "linearizable") -> TaskInfo:
         return await _call_in_thread(self._handle._runner, lambda: self._handle.info(consistency))
 
-    async def placement(self) -> PlacementInfo:
-        return await _call_in_thread(self._handle._runner, self._handle.placement)
-
-    async def cancel(self, reason: str = "", *, force: bool = False) -> bool:
-        return await _call_in_thread(self._handle._runner, lambda: self._handle.cancel(reason, force=force))
-
-    async def signal(
-        self, signal: TypedSignal[V_contra] | str, value: V_contra | None = None, *, key: str = ""
-    ) -> None:
-        await _call_in_thread(self._handle._runner, lambda: self._handle.signal(signal, value, key=key))
+    async def _call(self, operation: Callable[[ClientCore, str], Coroutine[Any, Any, R]]) -> R:
+        return await _call_in_thread(self._handle._runner, lambda: self._handle._call(operation))
 
     async def _wait(self, timeout: float | None) -> TaskInfo:  # noqa: ASYNC109
         if self._handle._runner.is_simulated:
             return self._handle._wait(timeout)
         return _check_handler(await super()._wait(timeout), self._converter)
 
-    async def _load_result(self, info: TaskInfo) -> TaskInfo:
-        runner = self._handle._runner
-        return await _call_in_thread(runner, lambda: runner.load_result(info)) if has_blobs(info.result) else info
-
-    async def _wait_directly(self) -> None:
-        """Do nothing, because a poll of its own would need a thread."""
+    def _can_wait_directly(self, _timeout_s: float | None) -> bool:
+        return False  # A poll of its own would need a thread.
 
     def _needs_watch(self) -> bool:
-        return (
-            self._future is None or self._future.get_loop() is not asyncio.get_running_loop() or super()._needs_watch()
-        )
+        return super()._needs_watch() or self._future.get_loop() is not asyncio.get_running_loop()
 
     def _watch(self) -> None:
         source = self._handle.future()

@@ -13,9 +13,8 @@ from concurrent.futures import wait as wait_for
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, overload
 
 from quorate.api.tasks import CANCEL, TaskCancelRequest, TaskInfo
-from quorate.client.core import ClientCore
 from quorate.client.handle import Handle, watch_all
-from quorate.client.protocol.responses import task_error, task_result
+from quorate.client.protocol.responses import task_result
 from quorate.client.protocol.tasks import RequestFactory, TaskOptions, TypedHandler, build_task_request
 from quorate.conversion.durations import Duration, to_seconds
 from quorate.errors import ConflictError, QuorateError
@@ -69,16 +68,13 @@ class TaskFuture(Future[R]):
         """
         if self._is_pending:
             try:
-                self._update(self.handle._runner.run(self._cancel_unstarted))
+                body = TaskCancelRequest(if_unstarted=True)
+                self._update(self.handle._call(lambda core, task: core.transport.call(CANCEL, task, body=body)))
             except ConflictError:
                 self._leave_pending()
             except QuorateError as error:  # Callers such as `map` and asyncio do not expect this method to raise.
                 _log.warning("could not cancel task %s: %s", self.handle.id, error)
         return self.cancelled()
-
-    async def _cancel_unstarted(self, core: ClientCore) -> TaskInfo:
-        body = TaskCancelRequest(if_unstarted=True)
-        return await core.transport.call(CANCEL, self.handle.id, body=body, key=core.backend.new_key())
 
     def _complete(self, awaited: "Future[TaskInfo]") -> None:
         self._thread = threading.get_ident()
@@ -100,12 +96,9 @@ class TaskFuture(Future[R]):
         if not info.has_ended or self.done():
             return
         with contextlib.suppress(InvalidStateError):
-            if (error := task_error(info)) is not None:
-                self.set_exception(error)
-                return
             try:
                 self.set_result(task_result(self.handle._runner.load_result(info), self.handle._converter))
-            except QuorateError as failure:  # The result has another type, or it cannot be downloaded.
+            except QuorateError as failure:  # The task failed, or its result has another type or cannot be downloaded.
                 self.set_exception(failure)
 
     def _leave_pending(self) -> None:

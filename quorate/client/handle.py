@@ -7,11 +7,10 @@ state of the task. If waiting fails, for example with a connection error, the ca
 import asyncio
 import os
 from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator, Sequence
-from concurrent.futures import CancelledError, Future
+from concurrent.futures import Future
 from concurrent.futures import as_completed as futures_as_completed
 from typing import Any, TypeVar, cast
 
-from quorate.api.explain import PlacementInfo
 from quorate.api.tasks import TaskInfo
 from quorate.client.base import HandleBase
 from quorate.client.blobs import has_blobs
@@ -20,13 +19,12 @@ from quorate.client.pipelining import PendingTask
 from quorate.client.protocol.filters import Consistency
 from quorate.client.protocol.responses import task_error, task_result
 from quorate.client.protocol.tasks import TypedSignal, V_contra
-from quorate.client.resources.tasks import AsyncDiagnostics, AsyncTaskMethods
 from quorate.client.runner import BlockingRunner
 from quorate.client.transport.waiter import WaitOutcome
 from quorate.conversion.converter import Converter
 from quorate.conversion.durations import Duration, to_seconds
 from quorate.conversion.references import HasOutput
-from quorate.errors import ConflictError, TaskCancelledError, TaskFailedError
+from quorate.errors import TaskCancelledError, TaskFailedError
 from quorate.scheduling.model.task import State
 
 R = TypeVar("R")
@@ -43,13 +41,11 @@ class Handle(HandleBase[R]):
         key: Idempotency key of the submission.
     """
 
-    __slots__ = ("_future", "_info", "_runner")
+    __slots__ = ("_runner",)
 
     def __init__(self, runner: BlockingRunner, task: str, key: str, converter: Converter | None = None) -> None:
         super().__init__(task, key, converter)
         self._runner = runner
-        self._future: Future[TaskInfo] | None = None
-        self._info: TaskInfo | None = None
 
     def result(self, timeout: Duration | None = None) -> R:
         """Wait for the task to finish and return its result.
@@ -100,14 +96,8 @@ class Handle(HandleBase[R]):
         Raises:
             NotFoundError: The task does not exist or has expired from history.
         """
-        future = self._future
-        if future is not None and future.done() and not _needs_watch(self):
-            self._info = future.result()
-        return self._info or self._call(lambda core, task: core.deadlock_guard.read(task, consistency))
-
-    def placement(self) -> PlacementInfo:
-        """Return the peers that can run the task, with their scores, and the reasons why the others cannot."""
-        return self._call(lambda core, task: AsyncDiagnostics(core).placement(task))
+        task = self.id
+        return self._find_ended() or self._runner.run(lambda core: core.deadlock_guard.read(task, consistency))
 
     def cancel(self, reason: str = "", *, force: bool = False) -> bool:
         """Cancel the task.
@@ -120,11 +110,7 @@ class Handle(HandleBase[R]):
             True if the task is now cancelled, or is a started workflow that has been asked to cancel. Such a workflow
             runs its cleanup first, so only `result` tells how it ended. False if the task had succeeded or failed.
         """
-        try:
-            self._call(lambda core, task: AsyncTaskMethods(core).cancel(task, reason, force=force))
-        except ConflictError:
-            return False
-        return True
+        return self._call(lambda core, task: core.cancel(task, reason, force))
 
     def signal(self, signal: TypedSignal[V_contra] | str, value: V_contra | None = None, *, key: str = "") -> None:
         """Send a signal to the workflow. See `Client.signal`."""
@@ -135,10 +121,9 @@ class Handle(HandleBase[R]):
 
         The first call starts one shared long poll for all tasks that were submitted in the same batch.
         """
-        if _needs_watch(self):
+        if self._needs_watch():
             watch_all(self._take_batch())
-        assert self._future is not None
-        return self._future
+        return cast("Future[TaskInfo]", self._future)
 
     def __await__(self) -> Generator[Any, None, R]:
         """Wait for the result without blocking the event loop, as an async workflow does with `await f.submit()`."""
@@ -159,7 +144,7 @@ class Handle(HandleBase[R]):
         try:
             if (pending := self._pending) is not None and not pending.submission.is_settled:
                 self._runner.run(lambda core: pending.wait(core, timeout))
-            if self._info is None and self._can_wait_directly(timeout) and _needs_watch(self):
+            if self._can_wait_directly(timeout):
                 task, is_own = self.id, bool(self.key)
                 self._info = self._runner.run(lambda core: core.wait_directly(task, timeout, is_own=is_own))
             if self._info is None:
@@ -175,7 +160,7 @@ def watch_all(handles: Iterable[Handle[Any]]) -> None:
     started: list[Handle[Any]] = []
     pid = os.getpid()
     try:
-        for handle in filter(_needs_watch, handles):
+        for handle in filter(Handle._needs_watch, handles):
             started.append(handle)
             future: Future[TaskInfo] = Future()
             handle._runner.prepare_future(future)
@@ -192,27 +177,14 @@ def watch_all(handles: Iterable[Handle[Any]]) -> None:
         raise
 
 
-def _needs_watch(handle: Handle[Any]) -> bool:
-    """Return whether to start polling for a task's result: no poll has started in this process, or the last failed."""
-    future = handle._future
-    if future is None or handle._pid != os.getpid():
-        return True
-    try:
-        return future.done() and future.exception() is not None
-    except CancelledError:
-        return True
-
-
-class _Collector:
+class _Collector(dict[str, TaskInfo]):
     """A `CompletionListener` that stores many finished tasks. It leaves errors to the handles, which wait again."""
 
-    def __init__(self) -> None:
-        self.is_active = True
-        self.finished: dict[str, TaskInfo] = {}
+    is_active = True
 
     def __call__(self, outcome: WaitOutcome) -> None:
         if isinstance(outcome, TaskInfo):
-            self.finished[outcome.id] = outcome
+            self[outcome.id] = outcome
 
 
 def iter_results(runner: BlockingRunner, handles: Sequence[Handle[R]]) -> Iterator[R]:
@@ -221,7 +193,7 @@ def iter_results(runner: BlockingRunner, handles: Sequence[Handle[R]]) -> Iterat
     try:
         runner.watch((handle.id, collector) for handle in handles)
         for handle in handles:
-            handle._info = collector.finished.get(handle.id)
+            handle._info = collector.get(handle.id)
             if handle._info is None:
                 watch_all([handle])
             yield handle.result()

@@ -14,14 +14,13 @@ import sys
 import threading
 import weakref
 from collections import deque
-from collections.abc import Awaitable, Callable, Coroutine, Mapping
-from contextlib import AbstractContextManager, suppress
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping
+from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass
-from types import TracebackType
 from typing import Any
 
 from quorate.client.core import ClientCore, PreparedTasks
-from quorate.client.submissions import Submission, is_permanent
+from quorate.client.sender import Submission, is_permanent
 from quorate.errors import OutcomeUnknownError, PipelineError
 
 MAX_PENDING_TASKS = 2_000
@@ -80,31 +79,23 @@ class Pipeline:
     async def __aenter__(self) -> None:
         self._open(asyncio.current_task())
 
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, _: TracebackType | None) -> None:
-        try:
-            self.drain(error)
-        except BaseException as interruption:
-            self._close(interruption)
-            raise
-        self._close(error)
+    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        with self._closing(error):
+            for task in self.backlog(error):
+                task.run(task.wait)
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, _: TracebackType | None
-    ) -> None:
-        try:
-            await self.drain_async(error)
-        except BaseException as interruption:
-            self._close(interruption)
-            raise
-        self._close(error)
+    async def __aexit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        with self._closing(error):
+            for task in self.backlog(error):
+                await task.run(task.wait)
 
-    def drain(self, error: BaseException | None) -> None:
-        while self._must_drain(error):
-            self._pending[0].run(self._pending[0].wait)
-
-    async def drain_async(self, error: BaseException | None) -> None:
-        while self._must_drain(error):
-            await self._pending[0].run(self._pending[0].wait)
+    def backlog(self, error: BaseException | None) -> Iterator[PendingTask]:
+        """Yield each task that the end of the block has to wait for. Ctrl-C and cancellation do not wait."""
+        if self._owner is None or self._owner[0] != os.getpid():  # The parent of a forked process reports its tasks.
+            self._pending.clear()
+            self._failures.clear()
+        while self._collect() and not _is_interruption(error):
+            yield self._pending[0]
 
     def submit(self, core: ClientCore, run: Callable[[Operation], None], request: Mapping[str, Any]) -> PendingTask:
         while self._is_full():
@@ -151,21 +142,22 @@ class Pipeline:
         return task
 
     def _is_full(self) -> bool:
-        self._collect()
-        return len(self._pending) >= MAX_PENDING_TASKS or self._pending_bytes >= MAX_PENDING_BYTES
+        return self._collect() >= MAX_PENDING_TASKS or self._pending_bytes >= MAX_PENDING_BYTES
 
-    def _must_drain(self, error: BaseException | None) -> bool:
-        """Return whether the end of the block has to wait for a task. Ctrl-C and cancellation do not wait."""
-        if self._owner is None or self._owner[0] != os.getpid():  # The parent of a forked process reports its tasks.
-            self._pending.clear()
-            self._failures.clear()
-        self._collect()
-        return bool(self._pending) and not _is_interruption(error)
-
-    def _collect(self) -> None:
-        """Finish the oldest tasks, as far as their outcomes are known."""
+    def _collect(self) -> int:
+        """Finish the oldest tasks, as far as their outcomes are known, and return the number of pending tasks."""
         while self._pending and self._pending[0].submission.is_settled:
             self._finish(self._pending[0].submission.error)
+        return len(self._pending)
+
+    @contextmanager
+    def _closing(self, error: BaseException | None) -> Iterator[None]:
+        try:
+            yield
+        except BaseException as interruption:
+            self._close(interruption)
+            raise
+        self._close(error)
 
     def _finish(self, error: Exception | None) -> None:
         task = self._pending.popleft()
@@ -214,12 +206,14 @@ def find_pipeline(*, is_async: bool) -> Pipeline | None:
 def flush_pipeline() -> None:
     """Wait for the calling thread's pipelined tasks, before a call that would overtake them or close their client."""
     if (active := find_pipeline(is_async=False)) is not None:
-        active.drain(sys.exception())
+        for task in active.backlog(sys.exception()):
+            task.run(task.wait)
 
 
 async def flush_pipeline_async() -> None:
     if (active := find_pipeline(is_async=True)) is not None:
-        await active.drain_async(sys.exception())
+        for task in active.backlog(sys.exception()):
+            await task.run(task.wait)
 
 
 def pipeline() -> Pipeline:

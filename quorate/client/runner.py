@@ -2,22 +2,24 @@
 
 import atexit
 import contextlib
+import functools
 import sys
 import weakref
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from concurrent.futures import Future
-from typing import Any, Generic, TypeVar
+from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
 
 from quorate.api.tasks import TaskInfo
 from quorate.client.blobs import has_blobs, load_result
 from quorate.client.core import ClientCore
 from quorate.client.sessions.specs import thread_owner
-from quorate.client.transport.blocking_backend import BlockingBackend
+from quorate.client.transport.blocking_backend import BlockingBackend, start_thread
 from quorate.client.transport.streams import AsyncStream
-from quorate.client.transport.threads import start_thread
 from quorate.client.transport.waiter import CompletionListener
 
 T = TypeVar("T")
+P = ParamSpec("P")
+Target = TypeVar("Target")
 TargetT_co = TypeVar("TargetT_co", covariant=True)
 
 JOIN_S = 0.5
@@ -124,5 +126,29 @@ class BlockingWrapper(Generic[TargetT_co]):
         self._runner = runner
         self._target = target
 
-    def _call(self, method: Callable[[TargetT_co], Coroutine[Any, Any, T]]) -> T:
-        return self._runner.run(lambda _: method(self._target))
+    def __repr__(self) -> str:
+        return repr(self._target)
+
+
+def blocking(
+    method: Callable[Concatenate[Target, P], Coroutine[Any, Any, T]],
+) -> Callable[Concatenate[BlockingWrapper[Target], P], T]:
+    """Return the blocking form of an async method, for the wrapper of its class."""
+
+    @functools.wraps(method)
+    def call(self: BlockingWrapper[Target], /, *args: P.args, **kwargs: P.kwargs) -> T:
+        return self._runner.run(lambda _: method(self._target, *args, **kwargs))
+
+    return call
+
+
+def iterating(
+    method: Callable[Concatenate[Target, P], AsyncStream[T]],
+) -> Callable[Concatenate[BlockingWrapper[Target], P], Iterator[T]]:
+    """Like `blocking`, for a method that returns an async iterator."""
+
+    @functools.wraps(method)
+    def call(self: BlockingWrapper[Target], /, *args: P.args, **kwargs: P.kwargs) -> Iterator[T]:
+        return self._runner.iterate(method(self._target, *args, **kwargs))
+
+    return call

@@ -9,20 +9,30 @@ Invariants:
 - A batch has tasks of one namespace, so a namespace that is over its quota or unreachable delays no other.
 - The pipelined tasks of a namespace are sent in order, one batch at a time.
 - Every queued submission is eventually settled, also if the client is closed.
+- A task is sent again, with the same idempotency key, until it is accepted, permanently rejected or out of time.
+- A task that a peer may have accepted never ends with a temporary rejection or a connection error.
 """
 
+import copy
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
-from typing import Literal
+from http import HTTPStatus
+from typing import Any, Literal
 
 from quorate.api import tasks as tasks_api
+from quorate.api.endpoint import JSON, NDJSON
+from quorate.api.tasks import AcceptedLineInfo, RejectedLineInfo, TaskInfo
 from quorate.client.blobs import send_with_blobs
-from quorate.client.submissions import Batch, Submission, build_submission, is_permanent
-from quorate.client.transport.backend import Backend
-from quorate.client.transport.http import LONG_POLL_S, HttpTransport
-from quorate.errors import ConnectError, QuorateError
+from quorate.client.protocol.failover import MAX_BACKOFF_S, MIN_ATTEMPT_S, TRANSIENT_STATUSES, UNKNOWN_STATUSES
+from quorate.client.protocol.messages import ClientRequest, build_request, namespace_of
+from quorate.client.protocol.responses import decode_submit_line, decode_wait_line, line_error
+from quorate.client.transport.backend import Backend, Signal
+from quorate.client.transport.http import LONG_POLL_S, REOPEN_PAUSE_S, HttpTransport
+from quorate.conversion.blobs import BlobId
+from quorate.errors import ConnectError, OutcomeUnknownError, QuorateError, RequestRejectedError
 
 HOLD_S = 0.02
 """The longest that unacknowledged calls keep later calls waiting."""
@@ -31,6 +41,171 @@ MAX_UNACKNOWLEDGED = 2
 MAX_BATCH_TASKS = 500
 
 Mode = Literal["submit", "run", "pipeline"]
+
+
+class Submission:
+    """One encoded task on its way to the cluster.
+
+    Attributes:
+        position: The task's index in the caller's input, if the caller submits several tasks.
+        blobs: The large arguments to upload first. Such a task does not share its request.
+        id: Task ID. It is empty until the cluster has accepted the task.
+        info: The task, if the response included it.
+        error: Why the task was not accepted. Until the submission is settled, this is the latest temporary rejection.
+        is_in_doubt: Whether a peer may have accepted the task without saying so.
+        is_settled: Whether the outcome is final.
+        settled: Set when the outcome is final, if a caller is waiting.
+    """
+
+    def __init__(
+        self, request: Mapping[str, Any], body: bytes, position: int | None = None, blobs: Mapping[BlobId, bytes] = {}
+    ) -> None:
+        self.body = body
+        self.blobs = blobs
+        self.namespace = namespace_of(request)
+        self.has_ref = "ref" in request
+        self.position = position
+        self.id = ""
+        self.info: TaskInfo | None = None
+        self.error: Exception | None = None
+        self.is_in_doubt = self.is_settled = False
+        self.settled: Signal | None = None
+
+    def settle(self, error: Exception | None = None) -> None:
+        """Make the outcome final, and wake the caller. `error` applies only if the task has not been accepted."""
+        if self.is_settled:
+            return
+        if self.id:
+            self.error = None
+        elif isinstance(error, OutcomeUnknownError) or (error and (is_permanent(error) or not self.is_in_doubt)):
+            self.error = copy.copy(error)  # Each caller adds its own traceback.
+        elif self.is_in_doubt or self.error is None:
+            self.error = OutcomeUnknownError(
+                "the cluster did not confirm a submitted task; retrying with the same idempotency key is safe"
+            )
+        self.is_settled = True
+        if self.settled is not None:
+            self.settled.set()
+
+    @property
+    def size_bytes(self) -> int:
+        return len(self.body) + sum(map(len, self.blobs.values()))
+
+    @property
+    def ended(self) -> TaskInfo | None:
+        """The task, if the response shows that it has finished."""
+        return self.info if self.info is not None and self.info.has_ended else None
+
+    def require_id(self) -> str:
+        """Return the task ID of a settled submission, or raise its error."""
+        if self.error is not None:
+            raise self.error
+        return self.id
+
+
+def is_permanent(error: Exception | None) -> bool:
+    """Return whether an error is a rejection that a retry would only repeat."""
+    return isinstance(error, RequestRejectedError) and error.status not in TRANSIENT_STATUSES
+
+
+def build_submission(body: bytes, namespace: str, wait_s: float, content_type: str = JSON) -> ClientRequest:
+    """Build a submission that also waits up to `wait_s` for its tasks to finish."""
+    headers = {"Prefer": f"wait={wait_s:g}"} if wait_s else {}
+    return build_request(
+        tasks_api.SUBMIT, body=body, content_type=content_type, headers=headers, wait_s=wait_s, namespace=namespace
+    )
+
+
+@dataclass
+class Batch:
+    """Submissions that share their requests.
+
+    Attributes:
+        transport: Sends the requests. Its timeout covers all of them together.
+        submissions: Tasks of one shard, in the order in which the cluster should accept them.
+        wait_s: Time for which the request also waits for the tasks to finish.
+        on_answered: Called as soon as a peer has answered for every task. Results may still follow.
+    """
+
+    transport: HttpTransport
+    submissions: Sequence[Submission]
+    wait_s: float = 0.0
+    on_answered: Callable[[], None] = lambda: None
+
+    def __post_init__(self) -> None:
+        self._has_refs = any(submission.has_ref for submission in self.submissions)
+
+    async def send(self) -> None:
+        """Settle every submission.
+
+        Raises:
+            QuorateError: A request failed as a whole. The caller must settle the remaining submissions.
+        """
+        backend, pause_s = self.transport.backend, REOPEN_PAUSE_S
+        deadline = backend.now() + self.transport.timeout_s
+        pending = self.submissions
+        while True:
+            # A line may refer to an earlier one by name, so such a batch is always sent in full.
+            await self._attempt(self.submissions if self._has_refs else pending, deadline)
+            pending = [submission for submission in pending if not submission.is_settled]
+            if any(line.status == HTTPStatus.TOO_MANY_REQUESTS for line in self._retryable):
+                pause_s = MAX_BACKOFF_S * (1 + backend.jitter() / 2)  # A line has no `Retry-After` header.
+            if not pending or backend.now() + pause_s + MIN_ATTEMPT_S >= deadline:
+                break
+            await backend.sleep(pause_s)
+            pause_s = min(2 * pause_s, MAX_BACKOFF_S)
+        for submission in pending:
+            submission.settle()
+
+    async def _attempt(self, sent: Sequence[Submission], deadline: float) -> None:
+        self._unanswered = dict(enumerate(sent, 1))
+        """The tasks of the current request that have no response line yet, by line number."""
+        self._retryable: list[RejectedLineInfo] = []
+        self._running: dict[str, list[Submission]] = {}
+        body = b"\n".join([submission.body for submission in sent]) + b"\n"
+        request = build_submission(body, sent[0].namespace, self.wait_s, NDJSON)._replace(deadline=deadline)
+        if self.wait_s:
+            response = await self.transport.long_poll(request, self._on_lines)
+        else:
+            response = await self.transport.send(request)
+            self._on_lines([line for line in response.body.split(b"\n") if line])
+        for submission in sent:
+            submission.is_in_doubt |= response.follows_unanswered
+            if submission.id:
+                submission.settle()
+        for submission in self._unanswered.values():
+            submission.is_in_doubt = True
+        if any(line.status != HTTPStatus.TOO_MANY_REQUESTS for line in self._retryable):
+            self.transport.router.route(request)[1].mark_failed(response.endpoint)
+
+    def _on_lines(self, lines: list[bytes]) -> None:
+        for line in lines:
+            if self._unanswered:
+                self._on_outcome(decode_submit_line(line))
+                if not self._unanswered:
+                    self.on_answered()
+            elif isinstance(info := decode_wait_line(line), TaskInfo):
+                for submission in self._running.pop(info.id, ()):
+                    submission.info = info
+                    submission.settle()
+
+    def _on_outcome(self, line: AcceptedLineInfo | RejectedLineInfo) -> None:
+        submission = self._unanswered.pop(line.line, None)
+        if submission is None or submission.is_settled:
+            return
+        if isinstance(line, AcceptedLineInfo):
+            submission.id = line.id
+            self._running.setdefault(line.id, []).append(submission)
+            return
+        error = line_error(line, submission.position)
+        if line.status in UNKNOWN_STATUSES:
+            submission.is_in_doubt = True
+        # A task may have been rejected only because it depends on an earlier line that must be retried.
+        elif is_permanent(error) and not (self._has_refs and self._retryable):
+            submission.settle(error)
+            return
+        submission.error = error
+        self._retryable.append(line)
 
 
 class _Lane:
@@ -102,7 +277,7 @@ class Sender:
                 self._acknowledge(lane, (submission,))
             return
         try:
-            self._enqueue(lane, submission)
+            self._start_flusher(lane, submission)
             await self.wait(submission)
         except BaseException:
             with suppress(ValueError):  # The task of an interrupted call is withdrawn unless it has been sent.
@@ -112,7 +287,7 @@ class Sender:
 
     async def enqueue(self, submission: Submission) -> None:
         """Send a pipelined task in the background."""
-        self._enqueue(self._find_lane(submission, "pipeline"), submission)
+        self._start_flusher(self._find_lane(submission, "pipeline"), submission)
 
     async def wait(self, submission: Submission) -> None:
         """Wait until a queued submission is settled."""
@@ -130,11 +305,8 @@ class Sender:
         key = submission.namespace, mode
         return self._lanes.get(key) or self._lanes.setdefault(key, _Lane(*key, self._backend))
 
-    def _enqueue(self, lane: _Lane, submission: Submission) -> None:
-        lane.queue.append(submission)
-        self._start_flusher(lane)
-
-    def _start_flusher(self, lane: _Lane) -> None:
+    def _start_flusher(self, lane: _Lane, *added: Submission) -> None:
+        lane.queue += added
         if lane.queue and not lane.has_flusher:
             self._backend.spawn(partial(self._flush, lane))
             lane.has_flusher = True
@@ -152,10 +324,7 @@ class Sender:
         """Send the next batch of a lane as soon as it is its turn."""
         while lane.is_busy(now := self._backend.now()):
             lane.acknowledged.clear()
-            try:
-                async with self._backend.timeout(None if lane.is_ordered else lane.held_until - now):
-                    await lane.acknowledged.wait()
-            except TimeoutError:
+            if not await self._backend.wait(lane.acknowledged, None if lane.is_ordered else lane.held_until - now):
                 lane.unacknowledged.clear()
         lane.has_flusher = False
         batch = lane.take_batch() if lane.queue else []

@@ -14,13 +14,12 @@ import logging
 import sys
 import time
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
-from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager, suppress
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager, nullcontext
 from pathlib import Path
-from types import TracebackType
 from typing import TYPE_CHECKING, Any, Concatenate, Final, ParamSpec, TypeVar, overload
 
 from quorate.client.coordination.aio_locks import AsyncElection
-from quorate.client.coordination.grants import AsyncLeadership, Leadership
+from quorate.client.coordination.grants import AsyncLeadership, GrantBase, Leadership
 from quorate.client.coordination.locks import Election
 from quorate.client.sessions.specs import task_owner, thread_owner
 from quorate.client.sync import Client
@@ -46,20 +45,23 @@ TRANSIENT_ERRORS: Final = (ConnectError, NoQuorumError, OutcomeUnknownError)
 _log = logging.getLogger("quorate")
 
 
-class LeadershipLostError(LeaseLostError):
-    """The active instance of a standby group lost its lease, so another instance may have taken over."""
-
-
-def retry_during_outage(
-    campaign: Callable[[], T], report: Callable[[str], object], pause_s: float = RETRY_DELAY_S
-) -> T:
+def retry_during_outage(campaign: Callable[[], T], report: Callable[[str], object] = _log.warning) -> T:
     """Call `campaign` to wait for the leadership, and retry for as long as the cluster is unavailable."""
     while True:
         try:
             return campaign()
         except TRANSIENT_ERRORS as error:
             report(f"{error}; retrying")
-            time.sleep(pause_s)
+            time.sleep(RETRY_DELAY_S)
+
+
+async def _campaign_async(election: AsyncElection) -> AsyncLeadership:
+    while True:
+        try:
+            return await election.campaign()
+        except TRANSIENT_ERRORS as error:
+            _log.warning("%s; retrying", error)
+            await asyncio.sleep(RETRY_DELAY_S)
 
 
 def election_arguments(settings: StandbySettings, program: str, namespace: str) -> dict[str, Any]:
@@ -86,25 +88,22 @@ class Standby:
 
         Raise `QuorateError` if the first request cannot reach the cluster. Later outages only prolong the wait.
         """
-        owner = self._check_not_entered(thread_owner())
         with ExitStack() as stack:
-            leadership = stack.enter_context(_hold_leadership(stack.enter_context(self._election())))
+            owner = self._require_outside(thread_owner())
+            leadership = stack.enter_context(retry_during_outage(stack.enter_context(self._election()).campaign))
             self._entered[owner] = stack.pop_all()
         return leadership
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
+    def __exit__(self, *error: object) -> None:
         """Give up the leadership.
 
-        Raise `LeadershipLostError` if it was lost during the `with` block, unless the block raised an error of its own.
+        Raise `LeaseLostError` if it was lost during the `with` block, unless the block raised an error of its own.
         """
-        self._entered.pop(thread_owner()).__exit__(kind, error, traceback)
+        self._entered.pop(thread_owner()).__exit__(*error)
 
     @contextmanager
     def _election(self) -> Iterator[Election]:
-        with ExitStack() as stack:
-            client = stack.enter_context(Client()) if self._client is None else self._client
+        with Client() if self._client is None else nullcontext(self._client) as client:
             if not isinstance(client, Client):
                 raise TypeError("got an AsyncClient, but `with` and plain functions need a Client")
             election = client.election(**self._arguments)
@@ -116,41 +115,37 @@ class Standby:
 
         Raise `QuorateError` if the first request cannot reach the cluster. Later outages only prolong the wait.
         """
-        owner = self._check_not_entered(task_owner())
         async with AsyncExitStack() as stack:
+            owner = self._require_outside(task_owner())
             election = await stack.enter_async_context(self._election_async())
-            leadership = await stack.enter_async_context(_hold_leadership_async(election, self._settings))
+            leadership = await stack.enter_async_context(await _campaign_async(election))
+            stack.enter_context(_cancel_before_expiry(leadership, self._settings))
             self._entered[owner] = stack.pop_all()
         return leadership
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, *error: object) -> None:
         """Give up the leadership, so that a standby instance can take over.
 
         Raises:
-            LeadershipLostError: The lease was lost, or it came so close to expiring that the body of the `async with`
+            LeaseLostError: The lease was lost, or it came so close to expiring that the body of the `async with`
                 statement was cancelled.
         """
-        await self._entered.pop(task_owner()).__aexit__(kind, error, traceback)
+        await self._entered.pop(task_owner()).__aexit__(*error)
 
     @asynccontextmanager
     async def _election_async(self) -> AsyncIterator[AsyncElection]:
         from quorate.client.aio import AsyncClient  # blocking programs do not need aiohttp
 
-        async with AsyncExitStack() as stack:
-            client = await stack.enter_async_context(AsyncClient()) if self._client is None else self._client
+        async with AsyncClient() if self._client is None else nullcontext(self._client) as client:
             if not isinstance(client, AsyncClient):
                 raise TypeError("got a Client, but `async with` and coroutine functions need an AsyncClient")
             election = client.election(**self._arguments)
             await election.info()
             yield election
 
-    def _check_not_entered(self, owner: str) -> str:
+    def _require_outside(self, owner: str) -> str:
         if owner in self._entered:
-            raise RuntimeError(
-                f"{owner} has already entered this `with quorate.standby(...)` block, which cannot be nested"
-            )
+            raise RuntimeError(f"{owner} has already entered this `quorate.standby(...)` block, which cannot be nested")
         return owner
 
     @overload
@@ -175,9 +170,10 @@ class Standby:
             async def async_wrapper(*args: Any, **kwargs: Any) -> Any:
                 async with self._election_async() as election:
                     while True:
-                        with suppress(LeadershipLostError):
-                            async with _hold_leadership_async(election, self._settings) as leadership:
-                                return await function(leadership, *args, **kwargs)
+                        with _suppress_loss(leadership := await _campaign_async(election)):
+                            async with leadership:
+                                with _cancel_before_expiry(leadership, self._settings):
+                                    return await function(leadership, *args, **kwargs)
 
             return async_wrapper
 
@@ -185,59 +181,25 @@ class Standby:
         def wrapper(*args: Any, **kwargs: Any) -> Any:
             with self._election() as election:
                 while True:
-                    with suppress(LeadershipLostError), _hold_leadership(election) as leadership:
+                    with _suppress_loss(leadership := retry_during_outage(election.campaign)), leadership:
                         return function(leadership, *args, **kwargs)
 
         return wrapper
 
 
 @contextmanager
-def _hold_leadership(election: Election) -> Iterator[Leadership]:
-    """Hold the leadership for the duration of the block, and raise `LeadershipLostError` if it was lost."""
-    leadership = retry_during_outage(election.campaign, _log.warning)
+def _suppress_loss(leadership: GrantBase) -> Iterator[None]:
+    """Suppress the error that reports the loss of this leadership, but not that of another lease."""
     try:
-        yield leadership
-    except BaseException as error:
-        leadership_lost = leadership.lost and isinstance(error, LeaseLostError)
-        with suppress(LeaseLostError):
-            leadership.release()
-        if leadership_lost:
-            raise LeadershipLostError(str(error)) from error
-        raise
-    try:
-        leadership.release()
-    except LeaseLostError as lost:
-        raise LeadershipLostError(str(lost)) from lost
-
-
-@asynccontextmanager
-async def _hold_leadership_async(election: AsyncElection, settings: StandbySettings) -> AsyncIterator[AsyncLeadership]:
-    leadership: AsyncLeadership | None = None
-    while leadership is None:
-        try:
-            leadership = await election.campaign()
-        except TRANSIENT_ERRORS as error:
-            _log.warning("%s; retrying", error)
-            await asyncio.sleep(RETRY_DELAY_S)
-    try:
-        with _cancel_before_expiry(leadership, settings):
-            yield leadership
-    except BaseException as error:
-        leadership_lost = leadership.lost and isinstance(error, LeaseLostError)
-        with suppress(LeaseLostError):
-            await asyncio.shield(leadership.release())
-        if leadership_lost:
-            raise LeadershipLostError(str(error)) from error
-        raise
-    try:
-        await asyncio.shield(leadership.release())
-    except LeaseLostError as lost:
-        raise LeadershipLostError(str(lost)) from lost
+        yield
+    except LeaseLostError:
+        if not leadership._acquisition.was_lost:
+            raise
 
 
 @contextmanager
 def _cancel_before_expiry(grant: AsyncLeadership, settings: StandbySettings) -> Iterator[None]:
-    """Cancel the current asyncio task while it still has time to clean up, and then raise `LeadershipLostError`."""
+    """Cancel the current asyncio task while it still has time to clean up, and then raise `LeaseLostError`."""
     policy, body = settings.stop_policy(), asyncio.current_task()
     assert body is not None, "`async with quorate.standby(...)` must be used from inside an asyncio task"
     cleanup_s, cancelling = policy.grace_s + policy.margin_s, body.cancelling()
@@ -254,7 +216,8 @@ def _cancel_before_expiry(grant: AsyncLeadership, settings: StandbySettings) -> 
         has_cancelled = not watcher.cancel() and not watcher.cancelled()
         # A cancellation from another source must propagate.
         if has_cancelled and body.uncancel() <= cancelling and isinstance(sys.exception(), asyncio.CancelledError):
-            raise LeadershipLostError(f"{grant!r} was not renewed in time, so the standby block was cancelled")
+            grant._acquisition.was_lost = True
+            raise LeaseLostError(f"{grant!r} was not renewed in time, so the standby block was cancelled")
 
 
 def standby(
@@ -286,10 +249,7 @@ def standby(
     Raises:
         ValueError: A setting is invalid.
     """
-    given = {
-        "group_id": group,
-        "task_id": task,
-        "heartbeat_frequency": to_seconds(heartbeat_frequency),
-        "liveness_check_interval": to_seconds(liveness_check_interval),
-    }
+    given = {"group_id": group, "task_id": task, "liveness_check_interval": to_seconds(liveness_check_interval)}
+    if heartbeat_frequency is not None:
+        given["heartbeat_frequency"] = to_seconds(heartbeat_frequency)
     return Standby(parse_settings(given), namespace, client)

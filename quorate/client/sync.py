@@ -1,7 +1,6 @@
 """The blocking client."""
 
 from collections.abc import Coroutine, Iterable, Iterator, Mapping
-from types import TracebackType
 from typing import Any, ParamSpec, Self, TypeVar, Unpack, cast, overload
 
 from quorate.client.base import ClientBase
@@ -17,7 +16,6 @@ from quorate.client.handle import Handle, iter_results
 from quorate.client.pipelining import find_pipeline, flush_pipeline
 from quorate.client.protocol.responses import task_result
 from quorate.client.protocol.tasks import RequestFactory, TaskOptions, TypedHandler, build_task_request, get_converter
-from quorate.client.resources.root import AsyncResources
 from quorate.client.runner import BlockingRunner, BlockingWrapper
 from quorate.client.transport.blocking_backend import BlockingBackend
 from quorate.conversion.requests import find_converter
@@ -174,9 +172,8 @@ class Client(
     """
 
     def _start(self, timeout_s: float, connect_s: float) -> None:
-        runner = self._make_runner(timeout_s, connect_s)
-        self._core = runner.core
-        Resources.__init__(self, runner, AsyncResources(runner.core))
+        Resources.__init__(self, self._make_runner(timeout_s, connect_s))
+        self._core = self._runner.core
         Submitter.__init__(self, self, {})
 
     def options(self, **options: Unpack[TaskOptions]) -> Submitter:
@@ -239,9 +236,7 @@ class Client(
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
+    def __exit__(self, _kind: Any, _error: Any, _traceback: Any, /) -> None:
         self.close()
 
     def _submit(self, tasks: Iterable[Mapping[str, Any]], *, is_atomic: bool = True) -> list[Handle[Any]]:

@@ -7,7 +7,7 @@ check until the write is complete.
 import os
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from datetime import timedelta
 from pathlib import Path
 
@@ -85,23 +85,15 @@ def _lock(descriptor: int, path: Path, wait_s: float) -> None:
 
     deadline = time.monotonic() + wait_s
     while True:
-        try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            if time.monotonic() >= deadline:
-                raise TimeoutError(
-                    f"{path}: locked by another process for {wait_s:g} s; that process may be frozen"
-                ) from None
-            time.sleep(POLL_INTERVAL_S)
-        else:
-            return
+        with suppress(BlockingIOError):
+            return fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        if time.monotonic() >= deadline:
+            raise TimeoutError(f"{path}: locked by another process for {wait_s:g} s; that process may be frozen")
+        time.sleep(POLL_INTERVAL_S)
 
 
 def _read_highest(descriptor: int, path: Path) -> int:
     content = os.pread(descriptor, DIGITS + 1, 0)
-    try:
+    with suppress(ValueError):
         return int(content or b"0")
-    except ValueError:
-        raise ValueError(
-            f"{path}: got {content!r}, expected a fencing token; no other program may write this file"
-        ) from None
+    raise ValueError(f"{path}: got {content!r}, expected a fencing token; no other program may write this file")

@@ -4,7 +4,8 @@
 until the transaction ends, so a concurrent writer waits and is then checked against the committed token.
 """
 
-from collections.abc import Mapping
+import re
+from contextlib import closing
 from typing import Any, Literal, Protocol
 
 from quorate.guards.fence import FenceRejectedError, require_fence
@@ -23,16 +24,6 @@ SELECT_FENCE = "SELECT fence FROM quorate_fences WHERE resource = :resource"
 
 ParamStyle = Literal["named", "pyformat"]
 """The driver's parameter style: `:name` (sqlite3) or `%(name)s` (psycopg)."""
-
-
-class DbCursor(Protocol):
-    """The part of a PEP 249 cursor that the guard uses."""
-
-    @property
-    def rowcount(self) -> int: ...
-    def execute(self, statement: Any, parameters: Any, /) -> object: ...
-    def fetchone(self) -> Any: ...
-    def close(self) -> None: ...
 
 
 class DbConnection(Protocol):
@@ -55,21 +46,15 @@ def check_fence(connection: DbConnection, resource: str, fence: int | None, styl
         RuntimeError: The sqlite3 connection is in autocommit mode, so later writes would be unguarded.
     """
     parameters = {"resource": resource, "fence": require_fence(resource, fence)}
-    cursor: DbCursor = connection.cursor()
-    try:
-        cursor.execute(_apply_param_style(UPSERT_FENCE, parameters, style), parameters)
+    with closing(connection.cursor()) as cursor:
+        cursor.execute(_apply_param_style(UPSERT_FENCE, style), parameters)
         if cursor.rowcount != 1:
-            cursor.execute(_apply_param_style(SELECT_FENCE, parameters, style), parameters)
+            cursor.execute(_apply_param_style(SELECT_FENCE, style), parameters)
             row = cursor.fetchone()
             raise FenceRejectedError(resource, fence, row and int(row[0]))
-    finally:
-        cursor.close()
     if getattr(connection, "in_transaction", True) is False:
         raise RuntimeError("the connection is in autocommit mode; BEGIN a transaction before calling check_fence")
 
 
-def _apply_param_style(statement: str, names: Mapping[str, object], style: ParamStyle) -> str:
-    if style == "pyformat":
-        for name in names:
-            statement = statement.replace(f":{name}", f"%({name})s")
-    return statement
+def _apply_param_style(statement: str, style: ParamStyle) -> str:
+    return re.sub(r":(\w+)", r"%(\1)s", statement) if style == "pyformat" else statement

@@ -82,15 +82,14 @@ def read_settings(path: Path, overrides: Mapping[str, object] = MappingProxyType
 
 
 def parse_settings(values: object) -> StandbySettings:
-    """Validate a mapping of settings and fill in those that are missing or None, or raise `StandbySettingsError`."""
+    """Validate a mapping of settings and fill in defaults, or raise `StandbySettingsError`."""
     if not isinstance(values, Mapping):
         raise StandbySettingsError("expected a mapping of settings, such as `group_id: billing`")
     converter = SettingsConverter("docs/guide/standby.md")
-    given = {name: value for name, value in values.items() if value is not None}
-    settings = converter.convert_struct(StandbySettings, given, "")
+    settings = converter.convert_struct(StandbySettings, dict(values), "")
     if converter.problems or not isinstance(settings, StandbySettings):
         raise StandbySettingsError(" ".join(f"{key}: {text}. Fix: {fix}." for key, text, fix in converter.problems))
-    if "heartbeat_frequency" not in given:
+    if values.get("heartbeat_frequency") is None:
         heartbeat_s = min(HEARTBEAT_S, settings.liveness_check_interval * HEARTBEAT_FRACTION)
         settings = structs.replace(settings, heartbeat_frequency=heartbeat_s)
     try:

@@ -16,11 +16,11 @@ from quorate.api import cluster as cluster_api
 from quorate.api import credentials as credentials_api
 from quorate.api.endpoint import Endpoint
 from quorate.api.locks import MAX_QUEUE_WAIT_S
-from quorate.client.protocol.messages import ClientRequest
+from quorate.client.protocol.messages import ClientRequest, ResponseStream
 from quorate.client.protocol.settings import ConnectionSettings
 from quorate.client.sessions.session import KeepaliveSession
 from quorate.client.transport.asyncio_backend import AsyncioBackend
-from quorate.client.transport.backend import BackgroundTask, ResponseStream
+from quorate.client.transport.backend import BackgroundTask
 from quorate.client.transport.discovery import EndpointDiscovery
 from quorate.client.transport.http import STREAM_READ_TIMEOUT_S
 from quorate.connections import UnreachableError

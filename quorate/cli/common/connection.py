@@ -148,7 +148,7 @@ class CliConnection:
         if file := options.get("cluster"):
             from_file, is_explicit = read_cluster_options(file), "cluster" in self._from_command_line
             options = options | from_file | (self._from_command_line if is_explicit else options)
-        arguments = {argument: options.get(name) for name, argument in _ARGUMENTS.items()}
+        arguments: Any = {argument: options.get(name) for name, argument in _ARGUMENTS.items()}
         if shard is not None:
             arguments["shard"] = shard
         if only:

@@ -37,8 +37,8 @@ def _parse_time_or_seconds(given: str) -> float | str:
     return float(given) if given.replace(".", "", 1).isdecimal() else given
 
 
-def _parse_weights(ctx: click.Context, param: click.Parameter, given: tuple[str, ...]) -> dict[str, int]:
-    return {name: click.INT.convert(weight, param, ctx) for name, weight in parse_pairs(ctx, param, given).items()}
+def _parse_weights(ctx: click.Context, param: click.Parameter, given: tuple[str, ...]) -> dict[str, Any]:
+    return {name: click.INT(weight, param, ctx) for name, weight in parse_pairs(ctx, param, given).items()}
 
 
 def _parse_constraints(_ctx: click.Context, _param: click.Parameter, given: tuple[str, ...]) -> dict[str, Any]:

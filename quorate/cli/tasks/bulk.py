@@ -32,7 +32,7 @@ def bulk() -> None:
     """
 
 
-def _execute(connection: CliConnection, action: BulkAction, options: dict[str, Any], *arguments: object) -> None:
+def _execute(connection: CliConnection, action: BulkAction, options: dict[str, Any], *arguments: Any) -> None:
     """Count the matching tasks, and apply the action to them once the user has confirmed it."""
     dry_run, yes = options.pop("dry_run"), options.pop("yes")
     renamed = {"state_reason": "reason", "everything": "all"}

@@ -91,7 +91,7 @@ def logs(connection: CliConnection, task: str, follow: bool, attempt: int | None
     for part in client.logs(task, attempt=attempt, follow=follow, consistency=consistency):
         if connection.output.is_json:
             fields = {"attempt": part.attempt, "peer": part.peer, "status": part.status}
-            for record in map(to_dict, part.lines or [{"detail": part.detail}]):
+            for record in list(map(to_dict, part.lines)) or [{"detail": part.detail}]:
                 connection.output.line(fields | record)
             continue
         if not shown and attempt is None and part.attempt > 1 and not client.task(task).info(consistency).workflow:

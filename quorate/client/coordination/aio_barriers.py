@@ -10,8 +10,7 @@ import contextlib
 from collections.abc import Mapping
 from functools import partial
 from http import HTTPStatus
-from types import TracebackType
-from typing import Any, Literal
+from typing import Any, Literal, NamedTuple
 
 from quorate.api import barriers as barriers_api
 from quorate.api.barriers import BarrierInfo, BarrierReleaseRequest, GenerationInfo
@@ -19,7 +18,6 @@ from quorate.api.endpoint import Endpoint
 from quorate.client.core import AsyncResource, ClientCore
 from quorate.client.protocol.messages import ClientResponse, build_request
 from quorate.client.sessions.session import SessionResource
-from quorate.client.sessions.specs import BarrierSpec
 from quorate.client.transport.http import LONG_POLL_S
 from quorate.conversion.durations import Duration, to_seconds
 from quorate.errors import LeaseLostError, NotFoundError, QuorateError, RequestRejectedError
@@ -29,6 +27,15 @@ MIN_POLL_S = 0.5
 
 The client keeps polling because only the cluster can declare that the barrier has timed out.
 """
+
+
+class BarrierSpec(NamedTuple):
+    """The parameters of a barrier. `options` holds further fields of the request."""
+
+    name: str
+    namespace: str
+    ttl_s: float
+    options: Mapping[str, Any]
 
 
 class AsyncBarrier(AsyncResource):
@@ -80,24 +87,21 @@ class AsyncBarrier(AsyncResource):
         Raises:
             ConflictError: The barrier timed out (`kind` is "timed_out") or lost a party (`kind` is "broken").
         """
-        return await self._poll(
-            barriers_api.LEAVE, {"party": self._party_name()}, self._backend.new_key(), to_seconds(timeout)
-        )
+        body = {"party": self._party_name()}
+        return await self._poll(barriers_api.LEAVE, body, self._backend.new_key(), to_seconds(timeout))
 
     async def __aenter__(self) -> GenerationInfo:
         party = self._party_name()
         generation, self._entered[party] = await self._arrive(None)
         return generation
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
         party = self._party_name()
         participation = self._entered.pop(party, None)
         if participation is None or participation.session.is_inherited:
             return  # the parent of this process entered the barrier, and must also leave it
         try:
-            if error is None:
+            if kind is None:
                 await self.leave()
             else:
                 await self._backend.shield(self._abandon(party))
@@ -159,13 +163,9 @@ class AsyncBarrier(AsyncResource):
         body = BarrierReleaseRequest(outcome=outcome, reason=reason)
         await self._transport.call(barriers_api.RELEASE, self._spec.name, body=body, query=self._query)
 
-    async def _post(
-        self, endpoint: Endpoint[GenerationInfo], body: Mapping[str, Any], key: str, wait_s: float
-    ) -> ClientResponse:
-        headers = {"Prefer": f"wait={wait_s:.3f}"}
-        request = build_request(
-            endpoint, self._spec.name, body=body, query=self._query, headers=headers, key=key, wait_s=wait_s
-        )
+    async def _post(self, endpoint: Endpoint[Any], body: Mapping[str, Any], key: str, wait_s: float) -> ClientResponse:
+        headers = {"Prefer": f"wait={wait_s:.3f}", "Idempotency-Key": key}
+        request = build_request(endpoint, self._spec.name, body=body, query=self._query, headers=headers, wait_s=wait_s)
         return await self._transport.send(request)
 
     def __repr__(self) -> str:

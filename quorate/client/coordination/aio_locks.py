@@ -3,10 +3,7 @@
 A lock is owned by the asyncio task that acquired it.
 """
 
-import asyncio
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, nullcontext, suppress
-from types import TracebackType
+from collections.abc import Callable
 from typing import Any, Generic, TypeVar, cast
 
 from quorate.api import locks as locks_api
@@ -18,7 +15,6 @@ from quorate.client.sessions.acquisition import Acquisition, acquire
 from quorate.client.sessions.specs import LockSpec
 from quorate.client.transport.streams import AsyncStream
 from quorate.conversion.durations import Duration, to_seconds
-from quorate.errors import LeaseLostError
 
 T = TypeVar("T")
 G = TypeVar("G", bound=AsyncGrant)
@@ -50,12 +46,28 @@ class AsyncLock(AsyncResource, Generic[G]):
         return await acquire(self._core.sessions, self._spec, self._owner or self._core.owner(), wait_s)
 
     async def info(self) -> PrimitiveInfo:
-        """Return the current holders and waiters. See `Lock.info`."""
-        spec = self._spec
-        return await self._transport.call(locks_api.GET, spec.names[0], query=spec.query)
+        """Return the current holders and waiters.
+
+        If this object covers several lock names, the result describes the name that sorts first.
+        """
+        return await self._transport.call(locks_api.GET, self._spec.names[0], query=self._spec.query)
 
     async def force_release(self, reason: str = "", *, fence: int | None = None, immediate: bool = False) -> list[int]:
-        """The async form of `Lock.force_release`."""
+        """Take the lock away from its current holders. This requires the `operate` permission.
+
+        The next waiter acquires the lock when the holder has released it or its lease has ended.
+
+        Args:
+            reason: Explanation to record for operators.
+            fence: Evict only the holder with this fencing token.
+            immediate: Admit the next waiter at once, although the holder may still be working.
+
+        Returns:
+            The fencing tokens of the evicted holders.
+
+        Raises:
+            ConflictError: There is no matching holder.
+        """
         spec, body = self._spec, ForceReleaseRequest(fence=fence, reason=reason, immediate=immediate)
         revoked = await self._transport.call(locks_api.FORCE_RELEASE, spec.names[0], body=body, query=spec.query)
         return revoked.fences
@@ -63,24 +75,19 @@ class AsyncLock(AsyncResource, Generic[G]):
     async def __aenter__(self) -> G:
         return self._enter(await self.acquire())
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
-        with self._leave(error) as grant:
-            await asyncio.shield(grant.release())  # Complete the release even if this task is cancelled.
+    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        await self._leave().__aexit__(kind)
 
     def _enter(self, grant: T) -> T:
         self._entered.setdefault(self._core.owner(), []).append(grant)
         return grant
 
-    @contextmanager
-    def _leave(self, error: BaseException | None) -> Iterator[Any]:
-        """Yield the grant to release. The error of the `with` block takes precedence over the loss of the lock."""
+    def _leave(self) -> Any:
+        """Return the grant of the caller's innermost `with` block."""
         *outer, grant = self._entered.pop(self._core.owner())
         if outer:
             self._entered[self._core.owner()] = outer
-        with nullcontext() if error is None else suppress(LeaseLostError):
-            yield grant
+        return grant
 
     def __repr__(self) -> str:
         return f"<{self._spec}>"
@@ -103,7 +110,12 @@ class AsyncElection(AsyncLock[AsyncLeadership]):
         return next(iter((await self.info()).holders), None)
 
     def observe(self) -> AsyncStream[HolderInfo | None]:
-        """Watch the election. See `Election.observe`."""
+        """Watch the election.
+
+        Returns:
+            An endless iterator that yields the current leader, and then each change of the leader or its value. None
+            means that there is no leader.
+        """
         return AsyncStream(watch_holders(self._transport, self._spec, lambda holders: next(iter(holders), None)))
 
 
@@ -121,5 +133,10 @@ class AsyncMembership(AsyncLock[AsyncLeadership]):
         return tuple((await self.info()).holders)
 
     def observe(self) -> AsyncStream[Holders]:
-        """Watch the group. See `Membership.observe`."""
+        """Watch the group.
+
+        Returns:
+            An endless iterator that yields the current members, and then the members after each join, departure or
+            change of a published value.
+        """
         return AsyncStream(watch_holders(self._transport, self._spec, lambda holders: holders))

@@ -7,22 +7,17 @@ from collections.abc import Sequence
 from typing import Any, Generic, TypeVar, cast
 
 from quorate.api.barriers import MINUTE_S
-from quorate.client.coordination.aio_barriers import AsyncBarrier
+from quorate.client.coordination.aio_barriers import AsyncBarrier, BarrierSpec
 from quorate.client.coordination.aio_locks import AsyncElection, AsyncLock, AsyncMembership
 from quorate.client.coordination.votes import AsyncVoteHandle
 from quorate.client.core import AsyncResource, ClientCore
 from quorate.client.protocol.filters import DEFAULT_NAMESPACE
-from quorate.client.sessions.specs import (
-    TTL_S,
-    BarrierSpec,
-    LockSpec,
-    election_spec,
-    lock_spec,
-    membership_spec,
-    sort_names,
-)
+from quorate.client.sessions.specs import lock_spec
 from quorate.conversion.durations import Duration, to_seconds
 from quorate.scheduling.model.limits import BarrierStyle, OnDeath
+
+TTL_S = 10.0
+MAX_PRIORITY = 100
 
 LockT = TypeVar("LockT")
 ElectionT = TypeVar("ElectionT")
@@ -68,7 +63,7 @@ class CoordinationFactories(Generic[LockT, ElectionT, BarrierT, MembershipT, Vot
         Raises:
             ValueError: No name was given, or a name is empty.
         """
-        spec = lock_spec(names, namespace, to_seconds(ttl), shared, priority, to_seconds(delay))
+        spec = lock_spec("lock", names, namespace, ttl, shared=shared, priority=priority, delay=to_seconds(delay))
         return cast(LockT, self._adapt(AsyncLock(self._core, spec, to_seconds(wait))))
 
     def semaphore(
@@ -96,8 +91,7 @@ class CoordinationFactories(Generic[LockT, ElectionT, BarrierT, MembershipT, Vot
         Returns:
             A lock object that acquires and releases the permits.
         """
-        options = {"limit": limit, "permits": permits, "priority": priority}
-        spec = LockSpec("semaphore", sort_names([name]), namespace, to_seconds(ttl), options)
+        spec = lock_spec("semaphore", [name], namespace, ttl, limit=limit, permits=permits, priority=priority)
         return cast(LockT, self._adapt(AsyncLock(self._core, spec, to_seconds(wait))))
 
     def election(  # noqa: PLR0913  # optional keyword arguments
@@ -131,7 +125,9 @@ class CoordinationFactories(Generic[LockT, ElectionT, BarrierT, MembershipT, Vot
         Returns:
             An object for campaigning in the election or observing it.
         """
-        spec = election_spec(name, value, namespace, to_seconds(ttl), priority, region, prefer)
+        if region in prefer:
+            priority = min(MAX_PRIORITY, priority + len(prefer) - prefer.index(region))
+        spec = lock_spec("election", [name], namespace, ttl, value=value, priority=priority)
         spec = spec._replace(renew_interval_s=to_seconds(heartbeat))
         return cast(ElectionT, self._adapt(AsyncElection(self._core, spec, to_seconds(wait))))
 
@@ -160,8 +156,7 @@ class CoordinationFactories(Generic[LockT, ElectionT, BarrierT, MembershipT, Vot
         Returns:
             A lock object that acquires the token and passes it on.
         """
-        options = {"priority": priority, "hold": to_seconds(hold)}
-        spec = LockSpec("ring", sort_names([name]), namespace, to_seconds(ttl), options)
+        spec = lock_spec("ring", [name], namespace, ttl, priority=priority, hold=to_seconds(hold))
         return cast(LockT, self._adapt(AsyncLock(self._core, spec, to_seconds(wait))))
 
     def barrier(
@@ -221,7 +216,7 @@ class CoordinationFactories(Generic[LockT, ElectionT, BarrierT, MembershipT, Vot
         Returns:
             An object for joining the group or observing it.
         """
-        spec = membership_spec(name, value, namespace, to_seconds(ttl))
+        spec = lock_spec("membership", [name], namespace, ttl, value=value)
         return cast(MembershipT, self._adapt(AsyncMembership(self._core, spec, 0, member)))
 
     def vote(self, name: str, *, namespace: str = DEFAULT_NAMESPACE) -> VoteT:

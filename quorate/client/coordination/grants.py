@@ -6,13 +6,12 @@ the process was frozen.
 A grant belongs to the process that acquired it. In a forked child it is `lost`, and releasing it has no effect.
 """
 
+import asyncio
 from collections.abc import Mapping
-from typing import Any
-
-import msgspec
+from contextlib import nullcontext, suppress
+from typing import Any, Self
 
 from quorate.api import locks as locks_api
-from quorate.api.locks import ProclaimRequest
 from quorate.client.runner import BlockingRunner
 from quorate.client.sessions.acquisition import Acquisition
 from quorate.errors import LeaseLostError
@@ -64,7 +63,7 @@ class GrantBase:
 
 
 class AsyncGrant(GrantBase):
-    """A held lock. It lasts until it is released or the client's session ends."""
+    """A held lock. It lasts until it is released, its `with` block ends or the client's session ends."""
 
     async def release(self) -> None:
         """Release the lock. Further calls do nothing.
@@ -72,8 +71,18 @@ class AsyncGrant(GrantBase):
         Raises:
             LeaseLostError: The lock was lost earlier, so another process may have held it in the meantime.
         """
-        if not self._acquisition.was_released and not await self._acquisition.release():
+        if self._acquisition.was_released or self._acquisition.session.is_inherited:
+            return
+        await self._acquisition.release()
+        if self._acquisition.was_lost:
             raise LeaseLostError(f"{self!r} was lost before it was released; another process may have acquired it")
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        with suppress(LeaseLostError) if kind else nullcontext():  # The block's own error takes precedence.
+            await asyncio.shield(self.release())  # Complete the release even if this task is cancelled.
 
 
 class AsyncLeadership(AsyncGrant):
@@ -91,17 +100,12 @@ class AsyncLeadership(AsyncGrant):
         session, spec = self._acquisition.session, self._acquisition.spec
         if session.is_inherited:
             raise LeaseLostError(f"{self!r} belongs to the parent of this process; acquire it again after a fork")
-        body = ProclaimRequest(
-            session=session.id,
-            owner=self._acquisition.owner,
-            fence=self.fence,
-            value=msgspec.Raw(msgspec.json.encode(value)),
-        )
+        body = {"session": session.id, "owner": self._acquisition.owner, "fence": self.fence, "value": value}
         await session.transport.call(locks_api.PROCLAIM, spec.names[0], body=body, query=spec.query)
 
 
 class Grant(GrantBase):
-    """A held lock. It lasts until it is released or the client's session ends."""
+    """A held lock. It lasts until it is released, its `with` block ends or the client's session ends."""
 
     def __init__(self, acquisition: Acquisition, runner: BlockingRunner) -> None:
         super().__init__(acquisition)
@@ -115,6 +119,13 @@ class Grant(GrantBase):
         """
         if not self._acquisition.session.is_inherited:  # the child may already have closed its client
             self._runner.run(lambda _: AsyncGrant(self._acquisition).release())
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        with suppress(LeaseLostError) if kind else nullcontext():  # The block's own error takes precedence.
+            self.release()
 
 
 class Leadership(Grant):

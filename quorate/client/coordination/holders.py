@@ -2,7 +2,7 @@
 
 import contextlib
 from collections.abc import AsyncGenerator, Callable, Sequence
-from typing import TypeVar
+from typing import Any, TypeVar
 
 import msgspec
 
@@ -73,14 +73,6 @@ def _apply_event(event: LockEventInfo, holders: Holders) -> Holders:
     others = [holder for holder in holders if holder.fence != event.fence]
     if event.kind not in ("granted", "proclaimed"):
         return tuple(others)
-    updated = HolderInfo(
-        event.session,
-        event.owner,
-        event.fence,
-        permits=None,
-        priority=0,
-        since=event.at,
-        principal="",
-        value=event.data,
-    )
+    unknown: dict[str, Any] = {"permits": None, "priority": 0, "principal": ""}
+    updated = HolderInfo(event.session, event.owner, event.fence, since=event.at, value=event.data, **unknown)
     return tuple(sorted([*others, updated], key=lambda holder: holder.fence or 0))

@@ -101,9 +101,8 @@ class AsyncVoteHandle(AsyncResource):
             if vote.state != "open":
                 return vote
             if not wait_s:
-                raise TimeoutError(
-                    f"vote {self._name!r} is still open: {len(vote.ballots)} of {len(vote.voters)} voters have voted"
-                )
+                count = f"{len(vote.ballots)} of {len(vote.voters)}"
+                raise TimeoutError(f"vote {self._name!r} is still open: {count} voters have voted")
 
     async def info(self) -> VoteInfo:
         """Return the current state of the vote."""

@@ -7,14 +7,17 @@ Invariants:
   attempts were rejected.
 - The peers of a request's shard are tried before the peers of other shards, which would forward the request.
 - A proxy's 5xx response counts as an unanswered attempt, because the proxy may have forwarded the request.
+- The leader comes first if it is known, and otherwise the peer that responded last. A peer that fails moves to the end.
+- Configured endpoints are never removed. Discovered endpoints are removed when they leave the cluster.
 """
 
 import random
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, field
 from typing import NamedTuple
+from urllib.parse import urlsplit
 
 from quorate.api.endpoint import RetrySafety
-from quorate.client.protocol.endpoints import EndpointPool
 from quorate.client.protocol.messages import ClientRequest, ClientResponse
 from quorate.client.protocol.settings import CONFIGURATION_ADVICE, DEFAULT_ENDPOINTS
 from quorate.errors import ConnectError, InvalidResponseError, OutcomeUnknownError, QuorateError
@@ -45,6 +48,65 @@ TRANSIENT_STATUSES = frozenset({408, 429, 503})
 UNKNOWN_STATUSES = frozenset({500, 504})
 
 
+MAX_DISCOVERED = 16
+"""The maximum number of discovered peer addresses that a client keeps for failover."""
+
+
+class EndpointPool:
+    """The ordered endpoints shared by all requests of a client."""
+
+    def __init__(self, configured: tuple[str, ...]) -> None:
+        self._configured = configured
+        self._discovered: tuple[str, ...] = ()
+        self.order = configured
+        """All endpoints, in the order in which to try them."""
+        self._preferred = ""
+        self.direct: tuple[str, ...] = ()
+        """If the pool is for one shard, the endpoints that belong to it. The others have to forward its requests."""
+        self.discovery_enabled = len(configured) > 1 and not any(urlsplit(url).path for url in configured)
+        """Whether to discover other members. One endpoint means only that peer, and a path prefix means a proxy."""
+
+    @property
+    def endpoints(self) -> tuple[str, ...]:
+        """The configured endpoints, followed by the discovered ones."""
+        return self._configured + self._discovered
+
+    def mark_healthy(self, endpoint: str) -> None:
+        if self.order[0] not in (endpoint, self._preferred) and endpoint in self.order:
+            self.order = (endpoint, *(other for other in self.order if other != endpoint))
+
+    def prefer(self, endpoint: str) -> None:
+        """Try an endpoint first until it fails, even if other endpoints still answer earlier requests."""
+        self._preferred = endpoint
+        self.mark_healthy(endpoint)
+
+    def mark_failed(self, endpoint: str) -> None:
+        if endpoint == self._preferred:
+            self._preferred = ""
+        if endpoint in self.order:
+            self.order = (*(other for other in self.order if other != endpoint), endpoint)
+
+    def set_direct(self, endpoints: Iterable[str]) -> None:
+        """Set the endpoints of the pool's shard. With none, the discovered ones are kept, because they may return."""
+        self.direct = tuple(dict.fromkeys(endpoints))[:MAX_DISCOVERED]
+        if self.direct:
+            self.update_members(self.direct)
+
+    def update_members(self, members: Iterable[str]) -> None:
+        """Replace the discovered endpoints with the addresses of the current cluster members.
+
+        The client continues to try its current peer first. Addresses that the user configured are never dropped, but
+        are tried last if they do not belong to a member.
+        """
+        members = tuple(members)[:MAX_DISCOVERED]
+        self._discovered = tuple(member for member in members if member not in self._configured)
+        known = [endpoint for endpoint in self.order if endpoint in self._configured or endpoint in self._discovered]
+        new = [member for member in self._discovered if member not in known]
+        first, others = known[:1], known[1:]
+        gone = [endpoint for endpoint in others if endpoint not in members]
+        self.order = (*first, *(endpoint for endpoint in others if endpoint in members), *new, *gone)
+
+
 class RequestAttempt(NamedTuple):
     """An instruction to wait for `pause_s`, then send the request to `endpoint` with a timeout of `timeout_s`."""
 
@@ -53,68 +115,58 @@ class RequestAttempt(NamedTuple):
     timeout_s: float
 
 
+@dataclass
 class Failover:
     """The retry state of one request. The caller supplies all times, in monotonic seconds.
 
-    Args:
+    Attributes:
         request: The request to send.
-        pool: The peers to try.
+        pool: The peers to try. The caller replaces it when the shard map changes.
         deadline: Time at which to give up. Time spent in long polls extends it.
         connect_by: Earlier deadline that applies if all peers were tried and none was reachable.
         jitter: Returns a random number from 0 to 1, which varies the pauses between attempts.
     """
 
-    def __init__(
-        self,
-        request: ClientRequest,
-        pool: EndpointPool,
-        deadline: float,
-        connect_by: float,
-        jitter: Callable[[], float] = random.random,
-    ) -> None:
-        self._jitter = jitter
-        self._request = request
-        self.pool = pool
-        """The peers to try. The caller replaces it when the shard map changes."""
-        self._direct_until: float | None = None
-        self._deadline = deadline
-        self._connect_by = connect_by
-        self._sent_at = 0.0
-        self._retry_at: dict[str, float] = {}
-        self._failures: dict[str, int] = {}
-        self._reached = False
-        self.in_doubt = ""
-        """The reason why an attempt may have taken effect without a response, if there is one."""
-        self._last_error: QuorateError | None = None
+    request: ClientRequest
+    pool: EndpointPool
+    deadline: float
+    connect_by: float
+    jitter: Callable[[], float] = random.random
+    in_doubt = ""
+    """The reason why an attempt may have taken effect without a response, if there is one."""
+
+    _direct_until: float | None = None
+    _sent_at = 0.0
+    _retry_at: dict[str, float] = field(default_factory=dict)
+    _failures: dict[str, int] = field(default_factory=dict)
+    _reached = False
+    _last_error: QuorateError | None = None
 
     def next_attempt(self, now: float) -> RequestAttempt:
         """Return which peer to try next and when, or raise an error if there is no time left to retry."""
-        order = self._candidates(now) if self.pool.direct else self.pool.order()
+        order = self._candidates(now) if self.pool.direct else self.pool.order
         # A powered-off host consumes a full connection timeout, so try every peer before applying `connect_by`.
-        keep_trying = self._reached or any(peer not in self._failures for peer in order)
-        until = self._deadline if keep_trying else min(self._deadline, self._connect_by)
+        keep_trying = self._reached or not self._failures.keys() >= set(order)
+        until = self.deadline if keep_trying else min(self.deadline, self.connect_by)
         retry_at = self._retry_at
-        endpoint = next((peer for peer in order if retry_at.get(peer, 0.0) <= now), None)
-        pause_s = 0.0
-        if endpoint is None:
-            endpoint = min(order, key=retry_at.__getitem__)
-            pause_s = retry_at[endpoint] - now
+        endpoint = min(order, key=lambda peer: max(now, retry_at.get(peer, now))) if retry_at else order[0]
+        pause_s = max(0.0, retry_at.get(endpoint, now) - now)
         min_s = MIN_ATTEMPT_S if self._sent_at else 0.0
         if now + pause_s + min_s >= until:
             raise self._final_error()
         self._sent_at = now + pause_s
         # Double the timeout after each failure, because the whole cluster may be slow.
         doubled = min(self._failures.get(endpoint, 0), 16)
-        timeout_s = min(PEER_TIMEOUT_S, (self._request.peer_timeout_s or PEER_TIMEOUT_S) * 2**doubled)
-        size_bytes = max(0, len(self._request.body) - self._request.transfer_bytes)
+        timeout_s = min(PEER_TIMEOUT_S, (self.request.peer_timeout_s or PEER_TIMEOUT_S) * 2**doubled)
+        size_bytes = max(0, len(self.request.body) - self.request.transfer_bytes)
         timeout_s += size_bytes / MIN_UPLOAD_BYTES_PER_S
         if size_bytes > MIN_BATCH_BYTES_PER_S:
             timeout_s += min(MAX_BATCH_S, size_bytes / MIN_BATCH_BYTES_PER_S)
-        timeout_s = min(timeout_s, self._deadline - self._sent_at)
-        return RequestAttempt(endpoint, pause_s, timeout_s + self._request.wait_s)
+        timeout_s = min(timeout_s, self.deadline - self._sent_at)
+        return RequestAttempt(endpoint, pause_s, timeout_s + self.request.wait_s)
 
     def _candidates(self, now: float) -> Sequence[str]:
-        order = self.pool.order()
+        order = self.pool.order
         direct = [peer for peer in order if peer in self.pool.direct]
         if self._direct_until is None or now >= self._direct_until:
             direct = [peer for peer in direct if peer not in self._failures]
@@ -123,22 +175,20 @@ class Failover:
     def on_progress(self, duration_s: float) -> None:
         """Record time spent on a transfer, which extends the deadline unless the transfer keeps failing."""
         if sum(self._failures.values()) < MAX_FAILED_TRANSFERS:
-            self._deadline += duration_s
+            self.deadline += duration_s
 
     def on_unreachable(self, endpoint: str, reason: str, now: float) -> None:
         """Record a failure to connect. The request was definitely not sent."""
         if self._last_error is None or isinstance(self._last_error, ConnectError):
-            advice = CONFIGURATION_ADVICE if tuple(self.pool.endpoints) == DEFAULT_ENDPOINTS else ""
-            self._last_error = ConnectError(
-                f"cannot connect to {', '.join(self.pool.endpoints)} ({endpoint}: {reason}){advice}"
-            )
+            advice = CONFIGURATION_ADVICE if (known := self.pool.endpoints) == DEFAULT_ENDPOINTS else ""
+            self._last_error = ConnectError(f"cannot connect to {', '.join(known)} ({endpoint}: {reason}){advice}")
         self._back_off(endpoint, now, 0.0)
 
     def on_no_response(self, endpoint: str, reason: str, now: float) -> None:
         """Record that the request was sent, but the connection broke or timed out."""
         self._reached = True
-        self._deadline += max(0.0, min(now - self._sent_at, self._request.wait_s))
-        if self._request.retry is not RetrySafety.READ_ONLY:
+        self.deadline += max(0.0, min(now - self._sent_at, self.request.wait_s))
+        if self.request.retry is not RetrySafety.READ_ONLY:
             self.in_doubt = f"{endpoint}: {reason}"
         # Do not overwrite another peer's error response, which is more informative than a timeout.
         elif self._last_error is None or isinstance(self._last_error, ConnectError):
@@ -169,7 +219,7 @@ class Failover:
             self.pool.mark_failed(endpoint)
             raise self._proxy_error(endpoint, response)
         self.pool.mark_healthy(endpoint)
-        if response.status in {409, 412} and self.in_doubt and self._request.retry is RetrySafety.NOT_IDEMPOTENT:
+        if response.status in {409, 412} and self.in_doubt and self.request.retry is RetrySafety.NOT_IDEMPOTENT:
             raise self._rejected_retry_error(response)
         raise response.to_error()
 
@@ -191,10 +241,10 @@ class Failover:
         """Return the error for a response below 500 that no peer has sent."""
         if response.status < 400:
             message = (
-                f"invalid response to {self._request.method} {self._request.path}: {endpoint} sent a redirect or a web "
+                f"invalid response to {self.request.method} {self.request.path}: {endpoint} sent a redirect or a web "
                 f"page (HTTP {response.status}); check that the endpoint leads to a Quorate peer"
             )
-            is_read = self._request.retry is RetrySafety.READ_ONLY
+            is_read = self.request.retry is RetrySafety.READ_ONLY
             return InvalidResponseError(message) if is_read else OutcomeUnknownError(message)
         if self.in_doubt:  # unlike a peer, a proxy does not know whether the earlier attempt was applied
             return self._rejected_retry_error(response)
@@ -204,7 +254,7 @@ class Failover:
         self.pool.mark_failed(endpoint)
         failures = self._failures[endpoint] = self._failures.get(endpoint, 0) + 1
         pause_s = min(MAX_BACKOFF_S, INITIAL_BACKOFF_S * 2 ** min(failures - 1, 16))
-        jitter = self._jitter()
+        jitter = self.jitter()
         # Clients that were rejected together must not all return at the same moment.
         retry_after_s += jitter * min(retry_after_s / 2, MAX_BACKOFF_S)
         self._retry_at[endpoint] = now + max(retry_after_s, pause_s * (1 + jitter) / 2)

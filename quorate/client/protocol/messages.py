@@ -3,7 +3,7 @@
 import math
 import re
 from collections.abc import Mapping
-from typing import Any, NamedTuple, TypedDict, Unpack
+from typing import Any, NamedTuple, Protocol, TypedDict, Unpack
 from urllib.parse import quote, urlencode
 
 import msgspec
@@ -93,19 +93,15 @@ def build_request(
 ) -> ClientRequest:
     """Build a request for an endpoint, with `parameter` in place of the placeholder in its path."""
     body = options.pop("body", b"{}" if endpoint.requests else b"")
-    if "key" in options:
-        options["headers"] = {**options.get("headers", {}), "Idempotency-Key": options.pop("key")}
-    query = {name: str(value) for name, value in options.pop("query", {}).items() if value is not None}
-    encoded = body if isinstance(body, bytes) else msgspec.json.encode(body)
     fields: dict[str, Any] = {"retry": endpoint.retry, **options}
-    if "transfer_bytes" not in fields:
-        fields["transfer_bytes"] = measure_transfer(encoded)
-    return ClientRequest(endpoint.method, endpoint.format_path(parameter), query=query, body=encoded, **fields)
-
-
-def measure_transfer(body: bytes) -> int:
-    """Return the size of the large values that a peer must decode before it can respond to a JSON body."""
-    return value_size(body) if len(body) > MAX_BODY_BYTES or DOCUMENT_TAG in body else 0
+    fields["body"] = encoded = body if isinstance(body, bytes) else msgspec.json.encode(body)
+    if "key" in fields:
+        fields["headers"] = {**options.get("headers", {}), "Idempotency-Key": fields.pop("key")}
+    if "query" in fields:
+        fields["query"] = {name: str(value) for name, value in options["query"].items() if value is not None}
+    if "transfer_bytes" not in fields and (len(encoded) > MAX_BODY_BYTES or DOCUMENT_TAG in encoded):
+        fields["transfer_bytes"] = value_size(encoded)  # The peer must decode the large values before it can respond.
+    return ClientRequest(endpoint.method, endpoint.format_path(parameter), **fields)
 
 
 def namespace_of(request: Mapping[str, Any]) -> str:
@@ -118,6 +114,23 @@ def format_seconds(seconds: float) -> str | None:
     return f"{seconds:g}" if seconds else None
 
 
+class ResponseStream(Protocol):
+    """An HTTP response whose headers have arrived and whose body has not been read."""
+
+    @property
+    def status(self) -> int: ...
+
+    @property
+    def headers(self) -> Mapping[str, str]: ...
+
+    async def read(self) -> bytes:
+        """Return the next part of the body, or b"" at its end. Raise `OSError` if the connection breaks."""
+        ...
+
+    def close(self) -> None:
+        """Release the connection, which is reused only if the body was read completely."""
+
+
 class ClientResponse(NamedTuple):
     """An HTTP response with an undecoded body."""
 
@@ -127,6 +140,8 @@ class ClientResponse(NamedTuple):
     endpoint: str = ""
     follows_unanswered: bool = False
     """Whether an earlier attempt of the request may have taken effect."""
+    stream: ResponseStream | None = None
+    """The unread body, if the caller asked for a streamed response."""
 
     @property
     def is_success(self) -> bool:

@@ -8,7 +8,9 @@ import os
 import re
 import ssl
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
+from typing import Any
 from urllib.parse import quote, urlsplit
 
 DEFAULT_ENDPOINTS = ("http://127.0.0.1:8101", "http://127.0.0.1:8102", "http://127.0.0.1:8103")
@@ -40,9 +42,7 @@ class ConnectionSettings:
         if not self.shard.isascii() or not self.shard.isprintable():
             raise ValueError(f"shard: got {self.shard!r:.100}, expected the name of a shard in the cluster file")
         if bool(self.cert) != bool(self.key):
-            raise ValueError(
-                "cert and key: only one was given; pass both the client certificate and its private key, or neither"
-            )
+            raise ValueError("cert and key: only one was given; pass both the certificate and its key, or neither")
 
     def learned_address_risk(self, url: str) -> str:
         """Return why the client must not contact an address that a peer announced, or "" if it may.
@@ -75,32 +75,19 @@ class ConnectionSettings:
 
 
 def resolve_settings(
-    endpoints: str | Iterable[str] | None = None,
-    *,
-    token: str | None = None,
-    ca: str | None = None,
-    cert: str | None = None,
-    key: str | None = None,
-    insecure_discovery: bool | None = None,
-    shard: str | None = None,
-    environment: Mapping[str, str] = os.environ,
+    endpoints: str | Iterable[str] | None = None, *, environment: Mapping[str, str] = os.environ, **given: Any
 ) -> ConnectionSettings:
-    """Validate the arguments, taking omitted ones from the `QUORATE_*` environment variables."""
-    ca = environment.get("QUORATE_CA", "") if ca is None else ca
+    """Validate the fields of `ConnectionSettings`, taking those that are missing or None from `QUORATE_*` variables."""
+    options = {name: value for name, value in given.items() if value is not None}
+    for name in ("token", "ca", "cert", "key", "shard"):
+        options.setdefault(name, environment.get(f"QUORATE_{name.upper()}", ""))
+    if "insecure_discovery" not in options:
+        options["insecure_discovery"] = _read_flag(environment, "QUORATE_INSECURE_DISCOVERY")
     if endpoints is None:
         endpoints = environment.get("QUORATE_ENDPOINTS") or DEFAULT_ENDPOINTS
-    addresses = endpoints.split(",") if isinstance(endpoints, str) else endpoints
-    scheme = "https" if ca else "http"
-    urls = dict.fromkeys(parse_endpoint(name.strip(), scheme) for name in addresses if name.strip())
-    return ConnectionSettings(
-        tuple(urls),
-        environment.get("QUORATE_TOKEN", "") if token is None else token,
-        ca,
-        environment.get("QUORATE_CERT", "") if cert is None else cert,
-        environment.get("QUORATE_KEY", "") if key is None else key,
-        _read_flag(environment, "QUORATE_INSECURE_DISCOVERY") if insecure_discovery is None else insecure_discovery,
-        environment.get("QUORATE_SHARD", "") if shard is None else shard,
-    )
+    names = map(str.strip, endpoints.split(",") if isinstance(endpoints, str) else endpoints)
+    urls = dict.fromkeys(parse_endpoint(name, "https" if options["ca"] else "http") for name in names if name)
+    return ConnectionSettings(tuple(urls), **options)
 
 
 def _read_flag(environment: Mapping[str, str], name: str) -> bool:
@@ -113,13 +100,11 @@ def _read_flag(environment: Mapping[str, str], name: str) -> bool:
 def parse_endpoint(name: str, scheme: str) -> str:
     """Normalize `host:port` or a base URL to `scheme://host:port[/prefix]`, or raise `ValueError`."""
     url = name if "://" in name else f"{scheme}://{name}"
-    try:
+    with suppress(ValueError):
         parts = urlsplit(url)
-        usable = parts.scheme in ("http", "https") and parts.hostname and len(url.split()) == 1 and (parts.port or True)
-    except ValueError:
-        usable = False
-        parts = urlsplit("")
-    if not usable or "@" in parts.netloc or parts.query or parts.fragment:
-        shown = re.sub(r"(?<=[?#]).*", "***", re.sub(r"(://|^)[^/]*@", r"\1***@", name), flags=re.DOTALL)
-        raise ValueError(f"endpoints: got {shown!r}, expected host:port or a URL such as http://127.0.0.1:8101")
-    return f"{parts.scheme}://{parts.netloc}{quote(parts.path.rstrip('/'), safe='/%:@+=~')}"
+        _ = parts.port  # An invalid port raises an error.
+        has_extras = "@" in parts.netloc or parts.query or parts.fragment or len(url.split()) > 1
+        if parts.scheme in ("http", "https") and parts.hostname and not has_extras:
+            return f"{parts.scheme}://{parts.netloc}{quote(parts.path.rstrip('/'), safe='/%:@+=~')}"
+    shown = re.sub(r"(?<=[?#]).*", "***", re.sub(r"(://|^)[^/]*@", r"\1***@", name), flags=re.DOTALL)
+    raise ValueError(f"endpoints: got {shown!r}, expected host:port or a URL such as http://127.0.0.1:8101")

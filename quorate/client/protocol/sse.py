@@ -34,9 +34,9 @@ class Event(msgspec.Struct, frozen=True):
 class EventReader:
     """An incremental parser for one event stream."""
 
-    def __init__(self) -> None:
+    def __init__(self, last_id: str = "") -> None:
         self._buffer = b""
-        self.last_id = ""
+        self.last_id = last_id
 
     def feed(self, chunk: bytes) -> list[Event]:
         """Parse the next chunk of the stream, and return the events that are now complete.

@@ -1,1 +1,1 @@
-"""The async methods for each API resource. After changing one, run `python tools/generate_blocking_client.py`."""
+"""The async methods for each API resource. `quorate.client.blocking` lists their blocking forms."""

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Sequence
 from contextlib import aclosing
 from functools import partial
-from typing import Any, Literal
+from typing import Literal
 
 from quorate.api import cluster as cluster_api
 from quorate.api import credentials as credentials_api
@@ -38,7 +38,7 @@ from quorate.client.core import AsyncResource
 from quorate.client.protocol.filters import Consistency
 from quorate.client.protocol.messages import build_request
 from quorate.conversion.durations import Duration, to_seconds
-from quorate.errors import OutcomeUnknownError
+from quorate.errors import ConnectError, OutcomeUnknownError
 
 MemberRole = Literal["voter", "nonvoter"]
 DRAIN_POLL_INTERVAL_S = 0.2
@@ -69,9 +69,8 @@ class AsyncClusterMethods(AsyncResource):
         Returns:
             The active pause.
         """
-        return await self._transport.call(
-            pauses_api.PAUSE, body=PauseRequest(kind, name, reason), namespace=_paused_namespace(kind, name)
-        )
+        body = PauseRequest(kind, name, reason)
+        return await self._transport.call(pauses_api.PAUSE, body=body, namespace=_paused_namespace(kind, name))
 
     async def resume(self, kind: PauseScope, name: str = "") -> None:
         """Let tasks start again after a pause or a drain. This succeeds even if the target is not paused.
@@ -80,9 +79,8 @@ class AsyncClusterMethods(AsyncResource):
             kind: "cluster", "namespace", "queue", "handler" or "peer".
             name: Name of the target. Use `namespace/queue` for a queue, and omit it for the cluster.
         """
-        await self._transport.call(
-            pauses_api.RESUME, query={"kind": kind, "name": name or None}, namespace=_paused_namespace(kind, name)
-        )
+        query = {"kind": kind, "name": name or None}
+        await self._transport.call(pauses_api.RESUME, query=query, namespace=_paused_namespace(kind, name))
 
 
 def _paused_namespace(kind: PauseScope, name: str) -> str:
@@ -142,10 +140,6 @@ class AsyncOperations(AsyncResource):
             NotFoundError: There is no such breaker.
         """
         await self._transport.call(pauses_api.RESET_BREAKER, body=BreakerResetRequest(kind, name))
-
-    async def openapi(self) -> dict[str, Any]:
-        """Return the OpenAPI document of the HTTP API."""
-        return cluster_api.OPENAPI.decode_as(await self._transport.call(cluster_api.OPENAPI), dict[str, Any])
 
     async def transfer_leadership(self, to: str | None = None) -> LeaderInfo:
         """Transfer the Raft leadership, and wait until the new leader has taken over.
@@ -217,8 +211,16 @@ class AsyncOperations(AsyncResource):
         Raises:
             ConnectError: The download was interrupted.
         """
-        async with aclosing(self._transport.download(build_request(cluster_api.BACKUP))) as chunks:
-            async for chunk in chunks:
+        request = build_request(cluster_api.BACKUP)
+        head = await self._transport.send(request, is_streamed=True)
+        async with aclosing(self._transport.read(request, head)) as chunks:
+            while True:
+                try:
+                    chunk = await anext(chunks, None)
+                except OSError as error:  # An error of `write` must not be mistaken for this one.
+                    raise ConnectError(f"the download from {head.endpoint} was interrupted: {error}") from error
+                if chunk is None:
+                    return
                 await self._backend.call(partial(write, chunk))
 
     async def create_join_token(
@@ -234,9 +236,8 @@ class AsyncOperations(AsyncResource):
         Returns:
             The token, whose secret cannot be retrieved again.
         """
-        return await self._transport.call(
-            credentials_api.CREATE_JOIN_TOKEN, body=JoinTokenRequest(uses, to_seconds(ttl), role)
-        )
+        body = JoinTokenRequest(uses, to_seconds(ttl), role)
+        return await self._transport.call(credentials_api.CREATE_JOIN_TOKEN, body=body)
 
     async def join_tokens(self) -> Sequence[JoinTokenInfo]:
         """Return the join tokens, without their secrets, and the peers that have used them."""
@@ -283,9 +284,8 @@ class AsyncOperations(AsyncResource):
         Returns:
             The revocations, oldest first, each with the shards that have not confirmed it yet.
         """
-        return (
-            await self._transport.call(credentials_api.LIST_REVOCATIONS, query={"consistency": consistency})
-        ).revocations
+        listed = await self._transport.call(credentials_api.LIST_REVOCATIONS, query={"consistency": consistency})
+        return listed.revocations
 
     async def delete_revocation(self, revocation_id: str) -> None:
         """Delete a revocation. The credential becomes valid again, unless it has expired or left the token file.

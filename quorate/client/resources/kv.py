@@ -8,7 +8,7 @@ from quorate.api import kv as kv_api
 from quorate.api.kv import IncrementRequest, KeyValueInfo
 from quorate.client.core import AsyncResource
 from quorate.client.protocol.filters import DEFAULT_NAMESPACE, Consistency
-from quorate.client.protocol.messages import Query, build_request, format_seconds
+from quorate.client.protocol.messages import format_seconds
 from quorate.client.transport.streams import AsyncStream
 from quorate.conversion.durations import Duration, to_seconds
 from quorate.conversion.plain import require_plain
@@ -33,8 +33,7 @@ class AsyncKeyValues(AsyncResource):
         Raises:
             NotFoundError: The key does not exist.
         """
-        request = build_request(kv_api.GET, key, query={"namespace": namespace, "consistency": consistency})
-        return kv_api.GET.decode_as((await self._transport.send(request)).body, KeyValueInfo)
+        return await self._transport.call(kv_api.GET, key, query={"namespace": namespace, "consistency": consistency})
 
     async def put(
         self,
@@ -64,19 +63,9 @@ class AsyncKeyValues(AsyncResource):
         Raises:
             ConflictError: The current version differs from `expect`.
         """
-        query: Query = {
-            "namespace": namespace,
-            "ttl": format_seconds(to_seconds(ttl)),
-            "session": session or None,
-        }
-        written = await self._transport.call(
-            kv_api.PUT,
-            key,
-            body=msgspec.json.encode(require_plain("value", value)),
-            query=query,
-            headers=_precondition(expect),
-            key=self._backend.new_key(),
-        )
+        query = {"namespace": namespace, "ttl": format_seconds(to_seconds(ttl)), "session": session or None}
+        body = msgspec.json.encode(require_plain("value", value))
+        written = await self._transport.call(kv_api.PUT, key, body=body, query=query, headers=_precondition(expect))
         return written.version
 
     async def increment(self, key: str, delta: int = 1, *, namespace: str = DEFAULT_NAMESPACE) -> int:
@@ -90,14 +79,8 @@ class AsyncKeyValues(AsyncResource):
         Returns:
             The new value.
         """
-        counter = await self._transport.call(
-            kv_api.INCREMENT,
-            key,
-            body=IncrementRequest(delta),
-            query={"namespace": namespace},
-            key=self._backend.new_key(),
-        )
-        return counter.value
+        body, query = IncrementRequest(delta), {"namespace": namespace}
+        return (await self._transport.call(kv_api.INCREMENT, key, body=body, query=query)).value
 
     async def delete(self, key: str, *, expect: int | None = None, namespace: str = DEFAULT_NAMESPACE) -> None:
         """Delete an entry. Without `expect`, this succeeds even if the key does not exist.
@@ -110,13 +93,7 @@ class AsyncKeyValues(AsyncResource):
         Raises:
             ConflictError: The current version differs from `expect`.
         """
-        await self._transport.call(
-            kv_api.DELETE,
-            key,
-            query={"namespace": namespace},
-            headers=_precondition(expect),
-            key=self._backend.new_key(),
-        )
+        await self._transport.call(kv_api.DELETE, key, query={"namespace": namespace}, headers=_precondition(expect))
 
     def list(self, prefix: str = "", *, namespace: str = DEFAULT_NAMESPACE) -> AsyncStream[KeyValueInfo]:
         """List entries, fetching pages as needed.
@@ -128,9 +105,8 @@ class AsyncKeyValues(AsyncResource):
         Returns:
             An iterator over the entries, sorted by key.
         """
-        return self._transport.paginate(
-            kv_api.LIST, lambda page: page.values, {"namespace": namespace, "prefix": prefix}
-        )
+        query = {"namespace": namespace, "prefix": prefix}
+        return self._transport.paginate(kv_api.LIST, lambda page: page.values, query)
 
 
 def _precondition(expect: int | None) -> dict[str, str]:

@@ -6,22 +6,25 @@ did, and its conflicts with the majority.
 
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
+from functools import partial
 from http import HTTPStatus
 from typing import Any, TypedDict, Unpack
 
-import msgspec
-
 from quorate.api import reconciliation as reconciliation_api
 from quorate.api import tasks as tasks_api
-from quorate.api.reconciliation import ConflictInfo, OutboxEntryInfo, ReconciliationInfo, ResolveRequest
+from quorate.api.reconciliation import (
+    ConflictInfo,
+    OutboxEntryInfo,
+    ReconciliationInfo,
+    ReconciliationListInfo,
+    ResolveRequest,
+)
 from quorate.api.types import MAX_PAGE_SIZE
 from quorate.client.blobs import send_with_blobs
 from quorate.client.core import AsyncResource
 from quorate.client.protocol.filters import Consistency, build_query
 from quorate.client.protocol.messages import build_request
-from quorate.client.protocol.tasks import encode_tasks, ensure_key
 from quorate.client.transport.streams import collect
-from quorate.conversion.uploads import PendingBlobs
 from quorate.scheduling.model.limits import ConflictResolution
 
 
@@ -45,34 +48,21 @@ class AsyncOutboxEntries(AsyncResource):
         Returns:
             The outbox entry. Its number is 0 if the cluster accepted the task directly.
         """
-        async with self._core.intercept([task]) as (request,):
-            request.update(ensure_key(request, self._backend.new_key))
-            (body,) = encode_tasks([request], blobs := PendingBlobs())
+        async with self._core.prepare_async([task]) as prepared:
             # The request is not routed by its namespace, because that shard may be unreachable.
-            submission = build_request(tasks_api.SUBMIT, body=body, query={"accept": "local"})
-            response = await send_with_blobs(self._transport, blobs, lambda: self._transport.send(submission), "local")
+            request = build_request(tasks_api.SUBMIT, body=prepared.bodies[0], query={"accept": "local"})
+            send = partial(self._transport.send, request)
+            response = await send_with_blobs(self._transport, prepared.blobs, send, "local")
         if response.status == HTTPStatus.ACCEPTED:
             return tasks_api.SUBMIT.decode_as(response.body, OutboxEntryInfo)
         info = tasks_api.SUBMIT.decode(response.body)
-        accepted_at = info.submitted_at or datetime.now(UTC)
-        return OutboxEntryInfo(
-            number=0,
-            peer="",
-            state="delivered",
-            accepted_at=accepted_at,
-            settled_at=accepted_at,
-            ids=[info.id],
-            committed_ids=[info.id],
-            reason="",
-        )
+        at, ids = info.submitted_at or datetime.now(UTC), [info.id]
+        return OutboxEntryInfo(0, "", "delivered", accepted_at=at, settled_at=at, ids=ids, committed_ids=ids, reason="")
 
     async def list(self) -> Sequence[OutboxEntryInfo]:
         """Return all submissions in the peer's outbox, oldest first."""
-        return await collect(
-            self._transport.paginate(
-                reconciliation_api.LIST_OUTBOX, lambda page: page.entries, {"limit": MAX_PAGE_SIZE}
-            )
-        )
+        query = {"limit": MAX_PAGE_SIZE}
+        return await collect(self._transport.paginate(reconciliation_api.LIST_OUTBOX, lambda page: page.entries, query))
 
     async def get(self, number: int) -> OutboxEntryInfo:
         """Get one submission from the peer's outbox.
@@ -118,18 +108,6 @@ class ConflictFilters(TypedDict, total=False):
     task: str
 
 
-class UploadStatus(msgspec.Struct, frozen=True):
-    """The task results that a peer produced while cut off from the majority and has not uploaded yet.
-
-    Attributes:
-        pending_uploads: Number of results.
-        upload_error: Why the cluster is rejecting them, if it is.
-    """
-
-    pending_uploads: int
-    upload_error: str | None
-
-
 class AsyncReconciliations(AsyncResource):
     """Reconciliations and their conflicts, available as `client.reconciliations`.
 
@@ -155,13 +133,13 @@ class AsyncReconciliations(AsyncResource):
         stream = self._transport.paginate(reconciliation_api.LIST, lambda page: page.reconciliations, query)
         return await collect(stream, limit)
 
-    async def pending_upload(self) -> UploadStatus:
+    async def pending_upload(self) -> ReconciliationListInfo:
         """Return how many task results a peer produced while cut off from the majority and has not uploaded yet.
 
-        The count is for whichever peer responds, so use a client with a single endpoint. This works without quorum.
+        See `pending_uploads` and `upload_error` in the result. They are for whichever peer responds, so use a client
+        with a single endpoint. This works without quorum.
         """
-        page = await self._transport.call(reconciliation_api.LIST, query={"limit": 1, "consistency": "stale"})
-        return UploadStatus(page.pending_uploads, page.upload_error)
+        return await self._transport.call(reconciliation_api.LIST, query={"limit": 1, "consistency": "stale"})
 
     async def get(self, reconciliation: str) -> ReconciliationInfo:
         """Get a reconciliation: one peer's upload of the task results that it produced during a network partition.

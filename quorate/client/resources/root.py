@@ -1,5 +1,6 @@
 """The resource methods and accessors that are available directly on a client."""
 
+from quorate.client.core import ClientCore
 from quorate.client.resources.cluster import AsyncClusterMethods, AsyncOperations
 from quorate.client.resources.coordination import AsyncCoordination
 from quorate.client.resources.kv import AsyncKeyValues
@@ -13,62 +14,29 @@ from quorate.client.resources.tasks import AsyncBulk, AsyncCheckpoints, AsyncDia
 class AsyncResources(AsyncTaskMethods, AsyncClusterMethods):
     """The client methods for inspecting and managing tasks, the cluster and its resources."""
 
-    @property
-    def bulk(self) -> AsyncBulk:
+    def __init__(self, core: ClientCore) -> None:
+        super().__init__(core)
+        self.bulk = AsyncBulk(core)
         """Actions on all tasks that match a filter."""
-        return AsyncBulk(self._core)
-
-    @property
-    def checkpoints(self) -> AsyncCheckpoints:
+        self.checkpoints = AsyncCheckpoints(core)
         """The checkpoints that tasks have saved."""
-        return AsyncCheckpoints(self._core)
-
-    @property
-    def configs(self) -> AsyncConfigs:
+        self.configs = AsyncConfigs(core)
         """Task configs, which are named sets of default options."""
-        return AsyncConfigs(self._core)
-
-    @property
-    def coordination(self) -> AsyncCoordination:
+        self.coordination = AsyncCoordination(core)
         """Lists of the locks, barriers and votes that are in use."""
-        return AsyncCoordination(self._core)
-
-    @property
-    def diagnostics(self) -> AsyncDiagnostics:
+        self.diagnostics = AsyncDiagnostics(core)
         """The timeline, progress and placement of a task."""
-        return AsyncDiagnostics(self._core)
-
-    @property
-    def kv(self) -> AsyncKeyValues:
+        self.kv = AsyncKeyValues(core)
         """The key-value store."""
-        return AsyncKeyValues(self._core)
-
-    @property
-    def namespaces(self) -> AsyncNamespaces:
+        self.namespaces = AsyncNamespaces(core)
         """The weights and quotas of namespaces."""
-        return AsyncNamespaces(self._core)
-
-    @property
-    def operations(self) -> AsyncOperations:
+        self.operations = AsyncOperations(core)
         """Cluster administration: members, shards, circuit breakers, draining, backups and credentials."""
-        return AsyncOperations(self._core)
-
-    @property
-    def outbox(self) -> AsyncOutboxEntries:
+        self.outbox = AsyncOutboxEntries(core)
         """A peer's outbox, which stores submissions while the peer has no quorum."""
-        return AsyncOutboxEntries(self._core)
-
-    @property
-    def reconciliations(self) -> AsyncReconciliations:
+        self.reconciliations = AsyncReconciliations(core)
         """The results and conflicts of work that was done on the minority side of a network partition."""
-        return AsyncReconciliations(self._core)
-
-    @property
-    def rollouts(self) -> AsyncRollouts:
+        self.rollouts = AsyncRollouts(core)
         """Canary rollouts."""
-        return AsyncRollouts(self._core)
-
-    @property
-    def schedules(self) -> AsyncSchedules:
+        self.schedules = AsyncSchedules(core)
         """Cron and interval schedules."""
-        return AsyncSchedules(self._core)

@@ -1,8 +1,8 @@
 """Read, explain, signal, cancel and retry tasks, either one at a time or all that match a filter."""
 
+import math
 from collections import Counter
 from collections.abc import AsyncGenerator, Mapping, Sequence
-from contextlib import aclosing
 from dataclasses import replace
 from datetime import datetime
 from typing import Any, Unpack
@@ -117,32 +117,26 @@ class AsyncBulk(AsyncResource):
         The client's timeout limits the time without progress, not the duration of the whole action.
         """
         counts, problems = Counter[str](), list[BulkResultInfo]()
-        limit, cursor = int(body["limit"]), body.get("cursor")
-        deadline = self._backend.now() + self._transport.timeout_s
-        stopped = ""
+        limit, cursor, progress_at = int(body["limit"]), body.get("cursor"), self._backend.now()
+        stopped, is_finished = "", False
+
+        def on_lines(lines: list[bytes]) -> None:
+            nonlocal cursor, progress_at, stopped, is_finished
+            for line in map(decode_bulk_line, lines):
+                cursor = line.cursor
+                if isinstance(line, BulkSummaryInfo):
+                    stopped, is_finished = line.stopped, cursor is None or line.stopped == "limit"
+                    continue
+                counts[line.outcome] += 1
+                progress_at = self._backend.now()
+                if line.outcome != "done" and len(problems) < MAX_PROBLEMS:
+                    problems.append(line)
+
         while counts.total() < limit:
-            request = _build_request(
-                bulk_api.APPLY, {**body, "limit": limit - counts.total(), "cursor": cursor or None}
-            )
-            summary: BulkSummaryInfo | None = None
-            try:
-                async with aclosing(self._transport.stream_lines(request)) as batches:
-                    async for lines in batches:
-                        for line in map(decode_bulk_line, lines):
-                            if isinstance(line, BulkSummaryInfo):
-                                summary = line
-                                continue
-                            counts[line.outcome] += 1
-                            if line.outcome != "done" and len(problems) < MAX_PROBLEMS:
-                                problems.append(line)
-                            cursor, deadline = line.cursor, self._backend.now() + self._transport.timeout_s
-            except OSError as error:
-                stopped = f"connection lost: {error}"
-            if summary is not None:
-                cursor, stopped = summary.cursor, summary.stopped
-                if cursor is None or stopped == "limit":
-                    break
-            if self._backend.now() > deadline:
+            stopped, rest = "connection lost", {"limit": limit - counts.total(), "cursor": cursor or None}
+            request = _build_request(bulk_api.APPLY, {**body, **rest})._replace(peer_timeout_s=math.inf)
+            await self._transport.long_poll(request, on_lines)
+            if is_finished or self._backend.now() > progress_at + self._transport.timeout_s:
                 break
             await self._backend.sleep(REOPEN_PAUSE_S)
         else:
@@ -152,10 +146,8 @@ class AsyncBulk(AsyncResource):
 
 
 def _build_request(endpoint: Endpoint[Any], body: Mapping[str, Any]) -> ClientRequest:
-    selector = body["filter"]
-    return build_request(
-        endpoint, body=body, namespace=selector.get("namespace", ""), identifier=selector.get("parent", "")
-    )
+    namespace, parent = body["filter"].get("namespace", ""), body["filter"].get("parent", "")
+    return build_request(endpoint, body=body, namespace=namespace, identifier=parent)
 
 
 LOG_POLL_INTERVAL_S = 0.5
@@ -298,9 +290,7 @@ class AsyncTaskMethods(AsyncResource):
             NotFoundError: The task does not exist or has expired from history.
             ConflictError: The task is not held.
         """
-        return await self._transport.call(
-            tasks_api.READY, task, body={"not_before": not_before, "skip": skip}, key=self._backend.new_key()
-        )
+        return await self._transport.call(tasks_api.READY, task, body={"not_before": not_before, "skip": skip})
 
     async def cancel(self, task: str, reason: str = "", *, force: bool = False) -> TaskInfo:
         """Cancel a task. Cancelling it again has no effect.
@@ -319,9 +309,7 @@ class AsyncTaskMethods(AsyncResource):
             NotFoundError: The task does not exist or has expired from history.
             ConflictError: The task has already succeeded or failed.
         """
-        return await self._transport.call(
-            tasks_api.CANCEL, task, body=TaskCancelRequest(reason, force=force), key=self._backend.new_key()
-        )
+        return await self._transport.call(tasks_api.CANCEL, task, body=TaskCancelRequest(reason, force=force))
 
     async def retry(self, task: str) -> TaskInfo:
         """Run a failed task again, with a fresh retry budget. A workflow continues from the call that failed.
@@ -336,7 +324,7 @@ class AsyncTaskMethods(AsyncResource):
             NotFoundError: The task does not exist or has expired from history.
             ConflictError: The task has not failed, or it is a workflow that has compensated or lost its journal.
         """
-        return await self._transport.call(tasks_api.RETRY, task, key=self._backend.new_key())
+        return await self._transport.call(tasks_api.RETRY, task)
 
     def events(self, after: str = "", **filters: Unpack[StreamFilters]) -> AsyncStream[Event]:
         """Stream cluster events. If a peer fails, the stream resumes on another without repeating events.

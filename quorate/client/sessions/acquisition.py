@@ -5,7 +5,6 @@ Invariants:
 - `acquire` reports success only while the session's lease is valid.
 """
 
-import contextlib
 from functools import partial
 
 import msgspec
@@ -59,6 +58,8 @@ class Acquisition(SessionResource):
         self.has_ended = False
         """Whether the acquisition was released, abandoned or lost."""
         self.was_released = False
+        self.was_lost = False
+        """Whether the holder could not rely on the lock until it released it."""
         self.awaits_release = False
         """Whether an operator has revoked the lock, and the cluster waits for this client to release it."""
 
@@ -95,12 +96,11 @@ class Acquisition(SessionResource):
                 self.held_until = self._not_held_at + safe_lease_s(self._hold_s)
             # The lease may have run out if this process was frozen after it got the lock.
             await self.session.ensure_trusted()
+            if self.awaits_release:
+                raise self._revoked_error()
         except BaseException as error:
             self._abandon(error)
             raise
-        if self.awaits_release:
-            self._abandon(revoked := self._revoked_error())
-            raise revoked
 
     def _abandon(self, error: BaseException) -> None:
         # After a transient error, an earlier try on another peer may have succeeded.
@@ -112,9 +112,7 @@ class Acquisition(SessionResource):
             self.session.run_in_background(self._withdraw)
 
     async def _wait_for_grant(self) -> dict[str, int]:
-        with contextlib.suppress(TimeoutError):
-            async with self._backend.timeout(max(0.0, self._deadline - self._backend.lease_time()) + GRACE_S):
-                await self._has_outcome.wait()
+        await self._backend.wait(self._has_outcome, max(0.0, self._deadline - self._backend.lease_time()) + GRACE_S)
         # If no peer has responded yet, let the transport raise its own error instead.
         if self._outcome is None and self._is_queued:
             self.settle(_conflict("held", f"timed out waiting for {self.spec}"))
@@ -154,35 +152,28 @@ class Acquisition(SessionResource):
             self._outcome = outcome
             self._has_outcome.set()
 
-    async def release(self) -> bool:
-        """Release the lock, and return False if it had already been lost, for example because its lease expired.
+    async def release(self) -> None:
+        """Release the lock, and set `was_lost` if it had already been lost, for example because its lease expired.
 
         This method does not raise. If no peer is reachable, the client releases the lock once it has reconnected, or
-        the cluster does so when the session expires. In a forked child, it leaves the lock to the parent.
+        the cluster does so when the session expires.
         """
-        if self.session.is_inherited:
-            return True
-        was_trusted, self.was_released = self.is_trusted, True
-        released = [True]
+        self.was_lost |= not self.is_trusted
+        self.was_released = True
         if not self.has_ended or self.awaits_release:
-            released = await self._backend.gather([partial(self._release, *item) for item in self.fences.items()])
+            await self._backend.gather([partial(self._release, *item) for item in self.fences.items()])
         self.end()
         self.session.detach(self)
-        return was_trusted and all(released)
 
-    async def _release(self, name: str, fence: int) -> bool:
-        spec = self.spec
+    async def _release(self, name: str, fence: int) -> None:
         body = ReleaseRequest(session=self.session.id, owner=self.owner, fence=fence, key=self.key)
         # If a release succeeds but its response is lost, the retry is rejected. That must not be reported as a lost
         # lock.
         retry = RetrySafety.NOT_IDEMPOTENT
         try:
-            await self.session.transport.call(locks_api.RELEASE, name, body=body, query=spec.query, retry=retry)
-        except (ConflictError, NotFoundError):
-            return False
-        except QuorateError:
-            return True  # there is no evidence that the lock was lost
-        return True
+            await self.session.transport.call(locks_api.RELEASE, name, body=body, query=self.spec.query, retry=retry)
+        except QuorateError as error:  # Other errors are no evidence that the lock was lost.
+            self.was_lost |= isinstance(error, ConflictError | NotFoundError)
 
 
 async def acquire(sessions: SessionPool, spec: LockSpec, owner: str, wait_s: float | None) -> Acquisition:

@@ -11,7 +11,7 @@ from itertools import islice
 from typing import TYPE_CHECKING
 
 from quorate.api import sessions as sessions_api
-from quorate.api.sessions import MAX_BATCH_SIZE, BatchAcquireRequest, BatchItemInfo
+from quorate.api.sessions import MAX_BATCH_SIZE, BatchAcquireRequest
 from quorate.client.protocol.failover import PEER_TIMEOUT_S
 from quorate.client.protocol.messages import ClientRequest, build_request
 from quorate.client.transport.backend import BackgroundTask
@@ -52,8 +52,7 @@ class AcquireBatcher:
         closed = ConnectError("the client was closed while waiting for a lock")
         for waiters in (self._queued, *self._requests.values()):
             _fail(waiters, closed)
-        requests = {*self._requests, *filter(None, [self._unanswered])}
-        self._unanswered = None
+        requests, self._unanswered = {*self._requests, *filter(None, [self._unanswered])}, None
         await self._session.transport.backend.cancel(requests)
 
     def _flush(self) -> None:
@@ -69,8 +68,10 @@ class AcquireBatcher:
 
         def on_lines(lines: list[bytes]) -> None:
             self._on_response(request)
-            for line in lines:
-                _deliver(waiters, sessions_api.ACQUIRE.decode(line))
+            for result in map(sessions_api.ACQUIRE.decode, lines):
+                take = waiters.get if result.status == STATUS_WAITING else waiters.pop
+                if waiter := take(result.key, None):
+                    waiter.on_result(result)
 
         try:
             if waiters:
@@ -113,16 +114,6 @@ class AcquireBatcher:
         )
 
 
-def _deliver(waiters: "dict[str, Acquisition]", result: BatchItemInfo) -> None:
-    waiter = waiters.get(result.key)
-    if waiter is not None:
-        if result.status != STATUS_WAITING:
-            del waiters[result.key]
-        waiter.on_result(result)
-
-
 def _fail(waiters: "dict[str, Acquisition]", error: Exception) -> None:
-    failed = list(waiters.values())
-    waiters.clear()
-    for waiter in failed:
-        waiter.settle(error)
+    for key in list(waiters):
+        waiters.pop(key).settle(error)

@@ -14,7 +14,7 @@ Invariants:
 import contextlib
 import math
 from collections import Counter
-from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
+from collections.abc import Callable, Coroutine, Iterator, Sequence
 from typing import Any, Unpack, cast
 
 from quorate.api import locks as locks_api
@@ -144,24 +144,13 @@ class KeepaliveSession:
         if not self._resources:
             self._idle_since = self._backend.lease_time()
 
-    def holds(self, slot: Slot) -> bool:
-        return slot in self._held
-
     async def ensure_trusted(self) -> None:
         """Open or renew the session until its lease is valid. Raise `NotFoundError` if the session has ended."""
         async with self._renew_lock:
             while not self.is_trusted:  # a late response may carry an already expired lease
                 if self.has_ended:
                     raise session_ended_error()
-                if self.id:
-                    await self._renew()
-                else:
-                    await self._open()
-
-    async def wait_for_response(self) -> None:
-        """Wait until the request that is opening or renewing the session has ended."""
-        async with self._renew_lock:
-            pass
+                await (self._renew() if self.id else self._open())
 
     def run_in_background(self, operation: Callable[[], Coroutine[Any, Any, None]]) -> None:
         """Run a cleanup request, such as a lock release, in the background and ignore cluster errors.
@@ -203,8 +192,7 @@ class KeepaliveSession:
 
     async def close(self) -> None:
         """End the session, releasing everything that it owns."""
-        running = [*self._background_tasks, *([self._keepalive_task] if self._keepalive_task else [])]
-        await self._backend.cancel(running)
+        await self._backend.cancel(filter(None, [*self._background_tasks, self._keepalive_task]))
         await self.batcher.close()
         await self._close()
 
@@ -316,7 +304,7 @@ class SessionPool:
         self,
         ttl_s: float,
         renew_interval_s: float | None = None,
-        slots: Iterable[Slot] = (),
+        slots: Sequence[Slot] = (),
         namespace: str = DEFAULT_NAMESPACE,
     ) -> KeepaliveSession:
         """Return a session with a valid lease, in the shard of `namespace`.
@@ -328,11 +316,12 @@ class SessionPool:
         if self._transport.router.is_sharded is None and self._sessions:
             # The wait is limited, because the shard of the first session may be unreachable.
             with contextlib.suppress(TimeoutError):
-                async with self.backend.timeout(FIRST_RESPONSE_S):
-                    await self._sessions[-1].wait_for_response()
+                async with self.backend.timeout(FIRST_RESPONSE_S), self._sessions[-1]._renew_lock:
+                    pass
         while True:
+            holders = (session for session in self._sessions if any(slot in session._held for slot in slots))
             matching = (session for session in self._sessions if session.serves(namespace, timing))
-            session = self._find_holder(slots) or next(matching, None)
+            session = next(holders, None) or next(matching, None)
             if session is None:
                 session = KeepaliveSession(self._transport, *timing, namespace)
                 self._sessions = [*(other for other in self._sessions if not other.has_ended), session]
@@ -347,12 +336,6 @@ class SessionPool:
                     session.mark_ended()
                 raise
             return session
-
-    def _find_holder(self, slots: Iterable[Slot]) -> KeepaliveSession | None:
-        held = (
-            session for session in self._sessions for slot in slots if not session.has_ended and session.holds(slot)
-        )
-        return next(held, None)
 
     async def close(self) -> None:
         await self.backend.gather([session.close for session in self._sessions])

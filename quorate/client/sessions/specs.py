@@ -11,13 +11,11 @@ from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
+from quorate.conversion.durations import Duration, to_seconds
 from quorate.scheduling.model.limits import PrimitiveKind
 
 Slot = tuple[str, ...]
 """Identifies the cluster's record of one holder or waiter of a lock. Reentrant acquisitions share one record."""
-
-
-TTL_S = 10.0
 
 
 class LockSpec(NamedTuple):
@@ -54,28 +52,18 @@ class LockSpec(NamedTuple):
         return [(self.kind, self.namespace, name, owner, discriminator) for name in self.names]
 
 
-class BarrierSpec(NamedTuple):
-    """The parameters of a barrier. `options` holds further fields of the request."""
-
-    name: str
-    namespace: str
-    ttl_s: float = TTL_S
-    options: Mapping[str, Any] = {}
-
-
-def sort_names(names: Sequence[str]) -> tuple[str, ...]:
-    """Sort lock names, because a global acquisition order prevents deadlocks."""
+def lock_spec(kind: PrimitiveKind, names: Sequence[str], namespace: str, ttl: Duration, **options: Any) -> LockSpec:
+    """Describe a lock. Its names are sorted, because a global acquisition order prevents deadlocks."""
     if not names or not all(names):
         raise ValueError(f"name: got {names!r}, expected one or more non-empty names")
-    return tuple(sorted(set(names)))
+    return LockSpec(kind, tuple(sorted(set(names))), namespace, to_seconds(ttl), options)
 
 
 _threads = threading.local()
-_greenlets: WeakKeyDictionary[object, str] = WeakKeyDictionary()
-_tasks: "WeakKeyDictionary[asyncio.Task[Any], str]" = WeakKeyDictionary()
+_owners: WeakKeyDictionary[object, str] = WeakKeyDictionary()
+"""The name of each greenlet and asyncio task."""
 _numbers = itertools.count(1)
 MAX_OWNER_LENGTH = 100
-MAX_PRIORITY = 100
 
 
 def thread_owner() -> str:
@@ -86,9 +74,7 @@ def thread_owner() -> str:
     # If gevent patched `threading` after this module was imported, all greenlets of a thread share `_threads`.
     greenlet = sys.modules["greenlet"].getcurrent() if "greenlet" in sys.modules else None
     if greenlet is not None and greenlet.parent is not None:
-        if greenlet not in _greenlets:
-            _greenlets[greenlet] = _make_owner(threading.current_thread().name)
-        return _greenlets[greenlet]
+        return _owners.get(greenlet) or _owners.setdefault(greenlet, _make_owner(threading.current_thread().name))
     if not hasattr(_threads, "owner"):
         _threads.owner = _make_owner(threading.current_thread().name)
     return str(_threads.owner)
@@ -98,32 +84,9 @@ def task_owner() -> str:
     """Return a unique owner name for the current asyncio task."""
     task = asyncio.current_task()
     assert task is not None, "async locks and barriers must be used from inside an asyncio task"
-    if task not in _tasks:
-        _tasks[task] = _make_owner(task.get_name())
-    return _tasks[task]
+    return _owners.get(task) or _owners.setdefault(task, _make_owner(task.get_name()))
 
 
 def _make_owner(name: str) -> str:
     printable = "".join(letter if letter.isprintable() else "?" for letter in name[:MAX_OWNER_LENGTH])
     return f"{printable} #{next(_numbers)}"
-
-
-def lock_spec(names: Sequence[str], namespace: str, ttl: float, shared: bool, priority: int, delay: float) -> LockSpec:
-    options = {"shared": shared, "priority": priority, "delay": delay}
-    return LockSpec("lock", sort_names(names), namespace, ttl, options)
-
-
-def election_spec(
-    name: str, value: Any, namespace: str, ttl: float, priority: int, region: str, prefer: Sequence[str]
-) -> LockSpec:
-    """Build the parameters for a candidate in a leader election.
-
-    `prefer` lists regions, best first. A candidate whose `region` comes earlier in that list gets a higher priority.
-    """
-    if region in prefer:
-        priority = min(MAX_PRIORITY, priority + len(prefer) - prefer.index(region))
-    return LockSpec("election", sort_names([name]), namespace, ttl, {"value": value, "priority": priority})
-
-
-def membership_spec(name: str, value: Any, namespace: str, ttl: float) -> LockSpec:
-    return LockSpec("membership", sort_names([name]), namespace, ttl, {"value": value})

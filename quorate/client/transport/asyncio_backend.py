@@ -5,9 +5,9 @@ import socket
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from typing import Any, TypeVar, cast
 
-from quorate.client.protocol.messages import ClientRequest
+from quorate.client.protocol.messages import ClientRequest, ResponseStream
 from quorate.client.protocol.settings import ConnectionSettings
-from quorate.client.transport.backend import MAX_CONNECTIONS, Backend, BackgroundTask, ResponseStream
+from quorate.client.transport.backend import MAX_CONNECTIONS, Backend, BackgroundTask
 from quorate.connections import UnreachableError
 from quorate.connections.aio import AsyncPool
 

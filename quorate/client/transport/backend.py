@@ -15,12 +15,12 @@ import socket
 import sys
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
+from contextlib import AbstractAsyncContextManager, suppress
 from pathlib import Path
 from typing import Any, Protocol, TypeVar
 
-from quorate.client.protocol.messages import ClientRequest
+from quorate.client.protocol.messages import ClientRequest, ResponseStream
 from quorate.client.protocol.tasks import new_key
 from quorate.platforms import boottime_s
 
@@ -36,23 +36,6 @@ The limit applies to each shard separately, so that the requests for an unreacha
 def process_label(program: str) -> str:
     """Return a label with the host, process ID and program name, for operators who inspect lock holders."""
     return f"{socket.gethostname()}:{os.getpid()} {program}"[:256]
-
-
-class ResponseStream(Protocol):
-    """An HTTP response whose headers have arrived and whose body has not been read."""
-
-    @property
-    def status(self) -> int: ...
-
-    @property
-    def headers(self) -> Mapping[str, str]: ...
-
-    async def read(self) -> bytes:
-        """Return the next part of the body, or b"" at its end. Raise `OSError` if the connection breaks."""
-        ...
-
-    def close(self) -> None:
-        """Release the connection, which is reused only if the body was read completely."""
 
 
 class Signal(Protocol):
@@ -118,6 +101,14 @@ class Backend(ABC):
     def can_delegate(self) -> bool:
         """Return whether the caller can safely wait for a background task to send its request."""
         return True
+
+    async def wait(self, signal: Signal, timeout_s: float | None) -> bool:
+        """Wait for a signal, and return False if it was not set in time."""
+        with suppress(TimeoutError):
+            async with self.timeout(timeout_s):
+                await signal.wait()
+                return True
+        return False
 
     @abstractmethod
     async def sleep(self, seconds: float) -> None:

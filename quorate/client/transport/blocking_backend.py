@@ -8,28 +8,40 @@ Invariants:
 - A thread holds the backend's lock while it runs a coroutine, and never while it blocks or runs application code.
 - An HTTP operation ends at most `WATCHDOG_S` after its deadline, however slowly the peer sends or receives.
 - A task that has been cancelled is resumed with `_Cancelled`, even if the operation that it awaited has succeeded.
+
+The daemon threads must be safe in a process that gevent patches at any time.
+
+A native thread that waits on a patched lock or socket runs a gevent hub of its own. This happens to threads that
+predate `patch_all()`, and to all threads after `patch_all(thread=False)`. It has two consequences:
+
+- Greenlets that the thread starts are lost when it ends. A native thread therefore keeps the unpatched primitives.
+- The process can crash if the thread is inside its hub during interpreter shutdown. For example, CPython ends it with
+  `pthread_exit`, which runs greenlet's C++ destructors without the GIL. An exit handler therefore waits for it.
 """
 
+import _thread
+import atexit
 import contextlib
 import math
 import socket
 import ssl
 import sys
 import threading
+import time
 import types
 from collections import defaultdict, deque
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterable, Sequence
 from functools import partial
+from types import BuiltinFunctionType
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 from urllib.parse import urlsplit
 
-from quorate.client.protocol.messages import ClientRequest
+from quorate.client.protocol.messages import ClientRequest, ResponseStream
 from quorate.client.protocol.settings import ConnectionSettings
-from quorate.client.transport.backend import MAX_CONNECTIONS, Backend, BackgroundTask, ResponseStream, Signal
-from quorate.client.transport.threads import create_lock, start_thread
-from quorate.connections import IDLE_CONNECTION_S
+from quorate.client.transport.backend import MAX_CONNECTIONS, Backend, BackgroundTask, Signal
+from quorate.connections import CONNECT_S, IDLE_CONNECTION_S
 from quorate.connections.callers import RETURN_HOOKS
-from quorate.platforms import LAZY_IMPORT_LOCK
+from quorate.platforms import LAZY_IMPORT_LOCK, register_at_fork
 
 if TYPE_CHECKING:
     from urllib3 import BaseHTTPResponse, HTTPConnectionPool
@@ -40,6 +52,52 @@ T = TypeVar("T")
 
 MAX_GATHER_THREADS = 8
 WATCHDOG_S = 0.25
+
+
+EXIT_WAIT_S = 2 * CONNECT_S + 1
+"""Seconds to wait at exit. Closing a client interrupts neither a connection attempt nor its TLS handshake."""
+
+_unpatched = threading.local()
+_native_threads: set[Callable[[], None]] = set()
+register_at_fork(after_in_child=_native_threads.clear)
+
+
+def create_lock() -> threading.Lock:
+    """Create a lock on which the calling thread or greenlet can wait."""
+    return getattr(_unpatched, "lock_class", threading.Lock)()
+
+
+def start_thread(function: Callable[[], None]) -> None:
+    """Call a function in a daemon thread, or in a greenlet under gevent. This does not block."""
+    # Under gevent, a `threading.Thread` survives a fork and prints a traceback when it ends in the child.
+    start = getattr(_unpatched, "start", _thread.start_new_thread)
+    lock_class = getattr(_unpatched, "lock_class", threading.Lock)
+    if not isinstance(start, BuiltinFunctionType):
+        start(function, ())
+        return
+
+    def run() -> None:
+        _unpatched.start, _unpatched.lock_class = start, lock_class
+        try:
+            function()
+        finally:
+            _native_threads.discard(run)
+
+    try:
+        _native_threads.add(run)
+        start(run, ())
+    except BaseException:
+        _native_threads.discard(run)
+        raise
+
+
+@atexit.register  # This runs after the handler that closes the clients, whose module imports this one.
+def _wait_for_native_threads() -> None:
+    """Wait until the threads of closed clients have ended, if they may be running a gevent hub."""
+    monkey = sys.modules.get("gevent.monkey")
+    deadline = time.monotonic() + EXIT_WAIT_S
+    while _native_threads and monkey and monkey.is_anything_patched() and time.monotonic() < deadline:
+        time.sleep(0.005)
 
 
 class _Cancelled(BaseException):

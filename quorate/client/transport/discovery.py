@@ -19,7 +19,7 @@ from urllib.parse import urlsplit
 from quorate.api import cluster as cluster_api
 from quorate.api.cluster import PeerAddressInfo, PeerListInfo
 from quorate.api.shards import SHARD_HEADER, ShardMapInfo
-from quorate.client.protocol.endpoints import MAX_DISCOVERED, EndpointPool
+from quorate.client.protocol.failover import MAX_DISCOVERED, EndpointPool
 from quorate.client.protocol.messages import ClientRequest, ClientResponse, build_request
 from quorate.client.protocol.settings import ConnectionSettings, parse_endpoint
 from quorate.client.transport.backend import Backend, BackgroundTask
@@ -47,7 +47,7 @@ class EndpointDiscovery:
     def __init__(self, backend: Backend, settings: ConnectionSettings, pool: EndpointPool, send: SendToPeer) -> None:
         self._settings = settings
         self._backend = backend
-        self._pool = pool
+        self.pool = pool
         self._send = send
         self._cluster = ""
         self._members_version = ""
@@ -62,7 +62,7 @@ class EndpointDiscovery:
 
     def request_refresh(self) -> None:
         """Schedule a background refresh of the peer addresses."""
-        if not self._pool.discovery_enabled or self._backend.is_closed:
+        if not self.pool.discovery_enabled or self._backend.is_closed:
             return
         self._refresh_requested.set()
         if self._task is None:
@@ -87,9 +87,7 @@ class EndpointDiscovery:
         while True:
             self._refresh_requested.clear()
             pause_s = REFRESH_INTERVAL_S if await self._refresh() else min(2 * pause_s, REFRESH_INTERVAL_S)
-            with contextlib.suppress(TimeoutError):
-                async with self._backend.timeout(pause_s):
-                    await self._refresh_requested.wait()
+            await self._backend.wait(self._refresh_requested, pause_s)
             await self._backend.sleep(DEBOUNCE_S)
 
     async def _refresh(self) -> bool:
@@ -98,16 +96,15 @@ class EndpointDiscovery:
         Each new address is contacted first, to verify that the expected peer is there. Return whether all were
         verified.
         """
-        for endpoint in self._pool.order():
+        for endpoint in self.pool.order:
             view = await self._fetch_members(endpoint)
             if view is None or not view.ready or self._cluster not in ("", view.cluster):
                 continue
             if await self._is_proxy(endpoint, view):
                 continue
             self._cluster = view.cluster
-            checks = [partial(self._verify_member, member, endpoint) for member in view.peers[:MAX_DISCOVERED]]
-            found = await self._backend.gather(checks)
-            self._pool.update_members(filter(None, found))
+            found = await self._verify_members(view, endpoint)
+            self.pool.update_members(filter(None, found))
             return all(found)
         return False
 
@@ -126,6 +123,10 @@ class EndpointDiscovery:
             return True
         return not set.intersection(*addresses)
 
+    async def _verify_members(self, view: PeerListInfo, source: str) -> list[str]:
+        members = view.peers[:MAX_DISCOVERED]
+        return await self._backend.gather([partial(self._verify_member, member, source) for member in members])
+
     async def _verify_member(self, member: PeerAddressInfo, source: str) -> str:
         """Contact a member at its announced address. Return the URL if the expected peer responds, or else ""."""
         scheme = source.partition(":")[0]
@@ -133,7 +134,7 @@ class EndpointDiscovery:
             endpoint = parse_endpoint(member.http, scheme)
         except ValueError:
             return ""
-        if endpoint in self._pool.endpoints:
+        if endpoint in self.pool.endpoints:
             return endpoint
         if self._settings.learned_address_risk(endpoint):
             return ""
@@ -161,36 +162,29 @@ class ShardDiscovery(EndpointDiscovery):
 
     is_first_refresh_urgent = True
 
-    def __init__(
-        self,
-        backend: Backend,
-        settings: ConnectionSettings,
-        send: SendToPeer,
-        shared: EndpointPool,
-        on_change: Callable[[], None],
-    ) -> None:
-        self.pool = EndpointPool(tuple(url for url in shared.order() if url in settings.endpoints))
-        super().__init__(backend, settings, self.pool, send)
+    def __init__(self, shared: EndpointDiscovery, shard: str, on_change: Callable[[], None]) -> None:
+        pool = EndpointPool(tuple(url for url in shared.pool.order if url in shared._settings.endpoints))
+        super().__init__(shared._backend, shared._settings, pool, shared._send)
         self._on_change = on_change
-        self._shard = ""
+        self._shard = shard
         self._listed: dict[str, str] = {}
         """The peer ID at each of the shard's addresses in the map that the client may contact."""
         self._foreign: set[str] = set()
         """The configured endpoints that belong to other shards."""
 
-    def update(self, shard: str, info: ShardMapInfo, *, is_proxied: bool) -> None:
+    def update(self, info: ShardMapInfo, *, is_proxied: bool) -> None:
         """Adopt a new map. If it came through a proxy, its addresses only identify configured endpoints."""
         configured = self._settings.endpoints
-        self._shard, self._cluster, self._listed, self._foreign = shard, info.cluster, {}, set()
+        self._cluster, self._listed, self._foreign = info.cluster, {}, set()
         for entry in info.shards:
             for peer in entry.peers:
                 with contextlib.suppress(ValueError):
                     url = parse_endpoint(peer.http, configured[0].partition(":")[0])
-                    if entry.name != shard:
+                    if entry.name != self._shard:
                         self._foreign.add(url)
                     elif url in configured or not (is_proxied or self._settings.learned_address_risk(url)):
                         self._listed[url] = peer.id
-        self._add_direct([url for url in self._listed if url in configured])
+        self.pool.set_direct([*self.pool.direct, *(url for url in self._listed if url in configured)])
         self.request_refresh()
 
     async def _refresh(self) -> bool:
@@ -200,9 +194,7 @@ class ShardDiscovery(EndpointDiscovery):
         members: list[str] = []
         for url, view in responding.items():
             if view.ready and not await self._is_proxy(url, view):
-                members = await self._backend.gather(
-                    [partial(self._verify_member, member, url) for member in view.peers[:MAX_DISCOVERED]]
-                )
+                members = await self._verify_members(view, url)
                 break
         # Without a member list, a silent peer is kept, because it may only be restarting.
         self.pool.set_direct([*responding, *filter(None, members or self.pool.direct)] if responding else [])
@@ -216,11 +208,8 @@ class ShardDiscovery(EndpointDiscovery):
             return None
         if url not in self.pool.endpoints and view.peer != self._listed.get(url):
             return None
-        self._add_direct([url])
+        self.pool.set_direct([*self.pool.direct, url])
         return view
-
-    def _add_direct(self, urls: list[str]) -> None:
-        self.pool.set_direct([*self.pool.direct, *urls])
 
     def _accepts(self, endpoint: str, response: ClientResponse) -> bool:
         is_own = response.headers.get(SHARD_HEADER) == self._shard

@@ -4,11 +4,12 @@ Each request is tried on one peer after another, as `Failover` directs, so a dea
 request but does not lose it.
 """
 
+import math
 import warnings
-from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
-from contextlib import closing
+from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
+from contextlib import aclosing, suppress
 from functools import partial
-from typing import Protocol, TypeVar, Unpack
+from typing import Protocol, TypeVar, Unpack, cast
 
 import msgspec
 
@@ -17,15 +18,19 @@ from quorate.api.cluster import LIVEZ
 from quorate.api.endpoint import Endpoint, PathParameter
 from quorate.api.shards import SHARD_HEADER
 from quorate.api.tasks import LINKS_HEADER
-from quorate.client.protocol.failover import (
-    PEER_TIMEOUT_S,
-    Failover,
-    RequestAttempt,
+from quorate.client.protocol.failover import Failover
+from quorate.client.protocol.messages import (
+    ClientRequest,
+    ClientResponse,
+    Query,
+    RequestOptions,
+    ResponseStream,
+    build_request,
 )
-from quorate.client.protocol.messages import ClientRequest, ClientResponse, Query, RequestOptions, build_request
 from quorate.client.protocol.settings import ConnectionSettings
 from quorate.client.protocol.sse import START_OF_LOG, Event, EventReader
-from quorate.client.transport.backend import Backend, ResponseStream
+from quorate.client.transport.backend import Backend
+from quorate.client.transport.discovery import PEER_TIMEOUT_S
 from quorate.client.transport.routing import ShardRouter
 from quorate.client.transport.streams import AsyncStream
 from quorate.client.transport.transfers import watch_transfer
@@ -89,9 +94,13 @@ class HttpTransport:
         self.router.reset()
 
     async def call(self, endpoint: Endpoint[T], parameter: PathParameter = "", **options: Unpack[RequestOptions]) -> T:
-        """Call an endpoint with failover and return its decoded response, or raise a `QuorateError`."""
-        response = await self.send(build_request(endpoint, parameter, **options))
-        return endpoint.decode(response.body)
+        """Call an endpoint with failover and return its decoded response, or raise a `QuorateError`.
+
+        If the endpoint takes an idempotency key and the caller has none, the request gets a new one.
+        """
+        if "Idempotency-Key" in endpoint.headers and not options.get("key"):
+            options["key"] = self.backend.new_key()
+        return endpoint.decode((await self.send(build_request(endpoint, parameter, **options))).body)
 
     def paginate(
         self, endpoint: Endpoint[PageT], items: Callable[[PageT], Sequence[T]], query: Query, parameter: str = ""
@@ -116,22 +125,8 @@ class HttpTransport:
 
         return AsyncStream(pages())
 
-    async def stream_lines(self, request: ClientRequest) -> AsyncGenerator[list[bytes], None]:
-        """Yield the lines of a streaming response. Raise `OSError` if the connection breaks."""
-        head, response = await self._open(request)
-        reader = _LineReader(head.endpoint)
-        try:
-            while chunk := await self._read_chunk(response):
-                if lines := reader.feed(chunk):
-                    yield lines
-        except OSError:
-            self.router.route(request)[1].mark_failed(head.endpoint)
-            raise
-        finally:
-            response.close()
-
     async def long_poll(self, request: ClientRequest, on_lines: Callable[[list[bytes]], None]) -> ClientResponse:
-        """Pass the lines of a long-poll response to `on_lines` as they arrive.
+        """Pass the lines of a response to `on_lines` as they arrive.
 
         Returns the response without its body when it ends, breaks off or times out. In the last two cases, the next
         request goes to another peer.
@@ -139,18 +134,36 @@ class HttpTransport:
         Raises:
             QuorateError: No peer started a response.
         """
-        head, response = await self._open(request)
-        reader = _LineReader(head.endpoint)
-        try:
-            async with self.backend.timeout(request.wait_s + (request.peer_timeout_s or PEER_TIMEOUT_S)):
-                while chunk := await response.read():
-                    if lines := reader.feed(chunk):
+        head, rest = await self.send(request, is_streamed=True), b""
+        limit_s = request.wait_s + (request.peer_timeout_s or PEER_TIMEOUT_S)
+        with suppress(OSError):
+            async with aclosing(self.read(request, head, limit_s)) as chunks:
+                async for chunk in chunks:
+                    *lines, rest = (rest + chunk).split(b"\n")
+                    if len(rest) > MAX_LINE_BYTES:
+                        raise _oversized_error("response line", head.endpoint, MAX_LINE_BYTES)
+                    if lines := [line for line in lines if line.strip()]:  # A blank line is a keepalive.
                         on_lines(lines)
+        return head
+
+    async def read(
+        self, request: ClientRequest, head: ClientResponse, limit_s: float = math.inf
+    ) -> AsyncGenerator[bytes, None]:
+        """Yield the chunks of a streamed response, and close it. Raise `OSError` if it breaks off or times out."""
+        assert head.stream is not None
+        deadline = self.backend.now() + limit_s
+        try:
+            while True:
+                async with self.backend.timeout(min(STREAM_READ_TIMEOUT_S, deadline - self.backend.now())):
+                    chunk = await head.stream.read()
+                if not chunk:
+                    return
+                yield chunk
         except OSError:
             self.router.route(request)[1].mark_failed(head.endpoint)
+            raise
         finally:
-            response.close()
-        return head
+            head.stream.close()
 
     async def events(self, after: str, query: Mapping[str, str]) -> AsyncGenerator[list[Event], None]:
         """Yield batches of events indefinitely.
@@ -161,157 +174,91 @@ class HttpTransport:
         while True:
             headers = {"Accept": "text/event-stream"} | ({"Last-Event-ID": after} if after else {})
             request = build_request(events_api.STREAM, query=query, headers=headers, shard=shard)
-            head, response = await self._open(request)
-            previous, shard = shard, response.headers.get(SHARD_HEADER, "")
+            head = await self.send(request, is_streamed=True)
+            previous, shard = shard, head.headers.get(SHARD_HEADER, "")
             if previous and shard and shard != previous:
                 # The namespace has moved, and the position means nothing in the log of its new shard.
-                response.close()
+                cast(ResponseStream, head.stream).close()
                 after = START_OF_LOG
                 continue
-            reader = EventReader()
-            reader.last_id = after
+            reader = EventReader(after)
             try:
-                while chunk := await self._read_chunk(response):
-                    if events := reader.feed(chunk):
-                        yield events
+                async with aclosing(self.read(request, head)) as chunks:
+                    async for chunk in chunks:
+                        if events := reader.feed(chunk):
+                            yield events
             except OSError:
-                self.router.route(request)[1].mark_failed(head.endpoint)
+                pass
             except (msgspec.DecodeError, ValueError) as error:
                 raise events_api.STREAM.invalid_response(error) from error
-            finally:
-                response.close()
-                after = reader.last_id
+            after = reader.last_id
             await self.backend.sleep(REOPEN_PAUSE_S)
 
-    async def download(self, request: ClientRequest) -> AsyncGenerator[bytes, None]:
-        """Yield the chunks of a large response, and raise `ConnectError` if it is interrupted."""
-        head, response = await self._open(request)
-        try:
-            while chunk := await self._read_chunk(response):
-                yield chunk
-        except OSError as error:
-            raise ConnectError(f"the download from {head.endpoint} was interrupted: {error}") from error
-        finally:
-            response.close()
+    async def send(self, request: ClientRequest, *, is_streamed: bool = False) -> ClientResponse:
+        """Send a request with failover and return the successful response, or raise a `QuorateError`.
 
-    async def send(self, request: ClientRequest) -> ClientResponse:
-        """Send a request with failover and return the successful response, or raise a `QuorateError`."""
-        return await self._with_failover(request, self._exchange)
-
-    async def _send_to(self, endpoint: str, request: ClientRequest, timeout_s: float) -> ClientResponse:
-        """Send a request once, to one peer. Raise `OSError` if no response arrives."""
-        return await self._exchange(request, RequestAttempt(endpoint, 0.0, timeout_s))
-
-    async def _exchange(self, request: ClientRequest, attempt: RequestAttempt) -> ClientResponse:
-        async with self.backend.timeout(_find_limit_s(request, attempt)):
-            return await _read_response(attempt.endpoint, await self._request(request, attempt))
-
-    async def _open(self, request: ClientRequest) -> tuple[ClientResponse, ResponseStream]:
-        """Open a streaming response, which the caller must close. Also return its status and headers."""
-        opened: list[ResponseStream] = []
-
-        async def exchange(routed: ClientRequest, attempt: RequestAttempt) -> ClientResponse:
-            async with self.backend.timeout(_find_limit_s(routed, attempt)):
-                response = await self._request(routed, attempt)
-                head = ClientResponse(response.status, response.headers, b"", attempt.endpoint)
-                if not head.is_success:
-                    return await _read_response(attempt.endpoint, response)
-                opened.append(response)
-                return head
-
-        try:
-            return await self._with_failover(request, exchange), opened[-1]
-        except BaseException:
-            for response in opened:
-                response.close()
-            raise
-
-    async def _read_chunk(self, response: ResponseStream) -> bytes:
-        async with self.backend.timeout(STREAM_READ_TIMEOUT_S):
-            return await response.read()
-
-    async def _with_failover(
-        self, request: ClientRequest, exchange: Callable[[ClientRequest, RequestAttempt], Awaitable[ClientResponse]]
-    ) -> ClientResponse:
+        With `is_streamed`, the body has not been read yet, and the caller must pass the response to `read`.
+        """
         now, router = self.backend.now, self.router
-        if selected := request.shard or self._settings.shard:
-            request = request._replace(headers={**request.headers, SHARD_HEADER: selected})
         closed_by: set[str] = set()  # A peer that crashes closes one connection, and then refuses the next.
-        deadline, may_search = min(now() + self.timeout_s, request.deadline), True
-        failover = Failover(request, router.pool, deadline, now() + self._connect_s, self.backend.jitter)
+        selected, started_at = request.shard or self._settings.shard, now()
+        deadline, may_search = min(started_at + self.timeout_s, request.deadline), True
+        failover = Failover(request, router.pool, deadline, started_at + self._connect_s, self.backend.jitter)
+        if selected:
+            request = request._replace(headers={**request.headers, SHARD_HEADER: selected})
         while not self.backend.is_closed:
             shard, failover.pool = router.route(request)
-            attempt = failover.next_attempt(now())
-            if attempt.pause_s > 0:
-                await self.backend.sleep(attempt.pause_s)
-            sent_at = now()
+            endpoint, pause_s, timeout_s = failover.next_attempt(now())
+            if pause_s > 0:
+                await self.backend.sleep(pause_s)
+            routed, sent_at = request._replace(shard=shard) if shard else request, now()
+            attempt = partial(self._send_to, endpoint, routed, timeout_s, is_streamed)
+            if request.transfer_bytes:
+                probe = partial(self._send_to, endpoint, build_request(LIVEZ))
+                patience_s = timeout_s - request.wait_s
+                attempt = partial(watch_transfer, self.backend, attempt, probe, patience_s, failover.on_progress)
             try:
-                routed = request._replace(shard=shard) if shard else request
-                if request.transfer_bytes:
-                    probe = partial(self._send_to, attempt.endpoint, build_request(LIVEZ))
-                    send, timeout_s = partial(exchange, routed, attempt), attempt.timeout_s - request.wait_s
-                    result = await watch_transfer(self.backend, send, probe, timeout_s, failover.on_progress)
-                else:
-                    result = await exchange(routed, attempt)
+                result = await attempt()
             except OSError as error:
                 if isinstance(error, UnreachableError):
-                    failover.on_unreachable(attempt.endpoint, str(error), now())
+                    failover.on_unreachable(endpoint, str(error), now())
                 else:
-                    reason = str(error) or f"timed out after {attempt.timeout_s:.1f} s"
-                    if self._settings.cert and attempt.endpoint in closed_by and not isinstance(error, TimeoutError):
+                    reason = str(error) or f"timed out after {timeout_s:.1f} s"
+                    if self._settings.cert and endpoint in closed_by and not isinstance(error, TimeoutError):
                         reason += f"; {explain_rejected_client(self._settings.cert)}"
-                    closed_by.add(attempt.endpoint)
-                    failover.on_no_response(attempt.endpoint, reason, now())
-                if may_search and now() - sent_at >= min(SILENT_S, attempt.timeout_s):
-                    may_search = not await router.skip_silent_peers(failover.pool, attempt.endpoint, deadline - now())
+                    closed_by.add(endpoint)
+                    failover.on_no_response(endpoint, reason, now())
+                if may_search and now() - sent_at >= min(SILENT_S, timeout_s):
+                    may_search = not await router.skip_silent_peers(failover.pool, endpoint, deadline - now())
             else:
-                router.on_response(request, shard, attempt.endpoint, result)
+                router.on_response(request, shard, endpoint, result)
                 self.island = tuple(filter(None, result.headers.get("Quorate-Island", "").split(",")))
-                if failover.on_response(attempt.endpoint, result, now()):
+                if failover.on_response(endpoint, result, now()):
                     return result._replace(follows_unanswered=True) if failover.in_doubt else result
-            router.on_failure(shard, attempt.endpoint)
+            router.on_failure(shard, endpoint)
         raise failover.closed_error()
 
-    async def _request(self, request: ClientRequest, attempt: RequestAttempt) -> ResponseStream:
-        headers = {**request.headers, **self._headers}
-        margin_s = min(RESPONSE_MARGIN_S, attempt.timeout_s * 0.3)
-        headers["Quorate-Timeout"] = f"{max(0.01, attempt.timeout_s - margin_s):.3f}"
+    async def _send_to(
+        self, endpoint: str, request: ClientRequest, timeout_s: float, is_streamed: bool = False
+    ) -> ClientResponse:
+        """Send a request once, to one peer. Raise `OSError` if no response arrives."""
+        margin_s = min(RESPONSE_MARGIN_S, timeout_s * 0.3)
+        headers = {**request.headers, **self._headers, "Quorate-Timeout": f"{max(0.01, timeout_s - margin_s):.3f}"}
         if request.method != "GET":
             headers["Content-Type"] = request.content_type
-        return await self.backend.open(attempt.endpoint, request._replace(headers=headers))
+        async with self.backend.timeout(timeout_s + request.transfer_bytes / MIN_TRANSFER_BYTES_PER_S):
+            stream, body = await self.backend.open(endpoint, request._replace(headers=headers)), bytearray()
+            if is_streamed and (head := ClientResponse(stream.status, stream.headers, b"", endpoint)).is_success:
+                return head._replace(stream=stream)
+            try:
+                while chunk := await stream.read():
+                    body += chunk
+                    if len(body) > MAX_RESPONSE_BYTES:
+                        raise _oversized_error("response", endpoint, MAX_RESPONSE_BYTES)
+            finally:
+                stream.close()
+            return ClientResponse(stream.status, stream.headers, bytes(body), endpoint)
 
 
-def _find_limit_s(request: ClientRequest, attempt: RequestAttempt) -> float:
-    return attempt.timeout_s + request.transfer_bytes / MIN_TRANSFER_BYTES_PER_S
-
-
-async def _read_response(endpoint: str, response: ResponseStream) -> ClientResponse:
-    """Read the whole body of a response and close it."""
-    chunks, size_bytes = [], 0
-    with closing(response):
-        while chunk := await response.read():
-            chunks.append(chunk)
-            size_bytes += len(chunk)
-            if size_bytes > MAX_RESPONSE_BYTES:
-                raise ConnectError(
-                    f"a response from {endpoint} exceeds {MAX_RESPONSE_BYTES} bytes; check that "
-                    "the endpoint is a Quorate peer"
-                )
-        return ClientResponse(response.status, response.headers, b"".join(chunks), endpoint)
-
-
-class _LineReader:
-    """Splits a response into lines, skipping blank keepalive lines."""
-
-    def __init__(self, endpoint: str) -> None:
-        self._endpoint = endpoint
-        self._rest = b""
-
-    def feed(self, chunk: bytes) -> list[bytes]:
-        *lines, self._rest = (self._rest + chunk).split(b"\n")
-        if len(self._rest) > MAX_LINE_BYTES:
-            raise ConnectError(
-                f"a response line from {self._endpoint} exceeds {MAX_LINE_BYTES} bytes; check that "
-                "the endpoint is a Quorate peer"
-            )
-        return [line for line in lines if line.strip()]
+def _oversized_error(what: str, endpoint: str, limit_bytes: int) -> ConnectError:
+    return ConnectError(f"a {what} from {endpoint} exceeds {limit_bytes} bytes; check that it is a Quorate peer")

@@ -14,7 +14,7 @@ import contextlib
 from functools import partial
 
 from quorate.api import cluster as cluster_api
-from quorate.client.protocol.endpoints import MAX_DISCOVERED, EndpointPool
+from quorate.client.protocol.failover import MAX_DISCOVERED, EndpointPool
 from quorate.client.protocol.messages import build_request
 from quorate.client.transport.backend import Backend
 from quorate.client.transport.discovery import PEER_TIMEOUT_S, SendToPeer
@@ -47,7 +47,7 @@ class LeaderSearch:
             return
         self._leader, self._started_at = leader, now
         self._pause_s = min(2 * self._pause_s, MAX_PAUSE_S) if is_same else MIN_PAUSE_S
-        for endpoint in (pool.direct or pool.order())[:MAX_DISCOVERED]:
+        for endpoint in (pool.direct or pool.order)[:MAX_DISCOVERED]:
             if endpoint != follower:
                 self._backend.spawn(partial(self._probe, pool, endpoint, leader))
 

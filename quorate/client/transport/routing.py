@@ -19,7 +19,7 @@ from quorate.api import reconciliation as reconciliation_api
 from quorate.api import shards as shards_api
 from quorate.api.shards import SHARD_MAP_HEADER, ShardMapInfo
 from quorate.api.tasks import PREFERRED_PEER_HEADER
-from quorate.client.protocol.endpoints import EndpointPool
+from quorate.client.protocol.failover import EndpointPool
 from quorate.client.protocol.messages import ClientRequest, ClientResponse, build_request
 from quorate.client.protocol.settings import ConnectionSettings
 from quorate.client.transport.backend import Backend, Signal
@@ -96,16 +96,13 @@ class ShardRouter:
                 self._next_fetch_at = self._backend.now() + MAP_INTERVAL_S
                 self._backend.spawn(partial(self._fetch_map, endpoint))
         members, leader = response.headers.get("Quorate-Members", ""), response.headers.get(PREFERRED_PEER_HEADER)
-        if not self.is_sharded:
-            self._discovery.on_members_version(members)
-            if leader:
-                self._leaders[""].on_referral(self.pool, endpoint, leader)
-        elif response.status == HTTPStatus.ACCEPTED and "accept" in request.query:
+        discovery = self._shards.get(shard) if self.is_sharded else self._discovery
+        if self.is_sharded and response.status == HTTPStatus.ACCEPTED and "accept" in request.query:
             self._outbox_pool = EndpointPool((endpoint,))
-        elif shard in self._shards and endpoint in self._shards[shard].pool.direct:
-            self._shards[shard].on_members_version(members)
+        elif discovery and (not self.is_sharded or endpoint in discovery.pool.direct):
+            discovery.on_members_version(members)
             if leader:
-                self._leaders[shard].on_referral(self._shards[shard].pool, endpoint, leader)
+                self._leaders[shard].on_referral(discovery.pool, endpoint, leader)
 
     def on_failure(self, shard: str, endpoint: str) -> None:
         """Refresh the addresses of a shard's peers, because an attempt has failed."""
@@ -122,7 +119,7 @@ class ShardRouter:
         The next endpoints are probably at the same site as the silent one, and each would cost another timeout.
         Return whether there was a search.
         """
-        others = [endpoint for endpoint in pool.order() if endpoint != silent][:MAX_PROBES]
+        others = [endpoint for endpoint in pool.order if endpoint != silent][:MAX_PROBES]
         # Before the first response, three endpoints are most likely the peers of an unsharded cluster.
         if self.is_sharded is False or silent in pool.direct or len(others) < (2 if self.is_sharded else 3):
             return False
@@ -145,9 +142,7 @@ class ShardRouter:
             until, finished = self._searches[pool] = now + CONNECT_S, self._backend.signal()
             for endpoint in others:
                 self._backend.spawn(partial(probe, endpoint))
-        with contextlib.suppress(TimeoutError):
-            async with self._backend.timeout(max(0.0, min(timeout_s, until - now))):
-                await finished.wait()
+        await self._backend.wait(finished, max(0.0, min(timeout_s, until - now)))
         return True
 
     async def _fetch_map(self, endpoint: str) -> None:
@@ -167,8 +162,8 @@ class ShardRouter:
         self._info, self._map, self._is_proxied = info, info.to_map(), not is_direct
         names = {shard.name for shard in info.shards}
         unused = [self._shards.pop(name) for name in self._shards.keys() - names]
-        for name, discovery in self._shards.items():
-            discovery.update(name, info, is_proxied=self._is_proxied)
+        for discovery in self._shards.values():
+            discovery.update(info, is_proxied=self._is_proxied)
         if info.shard and self.pool.discovery_enabled:
             self._discover(info.shard)
         for outdated in [self._discovery, *unused]:  # Each shard has its own members.
@@ -176,12 +171,10 @@ class ShardRouter:
 
     def _discover(self, shard: str) -> ShardDiscovery:
         """Return the discovery of a shard's peers. It starts when the client first uses the shard."""
-        discovery = self._shards.get(shard)
-        if discovery is None:
-            discovery = ShardDiscovery(self._backend, self._settings, self._send, self.pool, self._share_members)
-            discovery.update(shard, self._info, is_proxied=self._is_proxied)
-            self._shards[shard] = discovery
-        return discovery
+        if shard not in self._shards:
+            self._shards[shard] = ShardDiscovery(self._discovery, shard, self._share_members)
+            self._shards[shard].update(self._info, is_proxied=self._is_proxied)
+        return self._shards[shard]
 
     def _share_members(self) -> None:
         self.pool.update_members(url for discovery in self._shards.values() for url in discovery.pool.direct)

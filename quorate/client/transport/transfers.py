@@ -41,10 +41,8 @@ async def watch_transfer(
     task = backend.spawn(run)
     try:
         while backend.now() < answered_at + timeout_s:
-            with suppress(TimeoutError):
-                async with backend.timeout(interval_s):
-                    await ended.wait()
-                    break
+            if await backend.wait(ended, interval_s):
+                break
             with suppress(OSError):
                 await probe(max(interval_s, answered_at + timeout_s - backend.now()))
                 on_progress(backend.now() - answered_at)

@@ -65,7 +65,7 @@ class TaskWaiter:
         streams = [*self._streams, *filter(None, [self._next_stream])]
         self._pending, self._next_stream = [], None
         await self._transport.backend.cancel(streams)
-        self._fail(list(self._listeners), ConnectError("the client was closed while waiting for this task"))
+        self._notify(self._listeners, ConnectError("the client was closed while waiting for this task"))
 
     def _flush(self) -> None:
         if self._pending and self._next_stream is None:
@@ -86,6 +86,8 @@ class TaskWaiter:
         self._streams[stream] = ids
         try:
             await self._poll(ids)
+        except QuorateError as error:
+            self._notify(ids, error)
         finally:
             self._streams.pop(stream, None)
 
@@ -96,40 +98,27 @@ class TaskWaiter:
                     continue
                 task = outcome.id if isinstance(outcome, TaskInfo) else str(outcome.problem["task"])
                 ids.pop(task, None)
-                self._notify(task, outcome)
+                self._notify([task], outcome)
 
-        while True:
-            self._drop_inactive(ids)
-            if not ids:
-                return
-            before = len(ids)
-            try:
-                wait_s = 0 if self._guard is not None and await self._guard.is_own_cluster() else LONG_POLL_S
-                body = WaitRequest(list(ids), wait_s)
-                request = build_request(tasks_api.WAIT, body=body, wait_s=wait_s, identifier=body.ids[0])
-                await self._transport.long_poll(request, on_lines)
-            except QuorateError as error:
-                self._fail(ids, error)
-                return
+        while self._drop_inactive(ids):
+            wait_s = 0 if self._guard is not None and await self._guard.is_own_cluster() else LONG_POLL_S
+            body = WaitRequest(list(ids), wait_s)
+            request = build_request(tasks_api.WAIT, body=body, wait_s=wait_s, identifier=body.ids[0])
+            await self._transport.long_poll(request, on_lines)
             if not wait_s:
-                self._fail(ids, WaitInHandlerError())
-                return
-            if len(ids) == before:
+                raise WaitInHandlerError
+            if len(ids) == len(body.ids):
                 await self._transport.backend.sleep(NO_PROGRESS_PAUSE_S)
 
-    def _drop_inactive(self, ids: dict[str, None]) -> None:
+    def _drop_inactive(self, ids: dict[str, None]) -> bool:
+        """Stop polling for the tasks that no caller awaits, and return whether any remain."""
         for task in list(ids):
-            listeners = [listener for listener in self._listeners.get(task, ()) if listener.is_active]
-            if listeners:
-                self._listeners[task] = listeners
-            else:
-                self._listeners.pop(task, None)
-                del ids[task]
+            self._listeners[task] = [listener for listener in self._listeners.get(task, ()) if listener.is_active]
+            if not self._listeners[task]:
+                del self._listeners[task], ids[task]
+        return bool(ids)
 
-    def _fail(self, ids: Iterable[str], error: QuorateError) -> None:
-        for task in list(ids):
-            self._notify(task, error)
-
-    def _notify(self, task: str, outcome: WaitOutcome) -> None:
-        for listener in self._listeners.pop(task, ()):
-            self._transport.backend.notify(partial(listener, outcome))
+    def _notify(self, tasks: Iterable[str], outcome: WaitOutcome) -> None:
+        for task in list(tasks):
+            for listener in self._listeners.pop(task, ()):
+                self._transport.backend.notify(partial(listener, outcome))

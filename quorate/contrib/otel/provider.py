@@ -6,6 +6,7 @@ Invariants:
 """
 
 import atexit
+import functools
 import logging
 import os
 import threading
@@ -32,7 +33,6 @@ class ProviderSelector:
         self.explicit: trace.TracerProvider | None = None
         self._default: TracerProvider | None = None
         self._lock = threading.Lock()
-        self._cached: tuple[trace.TracerProvider, trace.Tracer] | None = None
         self._flusher: threading.Thread | None = None
 
     def prepare(self, service_name: str = "") -> None:
@@ -56,10 +56,7 @@ class ProviderSelector:
         return trace.get_tracer_provider()
 
     def get_tracer(self) -> trace.Tracer:
-        provider, cached = self.resolve(), self._cached
-        if cached is None or cached[0] is not provider:
-            cached = self._cached = provider, provider.get_tracer(SCOPE)
-        return cached[1]
+        return _get_tracer(self.resolve())
 
     def flush(self) -> bool:
         """Export the buffered spans, and return False if the collector has not accepted them in time."""
@@ -85,6 +82,11 @@ class ProviderSelector:
 
 
 PROVIDER = ProviderSelector()
+
+
+@functools.lru_cache(maxsize=1)
+def _get_tracer(provider: trace.TracerProvider) -> trace.Tracer:
+    return provider.get_tracer(SCOPE)
 
 
 def _has_global_provider() -> bool:

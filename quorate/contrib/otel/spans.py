@@ -7,7 +7,7 @@ Invariant: spans never contain arguments, results, labels or idempotency keys.
 
 import time
 import traceback
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime, timedelta
 from hashlib import blake2b
 from itertools import pairwise
@@ -26,6 +26,7 @@ from quorate.scheduling.model.outcomes import Snooze
 from quorate.scheduling.model.task import AttemptOutcome, Failed, Succeeded
 
 Attributes = dict[str, str | int]
+Timeline = Sequence[TimelineEntry]
 
 READY_EVENTS = frozenset(
     {
@@ -96,7 +97,7 @@ def trace_attempt(context: Context) -> Iterator[None]:
     """Record an attempt, its time in the queue, and the loss of the previous attempt."""
     tracer, is_step = PROVIDER.get_tracer(), context.call_id != context.task
     timeline = () if is_step else context.timeline
-    task = _describe(context.handler, context.queue, context.namespace) | {"messaging.message.id": context.task}
+    task = _describe(context.handler, context.queue, context.namespace, context.task)
     attributes: Attributes = {**task, "quorate.attempt": context.attempt, "quorate.phase": context.phase}
     if starts := [event for event in timeline if event.kind == "running"]:
         attributes["quorate.peer"] = starts[-1].peer
@@ -112,7 +113,7 @@ def trace_attempt(context: Context) -> Iterator[None]:
         queued.end(now_ns)
         if not context.trace:
             parent = trace.set_span_in_context(queued, parent)
-        _record_lost_attempt(tracer, parent, context.handler, task, timeline)
+        _record_lost_attempt(f"lost {context.handler}", parent, task, timeline)
     if is_step:
         span = tracer.start_span(f"step {context.handler}", attributes=attributes)
     else:
@@ -141,10 +142,8 @@ trace_attempt.wraps_workflows = True
 def _derive_trace(task: str) -> str:
     """Return the same `traceparent` in every attempt of a workflow whose submitter had none."""
     digest, sampler = blake2b(task.encode(), digest_size=24).hexdigest(), getattr(PROVIDER.resolve(), "sampler", None)
-    is_sampled = (
-        sampler and sampler.should_sample(otel_context.Context(), int(digest[:32], 16), "").decision.is_sampled()
-    )
-    return f"00-{digest[:32]}-{digest[32:]}-{'01' if is_sampled else '00'}"
+    sampling = sampler and sampler.should_sample(otel_context.Context(), int(digest[:32], 16), "")
+    return f"00-{digest[:32]}-{digest[32:]}-{'01' if sampling and sampling.decision.is_sampled() else '00'}"
 
 
 def _record_workflow_outcome(span: Span, outcome: AttemptOutcome | None) -> None:
@@ -172,13 +171,7 @@ def _record_outcome(span: Span, stop_reason: str, error: BaseException | None) -
     span.set_attribute("quorate.outcome", outcome)
 
 
-def _record_lost_attempt(
-    tracer: trace.Tracer,
-    parent: otel_context.Context,
-    handler: str,
-    task: Attributes,
-    timeline: Sequence[TimelineEntry],
-) -> None:
+def _record_lost_attempt(name: str, parent: otel_context.Context, task: Attributes, timeline: Timeline) -> None:
     """Record the previous attempt if its peer or worker was lost, and with it the span that the worker had started."""
     changes = [event for event in timeline if event.kind not in ("checkpoint_rejected", "escalated", "prioritized")]
     attempts = [(start, end) for start, end in pairwise(changes) if start.kind == "running"]
@@ -191,13 +184,8 @@ def _record_lost_attempt(
         error_type = "ProcessDied"
     else:
         return
-    attributes: Attributes = {
-        **task,
-        "quorate.attempt": start.attempt,
-        "quorate.peer": start.peer,
-        "quorate.outcome": "lost",
-    }
-    span = tracer.start_span(f"lost {handler}", parent, attributes=attributes, start_time=_to_ns(start.at))
+    lost: Attributes = {"quorate.attempt": start.attempt, "quorate.peer": start.peer, "quorate.outcome": "lost"}
+    span = PROVIDER.get_tracer().start_span(name, parent, attributes=task | lost, start_time=_to_ns(start.at))
     _set_error(span, error_type, end.detail)
     span.end(_to_ns(end.at))
 
@@ -207,26 +195,18 @@ def trace_outbox_delivery(delivery: OutboxDelivery) -> None:
     """Record the time that a task spent in a peer's outbox."""
     if not delivery.trace:
         return
-    attributes = _describe(delivery.handler, delivery.queue, delivery.namespace)
-    attributes |= {
-        "messaging.message.id": delivery.task,
-        "quorate.peer": delivery.peer,
-        "quorate.outbox.entry": delivery.entry,
-    }
-    span = PROVIDER.get_tracer().start_span(
-        f"outbox {delivery.handler}",
-        _extract(delivery.trace),
-        attributes=attributes,
-        start_time=_to_ns(delivery.accepted_at),
-    )
+    attributes = _describe(delivery.handler, delivery.queue, delivery.namespace, delivery.task)
+    attributes |= {"quorate.peer": delivery.peer, "quorate.outbox.entry": delivery.entry}
+    name, parent, start_ns = f"outbox {delivery.handler}", _extract(delivery.trace), _to_ns(delivery.accepted_at)
+    span = PROVIDER.get_tracer().start_span(name, parent, attributes=attributes, start_time=start_ns)
     if delivery.rejection:
         _set_error(span, delivery.rejection.partition(":")[0], delivery.rejection)
     span.end(_to_ns(max(delivery.accepted_at, delivery.settled_at)))
 
 
-def _describe(handler: str, queue: object, namespace: object) -> Attributes:
+def _describe(handler: str, queue: object, namespace: object, task: object = None) -> Attributes:
     """Return the attributes of every span. A request may leave the queue and namespace to the cluster's defaults."""
-    optional: Mapping[str, object] = {"messaging.destination.name": queue, "quorate.namespace": namespace}
+    optional = {"messaging.destination.name": queue, "quorate.namespace": namespace, "messaging.message.id": task}
     known = {name: value for name, value in optional.items() if isinstance(value, str)}
     return {"messaging.system": "quorate", "quorate.handler": handler, **known}
 

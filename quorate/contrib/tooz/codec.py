@@ -5,6 +5,7 @@ Decoding always restores the original value, and printable text stays readable w
 
 import json
 from base64 import b64decode, b64encode
+from contextlib import suppress
 from hashlib import sha256
 from typing import Any
 from urllib.parse import quote, quote_from_bytes, unquote_to_bytes
@@ -65,11 +66,9 @@ def decode_group_name(key: str, value: str) -> str:
 
 def encode_capabilities(capabilities: dict[str, Any] | None) -> Any:
     """Encode a member's metadata ("capabilities") as JSON if that is lossless, or else with tooz's serializer."""
-    try:
+    with suppress(TypeError, ValueError):
         if json.loads(json.dumps(capabilities)) == capabilities:
             return {"capabilities": capabilities}
-    except (TypeError, ValueError):
-        pass
     return {"packed": b64encode(utils.dumps(capabilities)).decode()}
 
 

@@ -19,12 +19,10 @@ from tooz.coordination import (
 
 from quorate.client.coordination.grants import Leadership
 from quorate.client.protocol.filters import DEFAULT_NAMESPACE
-from quorate.client.sessions.specs import election_spec
 from quorate.contrib.tooz.codec import decode_capabilities, decode_name, encode_capabilities, encode_name
 from quorate.contrib.tooz.groups import ToozGroups
-from quorate.contrib.tooz.heartbeat import HeartbeatClient, translate_errors
+from quorate.contrib.tooz.heartbeat import HeartbeatClient, release_grant, translate_errors
 from quorate.contrib.tooz.lock import QuorateLock
-from quorate.errors import ConflictError, LeaseLostError
 
 T = TypeVar("T")
 TIMEOUT_S = 30.0
@@ -86,7 +84,7 @@ class QuorateDriver(CoordinationDriverCachedRunWatchers):
             except BaseException:
                 client.close()
                 raise
-        groups, thread = ToozGroups(client, self._namespace, self._member), ThreadPoolExecutor(1, "quorate-tooz")
+        groups, thread = ToozGroups(client, self._member), ThreadPoolExecutor(1, "quorate-tooz")
         self._state = _DriverState(os.getpid(), client, groups, thread, {})
 
     def _stop(self) -> None:
@@ -141,9 +139,8 @@ class QuorateDriver(CoordinationDriverCachedRunWatchers):
         return self._submit(leave)
 
     def update_capabilities(self, group_id: bytes, capabilities: dict[str, Any]) -> CoordinatorResult[None]:
-        return self._submit(
-            lambda groups: groups.update_value(encode_name(group_id), encode_capabilities(capabilities))
-        )
+        group = encode_name(group_id)
+        return self._submit(lambda groups: groups.update_value(group, encode_capabilities(capabilities)))
 
     def get_members(self, group_id: bytes) -> CoordinatorResult[set[bytes]]:
         return self._submit(lambda groups: set(map(decode_name, groups.members(encode_name(group_id)))))
@@ -165,12 +162,7 @@ class QuorateDriver(CoordinationDriverCachedRunWatchers):
     def _submit(self, work: Callable[[ToozGroups], T]) -> CoordinatorResult[T]:
         """Queue an operation on the coordinator's single thread, so that operations run in the order of the calls."""
         state = self._require_started()
-
-        def run() -> T:
-            with translate_errors():
-                return work(state.groups)
-
-        return CoordinatorResult(state.thread.submit(run))
+        return CoordinatorResult(state.thread.submit(translate_errors()(work), state.groups))
 
     def run_watchers(self, timeout: float | None = None) -> list[Any]:
         """Run the callbacks for members that joined or left, and take part in leader elections.
@@ -187,27 +179,14 @@ class QuorateDriver(CoordinationDriverCachedRunWatchers):
             group = encode_name(group_id)
             if group in state.leaderships and not state.leaderships[group].lost:
                 continue
-            spec = election_spec(group, None, self._namespace, 0, priority=0, region="", prefer=())
-            with translate_errors():
-                try:
-                    state.leaderships[group] = state.client.acquire(spec, self._member, 0)
-                except ConflictError as conflict:
-                    if conflict.kind != "held":
-                        raise
-                    continue
-            hooks.run(LeaderElected(group_id, self._member_id))
+            if leadership := state.client.try_acquire("election", group, self._member, 0):
+                state.leaderships[group] = leadership
+                hooks.run(LeaderElected(group_id, self._member_id))
 
     def stand_down_group_leader(self, group_id: bytes) -> bool:
         """Resign the leadership of a group, and return whether this member was its leader."""
         leadership = self._require_started().leaderships.pop(encode_name(group_id), None)
-        if leadership is None:
-            return False
-        with translate_errors():
-            try:
-                leadership.release()
-            except LeaseLostError:
-                return False
-        return True
+        return leadership is not None and release_grant(leadership)
 
     def get_leader(self, group_id: bytes) -> CoordinatorResult[Any]:
         """Fetch the member ID of the group's leader, or None if it has no leader."""
@@ -219,7 +198,7 @@ class QuorateDriver(CoordinationDriverCachedRunWatchers):
         return self._submit(leader)
 
     def get_lock(self, name: bytes) -> QuorateLock:
-        return QuorateLock(name, lambda: self._require_started().client, self._namespace, self._member)
+        return QuorateLock(name, lambda: self._require_started().client, self._member)
 
 
 def _member_info(groups: ToozGroups, group_id: bytes, member_id: bytes) -> dict[str, Any]:

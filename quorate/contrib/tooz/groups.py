@@ -14,7 +14,6 @@ from tooz.coordination import GroupAlreadyExist, GroupNotCreated, GroupNotEmpty,
 from quorate.api.kv import KeyValueInfo
 from quorate.api.locks import HolderInfo
 from quorate.client.coordination.grants import Leadership
-from quorate.client.sessions.specs import membership_spec
 from quorate.contrib.tooz.codec import (
     GROUP_KEY_PREFIX,
     decode_group_name,
@@ -23,7 +22,7 @@ from quorate.contrib.tooz.codec import (
     group_to_key,
     has_hashed_key,
 )
-from quorate.contrib.tooz.heartbeat import HeartbeatClient
+from quorate.contrib.tooz.heartbeat import HeartbeatClient, release_grant
 from quorate.errors import ConflictError, LeaseLostError, NotFoundError
 
 OPEN, CLOSING = "open", "closing"
@@ -32,9 +31,9 @@ OPEN, CLOSING = "open", "closing"
 class ToozGroups:
     """Group operations on behalf of one member. Not thread-safe."""
 
-    def __init__(self, client: HeartbeatClient, namespace: str, member: str) -> None:
+    def __init__(self, client: HeartbeatClient, member: str) -> None:
         self._client = client
-        self._namespace = namespace
+        self._namespace = client.namespace
         self._member = member
         self._joined: dict[str, Leadership] = {}
 
@@ -72,18 +71,16 @@ class ToozGroups:
                 return {holder.owner: holder for holder in reversed(holders)}
 
     def join(self, group: str, value: Any) -> None:
-        grant = self._client.acquire(
-            membership_spec(group, value, self._namespace, self._client.ttl_s), self._member, 0
-        )
+        grant = self._client.acquire("membership", group, self._member, 0, value=value)
         before = self._joined.get(group)
         first = next((holder.fence for holder in self._holders(group) if holder.owner == self._member), None)
         if first != grant.fence or (before is not None and before.fence == grant.fence):
-            self._release_quietly(grant)
+            release_grant(grant)
             raise MemberAlreadyExist(group, self._member)
         try:
             self._abort_deletion(group)
         except GroupNotCreated:
-            self._release_quietly(grant)
+            release_grant(grant)
             raise
         self._joined[group] = grant
 
@@ -100,7 +97,7 @@ class ToozGroups:
     def leave(self, group: str) -> None:
         """Remove this member's ID from a group, even if it was a different process that joined with that ID."""
         grant = self._joined.pop(group, None)
-        try:
+        with contextlib.suppress(LeaseLostError, ConflictError, NotFoundError):
             if grant is not None:
                 grant.release()
                 return
@@ -110,8 +107,6 @@ class ToozGroups:
                     reason = "removed by another process with the same member ID"
                     membership.force_release(reason, fence=holder.fence, immediate=True)
                     return
-        except (LeaseLostError, ConflictError, NotFoundError):
-            pass
         self._raise_not_member(group)
 
     def _get_entry(self, group: str) -> KeyValueInfo:
@@ -131,9 +126,8 @@ class ToozGroups:
                 return
 
     def _put(self, group: str, state: str, expect: int) -> int:
-        return self._client.kv.put(
-            group_to_key(group), encode_group_state(group, state), expect=expect, namespace=self._namespace
-        )
+        value = encode_group_state(group, state)
+        return self._client.kv.put(group_to_key(group), value, expect=expect, namespace=self._namespace)
 
     def _holders(self, group: str) -> tuple[HolderInfo, ...]:
         """Return the members in the order in which they joined."""
@@ -142,7 +136,3 @@ class ToozGroups:
     def _raise_not_member(self, group: str) -> NoReturn:
         self._get_entry(group)
         raise MemberNotJoined(group, self._member)
-
-    def _release_quietly(self, grant: Leadership) -> None:
-        with contextlib.suppress(LeaseLostError):
-            grant.release()

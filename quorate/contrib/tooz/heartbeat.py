@@ -11,14 +11,23 @@ from typing import Any
 from tooz import ToozError
 from tooz.coordination import OperationTimedOut, ToozConnectionError
 
-from quorate.client.coordination.grants import Leadership
+from quorate.client.coordination.grants import Grant, Leadership
 from quorate.client.core import ClientCore
-from quorate.client.sessions.acquisition import Acquisition, acquire
+from quorate.client.sessions.acquisition import acquire
 from quorate.client.sessions.session import KeepaliveSession
-from quorate.client.sessions.specs import LockSpec
+from quorate.client.sessions.specs import lock_spec
 from quorate.client.sync import Client
-from quorate.errors import ConnectError, NoQuorumError, NotFoundError, OutcomeUnknownError, QuorateError
+from quorate.errors import (
+    ConflictError,
+    ConnectError,
+    LeaseLostError,
+    NoQuorumError,
+    NotFoundError,
+    OutcomeUnknownError,
+    QuorateError,
+)
 from quorate.platforms import boottime_s
+from quorate.scheduling.model.limits import PrimitiveKind
 
 MANUAL_RENEWAL = math.inf
 RENEW_BELOW_TTL_FRACTION = 9 / 10
@@ -31,7 +40,7 @@ class HeartbeatClient(Client):
     def __init__(self, endpoints: str | None, ttl_s: float, namespace: str, credentials: Mapping[str, Any]) -> None:
         super().__init__(endpoints, **credentials)
         self.ttl_s = ttl_s
-        self._namespace = namespace
+        self.namespace = namespace
         self._session: KeepaliveSession | None = None
         """The session that the last heartbeat renewed."""
 
@@ -47,21 +56,26 @@ class HeartbeatClient(Client):
         before, self._session = self._session, self._runner.run(lambda core: self._ensure_session(core, math.inf))
         return self._session is before
 
-    def acquire(self, spec: LockSpec, owner: str, wait_s: float | None) -> Leadership:
-        """Acquire the lock that `spec` describes, or raise `ConflictError` after `wait_s` seconds (None: no limit)."""
-        acquisition = self._runner.run(lambda core: self._acquire(core, spec, owner, wait_s))
-        return Leadership(acquisition, self._runner)
+    def acquire(self, kind: PrimitiveKind, name: str, owner: str, wait_s: float | None, **options: Any) -> Leadership:
+        """Acquire a lock, or raise `ConflictError` after `wait_s` seconds (None: no limit)."""
+        spec = lock_spec(kind, [name], self.namespace, self.ttl_s, **options)._replace(renew_interval_s=MANUAL_RENEWAL)
+        self._runner.run(lambda core: self._ensure_session(core, self.ttl_s * RENEW_BELOW_TTL_FRACTION))
+        return Leadership(self._runner.run(lambda core: acquire(core.sessions, spec, owner, wait_s)), self._runner)
 
-    async def _acquire(self, core: ClientCore, spec: LockSpec, owner: str, wait_s: float | None) -> Acquisition:
-        await self._ensure_session(core, self.ttl_s * RENEW_BELOW_TTL_FRACTION)
-        return await acquire(
-            core.sessions, spec._replace(ttl_s=self.ttl_s, renew_interval_s=MANUAL_RENEWAL), owner, wait_s
-        )
+    def try_acquire(self, *args: Any, **options: Any) -> Leadership | None:
+        """Like `acquire`, but return None if the lock is held, and raise the errors of tooz."""
+        with translate_errors():
+            try:
+                return self.acquire(*args, **options)
+            except ConflictError as conflict:
+                if conflict.kind != "held":
+                    raise
+        return None
 
     async def _ensure_session(self, core: ClientCore, min_remaining_s: float) -> KeepaliveSession:
         """Return a live session, renewing it if less than `min_remaining_s` of its lease remains."""
         while True:
-            session = await core.sessions.get(self.ttl_s, MANUAL_RENEWAL, namespace=self._namespace)
+            session = await core.sessions.get(self.ttl_s, MANUAL_RENEWAL, namespace=self.namespace)
             with contextlib.suppress(NotFoundError):
                 if session.trusted_until < boottime_s() + min_remaining_s:
                     await session.renew()
@@ -79,3 +93,11 @@ def translate_errors() -> Iterator[None]:
         raise OperationTimedOut(str(error), cause=error) from error
     except (QuorateError, ValueError) as error:
         raise ToozError(str(error), cause=error) from error
+
+
+def release_grant(grant: Grant) -> bool:
+    """Release a lock, and return False if it had been lost."""
+    with translate_errors(), contextlib.suppress(LeaseLostError):
+        grant.release()
+        return True
+    return False

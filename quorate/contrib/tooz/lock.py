@@ -4,16 +4,16 @@ A held lock belongs to the Python object that acquired it, not to a thread. Any 
 exclusive lock is not reentrant.
 """
 
+import contextlib
 import itertools
 from collections.abc import Callable
 
 from tooz import locking, utils
 
 from quorate.client.coordination.grants import Grant
-from quorate.client.sessions.specs import lock_spec
 from quorate.contrib.tooz.codec import encode_name
-from quorate.contrib.tooz.heartbeat import HeartbeatClient, translate_errors
-from quorate.errors import ConflictError, LeaseLostError
+from quorate.contrib.tooz.heartbeat import HeartbeatClient, release_grant, translate_errors
+from quorate.errors import ConflictError
 
 MAX_OWNER_LENGTH = 100
 
@@ -26,10 +26,9 @@ class QuorateLock(locking.Lock):
     Acquiring it raises `ToozError` unless the coordinator is started.
     """
 
-    def __init__(self, name: bytes, client: Callable[[], HeartbeatClient], namespace: str, member: str) -> None:
+    def __init__(self, name: bytes, client: Callable[[], HeartbeatClient], member: str) -> None:
         super().__init__(name)
         self._client = client
-        self._namespace = namespace
         self._member = member[:MAX_OWNER_LENGTH]
         self._grants: list[Grant] = []
         """The acquisitions that this object has not released yet. Only a shared lock can have more than one."""
@@ -37,16 +36,10 @@ class QuorateLock(locking.Lock):
     def acquire(self, blocking: bool | float = True, shared: bool = False, timeout: float | None = None) -> bool:
         """Acquire the lock and return whether that succeeded. `blocking` may be a boolean or a timeout in seconds."""
         does_wait, wait_s = utils.convert_blocking(blocking, timeout)
-        spec = lock_spec([encode_name(self.name)], self._namespace, 0, shared, priority=0, delay=0)
-        owner = f"{self._member} #{next(_numbers)}"
-        with translate_errors():
-            try:
-                self._grants.append(self._client().acquire(spec, owner, wait_s if does_wait else 0))
-            except ConflictError as conflict:
-                if conflict.kind != "held":
-                    raise
-                return False
-        return True
+        name, owner = encode_name(self.name), f"{self._member} #{next(_numbers)}"
+        if grant := self._client().try_acquire("lock", name, owner, wait_s if does_wait else 0, shared=shared):
+            self._grants.append(grant)
+        return grant is not None
 
     def release(self) -> bool:
         """Release the lock. Return False if it was not held or its lease had been lost."""
@@ -54,21 +47,15 @@ class QuorateLock(locking.Lock):
             grant = self._grants.pop()
         except IndexError:
             return False
-        with translate_errors():
-            try:
-                grant.release()
-            except LeaseLostError:
-                return False
-        return True
+        return release_grant(grant)
 
     def break_(self) -> bool:
         """Force the current holder to release the lock, and return whether there was one."""
-        with translate_errors():
-            try:
-                lock = self._client().lock(encode_name(self.name), namespace=self._namespace)
-                return bool(lock.force_release(f"by {self._member}, through tooz", immediate=True))
-            except ConflictError:
-                return False
+        client = self._client()
+        with translate_errors(), contextlib.suppress(ConflictError):
+            lock = client.lock(encode_name(self.name), namespace=client.namespace)
+            return bool(lock.force_release(f"by {self._member}, through tooz", immediate=True))
+        return False
 
     def is_still_owner(self) -> bool:
         """Return whether the lease is still valid according to the local clock."""

@@ -19,10 +19,9 @@ import pytest
 import quorate
 from quorate import Client
 from quorate.api.endpoint import RetrySafety
-from quorate.client.protocol.messages import ClientRequest
+from quorate.client.protocol.messages import ClientRequest, ResponseStream
 from quorate.client.protocol.settings import resolve_settings
 from quorate.client.transport import blocking_backend
-from quorate.client.transport.backend import ResponseStream
 from quorate.connections import IDLE_CONNECTION_S
 from quorate.connections.blocking import Exchange
 from tests.polling import eventually

@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from quorate.client.aio import AsyncClient
-from quorate.client.protocol.endpoints import MAX_DISCOVERED, EndpointPool
+from quorate.client.protocol.failover import MAX_DISCOVERED, EndpointPool
 from quorate.client.protocol.messages import ClientRequest, ClientResponse
 from quorate.client.protocol.settings import resolve_settings
 from quorate.client.sync import Client
@@ -163,10 +163,10 @@ def test_new_members_are_tried_before_former_members() -> None:
     pool = EndpointPool(("a", "b", "c"))
     pool.mark_failed("a")
     pool.update_members(["b", "c", "d"])
-    assert pool.order() == ("b", "c", "d", "a")
+    assert tuple(pool.order) == ("b", "c", "d", "a")
     pool.mark_healthy("d")
     pool.update_members(["d", "e", "f"])
-    assert pool.order() == ("d", "e", "f", "b", "c", "a")
+    assert tuple(pool.order) == ("d", "e", "f", "b", "c", "a")
     assert pool.endpoints == ("a", "b", "c", "d", "e", "f")
 
 
@@ -175,13 +175,13 @@ def test_client_forgets_outdated_endpoints_unless_the_user_configured_them() -> 
     pool.update_members(["c", "d"])
     pool.mark_healthy("c")
     pool.update_members(["d"])
-    assert sorted(pool.order()) == ["a", "b", "d"]
+    assert sorted(pool.order) == ["a", "b", "d"]
     pool.mark_healthy("c")  # a response that was already in flight
     pool.mark_failed("c")
-    assert sorted(pool.order()) == ["a", "b", "d"]
+    assert sorted(pool.order) == ["a", "b", "d"]
 
 
 def test_number_of_discovered_endpoints_is_capped() -> None:
     pool = EndpointPool(("a", "b"))
     pool.update_members(f"m{n}" for n in range(1_000))
-    assert len(pool.order()) == MAX_DISCOVERED + 2
+    assert len(pool.order) == MAX_DISCOVERED + 2

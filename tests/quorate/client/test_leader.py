@@ -1,6 +1,6 @@
 """Tests for moving a client's requests to the leader."""
 
-from quorate.client.protocol.endpoints import EndpointPool
+from quorate.client.protocol.failover import EndpointPool
 from quorate.client.sync import Client
 from quorate.testing import Cluster
 from tests.polling import eventually
@@ -19,7 +19,7 @@ def test_client_follows_the_leader_of_a_simulated_cluster() -> None:
         for _ in range(2):
             for _ in range(5):
                 client.run("builtin.noop")
-            assert pool.order()[0] == f"http://{cluster.leader}"
+            assert pool.order[0] == f"http://{cluster.leader}"
             client.operations.transfer_leadership()
             cluster.run(2)
 
@@ -48,7 +48,7 @@ def test_late_response_of_a_follower_does_not_displace_the_leader() -> None:
     pool = EndpointPool(("a", "b", "c"))
     pool.prefer("c")
     pool.mark_healthy("a")
-    assert pool.order() == ("c", "a", "b")
+    assert pool.order == ("c", "a", "b")
     pool.mark_failed("c")
     pool.mark_healthy("b")
-    assert pool.order() == ("b", "a", "c")
+    assert pool.order == ("b", "a", "c")

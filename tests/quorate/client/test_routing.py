@@ -15,10 +15,9 @@ from quorate.api import reconciliation as reconciliation_api
 from quorate.api import sessions as sessions_api
 from quorate.api import tasks as tasks_api
 from quorate.client.core import ClientCore
-from quorate.client.protocol.messages import ClientRequest, build_request
+from quorate.client.protocol.messages import ClientRequest, ResponseStream, build_request
 from quorate.client.protocol.settings import resolve_settings
 from quorate.client.transport.asyncio_backend import AsyncioBackend
-from quorate.client.transport.backend import ResponseStream
 from quorate.connections import CONNECT_S, UnreachableError
 from quorate.errors import NoQuorumError
 from quorate.scheduling.model.shards import derive_tag

@@ -46,7 +46,7 @@ def test_command_is_killed_before_unrenewed_lease_expires(stubborn: Candidate) -
 def test_command_is_stopped_when_lease_is_revoked(stubborn: Candidate) -> None:
     (stubborn.directory / "lost").touch()
     _, err = stubborn.outputs()
-    assert (stubborn.exit_code(), err) == (75, "the lease was lost\n")
+    assert (stubborn.exit_code(), err) == (75, "the command was stopped: the lease was lost\n")
     assert_all_dead_in_time(stubborn)
 
 
@@ -61,13 +61,13 @@ def test_supervised_command_is_killed_before_lease_expires_when_supervisor_freez
     assert_all_dead_in_time(stubborn)
     stubborn.supervisor.send_signal(signal.SIGCONT)
     _, err = stubborn.outputs()
-    assert (stubborn.exit_code(), err) == (75, "the lease was not renewed in time\n")
+    assert (stubborn.exit_code(), err) == (75, "the command was stopped: the lease was not renewed in time\n")
 
 
 def test_command_is_killed_when_watchdog_dies(stubborn: Candidate) -> None:
     os.kill(stubborn.watchdog(), signal.SIGKILL)
     _, err = stubborn.outputs()
-    assert (stubborn.exit_code(), err) == (75, "the watchdog died\n")
+    assert (stubborn.exit_code(), err) == (75, "the command was stopped: the watchdog died\n")
     assert not any(map(is_alive, stubborn.writer_pids)), "the lease was released before the command was dead"
 
 
@@ -89,7 +89,7 @@ def test_supervisor_kills_both_watchdog_and_supervised_command_when_watchdog_fre
     known_until = stubborn.lease_deadline()
     os.kill(stubborn.watchdog(), signal.SIGSTOP)
     _, err = stubborn.outputs()
-    assert (stubborn.exit_code(), err) == (75, "the watchdog missed its deadline\n")
+    assert (stubborn.exit_code(), err) == (75, "the command was stopped: the watchdog missed its deadline\n")
     assert not any(map(is_alive, stubborn.writer_pids))
     assert stubborn.last_write() < known_until + 1
 

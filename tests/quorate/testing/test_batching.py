@@ -13,8 +13,7 @@ import quorate
 from quorate.client import pipelining
 from quorate.client.core import ClientCore
 from quorate.client.protocol.messages import ClientRequest
-from quorate.client.sender import HOLD_S
-from quorate.client.submissions import Submission
+from quorate.client.sender import HOLD_S, Submission
 from quorate.testing import Cluster
 from quorate.testing.backend import TransportBackend
 

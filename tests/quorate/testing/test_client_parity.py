@@ -64,7 +64,7 @@ def submissions(cluster: Cluster) -> None:
     handle = cluster.submit(held(3))
     assert (handle.state, handle.done(), handle.info().id) == ("held", False, handle.id)
     assert cluster.why(handle.id).state == "held"
-    assert handle.placement().id == cluster.diagnostics.placement(handle.id).id == handle.id
+    assert cluster.diagnostics.placement(handle.id).id == handle.id
     cluster.ready(handle.id)
     assert cluster.task(handle.id).result() == cluster.task(handle.id).future().result().result == 6
     assert len(cluster.diagnostics.timeline(handle.id)) >= 3
@@ -206,7 +206,6 @@ def maintenance(cluster: Cluster) -> None:
     operations = cluster.operations
     assert cluster.cluster().leader == cluster.leader
     assert len(cluster.endpoints) == 3
-    assert "/v1/tasks" in cluster.operations.openapi()["paths"]
     assert not cluster.operations.shards().shards
     follower = next(peer for peer in cluster.peers if peer != cluster.leader)
     assert operations.transfer_leadership(follower).leader == cluster.leader == follower

@@ -103,11 +103,11 @@ async def test_client_batches_many_waiters_into_few_requests(site: Site, monkeyp
     requests: list[str] = []
     served: list[int] = []
     async with AsyncClient(f"127.0.0.1:{site.port}") as client:
-        request = client._core.transport._request
+        request = client._core.transport._send_to
 
-        def counted(call: ClientRequest, *more: Any) -> Any:
+        def counted(endpoint: str, call: ClientRequest, *more: Any) -> Any:
             requests.append(call.path)
-            return request(call, *more)
+            return request(endpoint, call, *more)
 
         async def acquire(number: int) -> None:
             async with client.lock("door"):
@@ -118,7 +118,7 @@ async def test_client_batches_many_waiters_into_few_requests(site: Site, monkeyp
 
         grant = await client.lock("door").acquire()
         before = proposal_count(site)
-        monkeypatch.setattr(client._core.transport, "_request", counted)
+        monkeypatch.setattr(client._core.transport, "_send_to", counted)
         waits = [asyncio.create_task(acquire(number)) for number in range(waiter_count)]
         await eventually_async(all_queued, 10)
         await grant.release()

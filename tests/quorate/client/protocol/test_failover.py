@@ -3,8 +3,7 @@
 import pytest
 
 from quorate.api.endpoint import RetrySafety
-from quorate.client.protocol.endpoints import EndpointPool
-from quorate.client.protocol.failover import PEER_TIMEOUT_S, Failover
+from quorate.client.protocol.failover import PEER_TIMEOUT_S, EndpointPool, Failover
 from quorate.client.protocol.messages import ClientRequest, ClientResponse
 from quorate.errors import ConnectError, NoQuorumError, OutcomeUnknownError
 

@@ -42,7 +42,7 @@ class SlowPeer(HttpTransport):
         self.has_session = True
         self.first_has_ended = False
 
-    async def send(self, request: ClientRequest) -> ClientResponse:
+    async def send(self, request: ClientRequest, *, is_streamed: bool = False) -> ClientResponse:
         self.requests.append(request)
         self.now += self.latencies_s.pop(0) if len(self.latencies_s) > 1 else self.latencies_s[0]
         is_over = self.first_has_ended and request.headers == self.requests[0].headers
@@ -101,7 +101,7 @@ async def test_acquired_lock_is_released_if_session_cannot_be_renewed(
     The application does not know that it holds the lock, so the client library must release it.
     """
     await keepalive.ensure_trusted()
-    acquisition = Acquisition(keepalive, lock_spec(["door"], "default", TTL_S, False, 0, 0), "me")
+    acquisition = Acquisition(keepalive, lock_spec("lock", ["door"], "default", TTL_S), "me")
 
     async def unreachable(request: ClientRequest) -> ClientResponse:
         peer.requests.append(request)
@@ -124,7 +124,7 @@ async def test_lock_acquired_while_client_fetches_its_held_locks_is_not_marked_l
     The new lock is missing from that list, but the client must not conclude that it has lost the lock.
     """
     await keepalive.ensure_trusted()
-    acquisition = Acquisition(keepalive, lock_spec(["door"], "default", TTL_S, False, 0, 0), "me")
+    acquisition = Acquisition(keepalive, lock_spec("lock", ["door"], "default", TTL_S), "me")
     keepalive.attach(acquisition)
 
     async def grants_meanwhile(request: ClientRequest) -> ClientResponse:
