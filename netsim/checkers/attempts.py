@@ -11,14 +11,15 @@ Invariants:
 
 from collections import Counter
 
+from msgspec import field
+
 from quorate.consensus.protocol.commands import RejectCheckpoint, RestoreCheckpoint, SaveCheckpoint
 from quorate.consensus.protocol.events import SessionEvent, TaskEvent
-from quorate.netsim.checkers.core.checker import Checker, CheckTrigger, Cursor
-from quorate.netsim.checkers.core.event_log import MergedEventLog
-from quorate.netsim.checkers.core.ledger import Ledger, LedgerChecker, LedgerEntry
+from quorate.netsim.checkers.core.checker import Checker, LedgerChecker, TaskEventChecker
+from quorate.netsim.checkers.core.invariant import CheckTrigger
+from quorate.netsim.checkers.core.ledger import LedgerEntry
 from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.workers import HANDLER, StartedAttempt, is_result_of
-from quorate.netsim.world.world import World
 from quorate.scheduling.model.lifecycle import RETRYING
 from quorate.scheduling.model.task import State, TaskId
 from quorate.scheduling.policy.retry import is_retryable
@@ -29,30 +30,25 @@ LOST = ("requeued", "quarantined")
 """Event kinds for an attempt that ended because its peer's session ended."""
 
 
-class IncreasingFences(Checker):
+class IncreasingFences(TaskEventChecker):
     name = "increasing_fences"
-    trigger = CheckTrigger.EVENTS
 
-    def __init__(self, world: World, event_log: MergedEventLog) -> None:
-        self._world = world
-        self._event_log = event_log
-        self._highest = 0
+    _highest: int = 0
 
-    def step(self, _host: SimHost) -> None:
-        for index, event in self._event_log.tasks:
-            if event.kind != "running":
-                continue
-            if event.fence <= self._highest:
-                raise self.violation(
-                    f"log entry {index} starts task {event.task} with fencing token {event.fence}, but fencing token "
-                    f"{self._highest} was already issued"
-                )
-            self._highest = event.fence
+    def on_task_event(self, event: TaskEvent) -> None:
+        if event.kind != "running":
+            return
+        if event.fence <= self._highest:
+            raise self.bad_entry(
+                f"starts task {event.task} with fencing token {event.fence}, but fencing token {self._highest} was "
+                "already issued"
+            )
+        self._highest = event.fence
 
     def end(self) -> None:
         """Check that each task's handler ran with a higher fencing token on every new attempt."""
         fences: dict[TaskId, dict[int, int]] = {}
-        for finished in self._world.finished_attempts:
+        for finished in self.world.finished_attempts:
             other = fences.setdefault(finished.task, {}).setdefault(finished.attempt, finished.fence)
             if other != finished.fence:
                 raise self.violation(
@@ -65,41 +61,32 @@ class IncreasingFences(Checker):
                 raise self.violation(f"the fencing tokens of task {task} do not increase: {ordered}")
 
 
-class IncreasingAttempts(Checker):
+class IncreasingAttempts(TaskEventChecker):
     name = "increasing_attempts"
-    trigger = CheckTrigger.EVENTS
 
-    def __init__(self, event_log: MergedEventLog) -> None:
-        self._event_log = event_log
-        self._highest: dict[tuple[TaskId, int], int] = {}
-        """By task ID and submission number, because an outbox can submit an ID again after its task was purged."""
+    _highest: dict[tuple[TaskId, int], int] = {}
+    """By task ID and submission number, because an outbox can submit an ID again after its task was purged."""
 
-    def step(self, _host: SimHost) -> None:
-        for index, event in self._event_log.tasks:
-            key = event.task, event.record.seq
-            highest = self._highest[key] = max(self._highest.get(key, 0), event.attempt)
-            # The record shows a change that follows the event in the same log entry.
-            lowest = min(event.attempt, event.record.attempt if event.kind == "withdrawn" else highest)
-            if lowest < highest:
-                text = f"log entry {index} lowers the attempt of task {event.task} from {highest} to {lowest}"
-                raise self.violation(text)
+    def on_task_event(self, event: TaskEvent) -> None:
+        key = event.task, event.record.seq
+        highest = self._highest[key] = max(self._highest.get(key, 0), event.attempt)
+        # The record shows a change that follows the event in the same log entry.
+        lowest = min(event.attempt, event.record.attempt if event.kind == "withdrawn" else highest)
+        if lowest < highest:
+            raise self.bad_entry(f"lowers the attempt of task {event.task} from {highest} to {lowest}")
 
 
 class OneHolder(Checker):
     name = "one_holder"
     trigger = CheckTrigger.EVENTS
 
-    def __init__(self, event_log: MergedEventLog) -> None:
-        self._event_log = event_log
-        self._open: set[SessionKey] = set()
-        self._holder: dict[TaskId, SessionKey] = {}
+    _open: set[SessionKey] = set()
+    _holder: dict[TaskId, SessionKey] = {}
 
     def step(self, _host: SimHost) -> None:
-        if not self._event_log.new:
-            return
         lost: list[tuple[int, TaskId, SessionKey]] = []
         ended: set[tuple[int, SessionKey]] = set()
-        for index, _, event in self._event_log.new:
+        for index, _, event in self.event_log.new:
             if isinstance(event, SessionEvent):
                 self._on_session_event(index, event, ended)
             elif not isinstance(event, TaskEvent):
@@ -140,43 +127,29 @@ class OneHolder(Checker):
         self._holder[event.task] = session
 
 
-class WithdrawnNeverStarted(Checker):
+class WithdrawnNeverStarted(TaskEventChecker):
     name = "withdrawn_never_started"
-    trigger = CheckTrigger.EVENTS
 
-    def __init__(self, world: World, event_log: MergedEventLog) -> None:
-        self._event_log = event_log
-        self._withdrawn: set[int] = set()
-        self._started: set[int] = set()
-        self._starts = Cursor(world.started_attempts)
+    _withdrawn: set[int] = set()
+    _started: dict[int, StartedAttempt] = {}
 
-    def step(self, _host: SimHost) -> None:
-        for _, event in self._event_log.tasks:
-            if event.kind == "withdrawn":
-                self._withdrawn.add(event.fence)
-                self._read_starts()
-                self._check(event.task, event.peer, event.fence)
+    def on_task_event(self, event: TaskEvent) -> None:
+        if event.kind == "withdrawn":
+            self._withdrawn.add(event.fence)
+            self.end()
 
     def end(self) -> None:
-        self._read_starts()
-
-    def _read_starts(self) -> None:
-        for start in self._starts.take():
-            self._started.add(start.attempt.fence)
-            self._check(start.attempt.task, start.peer, start.attempt.fence)
-
-    def _check(self, task: TaskId, peer: str, fence: int) -> None:
-        if fence in self._started and fence in self._withdrawn:
-            raise self.violation(
-                f"peer {peer} started task {task} with fencing token {fence}, although that claim was withdrawn"
-            )
+        self._started.update((start.attempt.fence, start) for start in self.unread(self.world.started_attempts))
+        for fence in sorted(self._withdrawn & self._started.keys()):
+            peer, task = self._started[fence].peer, self._started[fence].attempt.task
+            raise self.violation(f"peer {peer} started task {task} with the withdrawn claim {fence}")
 
 
 EXTERNAL_ERRORS = frozenset({"TotalTimeout", "DependencyFailed"})
 """Errors with which the cluster itself fails a task, such as its total timeout. They never cause a retry."""
 
 
-class RetriesEnforced(Checker):
+class RetriesEnforced(TaskEventChecker):
     """Checks that tasks are retried exactly as their retry policy requires.
 
     Invariants:
@@ -186,65 +159,61 @@ class RetriesEnforced(Checker):
     """
 
     name = "retries_enforced"
-    trigger = CheckTrigger.EVENTS
 
-    def __init__(self, event_log: MergedEventLog, *, may_fail_early: bool = False) -> None:
-        """Pass `may_fail_early` if handlers can raise `Fail`, which skips the remaining retries."""
-        self._event_log = event_log
-        self._may_fail_early = may_fail_early
-        self._retried: Counter[TaskId] = Counter()
-        self._lost: Counter[TaskId] = Counter()
-        self._failing: set[TaskId] = set()
-        """Tasks whose failure handler is running."""
+    may_fail_early = False
 
-    def step(self, host: SimHost) -> None:
-        for index, event in self._event_log.tasks:
-            if event.record.reason == RETRYING and event.record.state is not State.SCHEDULED:
-                raise self.violation(f"task {event.task} is {event.record.state}, but claims to wait for a retry")
-            if event.kind in LOST:
-                self._check_lost(index, event, host)
-            elif event.kind == "retried":
-                self._retried[event.task] = 0
-                self._failing.discard(event.task)
-            elif event.kind == "failing":
-                self._check_failed(index, event)
-                self._failing.add(event.task)
-            elif event.task in self._failing:
-                continue  # Failure handlers have their own retry policy.
-            elif event.kind == "retrying":
-                self._retried[event.task] += 1
-                self._check(index, event)
-            elif event.state is State.FAILED:
-                self._check(index, event)
+    _retried: Counter[TaskId] = field(default_factory=Counter)
+    _lost: Counter[TaskId] = field(default_factory=Counter)
+    _failing: set[TaskId] = set()
+    """Tasks whose failure handler is running."""
 
-    def _check_lost(self, index: int, event: TaskEvent, host: SimHost) -> None:
+    def on_task_event(self, event: TaskEvent) -> None:
+        if event.record.reason == RETRYING and event.record.state is not State.SCHEDULED:
+            raise self.violation(f"task {event.task} is {event.record.state}, but claims to wait for a retry")
+        if event.kind in LOST:
+            self._check_lost(event)
+        elif event.kind == "retried":
+            self._retried[event.task] = 0
+            self._failing.discard(event.task)
+        elif event.kind == "failing":
+            self._check_failed(event)
+            self._failing.add(event.task)
+        elif event.task in self._failing:
+            return  # Failure handlers have their own retry policy.
+        elif event.kind == "retrying" or event.state is State.FAILED:
+            self._retried[event.task] += event.kind == "retrying"
+            self._check(event)
+
+    def _check_lost(self, event: TaskEvent) -> None:
         self._lost[event.task] += 1
-        lost, limit = self._lost[event.task], host.live_peer.machine.limits.poison_limit
+        assert self.progress.current.state is not None
+        lost, limit = self._lost[event.task], self.progress.current.state.limits.poison_limit
         if event.kind == "quarantined" and lost < limit:
-            raise self.violation(
-                f"log entry {index} quarantines task {event.task} after only {lost} attempts were lost to peer "
-                f"failures; the threshold is {limit}"
+            raise self.bad_entry(
+                f"quarantines task {event.task} after only {lost} attempts were lost to peer failures; the threshold "
+                f"is {limit}"
             )
 
-    def _check(self, index: int, event: TaskEvent) -> None:
+    def _check(self, event: TaskEvent) -> None:
         retry, retried = event.record.retry, self._retried[event.task]
         max_retries = 0 if retry is None else retry.max
         if retried > max_retries:
-            raise self.violation(
-                f"log entry {index} schedules retry {retried} of task {event.task}; the limit is {max_retries}"
-            )
+            raise self.bad_entry(f"schedules retry {retried} of task {event.task}; the limit is {max_retries}")
         if event.state is State.FAILED and not event.record.reason:
-            self._check_failed(index, event)
+            self._check_failed(event)
 
-    def _check_failed(self, index: int, event: TaskEvent) -> None:
+    def _check_failed(self, event: TaskEvent) -> None:
         retry, retried, error = event.record.retry, self._retried[event.task], event.record.error
-        max_retries = 0 if retry is None else retry.max
-        if self._may_fail_early or retry is None or error is None or error.type in EXTERNAL_ERRORS:
+        if self.may_fail_early or retry is None or error is None or error.type in EXTERNAL_ERRORS:
             return
-        if retried < max_retries and is_retryable(retry, error):
-            raise self.violation(
-                f"log entry {index} fails task {event.task} after only {retried} of {max_retries} retries"
-            )
+        if retried < retry.max and is_retryable(retry, error):
+            raise self.bad_entry(f"fails task {event.task} after only {retried} of {retry.max} retries")
+
+
+class RetriesBounded(RetriesEnforced):
+    """The same checks for an application, whose handlers can raise `Fail` to skip their remaining retries."""
+
+    may_fail_early = True
 
 
 NO_CHECKPOINT = frozenset({b""})
@@ -260,22 +229,19 @@ class CheckpointResumes(LedgerChecker):
 
     name = "checkpoint_resumes"
 
-    def __init__(self, world: World, ledger: Ledger) -> None:
-        super().__init__(ledger)
-        self._fences: dict[TaskId, int] = {}
-        """The fencing token of each running attempt."""
-        self._newest: dict[TaskId, frozenset[bytes]] = {}
-        """For each task, the checkpoints that could be its latest one. Empty bytes stand for no checkpoint.
+    _fences: dict[TaskId, int] = {}
+    """The fencing token of each running attempt."""
+    _newest: dict[TaskId, frozenset[bytes]] = {}
+    """For each task, the checkpoints that could be its latest one. Empty bytes stand for no checkpoint.
 
-        There can be several, because the checker cannot see the order of changes within one log entry.
-        """
-        self._overridden: set[TaskId] = set()
-        """Tasks that the checker skips because a command rejected one of their checkpoints or restored an older one.
-        """
-        self._expected: dict[int, frozenset[bytes]] = {}
-        """Maps a fencing token to the checkpoints from which that attempt may resume."""
-        self._starts = Cursor(world.started_attempts)
-        self._unconfirmed: list[StartedAttempt] = []
+    There can be several, because the checker cannot see the order of changes within one log entry.
+    """
+    _overridden: set[TaskId] = set()
+    """Tasks that the checker skips because a command rejected one of their checkpoints or restored an older one.
+    """
+    _expected: dict[int, frozenset[bytes]] = {}
+    """Maps a fencing token to the checkpoints from which that attempt may resume."""
+    _unconfirmed: list[StartedAttempt] = []
 
     def read(self, entry: LedgerEntry) -> None:
         changed_tasks = {event.task for event in entry.tasks}
@@ -286,7 +252,7 @@ class CheckpointResumes(LedgerChecker):
                 self._overridden.add(command.task)
         for event in entry.tasks:
             self._on_event(event)
-        starts, self._unconfirmed = [*self._unconfirmed, *self._starts.take()], []
+        starts, self._unconfirmed = [*self._unconfirmed, *self.unread(self.world.started_attempts)], []
         for start in starts:
             self._check_start(start)
 
@@ -337,31 +303,23 @@ class FailureHandledOnce(LedgerChecker):
 
     name = "failure_handled_once"
 
-    def __init__(self, ledger: Ledger) -> None:
-        super().__init__(ledger)
-        self._failing: set[TaskId] = set()
+    _failing: set[TaskId] = set()
 
-    def read(self, entry: LedgerEntry) -> None:
-        for event in entry.tasks:
-            options = event.record.options
-            if options is not None and options.on_failure is not None:
-                self._on_event(entry.at, event)
-
-    def _on_event(self, index: int, event: TaskEvent) -> None:
-        task = event.task
+    def on_task_event(self, _entry: LedgerEntry, event: TaskEvent) -> None:
+        task, options = event.task, event.record.options
+        if options is None or options.on_failure is None:
+            return
         if event.kind == "retried":
             self._failing.discard(task)
         elif event.kind == "failing":
             if task in self._failing:
-                raise self.violation(f"log entry {index} starts the failure handler of task {task} a second time")
+                raise self.bad_entry(f"starts the failure handler of task {task} a second time")
             self._failing.add(task)
         elif event.state is State.SUCCEEDED and task in self._failing:
-            raise self.violation(f"log entry {index} marks task {task} as succeeded after its failure handler started")
+            raise self.bad_entry(f"marks task {task} as succeeded after its failure handler started")
         elif event.state is State.FAILED:
             if task not in self._failing:
-                raise self.violation(
-                    f"log entry {index} marks task {task} as failed without running its failure handler"
-                )
+                raise self.bad_entry(f"marks task {task} as failed without running its failure handler")
             handled = event.record.runtime.handled if event.record.runtime is not None else None
             is_simulated = event.record.current_handler == HANDLER  # The results of user handlers cannot be predicted.
             if is_simulated and handled is not None and not is_result_of(handled, event.fence):

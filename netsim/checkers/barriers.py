@@ -2,18 +2,16 @@
 
 from itertools import product
 
+from msgspec import Struct
+
 from quorate.consensus.protocol.commands import CastVote, OpenVote
-from quorate.consensus.protocol.events import BarrierEvent
-from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
-from quorate.netsim.checkers.core.client_record import CoordinationRecord, ObservedArrival
-from quorate.netsim.checkers.core.event_log import MergedEventLog
-from quorate.netsim.checkers.core.ledger import Ledger, LedgerChecker, LedgerEntry
-from quorate.netsim.checkers.core.liveness import LivenessChecker
-from quorate.netsim.world.host import SimHost
-from quorate.netsim.world.world import World
+from quorate.consensus.protocol.events import BarrierEvent, Event
+from quorate.netsim.checkers.core.checker import Checker, EventChecker, LedgerChecker
+from quorate.netsim.checkers.core.invariant import CheckTrigger
+from quorate.netsim.checkers.core.ledger import LedgerEntry
 
 
-class AtomicBarriers(Checker):
+class AtomicBarriers(EventChecker):
     """Checks that either all parties pass a barrier or none does.
 
     A barrier can be reused, and each use is called a generation. A double barrier synchronizes its parties both when
@@ -29,48 +27,40 @@ class AtomicBarriers(Checker):
     name = "atomic_barriers"
     trigger = CheckTrigger.COORDINATION_EVENTS
 
-    def __init__(self, event_log: MergedEventLog, record: CoordinationRecord) -> None:
-        self._event_log = event_log
-        self._arrivals = record.arrivals
-        self._ended: dict[int, str] = {}
-        """The outcome of each generation (one use of a barrier), by generation number."""
+    _ended: dict[int, str] = {}
+    """The outcome of each generation (one use of a barrier), by generation number."""
 
-    def step(self, _host: SimHost) -> None:
-        for index, _, event in self._event_log.new:
-            if not isinstance(event, BarrierEvent):
-                continue
+    def on_event(self, event: Event) -> None:
+        if isinstance(event, BarrierEvent):
             self._ended[event.number] = event.kind
             if event.kind == "passed":
-                arrivals = [arrival for arrival in self._arrivals if arrival.name == event.name and arrival.party]
-                candidates = [arrival for arrival in arrivals if arrival.generation in (0, event.number)]
-                self._check(index, event, arrivals, candidates)
+                self._check_opening(event)
 
-    def _check(
-        self, index: int, event: BarrierEvent, arrivals: list[ObservedArrival], candidates: list[ObservedArrival]
-    ) -> None:
+    def _check_opening(self, event: BarrierEvent) -> None:
         """Check that enough parties had arrived when a barrier opened.
 
         When parties leave a double barrier, also check that none of them is still inside. Crashed parties are not
         required to leave.
         """
+        arrivals = [each for each in self.record.coordination.arrivals if each.name == event.name and each.party]
+        candidates = [arrival for arrival in arrivals if arrival.generation in (0, event.number)]
         left = {arrival.leaves for arrival in candidates if arrival.leaves}
         parties, needed = {arrival.party for arrival in candidates}, event.present if left else event.parties
         if parties and len(parties) < needed:
-            raise self.violation(
-                f"log entry {index} opens barrier {event.name!r} although only {len(parties)} of {needed} parties have "
-                "arrived"
+            raise self.bad_entry(
+                f"opens barrier {event.name!r} although only {len(parties)} of {needed} parties have arrived"
             )
         inside = [arrival.party for arrival in arrivals if arrival.generation in left and arrival.is_inside()]
         if inside:
-            raise self.violation(
-                f"log entry {index} lets parties leave the double barrier {event.name!r} while party {inside[0]} is "
-                "still working inside it"
+            raise self.bad_entry(
+                f"lets parties leave the double barrier {event.name!r} while party {inside[0]} is still working inside "
+                "it"
             )
 
     def end(self) -> None:
         """Check that the barrier outcome reported to each party matches the cluster's event log."""
         seen: set[tuple[str, str, int]] = set()
-        for arrival in self._arrivals:
+        for arrival in self.record.coordination.arrivals:
             if not arrival.outcome:
                 continue
             ended = self._ended.get(arrival.generation, arrival.outcome)
@@ -90,12 +80,11 @@ class AtomicBarriers(Checker):
 CHOICES = ("yes", "no", "abstain")
 
 
-class _VoteModel:
-    def __init__(self, proposal: OpenVote, elapsed: int) -> None:
-        self.proposal = proposal
-        self.expires_at_ms = elapsed + proposal.timeout_ms
-        self.cast: dict[str, str] = {}
-        self.decided = ""
+class _VoteModel(Struct):
+    proposal: OpenVote
+    expires_at_ms: int
+    cast: dict[str, str] = {}
+    decided: str = ""
 
     def outcome(self, cast: dict[str, str]) -> str:
         """Return the outcome that the vote would have if no ballots other than those in `cast` arrived."""
@@ -131,19 +120,14 @@ class VoteOutcome(LedgerChecker):
 
     name = "vote_outcome"
 
-    def __init__(self, ledger: Ledger, record: CoordinationRecord) -> None:
-        super().__init__(ledger)
-        self._ballots = record.ballots
-        self._votes: dict[str, _VoteModel] = {}
+    _votes: dict[str, _VoteModel] = {}
 
     def read(self, entry: LedgerEntry) -> None:
         for command in entry.commands:
             if isinstance(command, OpenVote):
-                self._votes.setdefault(command.name, _VoteModel(command, entry.elapsed))
-            elif isinstance(command, CastVote):
-                vote = self._votes[command.name]
-                if not vote.decided:
-                    vote.cast.setdefault(command.voter, command.choice)
+                self._votes.setdefault(command.name, _VoteModel(command, entry.elapsed + command.timeout_ms))
+            elif isinstance(command, CastVote) and not self._votes[command.name].decided:
+                self._votes[command.name].cast.setdefault(command.voter, command.choice)
         for event in entry.events:
             if isinstance(event, BarrierEvent) and event.primitive == "vote":
                 self._check(entry, event, self._votes[event.name])
@@ -152,13 +136,12 @@ class VoteOutcome(LedgerChecker):
         vote.decided = event.kind
         decided_by_timeout = entry.elapsed >= vote.expires_at_ms and event.kind == vote.outcome(vote.cast)
         if vote.possible_outcomes() != {event.kind} and not decided_by_timeout:
-            raise self.violation(
-                f"log entry {entry.at} decides vote {event.name!r} as {event.kind}, which does not follow from the "
-                f"ballots {vote.cast}"
+            raise self.bad_entry(
+                f"decides vote {event.name!r} as {event.kind}, which does not follow from the ballots {vote.cast}"
             )
 
     def end(self) -> None:
-        for ballot in self._ballots:
+        for ballot in self.record.coordination.ballots:
             decided = self._votes[ballot.name].decided if ballot.outcome else ""
             if ballot.outcome != decided:
                 raise self.violation(
@@ -175,12 +158,9 @@ class IdempotentIncrements(Checker):
 
     name = "idempotent_increments"
 
-    def __init__(self, record: CoordinationRecord) -> None:
-        self._increments = record.increments
-
     def end(self) -> None:
         returned: dict[str, list[int]] = {}
-        for increment in self._increments:
+        for increment in self.record.coordination.increments:
             numbers = sorted(set(increment.numbers))
             if len(numbers) > 1:
                 raise self.violation(
@@ -196,7 +176,7 @@ class IdempotentIncrements(Checker):
                 )
 
 
-class WaitersServed(LivenessChecker):
+class WaitersServed(Checker):
     """Checks that no coordination client waits forever.
 
     Simulated clients hold locks briefly, and none crashes after the faults end. Every waiter must therefore be served
@@ -205,21 +185,17 @@ class WaitersServed(LivenessChecker):
 
     name = "waiters_served"
 
-    def __init__(self, world: World, record: CoordinationRecord) -> None:
-        super().__init__(world)
-        self._record = record
-
     def outstanding(self) -> str:
-        for acquisition in self._record.acquisitions.values():
+        for acquisition in self.record.coordination.acquisitions.values():
             if not acquisition.is_finished:
                 return f"client {acquisition.session} has not finished acquiring and releasing {acquisition}"
-        for arrival in self._record.arrivals:
+        for arrival in self.record.coordination.arrivals:
             if not arrival.is_finished:
                 return f"barrier party {arrival} is still waiting for the other parties"
-        for ballot in self._record.ballots:
+        for ballot in self.record.coordination.ballots:
             if not ballot.is_finished:
                 return f"{ballot} is still waiting for the outcome of the vote"
-        for increment in self._record.increments:
+        for increment in self.record.coordination.increments:
             if increment.open:
                 return f"the request {increment.key} to increment counter {increment.counter} has not been answered"
         return ""

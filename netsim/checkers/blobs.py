@@ -2,17 +2,21 @@
 
 from collections import Counter
 
+from msgspec import field
+
+from quorate.consensus.protocol.events import TaskEvent
 from quorate.consensus.protocol.members import RaftConfig, majority_of
 from quorate.conversion.blobs import BlobId, find_blobs
-from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
-from quorate.netsim.checkers.core.client_record import ClientRecord
-from quorate.netsim.checkers.core.event_log import MergedEventLog
-from quorate.netsim.checkers.core.liveness import LivenessChecker
+from quorate.netsim.checkers.core.checker import Checker, TaskEventChecker
+from quorate.netsim.checkers.core.invariant import CheckTrigger
 from quorate.netsim.checkers.membership import DiskTracker
 from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.workers import VALUE_LOST
-from quorate.netsim.world.world import World
-from quorate.scheduling.model.task import TaskId
+from quorate.scheduling.model.task import Task, TaskId
+
+
+def _blobs_of(task: Task) -> list[BlobId]:
+    return find_blobs(task.args + (task.result or b""))
 
 
 class BlobsDurable(Checker):
@@ -30,29 +34,27 @@ class BlobsDurable(Checker):
     name = "blobs_durable"
     trigger = CheckTrigger.STATE_CHANGE
 
-    def __init__(self, world: World, event_log: MergedEventLog, record: ClientRecord) -> None:
-        self._world, self._event_log, self._record = world, event_log, record
-        self.task_blobs: dict[TaskId, list[BlobId]] = {}
-        self._disks = DiskTracker()
-        self._applied = 0
-        self._config: RaftConfig | None = None
-        self._older: set[BlobId] = set()
-        """The blobs that have been in use ever since the last membership change."""
+    _task_blobs: dict[TaskId, list[BlobId]] = {}
+    _disks: DiskTracker = field(default_factory=DiskTracker)
+    _applied: int = 0
+    _config: RaftConfig | None = None
+    _older: set[BlobId] = set()
+    """The blobs that have been in use ever since the last membership change."""
 
     def step(self, host: SimHost) -> None:
-        if not self._world.conditions.large_share:
+        if not self.world.conditions.large_share:
             return
         self._disks.observe(host)
-        for index, event in self._event_log.tasks:
+        for index, event in self.event_log.tasks:
             task = event.record
-            self.task_blobs[task.id] = find_blobs(task.args + (task.result or b""))
+            self._task_blobs[task.id] = _blobs_of(task)
             if task.error is not None and task.error.type in (VALUE_LOST, "ValueNotStored"):
                 raise self.violation(f"log entry {index} fails an attempt of task {task.id}: {task.error.message}")
         peer = host.live_peer
         if peer.machine.index > self._applied:
             self._applied = peer.machine.index
-            kept = [blobs for task, blobs in self.task_blobs.items() if task not in self._record.purge_requested]
-            self._check_copies(set(peer.machine.blobs.references).union(*kept), peer.raft.contacts.committed)
+            kept = [blobs for task, blobs in self._task_blobs.items() if task not in self.record.purge_requested]
+            self._check_copies(set(peer.machine.blobs.references).union(*kept), peer.raft.committed_config)
 
     def _check_copies(self, used: set[BlobId], config: RaftConfig) -> None:
         before = self._config or config
@@ -60,7 +62,7 @@ class BlobsDurable(Checker):
         self._older &= used
         lacking: Counter[BlobId] = Counter()
         for voter, disk in config.voters.items():
-            host = self._world.hosts[voter]
+            host = self.world.hosts[voter]
             missing = used - host.blobs.flushed.keys() - host.blobs.reverted if self._disks.has(host, disk) else set()
             lacking.update(sorted(missing))
             if before.voters.get(voter) != disk and (older := missing & self._older):
@@ -76,7 +78,7 @@ class BlobsDurable(Checker):
                 )
 
 
-class BlobsSettle(LivenessChecker):
+class BlobsSettle(TaskEventChecker):
     """Checks the files of a cluster that has recovered.
 
     Invariants:
@@ -87,14 +89,16 @@ class BlobsSettle(LivenessChecker):
 
     name = "blobs_settle"
 
-    def __init__(self, world: World, record: ClientRecord, durable: BlobsDurable) -> None:
-        super().__init__(world)
-        self._purged, self._task_blobs = record.purged, durable.task_blobs
+    _task_blobs: dict[TaskId, list[BlobId]] = {}
+
+    def on_task_event(self, event: TaskEvent) -> None:
+        if self.world.conditions.large_share:
+            self._task_blobs[event.task] = _blobs_of(event.record)
 
     def outstanding(self) -> str:
-        kept = {blob for task, blobs in self._task_blobs.items() if task not in self._purged for blob in blobs}
-        released = {blob for task in self._purged for blob in self._task_blobs.get(task, ())} - kept
-        for host in self._world.live():
+        kept = {blob for task, blobs in self._task_blobs.items() if task not in self.record.purged for blob in blobs}
+        released = {blob for task in self.record.purged for blob in self._task_blobs.get(task, ())} - kept
+        for host in self.world.live():
             machine, files = host.live_peer.machine, host.blobs.flushed.keys()
             records = machine.blobs.records
             if unregistered := files - records.keys():

@@ -2,21 +2,22 @@
 
 from collections import defaultdict
 
+from msgspec import Struct, field
+
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import Pause, Resume, SetNamespace, SetRollout
 from quorate.consensus.protocol.events import BreakerEvent, TaskEvent
 from quorate.consensus.protocol.members import majority_of
-from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
-from quorate.netsim.checkers.core.event_log import MergedEventLog
-from quorate.netsim.checkers.core.ledger import Ledger, LedgerChecker, LedgerEntry
+from quorate.netsim.checkers.core.checker import Checker, LedgerChecker, TaskEventChecker
+from quorate.netsim.checkers.core.invariant import CheckTrigger
+from quorate.netsim.checkers.core.ledger import LedgerEntry
 from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.workers import SLOTS
-from quorate.netsim.world.world import World
 from quorate.scheduling.model.task import TERMINAL_STATES, State, Task, TaskId
 from quorate.scheduling.policy.priority import PROMOTION_AGE_MS, PROMOTION_INTERVAL
 
 
-class DependencyOrder(Checker):
+class DependencyOrder(TaskEventChecker):
     """Checks that no task starts before its dependencies have finished.
 
     Invariant: when an attempt starts, all of its task's dependencies have succeeded, or have at least ended if the task
@@ -25,48 +26,41 @@ class DependencyOrder(Checker):
     """
 
     name = "dependency_order"
-    trigger = CheckTrigger.EVENTS
 
-    def __init__(self, event_log: MergedEventLog) -> None:
-        self._event_log = event_log
-        self._submitted: set[TaskId] = set()
-        """The IDs of all submitted tasks.
+    _submitted: set[TaskId] = set()
+    """The IDs of all submitted tasks.
 
-        The checker ignores a dependency whose ID is not in this set. Such an ID refers to a stored result, which the
-        cluster passes to a task that resolves conflicting results after a network partition.
-        """
-        self._ended: set[TaskId] = set()
-        self._succeeded: set[TaskId] = set()
-        self._dependents: dict[TaskId, list[Task]] = {}
-        """Maps each task to the tasks that depend on it."""
-        self._failing: set[TaskId] = set()
-        """Tasks whose failure handler is running. A failure handler has no dependencies."""
-        self._released: set[TaskId] = set()
-        """Tasks that were already unblocked when one of their dependencies was retried."""
+    The checker ignores a dependency whose ID is not in this set. Such an ID refers to a stored result, which the
+    cluster passes to a task that resolves conflicting results after a network partition.
+    """
+    _ended: set[TaskId] = set()
+    _succeeded: set[TaskId] = set()
+    _dependents: dict[TaskId, list[Task]] = {}
+    """Maps each task to the tasks that depend on it."""
+    _failing: set[TaskId] = set()
+    """Tasks whose failure handler is running. A failure handler has no dependencies."""
+    _released: set[TaskId] = set()
+    """Tasks that were already unblocked when one of their dependencies was retried."""
 
-    def step(self, _host: SimHost) -> None:
-        for index, event in self._event_log.tasks:
-            if event.kind == "submitted":
-                self._submitted.add(event.task)
-                for task in event.record.after:
-                    self._dependents.setdefault(task, []).append(event.record)
-            elif event.kind == "retried":
-                self._failing.discard(event.task)
-                self._on_manual_retry(event.task)
-            elif event.kind == "failing":
-                self._failing.add(event.task)
-            if event.state in TERMINAL_STATES:
-                self._ended.add(event.task)
-                if event.state is State.SUCCEEDED:
-                    self._succeeded.add(event.task)
-            elif event.kind == "running" and event.record.after and not self._is_exempt(event.task):
-                satisfied = self._ended if event.record.run_after_failure else self._succeeded
-                unsatisfied = sorted(self._submitted.intersection(event.record.after) - satisfied)
-                if unsatisfied:
-                    raise self.violation(
-                        f"log entry {index} starts task {event.task} before its dependency {unsatisfied[0]} is "
-                        "satisfied"
-                    )
+    def on_task_event(self, event: TaskEvent) -> None:
+        if event.kind == "submitted":
+            self._submitted.add(event.task)
+            for task in event.record.after:
+                self._dependents.setdefault(task, []).append(event.record)
+        elif event.kind == "retried":
+            self._failing.discard(event.task)
+            self._on_manual_retry(event.task)
+        elif event.kind == "failing":
+            self._failing.add(event.task)
+        if event.state in TERMINAL_STATES:
+            self._ended.add(event.task)
+            if event.state is State.SUCCEEDED:
+                self._succeeded.add(event.task)
+        elif event.kind == "running" and event.record.after and not self._is_exempt(event.task):
+            satisfied = self._ended if event.record.run_after_failure else self._succeeded
+            unsatisfied = sorted(self._submitted.intersection(event.record.after) - satisfied)
+            if unsatisfied:
+                raise self.bad_entry(f"starts task {event.task} before its dependency {unsatisfied[0]} is satisfied")
 
     def _is_exempt(self, task: TaskId) -> bool:
         return task in self._released or task in self._failing
@@ -95,24 +89,33 @@ class ClaimedInTime(Checker):
     name = "claimed_in_time"
     trigger = CheckTrigger.PERIODIC
 
-    def __init__(self, world: World) -> None:
-        self._world = world
-        self._checked_at: dict[str, float] = {}
-        self._ready_since: dict[str, dict[tuple[TaskId, int], float]] = {}
-        """For each host, the time since which it could have claimed each ready task, by (task, attempt count)."""
+    _checked_at: dict[str, float] = {}
+    _ready_since: dict[str, dict[tuple[TaskId, int], float]] = {}
+    """For each host, the time since which it could have claimed each ready task, by (task, attempt count)."""
 
     def step(self, host: SimHost) -> None:
-        now = self._world.now
+        now = self.world.now
         was_frozen = now - self._checked_at.get(host.id, now) > PAUSE_S
         self._checked_at[host.id] = now
         peer = host.live_peer
         if was_frozen or not peer.machine.ready_count or not self._could_claim(peer):
             self._ready_since.pop(host.id, None)
             return
-        self._check(host, peer, now)
+        before = self._ready_since.get(host.id, {})
+        session = peer.machine.sessions[peer.id]
+        since: dict[tuple[TaskId, int], float] = {}
+        for task in peer.machine.ready_for(session, session.slots - session.running):
+            key = (task.id, task.attempt)
+            since[key] = first = before.get(key, now)
+            if now - first > CLAIM_WITHIN_S and task.state is State.READY:
+                raise self.violation(
+                    f"task {task.id} has been unclaimed for {now - first:.1f} s, although peer {host.id} has a free "
+                    "slot for it"
+                )
+        self._ready_since[host.id] = since
 
     def _could_claim(self, peer: Peer) -> bool:
-        leader = self._world.leader()
+        leader = self.world.leader()
         session = peer.machine.sessions.get(peer.id)
         return (
             leader is not None
@@ -132,8 +135,8 @@ class ClaimedInTime(Checker):
 
     def _has_working_disks(self, leader: Peer) -> bool:
         """Return whether hung disks leave the leader and a majority that follows it, so that a claim can commit."""
-        hosts = [self._world.hosts[voter] for voter in leader.raft.voters]
-        if not any(host.history.hangs for host in (*hosts, self._world.hosts[leader.id])):
+        hosts = [self.world.hosts[voter] for voter in leader.raft.voters]
+        if not any(host.history.hangs for host in (*hosts, self.world.hosts[leader.id])):
             return True
         working = [
             host.id
@@ -143,21 +146,7 @@ class ClaimedInTime(Checker):
             and host.peer.raft.leader == leader.id
             and host.peer.isolated_s < MAX_CONTACT_AGE_S
         ]
-        return not self._world.hosts[leader.id].history.hangs and len(working) >= majority_of(leader.raft.voters)
-
-    def _check(self, host: SimHost, peer: Peer, now: float) -> None:
-        before = self._ready_since.get(host.id, {})
-        session = peer.machine.sessions[peer.id]
-        since: dict[tuple[TaskId, int], float] = {}
-        for task in peer.machine.ready_for(session, session.slots - session.running):
-            key = (task.id, task.attempt)
-            since[key] = first = before.get(key, now)
-            if now - first > CLAIM_WITHIN_S and task.state is State.READY:
-                raise self.violation(
-                    f"task {task.id} has been unclaimed for {now - first:.1f} s, although peer {host.id} has a free "
-                    "slot for it"
-                )
-        self._ready_since[host.id] = since
+        return not self.world.hosts[leader.id].history.hangs and len(working) >= majority_of(leader.raft.voters)
 
 
 MAX_ROUNDS = 2
@@ -172,12 +161,11 @@ MAX_INVERSIONS = MAX_SKIPPED_GRANTS
 MAX_OVERTAKES = MAX_SKIPPED_GRANTS + 10 * PROMOTION_INTERVAL
 
 
-class _QueueModel:
-    def __init__(self) -> None:
-        self.ready: dict[int, dict[TaskId, int]] = {}
-        """For each priority, the time at which each of its ready tasks became ready, oldest first."""
-        self.inversions = 0
-        self.overtakes = 0
+class _QueueModel(Struct):
+    ready: dict[int, dict[TaskId, int]] = {}
+    """For each priority, the time at which each of its ready tasks became ready, oldest first."""
+    inversions: int = 0
+    overtakes: int = 0
 
     def discard(self, task: TaskId) -> int | None:
         """Remove a task and return its priority, or None if it was not ready."""
@@ -205,40 +193,35 @@ class PriorityOrder(LedgerChecker):
 
     name = "priority_order"
 
-    def __init__(self, world: World, ledger: Ledger) -> None:
-        super().__init__(ledger)
-        self._world = world
-        self._queues: dict[tuple[str, str, str], _QueueModel] = defaultdict(_QueueModel)
+    _queues: dict[tuple[str, str, str], _QueueModel] = field(default_factory=lambda: defaultdict(_QueueModel))
 
-    def read(self, entry: LedgerEntry) -> None:
-        for event in entry.tasks:
-            record = event.record
-            if record.options is not None:
-                continue
-            queue = self._queues[event.namespace, event.queue, event.handler]
-            priority = queue.discard(event.task)
-            if event.state is State.READY:
-                queue.ready.setdefault(record.priority, {})[event.task] = entry.elapsed
-            elif event.kind == "running" and priority is not None:
-                # A dependency runs with the priority that it has inherited.
-                is_inherited = record.runtime is not None and record.runtime.inherited_priority is not None
-                if not is_inherited:
-                    self._check_start(entry, event, queue, priority)
+    def on_task_event(self, entry: LedgerEntry, event: TaskEvent) -> None:
+        record = event.record
+        if record.options is not None:
+            return
+        queue = self._queues[event.namespace, event.queue, event.handler]
+        priority = queue.discard(event.task)
+        if event.state is State.READY:
+            queue.ready.setdefault(record.priority, {})[event.task] = entry.elapsed
+        elif event.kind == "running" and priority is not None:
+            # A dependency runs with the priority that it has inherited.
+            is_inherited = record.runtime is not None and record.runtime.inherited_priority is not None
+            if not is_inherited:
+                self._check_start(entry, event, queue, priority)
 
     def _check_start(self, entry: LedgerEntry, event: TaskEvent, queue: _QueueModel, priority: int) -> None:
         waited_ms = {other: entry.elapsed - next(iter(tasks.values())) for other, tasks in queue.ready.items()}
-        grace_ms = PROMOTION_AGE_MS if self._world.injected else 0
+        grace_ms = PROMOTION_AGE_MS if self.world.injected else 0
         is_inverted = any(other > priority and ms >= grace_ms for other, ms in waited_ms.items())
         is_overtaking = any(other < priority and ms > PROMOTION_AGE_MS for other, ms in waited_ms.items())
         queue.inversions = queue.inversions + 1 if is_inverted else 0
         queue.overtakes = queue.overtakes + 1 if is_overtaking and priority >= max(waited_ms) else 0
         if queue.inversions > MAX_INVERSIONS:
-            problem = f"{queue.inversions} tasks in a row have started before one with a higher priority"
-        elif queue.overtakes > MAX_OVERTAKES:
-            problem = f"{queue.overtakes} tasks in a row have overtaken an older one with a lower priority"
-        else:
-            return
-        raise self.violation(f"log entry {entry.at} starts task {event.task}, so {problem}")
+            raise self.bad_entry(f"starts task {event.task}, so {queue.inversions} in a row precede a higher priority")
+        if queue.overtakes > MAX_OVERTAKES:
+            raise self.bad_entry(
+                f"starts task {event.task}, so {queue.overtakes} in a row have overtaken an older task"
+            )
 
 
 class NoStarvation(LedgerChecker):
@@ -257,26 +240,23 @@ class NoStarvation(LedgerChecker):
 
     name = "no_starvation"
 
-    def __init__(self, world: World, ledger: Ledger) -> None:
-        super().__init__(ledger)
-        self._world = world
-        self._since: dict[str, float] = {}
-        """For each waiting namespace, the time at which another namespace's task first started ahead of its own."""
-        self._ready: dict[str, set[TaskId]] = {}
-        """The tasks that are ready to run, by namespace.
+    _since: dict[str, float] = {}
+    """For each waiting namespace, the time at which another namespace's task first started ahead of its own."""
+    _ready: dict[str, set[TaskId]] = {}
+    """The tasks that are ready to run, by namespace.
 
-        Only tasks with default options are tracked, because an option such as a throttle may legitimately delay a task.
-        """
-        self._skipped: dict[str, float] = {}
-        """For each namespace with ready tasks, how many tasks of other namespaces have started while it waited.
+    Only tasks with default options are tracked, because an option such as a throttle may legitimately delay a task.
+    """
+    _skipped: dict[str, float] = {}
+    """For each namespace with ready tasks, how many tasks of other namespaces have started while it waited.
 
-        A task from a namespace with a higher weight counts as less than 1.
-        """
-        self._weights: dict[str, int] = {}
-        self._limited: set[str] = set()
-        """Namespaces with a quota on running tasks. They are not checked, because the quota may make them wait."""
-        self._paused: set[tuple[str, str]] = set()
-        self._open: set[tuple[str, str]] = set()
+    A task from a namespace with a higher weight counts as less than 1.
+    """
+    _weights: dict[str, int] = {}
+    _limited: set[str] = set()
+    """Namespaces with a quota on running tasks. They are not checked, because the quota may make them wait."""
+    _paused: set[tuple[str, str]] = set()
+    _open: set[tuple[str, str]] = set()
 
     def read(self, entry: LedgerEntry) -> None:
         for command in entry.commands:
@@ -301,40 +281,38 @@ class NoStarvation(LedgerChecker):
                     self._open.add((event.breaker, event.name))
                 self._skipped.clear()
             elif isinstance(event, TaskEvent):
-                self._on_task_event(entry.at, event)
+                self._on_task_event(event)
 
-    def _on_task_event(self, index: int, event: TaskEvent) -> None:
+    def _on_task_event(self, event: TaskEvent) -> None:
         namespace = event.namespace
         ready = self._ready.setdefault(namespace, set())
+        ready.discard(event.task)
         if event.kind == "running":
-            ready.discard(event.task)
             self._skipped.pop(namespace, None)
             if not self._paused and not self._open:
-                self._check_grant(index, event, namespace)
+                self._check_grant(event, namespace)
         elif event.state is State.READY and event.record.options is None:
             ready.add(event.task)
-        else:
-            ready.discard(event.task)
         if not ready:
             self._skipped.pop(namespace, None)
 
-    def _check_grant(self, index: int, event: TaskEvent, recipient: str) -> None:
+    def _check_grant(self, event: TaskEvent, recipient: str) -> None:
         for namespace, ready in self._ready.items():
             if namespace == recipient or not ready or namespace in self._limited:
                 continue
             if namespace not in self._skipped:
-                self._skipped[namespace], self._since[namespace] = 0.0, self._world.now
+                self._skipped[namespace], self._since[namespace] = 0.0, self.world.now
             share = min(1.0, self._weights.get(namespace, 1) / self._weights.get(recipient, 1))
             self._skipped[namespace] = skipped = self._skipped[namespace] + share
             limit = MAX_SKIPPED_GRANTS + SLOTS * sum(map(bool, self._ready.values()))
             if skipped > limit and not self._awaits_preferred_peer(namespace):
                 raise self.violation(
                     f"namespace {namespace} is starved: it has {len(ready)} ready tasks but was skipped {skipped:.0f} "
-                    f"times in a row, most recently when log entry {index} started task {event.task} of namespace "
+                    f"times in a row, most recently when log entry {self.index} started task {event.task} of namespace "
                     f"{recipient}"
                 )
 
     def _awaits_preferred_peer(self, namespace: str) -> bool:
-        world = self._world
+        world = self.world
         max_delay_s = world.settings_of(world.ids[0]).steal_delay_s * (len(world.ids) - 1)
         return bool(world.injected) and world.now - self._since[namespace] <= max_delay_s

@@ -16,8 +16,9 @@ Invariants:
 import heapq
 
 from quorate.consensus.protocol.events import TaskEvent
-from quorate.netsim.checkers.core.ledger import Ledger, LedgerChecker, LedgerEntry
-from quorate.scheduling.model.task import TERMINAL_STATES, TaskId
+from quorate.netsim.checkers.core.checker import LedgerChecker
+from quorate.netsim.checkers.core.ledger import LedgerEntry
+from quorate.scheduling.model.task import TERMINAL_STATES, TaskId, TaskOptions
 
 TOTAL_TIMEOUT = "TotalTimeout"
 
@@ -25,25 +26,23 @@ TOTAL_TIMEOUT = "TotalTimeout"
 class DeadlinesEnforced(LedgerChecker):
     name = "deadlines_enforced"
 
-    def __init__(self, ledger: Ledger) -> None:
-        super().__init__(ledger)
-        self._deadlines: list[tuple[int, TaskId]] = []
-        self._totals: list[tuple[int, TaskId]] = []
-        self._due: dict[TaskId, int] = {}
-        """The time at which each unfinished task's total timeout expires."""
-        self._live: set[TaskId] = set()
-        """Unfinished tasks that are to be cancelled at their deadline."""
-        self._failing: set[TaskId] = set()
-        """Tasks whose failure handler is running, and workflows that clean up after their total timeout.
+    _deadlines: list[tuple[int, TaskId]] = []
+    _totals: list[tuple[int, TaskId]] = []
+    _due: dict[TaskId, int] = {}
+    """The time at which each unfinished task's total timeout expires."""
+    _live: set[TaskId] = set()
+    """Unfinished tasks that are to be cancelled at their deadline."""
+    _failing: set[TaskId] = set()
+    """Tasks whose failure handler is running, and workflows that clean up after their total timeout.
 
-        If such a task timed out, the timeout appears in two events: when the failure handler starts and when it ends.
-        Only the first event is checked.
-        """
+    If such a task timed out, the timeout appears in two events: when the failure handler starts and when it ends.
+    Only the first event is checked.
+    """
 
     def read(self, entry: LedgerEntry) -> None:
         for event in entry.tasks:
             if event.record.options is not None:
-                self._on_event(entry, event)
+                self._on_event(entry, event, event.record.options)
         while self._deadlines and self._deadlines[0][0] <= entry.scheduling_ms:
             at_ms, task = heapq.heappop(self._deadlines)
             if task in self._live:
@@ -59,9 +58,8 @@ class DeadlinesEnforced(LedgerChecker):
                     f"at {at_ms} ms"
                 )
 
-    def _on_event(self, entry: LedgerEntry, event: TaskEvent) -> None:
-        task, record, options = event.task, event.record, event.record.options
-        assert options is not None
+    def _on_event(self, entry: LedgerEntry, event: TaskEvent, options: TaskOptions) -> None:
+        task, record = event.task, event.record
         if event.kind in ("submitted", "retried"):
             if options.at_deadline == "cancel" and record.deadline_ms:
                 self._live.add(task)
@@ -81,9 +79,9 @@ class DeadlinesEnforced(LedgerChecker):
         if event.detail == "total_timeout":
             self._failing.add(event.task)
             if due is None or due > entry.elapsed:
-                raise self.violation(f"log entry {entry.at} times out workflow {event.task} early (due: {due})")
+                raise self.bad_entry(f"times out workflow {event.task} early (due: {due})")
         elif event.detail == "deadline" and event.record.deadline_ms > entry.scheduling_ms:
-            raise self.violation(f"log entry {entry.at} cancels workflow {event.task} before its deadline")
+            raise self.bad_entry(f"cancels workflow {event.task} before its deadline")
 
     def _check_end(self, entry: LedgerEntry, event: TaskEvent) -> None:
         task, record = event.task, event.record
@@ -92,23 +90,21 @@ class DeadlinesEnforced(LedgerChecker):
         if event.kind == "failing":
             self._failing.add(task)
         if event.detail == TOTAL_TIMEOUT and is_new and (due is None or due > entry.elapsed):
-            raise self.violation(f"log entry {entry.at} times out task {task} before its total timeout (due: {due})")
+            raise self.bad_entry(f"times out task {task} before its total timeout (due: {due})")
         if event.state not in TERMINAL_STATES:
             return
         self._live.discard(task)
         if event.kind == "cancelled" and event.detail == "deadline" and record.deadline_ms > entry.scheduling_ms:
             early_ms = record.deadline_ms - entry.scheduling_ms
-            raise self.violation(f"log entry {entry.at} cancels task {task} {early_ms} ms before its deadline")
+            raise self.bad_entry(f"cancels task {task} {early_ms} ms before its deadline")
 
 
 class ExpiryEnforced(LedgerChecker):
     name = "expiry_enforced"
 
-    def __init__(self, ledger: Ledger) -> None:
-        super().__init__(ledger)
-        self._limits: dict[TaskId, tuple[bool, int]] = {}
-        """For each task that can still expire, whether its limit is relative, and when it ends."""
-        self._timers: dict[bool, list[tuple[int, TaskId]]] = {True: [], False: []}
+    _limits: dict[TaskId, tuple[bool, int]] = {}
+    """For each task that can still expire, whether its limit is relative, and when it ends."""
+    _timers: dict[bool, list[tuple[int, TaskId]]] = {True: [], False: []}
 
     def read(self, entry: LedgerEntry) -> None:
         now = {True: entry.age, False: entry.scheduling_ms}
@@ -130,6 +126,6 @@ class ExpiryEnforced(LedgerChecker):
             limit = self._limits.pop(task, None)
             is_late = limit is not None and limit[1] <= now[limit[0]]
             if event.kind == "running" and is_late:
-                raise self.violation(f"log entry {entry.at} starts task {task}, which has expired")
+                raise self.bad_entry(f"starts task {task}, which has expired")
             if event.kind == "cancelled" and event.detail == "expired" and not is_late:
-                raise self.violation(f"log entry {entry.at} drops task {task}, which has started or still may")
+                raise self.bad_entry(f"drops task {task}, which has started or still may")

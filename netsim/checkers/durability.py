@@ -8,11 +8,9 @@ Invariants:
 - No peer accepts a clone while it is connected to the original, or after it has recognized the clone.
 """
 
-from collections.abc import Callable
 from functools import partial
 from typing import NamedTuple
 
-from quorate.consensus.protocol import codec
 from quorate.consensus.protocol.members import majority_of
 from quorate.consensus.protocol.messages import (
     AppendEntriesReply,
@@ -22,25 +20,9 @@ from quorate.consensus.protocol.messages import (
     SnapshotReply,
 )
 from quorate.consensus.raft import Raft
-from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
-from quorate.netsim.checkers.core.durable_log import DurableLogs
+from quorate.netsim.checkers.core.checker import Checker, MessageChecker
+from quorate.netsim.checkers.core.invariant import CheckTrigger
 from quorate.netsim.world.host import SimHost
-from quorate.netsim.world.world import World
-
-
-class SentMessages:
-    """Decodes each frame once, and passes it to the `readers` with the sender's Raft node and the recipient."""
-
-    def __init__(self, world: World) -> None:
-        self._world = world
-        self.readers: list[Callable[[Raft, str, Message], None]] = []
-        world.network.send_watchers.append(self._on_send)
-
-    def _on_send(self, source: str, target: str, frame: bytes) -> None:
-        sender, message = self._world.running(source), codec.decode_message(frame)
-        assert sender is not None
-        for read in self.readers:
-            read(sender.raft, target, message)
 
 
 def _acknowledged_index(message: AppendEntriesReply | SnapshotReply) -> int:
@@ -49,31 +31,24 @@ def _acknowledged_index(message: AppendEntriesReply | SnapshotReply) -> int:
     return message.index if message.received < 0 else 0
 
 
-class DurableClaims(Checker):
+class DurableClaims(MessageChecker):
     """A flushed index, an acknowledgement and a vote describe what is on the disk."""
 
     name = "durable_claims"
     trigger = CheckTrigger.STEP
 
-    def __init__(self, world: World, logs: DurableLogs, sent: SentMessages) -> None:
-        self._world = world
-        self._logs = logs.by_host
-        sent.readers.append(self._on_message)
-
     def step(self, host: SimHost) -> None:
-        raft, disk = host.live_peer.raft, self._logs[host.id]
+        raft, disk = host.live_peer.raft, self.logs[host.id]
         log, index = raft.log, raft.flushed_index
         if not (log.has(index) and disk.holds(index, log.term_at(index))):
             raise self.violation(f"peer {host.id} counts log entry {index} as flushed, but its disk lacks it")
-        if (raft.term, log.wal.vote or "") != disk.vote and (raft.term, bool(log.wal.vote)) <= (
-            disk.vote[0],
-            bool(disk.vote[1]),
-        ):
-            raise self.violation(f"peer {host.id} has forgotten its term or its vote in term {disk.vote[0]}")
-        if raft.leading and raft.contacts.peers:
+        term, vote = disk.vote
+        if (raft.term, log.vote or "") != disk.vote and (raft.term, bool(log.vote)) <= (term, bool(vote)):
+            raise self.violation(f"peer {host.id} has forgotten its term or its vote in term {term}")
+        if raft.leading and raft.contacts:
             self._check_vote(host.id, raft.term, host.id)
 
-    def _on_message(self, raft: Raft, target: str, message: Message) -> None:
+    def on_message(self, raft: Raft, target: str, message: Message) -> None:
         if isinstance(message, AppendEntriesReply | SnapshotReply):
             if index := _acknowledged_index(message):
                 self._check_acknowledgement(raft, target, message.term, index)
@@ -83,7 +58,7 @@ class DurableClaims(Checker):
             self._check_vote(raft.me, message.term, target)
 
     def _check_acknowledgement(self, raft: Raft, target: str, term: int, index: int) -> None:
-        disk, leader = self._logs[raft.me], self._world.running(target)
+        disk, leader = self.logs[raft.me], self.world.running(target)
         if disk.vote[0] < term:
             raise self.violation(f"peer {raft.me} acknowledges entries before it has flushed the term {term}")
         log = leader.raft.log if leader is not None and leader.raft.leading and leader.raft.term == term else raft.log
@@ -92,29 +67,27 @@ class DurableClaims(Checker):
             raise self.violation(text)
 
     def _check_vote(self, voter: str, term: int, candidate: str) -> None:
-        stored = self._logs[voter].vote
+        stored = self.logs[voter].vote
         if stored[0] <= term and stored != (term, candidate):
             raise self.violation(f"peer {voter} votes for {candidate} in term {term}, but has not flushed that")
 
 
-class EarnedQuorums(Checker):
+class EarnedQuorums(MessageChecker):
     """A leader counts only votes and acknowledgements of its own term, and commits only entries of that term."""
 
     name = "earned_quorums"
     trigger = CheckTrigger.STEP
 
-    def __init__(self, sent: SentMessages) -> None:
-        self._acknowledged: dict[tuple[str, str, int], int] = {}
-        """The highest index that each follower has acknowledged with each of its disks in each term."""
-        self._votes: dict[tuple[str, int], set[str]] = {}
-        """The peers that voted for each candidate in each term."""
-        self._candidacies: dict[tuple[str, int], tuple[int, int]] = {}
-        """The last term and index in the log of each candidate in each term."""
-        self._committed: dict[tuple[str, int], int] = {}
-        """The commit index of each leader in each term."""
-        sent.readers.append(self._on_message)
+    _acknowledged: dict[tuple[str, str, int], int] = {}
+    """The highest index that each follower has acknowledged with each of its disks in each term."""
+    _votes: dict[tuple[str, int], set[str]] = {}
+    """The peers that voted for each candidate in each term."""
+    _candidacies: dict[tuple[str, int], tuple[int, int]] = {}
+    """The last term and index in the log of each candidate in each term."""
+    _committed: dict[tuple[str, int], int] = {}
+    """The commit index of each leader in each term."""
 
-    def _on_message(self, raft: Raft, target: str, message: Message) -> None:
+    def on_message(self, raft: Raft, target: str, message: Message) -> None:
         if isinstance(message, AppendEntriesReply | SnapshotReply):
             key = (raft.me, raft.disk_id, message.term)
             self._acknowledged[key] = max(self._acknowledged.get(key, 0), _acknowledged_index(message))
@@ -161,42 +134,40 @@ class HungDiskNoticed(Checker):
     name = "hung_disk_noticed"
     trigger = CheckTrigger.PERIODIC
 
-    def __init__(self, world: World) -> None:
-        self._world = world
-        self._stepped_at = dict.fromkeys(world.ids, 0.0)
-        self._running_since = dict.fromkeys(world.ids, 0.0)
-        """The time since which each peer has run without a long pause."""
-        self._replaceable_since = dict.fromkeys(world.ids, 0.0)
-        """The time since which each peer has been a leader that the others could replace."""
+    _stepped_at: dict[str, float] = {}
+    _running_since: dict[str, float] = {}
+    """The time since which each peer has run without a long pause."""
+    _replaceable_since: dict[str, float] = {}
+    """The time since which each peer has been a leader that the others could replace."""
 
     def step(self, host: SimHost) -> None:
-        peer, now = host.live_peer, self._world.now
+        peer, now = host.live_peer, self.world.now
         timeout_s = peer.raft.settings.election_max_s
-        if host.step_delays_s or now - self._stepped_at[host.id] > timeout_s:
+        if host.step_delays_s or now - self._stepped_at.get(host.id, 0.0) > timeout_s:
             self._running_since[host.id] = now
         self._stepped_at[host.id] = now
-        hung_s = now - max(host.disk.flushing_since, self._running_since[host.id])
+        hung_s = now - max(host.disk.flushing_since, self._running_since.get(host.id, 0.0))
         if hung_s < 0 or not peer.raft.leading or not self._has_healthy_majority(host):
             self._replaceable_since[host.id] = now
         if hung_s <= HANG_TIMEOUTS * timeout_s:
             return
-        if now - self._replaceable_since[host.id] > HANG_TIMEOUTS * timeout_s:
+        if now - self._replaceable_since.get(host.id, 0.0) > HANG_TIMEOUTS * timeout_s:
             raise self.violation(f"peer {host.id} still leads although its flush has hung for {hung_s:.1f} s")
         if peer.status().ready:
             raise self.violation(f"peer {host.id} is ready although its flush has hung for {hung_s:.1f} s")
 
     def _has_healthy_majority(self, leader: SimHost) -> bool:
         raft = leader.live_peer.raft
-        followers = [self._world.hosts[peer] for peer in raft.voters if peer != leader.id and raft.is_voter(peer)]
+        followers = [self.world.hosts[peer] for peer in raft.voters if peer != leader.id and raft.is_voter(peer)]
         return sum(self._is_healthy(follower, leader) for follower in followers) >= majority_of(raft.voters)
 
     def _is_healthy(self, host: SimHost, leader: SimHost) -> bool:
-        links, disk = self._world.network.links, host.disk
+        links, disk = self.world.network.links, host.disk
         return (
             host.peer is not None
             and host.peer.raft.leader == leader.id
             and not (host.frozen or host.step_delays_s or host.history.hangs)
-            and max(disk.last_flush_s, self._world.now - disk.flushing_since) < FAST_FLUSH_S
+            and max(disk.last_flush_s, self.world.now - disk.flushing_since) < FAST_FLUSH_S
             and all(
                 link.connection is not None and not (link.blocked or link.stalled or link.connection.half_open)
                 for link in (links[host.id, leader.id], links[leader.id, host.id])
@@ -216,16 +187,16 @@ class CommitsRemembered(Checker):
     name = "commits_remembered"
     trigger = CheckTrigger.PERIODIC
 
-    def __init__(self, world: World) -> None:
-        self._world = world
-        self._seen: dict[str, _SeenCommit] = {}
-        self._stored: dict[str, int] = {}
-        for host in world.hosts.values():
+    _seen: dict[str, _SeenCommit] = {}
+    _stored: dict[str, int] = {}
+
+    def __post_init__(self) -> None:
+        for host in self.world.hosts.values():
             host.disk.wipe_listeners.append(partial(self._stored.__setitem__, host.id, 0))
 
     def step(self, host: SimHost) -> None:
-        peer, now = host.live_peer, self._world.now
-        if not peer.raft.can_send_hello or host.disk.corrupted:
+        peer, now = host.live_peer, self.world.now
+        if not peer.can_send_hello or host.disk.corrupted:
             return
         commit, stored, seen = peer.raft.commit_index, self._stored.get(host.id, 0), self._seen.get(host.id)
         if commit < stored:
@@ -242,11 +213,8 @@ class RollbacksDetected(Checker):
     name = "rollbacks_detected"
     trigger = CheckTrigger.PERIODIC
 
-    def __init__(self, world: World) -> None:
-        self._world = world
-
     def step(self, host: SimHost) -> None:
-        world = self._world
+        world = self.world
         rollback = world.rollbacks.get(host.id)
         if rollback is None or host.live_peer.raft.disk_id != rollback.disk:
             return
@@ -260,9 +228,6 @@ class RollbacksDetected(Checker):
 class ClonesRejected(Checker):
     name = "clones_rejected"
 
-    def __init__(self, world: World) -> None:
-        self._world = world
-
     def end(self) -> None:
-        if self._world.admitted_clones:
-            raise self.violation(self._world.admitted_clones[0])
+        for admission in self.world.admitted_clones:
+            raise self.violation(admission)

@@ -19,12 +19,10 @@ import msgspec
 from quorate.consensus.fsm.store.throttles import key_of
 from quorate.consensus.protocol.events import SessionEvent, TaskEvent
 from quorate.conversion.blobs import find_blobs
-from quorate.netsim.checkers.core.checker import Checker, CheckTrigger, Cursor
-from quorate.netsim.checkers.core.commits import ProgressTracker
-from quorate.netsim.checkers.core.event_log import MergedEventLog
+from quorate.netsim.checkers.core.checker import Checker, TaskEventChecker
+from quorate.netsim.checkers.core.invariant import CheckTrigger
 from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.workers import WORKER_LOST, SimWorkers, StartedAttempt
-from quorate.netsim.world.world import World
 from quorate.scheduling.model.task import State, TaskId, unique_key_of
 
 
@@ -42,42 +40,37 @@ class ValidStart(Checker):
     name = "valid_start"
     trigger = CheckTrigger.STATE_CHANGE
 
-    def __init__(self, world: World, progress: ProgressTracker, event_log: MergedEventLog) -> None:
-        self._hosts = world.hosts
-        self._progress = progress
-        self._event_log = event_log
-        self._grants: dict[int, ObservedGrant] = {}
-        """Task assignments whose handler has not started yet, by fencing token."""
-        self._highest = 0
-        self._results: dict[TaskId, tuple[int, bytes]] = {}
-        """The log index and result of each task that succeeded."""
-        self._running: dict[tuple[str, int], dict[TaskId, int]] = {}
-        """The fencing tokens of running attempts, by peer and boot ID."""
-        self._starts, self._finishes = Cursor(world.started_attempts), Cursor(world.finished_attempts)
-        self._finished_unread: set[int] = set()
-        """The fencing tokens of attempts that started and finished between two checks.
+    _grants: dict[int, ObservedGrant] = {}
+    """Task assignments whose handler has not started yet, by fencing token."""
+    _highest: int = 0
+    _results: dict[TaskId, tuple[int, bytes]] = {}
+    """The log index and result of each task that succeeded."""
+    _running: dict[tuple[str, int], dict[TaskId, int]] = {}
+    """The fencing tokens of running attempts, by peer and boot ID."""
+    _finished_unread: set[int] = set()
+    """The fencing tokens of attempts that started and finished between two checks.
 
-        A confirmation from the leader starts an attempt without the state change that triggers a check.
-        """
-        self._unconfirmed: list[StartedAttempt] = []
-        """Attempts whose peer crashed after starting them but before emitting the event for their assignment.
+    A confirmation from the leader starts an attempt without the state change that triggers a check.
+    """
+    _unconfirmed: list[StartedAttempt] = []
+    """Attempts whose peer crashed after starting them but before emitting the event for their assignment.
 
-        They are checked once another peer emits that event.
-        """
+    They are checked once another peer emits that event.
+    """
 
     def step(self, host: SimHost) -> None:
-        for index, event in self._event_log.tasks:
+        for index, event in self.event_log.tasks:
             if event.kind == "running":
                 grant = ObservedGrant(index, event.task, event.peer, event.incarnation, event.record.after)
                 self._grants[event.fence] = grant
                 self._highest = max(self._highest, event.fence)
             elif event.state is State.SUCCEEDED:
                 self._results[event.task] = (index, event.record.result or b"")
-        if starts := [*self._unconfirmed, *self._starts.take()]:
+        if starts := [*self._unconfirmed, *self.unread(self.world.started_attempts)]:
             self._check_new_starts(host, starts)
 
     def _check_new_starts(self, host: SimHost, starts: list[StartedAttempt]) -> None:
-        for finished in self._finishes.take():
+        for finished in self.unread(self.world.finished_attempts):
             running = self._running.get((finished.peer, finished.boot_id), {})
             if running.get(finished.task) == finished.fence:
                 del running[finished.task]
@@ -93,7 +86,7 @@ class ValidStart(Checker):
     def _read_span(self, result: bytes) -> bytes:
         """Return the result of a dependency, which the submission may have moved into a blob with other results."""
         for blob in find_blobs(result) if b'"span":' in result else ():
-            copies = [host.blobs.flushed[blob] for host in self._hosts.values() if blob in host.blobs.flushed]
+            copies = [host.blobs.flushed[blob] for host in self.world.hosts.values() if blob in host.blobs.flushed]
             return max(copies, default=b"")[slice(*msgspec.json.decode(result)["span"])]
         return result
 
@@ -117,11 +110,8 @@ class ValidStart(Checker):
             running[attempt.task] = attempt.fence
         for dependency in grant.after:
             ended = self._results.get(dependency)
-            if (
-                ended is not None
-                and ended[0] <= grant.at
-                and self._read_span(attempt.results.get(dependency, b"")) != ended[1]
-            ):
+            received = attempt.results.get(dependency, b"")
+            if ended is not None and ended[0] <= grant.at and self._read_span(received) != ended[1]:
                 raise self.violation(
                     f"peer {start.peer} started task {attempt.task} (fencing token {attempt.fence}) without the result "
                     f"of its dependency {dependency}"
@@ -131,10 +121,9 @@ class ValidStart(Checker):
                 f"peer {start.peer} started task {attempt.task} (fencing token {attempt.fence}) while the peer's "
                 "session was not valid"
             )
-        peer = self._progress.current.peer
-        if peer is None or (host.id, host.boot_id) != (start.peer, start.boot_id):
+        if (host.id, host.boot_id) != (start.peer, start.boot_id):
             return  # The process crashed in the same step.
-        if grant.incarnation != peer.replica.proposer.incarnation:
+        if grant.incarnation != host.live_peer.replica.proposer.incarnation:
             raise self.violation(
                 f"peer {start.peer} started task {attempt.task} (fencing token {attempt.fence}), but the attempt was "
                 "assigned to another process of that peer, and an assignment does not survive a restart"
@@ -148,28 +137,24 @@ class ValidStart(Checker):
             )
 
 
-class SuspectsIsolated(Checker):
+class SuspectsIsolated(TaskEventChecker):
     name = "suspects_isolated"
     trigger = CheckTrigger.STATE_CHANGE
 
-    def __init__(self, world: World, event_log: MergedEventLog) -> None:
-        self._world = world
-        self._event_log = event_log
-        self._lost_fences: dict[TaskId, int] = {}
-        """The fencing token of the first attempt that each task lost with a shared worker."""
+    _lost_fences: dict[TaskId, int] = {}
+    """The fencing token of the first attempt that each task lost with a shared worker."""
 
-    def step(self, _host: SimHost) -> None:
-        for _, event in self._event_log.tasks:
-            if event.kind == "handed_back" and event.detail == WORKER_LOST:
-                self._lost_fences.setdefault(event.task, event.fence)
-                self._check_later_attempts(event.task)
+    def on_task_event(self, event: TaskEvent) -> None:
+        if event.kind == "handed_back" and event.detail == WORKER_LOST:
+            self._lost_fences.setdefault(event.task, event.fence)
+            self._check_later_attempts(event.task)
 
     def end(self) -> None:
         for task in self._lost_fences:
             self._check_later_attempts(task)
 
     def _check_later_attempts(self, task: TaskId) -> None:
-        for start in self._world.started_attempts:
+        for start in self.world.started_attempts:
             attempt = start.attempt
             if attempt.task == task and attempt.fence > self._lost_fences[task] and not attempt.isolated:
                 raise self.violation(
@@ -200,19 +185,16 @@ class NoOverlap(Checker):
     name = "no_overlap"
     trigger = CheckTrigger.STATE_CHANGE
 
-    def __init__(self, world: World, event_log: MergedEventLog) -> None:
-        self._event_log = event_log
-        self._claims: dict[int, TaskEvent] = {}
-        """The claims of the attempts that have not finished and whose peer still has its session, by fencing token."""
-        self._started: set[int] = set()
-        self._limits: dict[tuple[str, str], int] = {}
-        """The highest concurrency limit that any task has given to each throttle."""
-        self._starts, self._finishes = Cursor(world.started_attempts), Cursor(world.finished_attempts)
+    _claims: dict[int, TaskEvent] = {}
+    """The claims of the attempts that have not finished and whose peer still has its session, by fencing token."""
+    _started: set[int] = set()
+    _limits: dict[tuple[str, str], int] = {}
+    """The highest concurrency limit that any task has given to each throttle."""
 
     def step(self, _host: SimHost) -> None:
-        self._started.update([start.attempt.fence for start in self._starts.take()])
-        self._started.difference_update([end.fence for end in self._finishes.take()])
-        for _, _, event in self._event_log.new:
+        self._started.update([start.attempt.fence for start in self.unread(self.world.started_attempts)])
+        self._started.difference_update([end.fence for end in self.unread(self.world.finished_attempts)])
+        for _, _, event in self.event_log.new:
             if isinstance(event, SessionEvent) and event.kind in ("closed", "expired", "replaced"):
                 self._claims = {fence: claim for fence, claim in self._claims.items() if claim.peer != event.peer}
             elif isinstance(event, TaskEvent):
@@ -243,12 +225,11 @@ class HandlersWarned(Checker):
     name = "handlers_warned"
     trigger = CheckTrigger.PERIODIC
 
-    def __init__(self) -> None:
-        self._valid_sessions: dict[str, tuple[int, int]] = {}
-        """The hosts whose session was valid at the last check.
+    _valid_sessions: dict[str, tuple[int, int]] = {}
+    """The hosts whose session was valid at the last check.
 
-        Each maps to its process's boot ID and the number of times its handlers had been notified of a lost session.
-        """
+    Each maps to its process's boot ID and the number of times its handlers had been notified of a lost session.
+    """
 
     def step(self, host: SimHost) -> None:
         peer, work = host.peer, host.work

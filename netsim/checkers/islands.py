@@ -14,16 +14,16 @@ from collections import Counter
 from collections.abc import Collection
 from typing import NamedTuple
 
+from msgspec import field
+
 from quorate.consensus.fsm.records.conflicts import ConflictRecord
 from quorate.consensus.protocol.commands import OfflineResult, Reconcile, SetResult
 from quorate.consensus.protocol.members import majority_of
-from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
-from quorate.netsim.checkers.core.client_record import ClientRecord
-from quorate.netsim.checkers.core.ledger import Ledger, LedgerChecker, LedgerEntry
-from quorate.netsim.checkers.core.liveness import LivenessChecker
+from quorate.netsim.checkers.core.checker import Checker, LedgerChecker
+from quorate.netsim.checkers.core.invariant import CheckTrigger
+from quorate.netsim.checkers.core.ledger import LedgerEntry
 from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.workers import StartedAttempt, fences_in
-from quorate.netsim.world.world import World
 from quorate.scheduling.model.task import TERMINAL_STATES, State, Task, TaskId
 
 MIN_ISOLATION_S = 2.0
@@ -33,37 +33,33 @@ TOLERANCE_S = 0.5
 """Allowance for clock drift and for the interval between checks."""
 
 
-class OutboxDelivered(LivenessChecker):
+class OutboxDelivered(Checker):
     name = "outbox_delivered"
 
-    def __init__(self, world: World, record: ClientRecord) -> None:
-        super().__init__(world)
-        self._record = record
-
     def outstanding(self) -> str:
-        for host in self._world.live():
-            if host.live_peer.outbox.waiting:
-                return f"{host.live_peer.outbox.waiting} outbox entries are still pending on peer {host.id}"
-            if host.live_peer.island.offline_log.episodes:
+        for host in self.world.live():
+            if host.live_peer.islands.outbox.waiting:
+                return f"{host.live_peer.islands.outbox.waiting} outbox entries are still pending on peer {host.id}"
+            if host.live_peer.islands.island.offline_log.episodes:
                 return (
-                    f"peer {host.id} has not uploaded the results that it produced without a quorum (last "
-                    f"rejection: {host.live_peer.uploader.last_rejection or 'none'})"
+                    f"peer {host.id} has not uploaded the results that it produced without a quorum (last rejection: "
+                    f"{host.live_peer.islands.uploader.last_rejection or 'none'})"
                 )
         return ""
 
     def end(self) -> None:
         super().end()
-        for peer_id, disk, number, key in self._record.outbox_receipts:
-            if disk != self._world.hosts[peer_id].disk.wipes:
+        for peer_id, disk, number, key in self.record.outbox_receipts:
+            if disk != self.world.hosts[peer_id].disk.wipes:
                 continue  # The only disk that held the entry was wiped.
-            peer = self._world.running(peer_id)
-            entry = None if peer is None else peer.outbox.entries.get(number)
+            peer = self.world.running(peer_id)
+            entry = None if peer is None else peer.islands.outbox.entries.get(number)
             if peer is None or entry is None:
                 raise self.violation(
                     f"peer {peer_id} stored the submission with key {key!r} in its outbox (number {number}) and then "
                     "lost it"
                 )
-            if entry.state == "unreadable" and self._world.injected["bit_rot"]:
+            if entry.state == "unreadable" and self.world.injected["bit_rot"]:
                 continue  # The peer detected and reported the corruption.
             if entry.state != "delivered":
                 raise self.violation(
@@ -83,39 +79,33 @@ class IslandRunsOnce(Checker):
     name = "island_runs_once"
     trigger = CheckTrigger.PERIODIC
 
-    def __init__(self, world: World, record: ClientRecord) -> None:
-        self._world = world
-        self._record = record
-        self._read = 0
-        self._started: dict[str, set[tuple[int, str]]] = {}
-        """For each peer, the boot ID and idempotency key of the tasks that it has started in its current partition."""
+    _started: dict[str, set[tuple[int, str]]] = {}
+    """For each peer, the boot ID and idempotency key of the tasks that it has started in its current partition."""
 
     def step(self, host: SimHost) -> None:
-        offline = self._world.offline_attempts[self._read :]
-        self._read += len(offline)
-        for started_at, start in offline:
+        for started_at, start in self.unread(self.world.offline_attempts):
             self._check(started_at, start)
         if not host.live_peer.island.active:
             self._started.pop(host.id, None)
 
     def _check(self, started_at: float, start: StartedAttempt) -> None:
-        peer = self._world.running(start.peer)
+        peer = self.world.running(start.peer)
         # A negative value means that the peer has stopped, or has heard from a leader since the attempt started.
-        isolated_s = -1.0 if peer is None else peer.isolated_s - (self._world.now - started_at)
+        isolated_s = -1.0 if peer is None else peer.isolated_s - (self.world.now - started_at)
         if 0.0 <= isolated_s < MIN_ISOLATION_S:
             raise self.violation(
                 f"peer {start.peer} started task {start.attempt.task} without an assignment from the leader, but it "
                 "had not been cut off from the quorum for long enough to do so"
             )
-        key = self._record.outbox_keys.get(start.attempt.task)
+        key = self.record.outbox_keys.get(start.attempt.task)
         if key is None:
             return
-        task, owner = start.attempt.task, self._record.outbox_owners[start.attempt.task]
+        task, owner = start.attempt.task, self.record.outbox_owners[start.attempt.task]
         if start.peer != owner:
             if self._is_retry_of_claim(start):
                 return
             raise self.violation(f"peer {start.peer} started task {task}, which peer {owner} had accepted")
-        if peer is None or start.attempt.attempt > 1 or self._world.hosts[owner].boot_id != start.boot_id:
+        if peer is None or start.attempt.attempt > 1 or self.world.hosts[owner].boot_id != start.boot_id:
             return
         started = self._started.setdefault(owner, set())
         if (start.boot_id, key) in started:
@@ -127,7 +117,7 @@ class IslandRunsOnce(Checker):
         return any(
             (earlier.peer, earlier.boot_id, earlier.attempt.task) == (start.peer, start.boot_id, start.attempt.task)
             and earlier.attempt.attempt < start.attempt.attempt
-            for earlier in self._world.started_attempts
+            for earlier in self.world.started_attempts
         )
 
 
@@ -135,34 +125,26 @@ class PartitionDetected(Checker):
     name = "partition_detected"
     trigger = CheckTrigger.PERIODIC
 
-    def __init__(self, world: World) -> None:
-        self._world = world
-        links, hosts = world.network.links, world.hosts
-        self._links = {
-            me: [(hosts[other], links[me, other], links[other, me]) for other in world.ids if other != me]
-            for me in world.ids
-        }
-        """For each peer, the other hosts with the outgoing and incoming link to each."""
-        self._quorum_reachable_at: dict[str, float] = {}
-        """The last time at which each peer could reach a quorum."""
+    _quorum_reachable_at: dict[str, float] = {}
+    """The last time at which each peer could reach a quorum."""
 
     def step(self, host: SimHost) -> None:
         peer = host.peer
         if peer is None or peer.raft.removed or self._reaches_majority(host.id, peer.raft.voters):
-            self._quorum_reachable_at[host.id] = self._world.now
+            self._quorum_reachable_at[host.id] = self.world.now
             return
-        partitioned_s = min(peer.isolated_s, self._world.now - self._quorum_reachable_at.get(host.id, 0.0))
-        if partitioned_s > NOTIFY_WITHIN_S + TOLERANCE_S and peer.proctor.trusted(peer.now()):
+        partitioned_s = min(peer.isolated_s, self.world.now - self._quorum_reachable_at.get(host.id, 0.0))
+        if partitioned_s > NOTIFY_WITHIN_S + TOLERANCE_S and peer.execution.proctor.trusted(peer.now()):
             raise self.violation(
                 f"peer {host.id} has been without a quorum for {partitioned_s:.1f} s, but still considers its session "
                 "valid"
             )
 
     def _reaches_majority(self, me: str, voters: Collection[str]) -> bool:
-        reachable = int(me in voters)
-        for other, outgoing, incoming in self._links[me]:
-            if other.peer is not None and not (other.freezes or outgoing.blocked or incoming.blocked):
-                reachable += other.id in voters
+        reachable, links = int(me in voters), self.world.network.links
+        for other in self.world.live():
+            if other.id != me and other.id in voters:
+                reachable += not (links[me, other.id].blocked or links[other.id, me].blocked)
         return reachable >= majority_of(voters)
 
 
@@ -170,7 +152,7 @@ ResultKey = tuple[str, int]
 """Identifies a result that was produced without a quorum, by its peer and the time at which the attempt ended."""
 
 
-class OfflineResultsAccounted(LivenessChecker):
+class OfflineResultsAccounted(LedgerChecker):
     """Checks that results uploaded after a network partition are reconciled correctly.
 
     Invariants:
@@ -183,16 +165,13 @@ class OfflineResultsAccounted(LivenessChecker):
 
     name = "offline_results_accounted"
 
-    def __init__(self, world: World, ledger: Ledger) -> None:
-        super().__init__(world)
-        ledger.readers.append(self._read)
-        self._uploaded: dict[ResultKey, OfflineResult] = {}
-        self._accepted: Counter[ResultKey] = Counter()
-        """How many times each result from a minority partition became the outcome of a task."""
-        self._fences: set[int] = set()
-        """The fencing tokens of successful attempts."""
+    _uploaded: dict[ResultKey, OfflineResult] = {}
+    _accepted: Counter[ResultKey] = field(default_factory=Counter)
+    """How many times each result from a minority partition became the outcome of a task."""
+    _fences: set[int] = set()
+    """The fencing tokens of successful attempts."""
 
-    def _read(self, entry: LedgerEntry) -> None:
+    def read(self, entry: LedgerEntry) -> None:
         for command in entry.commands:
             if isinstance(command, Reconcile):
                 done = [offline for offline in command.results if any(isinstance(op, SetResult) for op in offline.ops)]
@@ -200,17 +179,11 @@ class OfflineResultsAccounted(LivenessChecker):
         for event in entry.tasks:
             if event.kind == "succeeded":
                 self._fences.add(event.fence)
-                runtime = event.record.runtime
-                if runtime is not None and runtime.island_stamp:
-                    self._accepted[event.record.peer, runtime.island_stamp] += 1
+                if stamp := _island_stamp(event.record):
+                    self._accepted[event.record.peer, stamp] += 1
 
     def _conflicts(self) -> list[ConflictRecord]:
-        peer = next((host.peer for host in self._world.live() if host.peer is not None), None)
-        return [] if peer is None else peer.machine.reconciliation.conflicts()
-
-    def _moved(self, offline: OfflineResult) -> bool:
-        peer = next((host.peer for host in self._world.live() if host.peer is not None), None)
-        return peer is not None and offline.new is not None and offline.new.namespace in peer.machine.shards.owners
+        return [each for host in self.world.live()[:1] for each in host.live_peer.machine.reconciliation.conflicts()]
 
     def outstanding(self) -> str:
         for conflict in self._conflicts():
@@ -220,6 +193,7 @@ class OfflineResultsAccounted(LivenessChecker):
 
     def end(self) -> None:
         super().end()
+        owners = self.world.live()[0].live_peer.machine.shards.owners
         conflicts: dict[ResultKey, list[ConflictRecord]] = {}
         for conflict in self._conflicts():
             if conflict.island.state is State.SUCCEEDED:
@@ -232,12 +206,8 @@ class OfflineResultsAccounted(LivenessChecker):
                     f"the result that peer {offline.peer} produced for task {offline.task} during a network partition "
                     "was merged into the cluster's state more than once"
                 )
-            if (
-                not self._accepted[key]
-                and not recorded
-                and offline.fence not in self._fences
-                and not self._moved(offline)
-            ):
+            has_moved = offline.new is not None and offline.new.namespace in owners
+            if not (self._accepted[key] or recorded or offline.fence in self._fences or has_moved):
                 raise self.violation(
                     f"the result that peer {offline.peer} produced for task {offline.task} during a network partition "
                     "was uploaded, but neither accepted nor recorded as a conflict"
@@ -277,21 +247,18 @@ class ConflictResolutionChecker(LedgerChecker):
 
     name = "conflict_resolution"
 
-    def __init__(self, world: World, ledger: Ledger) -> None:
-        super().__init__(ledger)
-        self._world = world
-        self._task_by_key: dict[tuple[str, str], TaskId] = {}
-        """Maps (namespace, idempotency key) to a task."""
-        self._majority_results: dict[TaskId, CompetingResult] = {}
-        """The task outcomes from the majority side of a network partition."""
-        self._fences: set[int] = set()
-        """The fencing tokens of the attempts that ended on the majority side of a network partition."""
-        self._offline_results: dict[CompetingResult, tuple[TaskId, tuple[str, str], int]] = {}
-        """The successful results that peers produced while they had no quorum.
+    _task_by_key: dict[tuple[str, str], TaskId] = {}
+    """Maps (namespace, idempotency key) to a task."""
+    _majority_results: dict[TaskId, CompetingResult] = {}
+    """The task outcomes from the majority side of a network partition."""
+    _fences: set[int] = set()
+    """The fencing tokens of the attempts that ended on the majority side of a network partition."""
+    _offline_results: dict[CompetingResult, tuple[TaskId, tuple[str, str], int]] = {}
+    """The successful results that peers produced while they had no quorum.
 
-        Each maps to the task ID that the peer used, the task's (namespace, idempotency key) and the attempt's fencing
-        token.
-        """
+    Each maps to the task ID that the peer used, the task's (namespace, idempotency key) and the attempt's fencing
+    token.
+    """
 
     def read(self, entry: LedgerEntry) -> None:
         for command in entry.commands:
@@ -299,22 +266,18 @@ class ConflictResolutionChecker(LedgerChecker):
                 result = next((op.result for op in offline.ops if isinstance(op, SetResult)), None)
                 if result is not None:
                     name = ("", "") if offline.new is None else (offline.new.namespace, offline.new.key)
-                    self._offline_results[CompetingResult(max(1, offline.ended_stamp), offline.peer, result)] = (
-                        offline.task,
-                        name,
-                        offline.fence,
-                    )
+                    competing = CompetingResult(max(1, offline.ended_stamp), offline.peer, result)
+                    self._offline_results[competing] = (offline.task, name, offline.fence)
         for event in entry.tasks:
-            if event.kind == "submitted" and event.record.key:
-                self._task_by_key[event.record.namespace, event.record.key] = event.task
-            elif event.state in TERMINAL_STATES and _island_stamp(event.record) == 0:
-                self._majority_results[event.task] = CompetingResult(
-                    event.record.ended_stamp, event.record.peer, event.record.result
-                )
+            task = event.record
+            if event.kind == "submitted" and task.key:
+                self._task_by_key[task.namespace, task.key] = event.task
+            elif event.state in TERMINAL_STATES and _island_stamp(task) == 0:
+                self._majority_results[event.task] = CompetingResult(task.ended_stamp, task.peer, task.result)
                 self._fences.add(event.fence)
 
     def end(self) -> None:
-        peer = next(host.peer for host in self._world.live() if host.peer is not None)
+        peer = self.world.live()[0].live_peer
         overruled = {conflict.task for conflict in peer.machine.reconciliation.conflicts() if conflict.detail}
         results: dict[TaskId, list[CompetingResult]] = {}
         for competing, (task, name, fence) in self._offline_results.items():

@@ -9,15 +9,13 @@ Invariants:
 from functools import partial
 
 from quorate.consensus.peer import Peer
-from quorate.consensus.protocol.events import ClientSessionEvent, PeerFailureEvent, SessionEvent, TaskEvent
+from quorate.consensus.protocol.events import ClientSessionEvent, Event, PeerFailureEvent, SessionEvent, TaskEvent
 from quorate.consensus.raft.core.log import RaftLog
-from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
-from quorate.netsim.checkers.core.client_record import ClientRecord, LeaseGrant
-from quorate.netsim.checkers.core.event_log import MergedEventLog
-from quorate.netsim.checkers.core.ledger import Ledger, LedgerChecker, LedgerEntry
-from quorate.netsim.checkers.core.liveness import LivenessChecker
+from quorate.netsim.checkers.core.checker import Checker, EventChecker, LedgerChecker
+from quorate.netsim.checkers.core.client_record import LeaseGrant
+from quorate.netsim.checkers.core.invariant import CheckTrigger
+from quorate.netsim.checkers.core.ledger import LedgerEntry
 from quorate.netsim.world.host import NEVER, SimHost
-from quorate.netsim.world.world import World
 from quorate.scheduling.model.task import TERMINAL_STATES, State, TaskId
 
 SessionKey = tuple[bool, str]
@@ -28,48 +26,44 @@ class LeasesHonored(Checker):
     name = "leases_honored"
     trigger = CheckTrigger.STEP
 
-    def __init__(self, world: World, record: ClientRecord, event_log: MergedEventLog) -> None:
-        self._world = world
-        self._grants = record.lease_grants
-        self._event_log = event_log
-        self._appended_at: dict[tuple[int, int], float] = {}
-        """The time at which a leader appended each entry, by index and term."""
-        self._ends: dict[SessionKey, dict[int, float]] = {}
-        """The log index of each end of a session, with the time of the decision if it was an expiry."""
-        self._openings: dict[SessionKey, set[int]] = {}
-        """The log indexes at which each session was created."""
-        self._grants_checked = 0
-        self._timers_checked: tuple[int, int] = (0, 0)
-        world.start_watchers.append(self._watch)
+    _appended_at: dict[tuple[int, int], float] = {}
+    """The time at which a leader appended each entry, by index and term."""
+    _ends: dict[SessionKey, dict[int, float]] = {}
+    """The log index of each end of a session, with the time of the decision if it was an expiry."""
+    _openings: dict[SessionKey, set[int]] = {}
+    """The log indexes at which each session was created."""
+    _checked_count: int = 0
+    _timers_checked: tuple[int, int] = (0, 0)
+
+    def __post_init__(self) -> None:
+        self.world.start_watchers.append(self._watch)
 
     def _watch(self, host: SimHost) -> None:
         host.live_peer.proctor.on_lease_changed = partial(self._on_peer_lease, host, host.live_peer)
 
     def _on_peer_lease(self, host: SimHost, peer: Peer, valid_until: float) -> None:
         until = host.clock.world_time(valid_until)
-        self._grants.append(LeaseGrant(True, host.id, until, peer.machine.index, peer.raft.term))
+        self.record.lease_grants.append(LeaseGrant(True, host.id, until, peer.machine.index, peer.raft.term))
 
     def step(self, host: SimHost) -> None:
-        raft, now = host.live_peer.raft, self._world.now
+        raft, now = host.live_peer.raft, self.world.now
         if raft.leading:
             index = raft.last_index
             while index >= raft.first_of_term and (index, raft.term) not in self._appended_at:
                 self._appended_at[index, raft.term] = now
                 index -= 1
-        if self._event_log.pending:
+        if self.event_log.pending:
             self._record_events(raft.log)
-        if self._grants_checked < len(self._grants):
+        if self._checked_count < len(self.record.lease_grants):
             self._check_grants()
-        state = (raft.applied_index, len(self._grants))
-        is_idle = (
-            raft.leading and raft.first_of_term < host.live_peer.machine.index and raft.applied_index == raft.last_index
-        )
-        if is_idle and state != self._timers_checked:
+        state = (raft.applied_index, len(self.record.lease_grants))
+        is_idle = raft.first_of_term < host.live_peer.machine.index and raft.applied_index == raft.last_index
+        if raft.leading and is_idle and state != self._timers_checked:
             self._timers_checked = state
             self._check_timers(host, host.live_peer)
 
     def _record_events(self, log: RaftLog) -> None:
-        for index, _, event in (indexed for _, events in self._event_log.pending for indexed in events):
+        for index, _, event in (indexed for _, events in self.event_log.pending for indexed in events):
             if isinstance(event, SessionEvent | ClientSessionEvent) and event.kind != "renewed":
                 key = (True, event.peer) if isinstance(event, SessionEvent) else (False, event.session)
                 if event.kind == "opened":
@@ -77,15 +71,15 @@ class LeasesHonored(Checker):
                 elif index not in self._ends.setdefault(key, {}):
                     term = log.term_at(index) if log.has(index) and event.kind == "expired" else 0
                     self._ends[key][index] = self._appended_at.get((index, term), NEVER)
-                    self._grants_checked = 0
+                    self._checked_count = 0
 
     def _check_grants(self) -> None:
-        for grant in self._grants[self._grants_checked :]:
+        for grant in self.record.lease_grants[self._checked_count :]:
             index, decided_at = self._end_of(grant)
             if decided_at < grant.until:
                 text = f"log entry {index} expires session {grant.session}, but it was appended"
                 raise self.violation(f"{text} {grant.until - decided_at:.3f} s before the end of a lease")
-        self._grants_checked = len(self._grants)
+        self._checked_count = len(self.record.lease_grants)
 
     def _end_of(self, grant: LeaseGrant) -> tuple[int, float]:
         """Return the index and decision time of the end of the session that a grant refers to, or (0, infinity)."""
@@ -103,7 +97,7 @@ class LeasesHonored(Checker):
         sessions |= {(False, name) for name, client in machine.coordination.sessions.items() if client.state == "live"}
         for _, name in sorted(sessions - timers.keys()):
             raise self.violation(f"leader {host.id} has no timer for session {name}, which will never expire")
-        for grant in [grant for grant in self._grants if grant.until > self._world.now]:
+        for grant in [grant for grant in self.record.lease_grants if grant.until > self.world.now]:
             left_s = timers.get((grant.is_peer, grant.session))
             if left_s is None or grant.term > leader.raft.term or self._end_of(grant)[0]:
                 continue
@@ -112,44 +106,36 @@ class LeasesHonored(Checker):
                 raise self.violation(text)
 
 
-class SessionsSettle(LivenessChecker):
+class SessionsSettle(Checker):
     """After healing, every peer has a valid lease, and the sessions that no client renews have expired."""
 
     name = "sessions_settle"
 
     def outstanding(self) -> str:
-        for host in self._world.live():
-            if not host.live_peer.proctor.trusted(host.live_peer.now()):
+        for host in self.world.live():
+            if not host.live_peer.execution.proctor.trusted(host.live_peer.now()):
                 return f"peer {host.id} has no valid session"
             for session in host.live_peer.machine.coordination.sessions:
                 return f"session {session} has not expired on peer {host.id}"
         return ""
 
 
-class LeaseSafety(Checker):
+class LeaseSafety(EventChecker):
     """Checks that a peer stops relying on its session before the cluster expires the session.
 
     Invariant: by the time any replica applies the expiry, the peer that owns the session already considers it lost.
     """
 
     name = "lease_safety"
-    trigger = CheckTrigger.EVENTS
 
-    def __init__(self, world: World, event_log: MergedEventLog) -> None:
-        self._world = world
-        self._event_log = event_log
-
-    def step(self, _host: SimHost) -> None:
-        for index, _, event in self._event_log.new:
-            if not isinstance(event, SessionEvent) or event.kind != "expired":
-                continue
-            holder = self._world.running(event.peer)
-            if holder is None or holder.replica.proposer.incarnation != event.incarnation:
-                continue
-            if holder.machine.index < index and holder.proctor.trusted(holder.now()):
-                raise self.violation(
-                    f"log entry {index} expired the session of peer {event.peer} while that peer considered it valid"
-                )
+    def on_event(self, event: Event) -> None:
+        if not isinstance(event, SessionEvent) or event.kind != "expired":
+            return
+        holder = self.world.running(event.peer)
+        if holder is None or holder.replica.proposer.incarnation != event.incarnation:
+            return
+        if holder.machine.index < self.index and holder.execution.proctor.trusted(holder.now()):
+            raise self.bad_entry(f"expired the session of peer {event.peer} while that peer considered it valid")
 
 
 class RecoveryTracked(LedgerChecker):
@@ -163,12 +149,10 @@ class RecoveryTracked(LedgerChecker):
 
     name = "recovery_tracked"
 
-    def __init__(self, ledger: Ledger) -> None:
-        super().__init__(ledger)
-        self._requeued: dict[str, set[TaskId]] = {}
-        """Requeued tasks, by the peer whose session is ending."""
-        self._unrecovered: dict[int, set[TaskId]] = {}
-        """For each peer failure, the requeued tasks that have not restarted yet."""
+    _requeued: dict[str, set[TaskId]] = {}
+    """Requeued tasks, by the peer whose session is ending."""
+    _unrecovered: dict[int, set[TaskId]] = {}
+    """For each peer failure, the requeued tasks that have not restarted yet."""
 
     def read(self, entry: LedgerEntry) -> None:
         recovered: set[int] = set()
@@ -184,10 +168,9 @@ class RecoveryTracked(LedgerChecker):
                 recovered.add(event.number)
         expected = {number for number, remaining in self._unrecovered.items() if not remaining}
         if expected != recovered:
-            raise self.violation(
-                f"log entry {entry.at} marks the peer failures {sorted(recovered)} as recovered, but should mark "
-                f"{sorted(expected)}; a peer failure counts as recovered once all tasks that the peer was running have "
-                "restarted or ended"
+            raise self.bad_entry(
+                f"marks the peer failures {sorted(recovered)} as recovered, but should mark {sorted(expected)}; a peer "
+                "failure counts as recovered once all tasks that the peer was running have restarted or ended"
             )
         for number in expected:
             del self._unrecovered[number]

@@ -13,14 +13,14 @@ changes within one entry. A peer without a quorum must obey the pauses that its 
 
 from collections import Counter, defaultdict, deque
 
+from msgspec import field
+
 from quorate.consensus.protocol.commands import Pause, Resume, SetNamespace
 from quorate.consensus.protocol.events import BreakerEvent, TaskEvent
-from quorate.netsim.checkers.core.checker import CheckTrigger
-from quorate.netsim.checkers.core.commits import CommitTracker
-from quorate.netsim.checkers.core.durable_log import DurableLogs
-from quorate.netsim.checkers.core.ledger import Ledger, LedgerChecker, LedgerEntry
+from quorate.netsim.checkers.core.checker import LedgerChecker
+from quorate.netsim.checkers.core.invariant import CheckTrigger
+from quorate.netsim.checkers.core.ledger import LedgerEntry
 from quorate.netsim.world.host import SimHost
-from quorate.netsim.world.world import World
 from quorate.scheduling.model.breaker import DEFAULT_PEER_RULE, BreakerRule
 from quorate.scheduling.model.options import Throttle
 from quorate.scheduling.model.task import TERMINAL_STATES, State, TaskId
@@ -31,16 +31,14 @@ NO_LIMIT = 1 << 60
 class QuotasEnforced(LedgerChecker):
     name = "quotas_enforced"
 
-    def __init__(self, ledger: Ledger) -> None:
-        super().__init__(ledger)
-        self._live: Counter[str] = Counter()
-        self._running: Counter[str] = Counter()
-        self._running_tasks: set[TaskId] = set()
-        self._workflows: defaultdict[str, set[TaskId]] = defaultdict(set)
-        self._exempt: dict[TaskId, TaskId] = {}
-        """The unfinished child that each workflow has beyond the quota."""
-        self._quotas: dict[str, tuple[int, int]] = {}
-        """The maximum numbers of unfinished tasks and of running tasks in each namespace."""
+    _live: Counter[str] = field(default_factory=Counter)
+    _running: Counter[str] = field(default_factory=Counter)
+    _running_tasks: set[TaskId] = set()
+    _workflows: defaultdict[str, set[TaskId]] = field(default_factory=lambda: defaultdict(set))
+    _exempt: dict[TaskId, TaskId] = {}
+    """The unfinished child that each workflow has beyond the quota."""
+    _quotas: dict[str, tuple[int, int]] = {}
+    """The maximum numbers of unfinished tasks and of running tasks in each namespace."""
 
     def read(self, entry: LedgerEntry) -> None:
         quotas = dict(self._quotas)
@@ -51,13 +49,13 @@ class QuotasEnforced(LedgerChecker):
                 before = quotas.get(command.name, (NO_LIMIT, NO_LIMIT))
                 quotas[command.name] = (max(before[0], live), max(before[1], running))
         for event in entry.tasks:
-            self._on_event(entry.at, event, quotas.get(event.namespace))
+            self._on_event(event, quotas.get(event.namespace))
 
     def _is_only_exempt_child(self, event: TaskEvent) -> bool:
         lineage = event.record.lineage
         return lineage is not None and self._exempt.setdefault(lineage.parent, event.task) == event.task
 
-    def _on_event(self, index: int, event: TaskEvent, quota: tuple[int, int] | None) -> None:
+    def _on_event(self, event: TaskEvent, quota: tuple[int, int] | None) -> None:
         namespace, workflows = event.namespace, self._workflows[event.namespace]
         if event.record.runtime is not None and event.record.runtime.has_journal:
             (workflows.discard if event.state in TERMINAL_STATES else workflows.add)(event.task)
@@ -69,9 +67,9 @@ class QuotasEnforced(LedgerChecker):
             self._live[namespace] += 1
             is_over = quota is not None and event.kind == "submitted" and self._live[namespace] > quota[0]
             if quota is not None and is_over and not (len(workflows) >= quota[0] and self._is_only_exempt_child(event)):
-                raise self.violation(
-                    f"log entry {index} accepts task {event.task}, so namespace {namespace} has "
-                    f"{self._live[namespace]} unfinished tasks; its quota is {quota[0]}"
+                raise self.bad_entry(
+                    f"accepts task {event.task}, so namespace {namespace} has {self._live[namespace]} unfinished "
+                    f"tasks; its quota is {quota[0]}"
                 )
         if event.task in self._running_tasks and event.state is not State.RUNNING:
             self._running_tasks.discard(event.task)
@@ -82,27 +80,22 @@ class QuotasEnforced(LedgerChecker):
             self._running_tasks.add(event.task)
             self._running[namespace] += 1
             if quota is not None and self._running[namespace] > quota[1]:
-                raise self.violation(
-                    f"log entry {index} starts task {event.task}, so namespace {namespace} has "
-                    f"{self._running[namespace]} running tasks; its quota is {quota[1]}"
+                raise self.bad_entry(
+                    f"starts task {event.task}, so namespace {namespace} has {self._running[namespace]} running tasks; "
+                    f"its quota is {quota[1]}"
                 )
 
 
 class ThrottlesEnforced(LedgerChecker):
     name = "throttles_enforced"
 
-    def __init__(self, ledger: Ledger) -> None:
-        super().__init__(ledger)
-        self._running: dict[tuple[str, str], set[TaskId]] = {}
-        self._starts: dict[tuple[str, str], deque[int]] = {}
-        self._limits: dict[tuple[str, str], set[Throttle]] = {}
+    _running: dict[tuple[str, str], set[TaskId]] = {}
+    _starts: dict[tuple[str, str], deque[int]] = {}
+    _limits: dict[tuple[str, str], set[Throttle]] = {}
 
-    def read(self, entry: LedgerEntry) -> None:
-        for event in entry.tasks:
-            if (throttle := event.record.throttle) is not None:
-                self._on_event(entry, event, throttle)
-
-    def _on_event(self, entry: LedgerEntry, event: TaskEvent, throttle: Throttle) -> None:
+    def on_task_event(self, entry: LedgerEntry, event: TaskEvent) -> None:
+        if (throttle := event.record.throttle) is None:
+            return
         key = (event.namespace, throttle.key)
         limits = self._limits.setdefault(key, set())
         limits.add(throttle)
@@ -115,9 +108,9 @@ class ThrottlesEnforced(LedgerChecker):
             return
         running.add(event.task)
         if throttle.running and len(running) > throttle.running:
-            raise self.violation(
-                f"log entry {entry.at} starts task {event.task}, so {len(running)} tasks with throttle {throttle.key} "
-                f"are running; the limit is {throttle.running}"
+            raise self.bad_entry(
+                f"starts task {event.task}, so {len(running)} tasks with throttle {throttle.key} are running; the "
+                f"limit is {throttle.running}"
             )
         if throttle.starts and throttle.per_ms:
             self._check_start_rate(entry, event, throttle)
@@ -128,16 +121,31 @@ class ThrottlesEnforced(LedgerChecker):
         while starts[0] + throttle.per_ms <= entry.elapsed:
             starts.popleft()
         if len(starts) > throttle.starts:
-            raise self.violation(
-                f"log entry {entry.at} starts task {event.task}, so {len(starts)} tasks with throttle {throttle.key} "
-                f"started within {throttle.per_ms} ms; the limit is {throttle.starts}"
+            raise self.bad_entry(
+                f"starts task {event.task}, so {len(starts)} tasks with throttle {throttle.key} started within "
+                f"{throttle.per_ms} ms; the limit is {throttle.starts}"
             )
+
+
+class _HandlerChecker(LedgerChecker):
+    """A checker that needs to know when a task runs its failure handler instead of its own handler."""
+
+    _failure_handlers: dict[TaskId, str] = {}
+
+    def track_handler(self, event: TaskEvent) -> str:
+        """Return the handler that the task runs after this event. It must be called for every task event."""
+        options = event.record.options
+        if event.kind == "failing" and options is not None and options.on_failure is not None:
+            self._failure_handlers[event.task] = options.on_failure.handler
+        elif event.kind == "retried":
+            self._failure_handlers.pop(event.task, None)
+        return self._failure_handlers.get(event.task, event.handler)
 
 
 BreakerKey = tuple[str, str]
 
 
-class BreakersEnforced(LedgerChecker):
+class BreakersEnforced(_HandlerChecker):
     """Checks that no task is assigned to a peer while a circuit breaker blocks it.
 
     Invariants:
@@ -148,21 +156,17 @@ class BreakersEnforced(LedgerChecker):
 
     name = "breakers_enforced"
 
-    def __init__(self, world: World, ledger: Ledger) -> None:
-        super().__init__(ledger)
-        self._rule = world.conditions.breaker
-        self._open: dict[BreakerKey, int] = {}
-        """Maps each open circuit breaker to the time (ms on the cluster's clock) when it must become half-open."""
-        self._probing: dict[BreakerKey, set[TaskId]] = {}
-        """The running probe attempts of each half-open breaker."""
-        self._failing: dict[TaskId, str] = {}
+    _open: dict[BreakerKey, int] = {}
+    """Maps each open circuit breaker to the time (ms on the cluster's clock) when it must become half-open."""
+    _probing: dict[BreakerKey, set[TaskId]] = {}
+    """The running probe attempts of each half-open breaker."""
 
     def read(self, entry: LedgerEntry) -> None:
         for event in entry.events:
             if isinstance(event, BreakerEvent):
                 self._on_breaker_event(entry, event)
             elif isinstance(event, TaskEvent):
-                self._on_task_event(entry.at, event)
+                self._on_task_event(event)
         for name, due in self._open.items():
             if due <= entry.elapsed:
                 raise self.violation(
@@ -180,115 +184,76 @@ class BreakersEnforced(LedgerChecker):
             self._probing[name] = set()
 
     def _rule_of(self, name: BreakerKey) -> BreakerRule:
-        return self._rule if name[0] == "handler" and self._rule is not None else DEFAULT_PEER_RULE
+        return (self.world.conditions.breaker if name[0] == "handler" else None) or DEFAULT_PEER_RULE
 
-    def _on_task_event(self, index: int, event: TaskEvent) -> None:
-        options = event.record.options
-        if event.kind == "failing" and options is not None and options.on_failure is not None:
-            self._failing[event.task] = options.on_failure.handler
-        elif event.kind == "retried":
-            self._failing.pop(event.task, None)
+    def _on_task_event(self, event: TaskEvent) -> None:
+        handler = self.track_handler(event)
         if event.state is not State.RUNNING:
             for probing in self._probing.values():
                 probing.discard(event.task)
         if event.kind != "running" or not (self._open or self._probing):
             return
-        for name in (("handler", self._failing.get(event.task, event.handler)), ("peer", event.peer)):
+        for name in (("handler", handler), ("peer", event.peer)):
             if name in self._open:
-                raise self.violation(
-                    f"log entry {index} starts task {event.task} although the circuit breaker of {' '.join(name)} is "
-                    "open"
+                raise self.bad_entry(
+                    f"starts task {event.task} although the circuit breaker of {' '.join(name)} is open"
                 )
             probes = self._probing.get(name)
             if probes is not None:
                 probes.add(event.task)
                 if len(probes) > self._rule_of(name).probes:
-                    raise self.violation(
-                        f"log entry {index} starts task {event.task}, so {len(probes)} trial attempts are running, "
-                        f"which is more than the half-open circuit breaker of {' '.join(name)} allows"
+                    raise self.bad_entry(
+                        f"starts task {event.task}, so {len(probes)} trial attempts are running, which is more than "
+                        f"the half-open circuit breaker of {' '.join(name)} allows"
                     )
 
 
-class PausesEnforced(LedgerChecker):
+def _find_pause(paused: set[tuple[str, str]], namespace: str, queue: str, handler: str, peer: str) -> str:
+    """Describe a paused scope that includes an attempt, or return an empty string."""
+    names = {"cluster": "", "namespace": namespace, "queue": f"{namespace}/{queue}", "handler": handler, "peer": peer}
+    return " ".join(min(paused & names.items(), default=())).strip()
+
+
+class PausesEnforced(_HandlerChecker):
     name = "pauses_enforced"
 
-    def __init__(self, ledger: Ledger) -> None:
-        super().__init__(ledger)
-        self._paused: set[tuple[str, str]] = set()
-        self._failing: dict[TaskId, str] = {}
-        """Maps each task that is running its failure handler to that handler's name."""
+    _paused: set[tuple[str, str]] = set()
 
     def read(self, entry: LedgerEntry) -> None:
-        changed: set[tuple[str, str]] = {
-            (command.kind, command.name) for command in entry.commands if isinstance(command, Pause | Resume)
-        }
+        changes = [command for command in entry.commands if isinstance(command, Pause | Resume)]
+        paused = self._paused - {(change.kind, change.name) for change in changes}
         for event in entry.tasks:
-            options = event.record.options
-            if event.kind == "failing" and options is not None and options.on_failure is not None:
-                self._failing[event.task] = options.on_failure.handler
-            elif event.kind == "retried":
-                self._failing.pop(event.task, None)
-            elif event.kind == "running" and self._paused:
-                self._check_grant(entry.at, event, changed)
-        for command in entry.commands:
-            if isinstance(command, Pause):
-                self._paused.add((command.kind, command.name))
-            elif isinstance(command, Resume):
-                self._paused.discard((command.kind, command.name))
-
-    def _check_grant(self, index: int, event: TaskEvent, changed: set[tuple[str, str]]) -> None:
-        scopes = {
-            ("cluster", ""),
-            ("namespace", event.namespace),
-            ("queue", f"{event.namespace}/{event.queue}"),
-            ("handler", self._failing.get(event.task, event.handler)),
-            ("peer", event.peer),
-        }
-        for kind, name in sorted((scopes & self._paused) - changed):
-            raise self.violation(
-                (
-                    f"log entry {index} assigns task {event.task} to peer {event.peer} while {kind} {name} is paused"
-                ).replace("  ", " ")
-            )
+            handler = self.track_handler(event)
+            is_checked = paused and event.kind == "running"
+            if is_checked and (scope := _find_pause(paused, event.namespace, event.queue, handler, event.peer)):
+                raise self.bad_entry(f"assigns task {event.task} to peer {event.peer} while {scope} is paused")
+        for change in changes:
+            (self._paused.add if isinstance(change, Pause) else self._paused.discard)((change.kind, change.name))
 
 
 class OfflinePausesEnforced(LedgerChecker):
     name = "offline_pauses_enforced"
     trigger = CheckTrigger.PERIODIC
 
-    def __init__(self, world: World, ledger: Ledger, logs: DurableLogs, commits: CommitTracker) -> None:
-        super().__init__(ledger)
-        self._world = world
-        self._logs = logs.by_host
-        self._committed = commits.committed
-        self._changes: list[tuple[int, Pause | Resume]] = []
-        self._read = 0
+    _changes: list[tuple[int, Pause | Resume]] = []
 
     def read(self, entry: LedgerEntry) -> None:
         self._changes += [(entry.at, command) for command in entry.commands if isinstance(command, Pause | Resume)]
 
     def step(self, _host: SimHost) -> None:
-        started, self._read = self._world.offline_attempts[self._read :], len(self._world.offline_attempts)
-        for started_at, start in started:
-            peer, attempt = self._world.running(start.peer), start.attempt
-            if peer is None or peer.isolated_s < self._world.now - started_at:
+        for started_at, start in self.unread(self.world.offline_attempts):
+            peer, attempt = self.world.running(start.peer), start.attempt
+            if peer is None or peer.isolated_s < self.world.now - started_at:
                 continue  # The peer's log may have changed since.
-            scopes = {
-                ("cluster", ""),
-                ("namespace", attempt.namespace),
-                ("queue", f"{attempt.namespace}/{attempt.queue}"),
-                ("handler", attempt.handler),
-                ("peer", start.peer),
-            }
-            for kind, name in sorted(scopes & self._paused_on_disk(start.peer)):
-                scope = f"{kind} {name}".strip()
+            paused = self._paused_on_disk(start.peer)
+            if scope := _find_pause(paused, attempt.namespace, attempt.queue, attempt.handler, start.peer):
                 text = f"peer {start.peer} started task {attempt.task} without a quorum, but its log pauses {scope}"
                 raise self.violation(text)
 
     def _paused_on_disk(self, peer: str) -> set[tuple[str, str]]:
         paused: set[tuple[str, str]] = set()
         for index, command in self._changes:
-            if not self._logs[peer].holds(index, self._committed[index].term):
+            if not self.logs[peer].holds(index, self.commits.committed[index].term):
                 break
             (paused.add if isinstance(command, Pause) else paused.discard)((command.kind, command.name))
         return paused

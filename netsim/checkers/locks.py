@@ -16,18 +16,19 @@ Invariants:
 from collections import Counter
 from typing import NamedTuple, TypeGuard
 
+from msgspec import field
+
 from quorate.consensus.fsm.codec import read_command
 from quorate.consensus.protocol.commands import IdempotentCommand, OpenClientSession, RenewClientSessions
 from quorate.consensus.protocol.events import ClientSessionEvent, Event, LockEvent
-from quorate.netsim.checkers.core.checker import Checker, CheckTrigger, Cursor
+from quorate.netsim.checkers.core.checker import Checker, EventChecker, LedgerChecker
 from quorate.netsim.checkers.core.client_record import (
-    CoordinationRecord,
     FencedWrite,
     ObservedAcquisition,
     PrimitiveKey,
 )
-from quorate.netsim.checkers.core.event_log import MergedEventLog
-from quorate.netsim.checkers.core.ledger import Ledger, LedgerChecker, LedgerEntry
+from quorate.netsim.checkers.core.invariant import CheckTrigger
+from quorate.netsim.checkers.core.ledger import LedgerEntry
 from quorate.netsim.world.host import SimHost
 
 EXCLUSIVE_KINDS = frozenset({"election", "ring"})
@@ -41,24 +42,20 @@ class MutualExclusion(Checker):
     name = "mutual_exclusion"
     trigger = CheckTrigger.COORDINATION_EVENTS
 
-    def __init__(self, event_log: MergedEventLog, record: CoordinationRecord) -> None:
-        self._event_log = event_log
-        self._record = record
-
     def step(self, _host: SimHost) -> None:
-        grants = [(index, event) for index, _, event in self._event_log.new if _is_grant(event)]
+        grants = [(index, event) for index, _, event in self.event_log.new if _is_grant(event)]
         for n, (index, grant) in enumerate(grants, 1):
             self._check(index, grant, {(later.lease, later.fence) for _, later in grants[n:]})
-        for index, _, event in self._event_log.new:
+        for index, _, event in self.event_log.new:
             if isinstance(event, ClientSessionEvent) and event.kind == "expired":
-                is_valid = self._record.sessions.get(event.session)
+                is_valid = self.record.coordination.sessions.get(event.session)
                 if is_valid is not None and is_valid():
                     raise self.violation(
                         f"log entry {index} expired session {event.session} while its client considered it valid"
                     )
 
     def _check(self, index: int, event: LockEvent, granted_since: set[tuple[str, int]]) -> None:
-        acquisitions = self._record.acquisitions
+        acquisitions = self.record.coordination.acquisitions
         granted = acquisitions.get(event.lease)
         if granted is None:
             return
@@ -82,11 +79,8 @@ class AtomicAcquire(Checker):
     name = "atomic_acquire"
     trigger = CheckTrigger.EVENTS
 
-    def __init__(self, record: CoordinationRecord) -> None:
-        self._grants = Cursor(record.grants)
-
     def step(self, _host: SimHost) -> None:
-        for acquisition, fences in self._grants.take():
+        for acquisition, fences in self.unread(self.record.coordination.grants):
             if len(fences) != len(acquisition.names) or not all(fences):
                 raise self.violation(
                     f"session {acquisition.session} acquired {acquisition}, but did not receive a fencing token for "
@@ -94,36 +88,30 @@ class AtomicAcquire(Checker):
                 )
 
 
-class OneElected(Checker):
+class OneElected(EventChecker):
     name = "one_elected"
     trigger = CheckTrigger.COORDINATION_EVENTS
 
-    def __init__(self, event_log: MergedEventLog) -> None:
-        self._event_log = event_log
-        self._leaders: dict[PrimitiveKey, LockEvent] = {}
-        self._fences: dict[PrimitiveKey, int] = {}
+    _leaders: dict[PrimitiveKey, LockEvent] = {}
+    _fences: dict[PrimitiveKey, int] = {}
 
-    def step(self, _host: SimHost) -> None:
-        for index, _, event in self._event_log.new:
-            if not isinstance(event, LockEvent) or event.primitive not in EXCLUSIVE_KINDS or event.kind == "proclaimed":
-                continue
-            address = event.primitive, event.namespace, event.name
-            leader = self._leaders.get(address)
-            if event.kind != "granted":
-                if leader is not None and leader.number == event.number:
-                    del self._leaders[address]
-                continue
-            primitive = f"{event.primitive} {event.name!r}"
-            if leader is not None:
-                raise self.violation(
-                    f"log entry {index} grants {primitive} to session {event.lease} while {leader.lease} holds it"
-                )
-            if event.fence <= self._fences.get(address, 0):
-                raise self.violation(
-                    f"log entry {index} grants {primitive} to session {event.lease} with non-increasing fencing token "
-                    f"{event.fence}"
-                )
-            self._leaders[address], self._fences[address] = event, event.fence
+    def on_event(self, event: Event) -> None:
+        if not isinstance(event, LockEvent) or event.primitive not in EXCLUSIVE_KINDS or event.kind == "proclaimed":
+            return
+        address = event.primitive, event.namespace, event.name
+        leader = self._leaders.get(address)
+        if event.kind != "granted":
+            if leader is not None and leader.number == event.number:
+                del self._leaders[address]
+            return
+        primitive = f"{event.primitive} {event.name!r}"
+        if leader is not None:
+            raise self.bad_entry(f"grants {primitive} to session {event.lease} while {leader.lease} holds it")
+        if event.fence <= self._fences.get(address, 0):
+            raise self.bad_entry(
+                f"grants {primitive} to session {event.lease} with non-increasing fencing token {event.fence}"
+            )
+        self._leaders[address], self._fences[address] = event, event.fence
 
 
 class FencedWrites(Checker):
@@ -140,21 +128,18 @@ class FencedWrites(Checker):
     name = "fenced_writes"
     trigger = CheckTrigger.EVENTS
 
-    def __init__(self, event_log: MergedEventLog, record: CoordinationRecord) -> None:
-        self._event_log = event_log
-        self._writes = Cursor(record.writes)
-        self._grant_numbers: dict[tuple[PrimitiveKey, int], int] = {}
-        """The order in which each lock was acquired.
+    _grant_numbers: dict[tuple[PrimitiveKey, int], int] = {}
+    """The order in which each lock was acquired.
 
-        The key is (lock, request number). The value is 1 for the first request that acquired the lock, 2 for the
-        second, and so on.
-        """
-        self._grants: Counter[PrimitiveKey] = Counter()
-        self._last: dict[PrimitiveKey, int] = {}
-        """For each lock, the latest holder that wrote to the protected resource, numbered in acquisition order."""
+    The key is (lock, request number). The value is 1 for the first request that acquired the lock, 2 for the
+    second, and so on.
+    """
+    _grants: Counter[PrimitiveKey] = field(default_factory=Counter)
+    _last: dict[PrimitiveKey, int] = {}
+    """For each lock, the latest holder that wrote to the protected resource, numbered in acquisition order."""
 
     def step(self, _host: SimHost) -> None:
-        for _, _, event in self._event_log.new:
+        for _, _, event in self.event_log.new:
             if isinstance(event, LockEvent) and event.kind == "granted":
                 address = event.primitive, event.namespace, event.name
                 self._grants[address] += 1
@@ -175,14 +160,14 @@ class FencedWrites(Checker):
             self._last[write.address] = grant
 
     def end(self) -> None:
-        for write in self._writes.take():
+        for write in self.unread(self.record.coordination.writes):
             self._check(write)
 
 
 MAX_PRIORITY = 100
 
 
-class WaitQueueOrder(Checker):
+class WaitQueueOrder(EventChecker):
     """Checks that no waiter acquires a lock before an earlier waiter of equal or higher priority.
 
     Priority inheritance is the exception. A client that requests several locks can hold one while it waits for another,
@@ -193,22 +178,18 @@ class WaitQueueOrder(Checker):
     name = "wait_queue_order"
     trigger = CheckTrigger.COORDINATION_EVENTS
 
-    def __init__(self, event_log: MergedEventLog, record: CoordinationRecord) -> None:
-        self._event_log = event_log
-        self._acquisitions = record.acquisitions
-        self._served: dict[PrimitiveKey, dict[int, int]] = {}
-        """For each lock and priority, the arrival number of the newest waiter that has acquired the lock."""
-        self._dequeued: set[int] = set()
-        """The numbers of the acquire requests that are no longer waiting for a lock."""
+    _served: dict[PrimitiveKey, dict[int, int]] = {}
+    """For each lock and priority, the arrival number of the newest waiter that has acquired the lock."""
+    _dequeued: set[int] = set()
+    """The numbers of the acquire requests that are no longer waiting for a lock."""
 
-    def step(self, _host: SimHost) -> None:
-        for index, _, event in self._event_log.new:
-            if isinstance(event, LockEvent) and event.number not in self._dequeued:
-                acquisition = self._acquisitions.get(event.lease)
-                if acquisition is not None:
-                    self._on_first_event(index, event, acquisition)
+    def on_event(self, event: Event) -> None:
+        if isinstance(event, LockEvent) and event.number not in self._dequeued:
+            acquisition = self.record.coordination.acquisitions.get(event.lease)
+            if acquisition is not None:
+                self._on_first_event(event, acquisition)
 
-    def _on_first_event(self, index: int, event: LockEvent, acquisition: ObservedAcquisition) -> None:
+    def _on_first_event(self, event: LockEvent, acquisition: ObservedAcquisition) -> None:
         """When a waiter leaves the queue, check that no later waiter of equal or lower priority was served first."""
         self._dequeued.add(event.number)
         if event.primitive == "ring":
@@ -219,7 +200,7 @@ class WaitQueueOrder(Checker):
         for priority, number in served.items():
             if priority <= acquisition.priority and number > event.number:
                 raise self.violation(
-                    f"client {event.lease} was still waiting for {acquisition} at log entry {index}, but a later "
+                    f"client {event.lease} was still waiting for {acquisition} at log entry {self.index}, but a later "
                     "waiter of equal or lower priority had already acquired it"
                 )
         if event.kind == "granted":
@@ -241,7 +222,7 @@ class _TokenGrant(NamedTuple):
         return (*other_rank, number) < (*own_rank, self.number)
 
 
-class TokenRotation(Checker):
+class TokenRotation(EventChecker):
     """Checks that the token of a token ring rotates in order.
 
     A token ring is a lock that its clients hold in turn. The current holder is said to have the token.
@@ -253,22 +234,18 @@ class TokenRotation(Checker):
     name = "token_rotation"
     trigger = CheckTrigger.COORDINATION_EVENTS
 
-    def __init__(self, event_log: MergedEventLog, record: CoordinationRecord) -> None:
-        self._event_log = event_log
-        self._acquisitions = record.acquisitions
-        self._grants: dict[PrimitiveKey, list[_TokenGrant]] = {}
-        self._dequeued: set[int] = set()
-        """The numbers of the acquire requests that are no longer waiting for the ring's token."""
+    _grants: dict[PrimitiveKey, list[_TokenGrant]] = {}
+    _dequeued: set[int] = set()
+    """The numbers of the acquire requests that are no longer waiting for the ring's token."""
 
-    def step(self, _host: SimHost) -> None:
-        for index, _, event in self._event_log.new:
-            if isinstance(event, LockEvent) and event.primitive == "ring" and event.number not in self._dequeued:
-                self._dequeued.add(event.number)
-                self._on_first_event(index, event)
+    def on_event(self, event: Event) -> None:
+        if isinstance(event, LockEvent) and event.primitive == "ring" and event.number not in self._dequeued:
+            self._dequeued.add(event.number)
+            self._on_first_event(event)
 
-    def _on_first_event(self, index: int, event: LockEvent) -> None:
+    def _on_first_event(self, event: LockEvent) -> None:
         """When a waiter leaves the queue, check that the token never skipped it while it was waiting."""
-        acquisition = self._acquisitions.get(event.lease)
+        acquisition = self.record.coordination.acquisitions.get(event.lease)
         if acquisition is None or (event.fence and event.kind != "granted"):
             return  # This waiter got the token, but the peer crashed before emitting that event.
         grants = self._grants.setdefault((event.primitive, event.namespace, event.name), [])
@@ -276,14 +253,14 @@ class TokenRotation(Checker):
             if grant.number > event.number and grant.comes_after(event.number, acquisition.priority):
                 raise self.violation(
                     f"log entry {grant.at} passed the token of a token ring ({acquisition}) out of order: it skipped "
-                    f"client {event.lease}, which kept waiting until log entry {index}"
+                    f"client {event.lease}, which kept waiting until log entry {self.index}"
                 )
         if event.kind == "granted":
             previous_priority = grants[-1].priority if grants else 0
-            grants.append(_TokenGrant(index, event.number, acquisition.priority, previous_priority))
+            grants.append(_TokenGrant(self.index, event.number, acquisition.priority, previous_priority))
 
 
-class LossReportedOnce(Checker):
+class LossReportedOnce(EventChecker):
     """Checks that when a client session ends, each lock that it held is reported as lost exactly once.
 
     Invariant: after the cluster has settled, no session that has ended still holds a lock.
@@ -292,33 +269,30 @@ class LossReportedOnce(Checker):
     name = "loss_reported_once"
     trigger = CheckTrigger.COORDINATION_EVENTS
 
-    def __init__(self, event_log: MergedEventLog) -> None:
-        self._event_log = event_log
-        self._held: dict[int, LockEvent] = {}
-        self._released: set[int] = set()
-        self._ended: set[str] = set()
+    _held: dict[int, LockEvent] = {}
+    _released: set[int] = set()
+    _ended: set[str] = set()
 
-    def step(self, _host: SimHost) -> None:
-        for index, _, event in self._event_log.new:
-            if isinstance(event, ClientSessionEvent):
-                self._on_session_event(index, event)
-            elif isinstance(event, LockEvent) and event.kind != "proclaimed":
-                self._on_holder_event(index, event)
+    def on_event(self, event: Event) -> None:
+        if isinstance(event, ClientSessionEvent):
+            self._on_session_event(event)
+        elif isinstance(event, LockEvent) and event.kind != "proclaimed":
+            self._on_holder_event(event)
 
-    def _on_session_event(self, index: int, event: ClientSessionEvent) -> None:
+    def _on_session_event(self, event: ClientSessionEvent) -> None:
         if event.kind == "opened":
             self._ended.discard(event.session)
         elif event.session in self._ended:
-            raise self.violation(f"log entry {index} reports the end of session {event.session} a second time")
+            raise self.bad_entry(f"reports the end of session {event.session} a second time")
         else:
             self._ended.add(event.session)
 
-    def _on_holder_event(self, index: int, event: LockEvent) -> None:
+    def _on_holder_event(self, event: LockEvent) -> None:
         held_lock = f"{event.primitive} {event.name!r} held by session {event.lease}"
         if event.kind == "granted":
             self._held[event.number] = event
         elif event.number in self._released:
-            raise self.violation(f"log entry {index} reports the release of {held_lock} a second time ({event.kind})")
+            raise self.bad_entry(f"reports the release of {held_lock} a second time ({event.kind})")
         else:
             self._released.add(event.number)
             self._held.pop(event.number, None)
@@ -339,11 +313,9 @@ class SessionsSurviveOutage(LedgerChecker):
 
     name = "sessions_survive_outage"
 
-    def __init__(self, ledger: Ledger) -> None:
-        super().__init__(ledger)
-        self._ttls: dict[str, int] = {}
-        self._silent: set[str] = set()
-        """The sessions that were recorded as silent and have not been renewed since."""
+    _ttls: dict[str, int] = {}
+    _silent: set[str] = set()
+    """The sessions that were recorded as silent and have not been renewed since."""
 
     def read(self, entry: LedgerEntry) -> None:
         self._silent.update(entry.silent)
@@ -357,7 +329,7 @@ class SessionsSurviveOutage(LedgerChecker):
             if isinstance(event, ClientSessionEvent) and event.kind == "expired" and event.session not in self._silent:
                 age_ms = entry.elapsed - entry.renewed
                 if age_ms < self._ttls.get(event.session, 0):
-                    raise self.violation(
-                        f"log entry {entry.at} expires session {event.session} only {age_ms} ms after a new leader "
-                        "took over, although a leader change must renew every session for its full TTL"
+                    raise self.bad_entry(
+                        f"expires session {event.session} only {age_ms} ms after a new leader took over, although a "
+                        "leader change must renew every session for its full TTL"
                     )

@@ -9,14 +9,15 @@ Invariants:
 from collections import defaultdict
 from typing import NamedTuple
 
+from msgspec import field
+
 from quorate.consensus.protocol.members import RaftConfig
 from quorate.consensus.raft import Raft
 from quorate.consensus.raft.core.log import CONFIG, decode_config
-from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
-from quorate.netsim.checkers.core.commits import CommitTracker
-from quorate.netsim.checkers.core.durable_log import FIRST_INDEX, DurableLogs
+from quorate.netsim.checkers.core.checker import Checker
+from quorate.netsim.checkers.core.durable_log import FIRST_INDEX
+from quorate.netsim.checkers.core.invariant import CheckTrigger
 from quorate.netsim.world.host import SimHost
-from quorate.netsim.world.world import World
 
 
 class ConfigurationInForce(Checker):
@@ -31,11 +32,9 @@ class ConfigurationInForce(Checker):
     name = "configuration_in_force"
     trigger = CheckTrigger.STEP
 
-    def __init__(self, commits: CommitTracker) -> None:
-        self._commits = commits
-        self._appended: dict[tuple[int, int], RaftConfig] = {}
-        """The configuration entries that have been in any log, by index and term."""
-        self._checked: dict[str, object] = {}
+    _appended: dict[tuple[int, int], RaftConfig] = {}
+    """The configuration entries that have been in any log, by index and term."""
+    _checked: dict[str, object] = {}
 
     def step(self, host: SimHost) -> None:
         raft = host.live_peer.raft
@@ -69,7 +68,7 @@ class ConfigurationInForce(Checker):
     def _committed_at(self, upto: int) -> RaftConfig | None:
         """Return the last committed configuration up to a log index, or None if that is the initial one."""
         for index, term in sorted(self._appended, reverse=True):
-            committed = self._commits.committed.get(index)
+            committed = self.commits.committed.get(index)
             if index <= upto and committed is not None and committed.term == term:
                 return self._appended[index, term]
         return None
@@ -112,17 +111,14 @@ class VotersOverlap(Checker):
     name = "voters_overlap"
     trigger = CheckTrigger.PERIODIC
 
-    def __init__(self, world: World, logs: DurableLogs, disks: DiskTracker) -> None:
-        self._world = world
-        self._logs = logs
-        self._disks = disks
+    _disks: DiskTracker = field(default_factory=DiskTracker)
 
     def step(self, host: SimHost) -> None:
         self._disks.observe(host)
         if not host.live_peer.raft.config.index:
             return  # This peer has seen no membership change. It is checked together with a peer that has.
         electorate = self._electorate(host)
-        for other in self._world.hosts.values():
+        for other in self.world.hosts.values():
             if other is not host and other.peer is not None and electorate is not None and _same_cluster(host, other):
                 rival = self._electorate(other)
                 if rival is not None and _could_both_win(electorate, rival):
@@ -143,7 +139,7 @@ class VotersOverlap(Checker):
 
     def _would_grant_vote(self, voter: VoterDisk, last: tuple[int, int]) -> bool:
         peer, disk = voter
-        log = self._logs.by_host[peer]
+        log = self.logs[peer]
         if not self._disks.has(log.host, disk):
             return False
         index = max(log.last, log.covered)
@@ -174,19 +170,16 @@ class VotersCaughtUp(Checker):
     name = "voters_caught_up"
     trigger = CheckTrigger.PERIODIC
 
-    def __init__(self, world: World, logs: DurableLogs, commits: CommitTracker, disks: DiskTracker) -> None:
-        self._world = world
-        self._logs = logs
-        self._commits = commits
-        self._committed: list[tuple[float, int]] = [(0.0, FIRST_INDEX)]
-        """Samples of (time, highest commit index)."""
-        self._known: set[VoterDisk] = set()
-        self._configs: dict[str, RaftConfig] = {}
-        """The last observed membership configuration of each peer."""
-        self._disks = disks
+    _committed: list[tuple[float, int]] = field(default_factory=lambda: [(0.0, FIRST_INDEX)])
+    """Samples of (time, highest commit index)."""
+    _known: set[VoterDisk] = set()
+    _configs: dict[str, RaftConfig] = {}
+    """The last observed membership configuration of each peer."""
+    _disks: DiskTracker = field(default_factory=DiskTracker)
 
     def step(self, host: SimHost) -> None:
-        now, highest = self._world.now, self._commits.highest
+        self._disks.observe(host)
+        now, highest = self.world.now, self.commits.highest
         if highest > self._committed[-1][1]:
             self._committed.append((now, highest))
         config = host.live_peer.raft.config
@@ -199,7 +192,7 @@ class VotersCaughtUp(Checker):
             return
         min_index = max(index for committed_at, index in self._committed if committed_at <= max(0.0, now - MAX_LAG_S))
         for peer, disk in sorted(new):
-            log = self._logs.by_host[peer]
+            log = self.logs[peer]
             # A disk that has since been wiped cannot be checked.
             if self._disks.has(log.host, disk) and max(log.last, log.covered) < min_index:
                 raise self.violation(
@@ -222,10 +215,8 @@ class RevocationsHold(Checker):
     name = "revocations_hold"
     trigger = CheckTrigger.STATE_CHANGE
 
-    def __init__(self, world: World) -> None:
-        self._world = world
-        self._committed: defaultdict[str, dict[int, RaftConfig]] = defaultdict(dict)
-        """The committed configurations by bootstrap ID and log index. A restored cluster may lack later ones."""
+    _committed: defaultdict[str, dict[int, RaftConfig]] = field(default_factory=lambda: defaultdict(dict))
+    """The committed configurations by bootstrap ID and log index. A restored cluster may lack later ones."""
 
     def step(self, host: SimHost) -> None:
         self._check_intrusions()
@@ -246,12 +237,12 @@ class RevocationsHold(Checker):
             raise self.violation(f"the configuration at log index {later.index} has an outdated {min(older)}")
 
     def _check_intrusions(self) -> None:
-        if self._world.intrusions:
-            raise self.violation(self._world.intrusions[0])
+        if self.world.intrusions:
+            raise self.violation(self.world.intrusions[0])
 
     def end(self) -> None:
         self._check_intrusions()
-        for bootstrap_id, index, revocation in self._world.acknowledged_revocations:
+        for bootstrap_id, index, revocation in self.world.acknowledged_revocations:
             for config in self._committed[bootstrap_id].values():
                 if config.index >= index and revocation not in config.revocations:
                     raise self.violation(f"{revocation} was acknowledged, but is missing at log index {config.index}")

@@ -13,9 +13,8 @@ Invariants:
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import ShardGroup
 from quorate.consensus.protocol.events import Event, LockEvent, TaskEvent, ValueEvent
-from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
-from quorate.netsim.checkers.core.client_record import ClientRecord
-from quorate.netsim.checkers.core.event_log import MergedEventLog
+from quorate.netsim.checkers.core.checker import Checker
+from quorate.netsim.checkers.core.invariant import CheckTrigger
 from quorate.netsim.scenario.scenario import LOCAL_SHARD
 from quorate.netsim.world.host import SimHost
 
@@ -24,21 +23,18 @@ class NamespaceOwnership(Checker):
     name = "namespace_ownership"
     trigger = CheckTrigger.STATE_CHANGE
 
-    def __init__(self, event_log: MergedEventLog, record: ClientRecord) -> None:
-        self._event_log = event_log
-        self._record = record
-        self._index = self._writes_read = self._tokens_read = 0
-        self._group: ShardGroup | None = None
-        self._is_replaced = False
-        self._epochs: dict[str, int] = {}
-        self._highest: dict[tuple[str, str], int] = {}
-        """The highest token that any shard has issued, by namespace and kind of token."""
+    _index: int = 0
+    _group: ShardGroup | None = None
+    _is_replaced: bool = False
+    _epochs: dict[str, int] = {}
+    _highest: dict[tuple[str, str], int] = {}
+    """The highest token that any shard has issued, by namespace and kind of token."""
 
     def step(self, host: SimHost) -> None:
         if host.live_peer.settings.shard_map is None:
             return
         self._read_record()
-        for index, _, event in self._event_log.new:
+        for index, _, event in self.event_log.new:
             self._check_event(index, event)
         # Replicas are equal at equal indexes, so it is enough to examine the one that is furthest ahead.
         if host.live_peer.machine.index > self._index:
@@ -61,7 +57,7 @@ class NamespaceOwnership(Checker):
             if record is None or record.epoch < before:
                 raise self.violation(f"{where} has gone back from epoch {before} to the record {record}")
             self._epochs[namespace] = record.epoch
-            remote = self._record.remote_owners.get(namespace)
+            remote = self.record.remote_owners.get(namespace)
             if record.owner != LOCAL_SHARD:
                 if kind := _find_data(host, peer, namespace):
                     raise self.violation(f"{where} belongs to shard {record.owner!r}, but still has {kind} here")
@@ -85,20 +81,15 @@ class NamespaceOwnership(Checker):
         self._highest[namespace, kind] = last
 
     def _read_record(self) -> None:
-        tokens, writes = self._record.remote_tokens, self._record.namespace_writes
-        for issued in tokens[self._tokens_read :]:
+        for issued in self.unread(self.record.remote_tokens):
             self._check_tokens("another shard", *issued)
-        for write in writes[self._writes_read :]:
-            if (
-                write.at_request is not None
-                and write.at_request.owner != LOCAL_SHARD
-                and write.at_response == write.at_request
-            ):
+        for write in self.unread(self.record.namespace_writes):
+            record = write.at_request
+            if record is not None and record.owner != LOCAL_SHARD and write.at_response == record:
                 raise self.violation(
-                    f"a {write.kind} was acknowledged in namespace {write.namespace!r} while shard "
-                    f"{write.at_request.owner!r} owned it"
+                    f"a {write.kind} was acknowledged in namespace {write.namespace!r} while shard {record.owner!r} "
+                    "owned it"
                 )
-        self._tokens_read, self._writes_read = len(tokens), len(writes)
 
     def end(self) -> None:
         self._read_record()

@@ -7,11 +7,11 @@ import msgspec
 
 from quorate.consensus.protocol.commands import OpenSession, SetRollout
 from quorate.consensus.protocol.events import RolloutEvent, SessionEvent, TaskEvent
-from quorate.netsim.checkers.core.ledger import Ledger, LedgerChecker, LedgerEntry
+from quorate.netsim.checkers.core.checker import LedgerChecker
+from quorate.netsim.checkers.core.ledger import LedgerEntry
 from quorate.netsim.world.workers import HANDLER
-from quorate.netsim.world.world import World
 from quorate.scheduling.model.declaration import Signature
-from quorate.scheduling.model.task import State, TaskId
+from quorate.scheduling.model.task import State, TaskId, TaskOptions
 
 
 class PlacementEnforced(LedgerChecker):
@@ -23,45 +23,33 @@ class PlacementEnforced(LedgerChecker):
 
     name = "placement_enforced"
 
-    def __init__(self, world: World, ledger: Ledger) -> None:
-        super().__init__(ledger)
-        self._world = world
-        self._running: dict[str, dict[TaskId, dict[str, int]]] = {peer: {} for peer in world.ids}
-        """The resource requirements of each running attempt, by peer."""
-        self._peer_of: dict[TaskId, str] = {}
+    _running: dict[TaskId, tuple[str, dict[str, int]]] = {}
+    """The peer and the resource requirements of each running attempt."""
 
-    def read(self, entry: LedgerEntry) -> None:
-        for event in entry.tasks:
-            options = event.record.options
-            if options is None or not (options.requires or options.where):
-                continue
-            if event.state is not State.RUNNING:
-                self._running[self._peer_of.pop(event.task, event.peer or self._world.ids[0])].pop(event.task, None)
-            elif event.kind == "running":
-                self._peer_of[event.task] = event.peer
-                self._running[event.peer][event.task] = options.requires
-                self._check_grant(entry.at, event)
+    def on_task_event(self, _entry: LedgerEntry, event: TaskEvent) -> None:
+        options = event.record.options
+        if options is None or not (options.requires or options.where):
+            return
+        if event.state is not State.RUNNING:
+            self._running.pop(event.task, None)
+        elif event.kind == "running":
+            self._running[event.task] = (event.peer, options.requires)
+            self._check_grant(event, options)
 
-    def _check_grant(self, index: int, event: TaskEvent) -> None:
-        info, options = self._world.info_of(event.peer), event.record.options
-        assert options is not None
+    def _check_grant(self, event: TaskEvent, options: TaskOptions) -> None:
+        info = self.world.info_of(event.peer)
         for constraint in options.where:
-            if (
-                constraint.attribute == "region"
-                and constraint.operator == "in"
-                and info.region not in constraint.values
-            ):
-                raise self.violation(
-                    f"log entry {index} assigns task {event.task} to peer {event.peer} in region {info.region!r}, but "
-                    f"the allowed regions are {', '.join(constraint.values)}"
+            if (constraint.attribute, constraint.operator) == ("region", "in") and info.region not in constraint.values:
+                raise self.bad_entry(
+                    f"assigns task {event.task} to peer {event.peer} in region {info.region!r}, but the allowed "
+                    f"regions are {', '.join(constraint.values)}"
                 )
         for name in options.requires:
-            held = sum(required.get(name, 0) for required in self._running[event.peer].values())
+            held = sum(required.get(name, 0) for peer, required in self._running.values() if peer == event.peer)
             if held > info.resources.get(name, 0):
-                raise self.violation(
-                    f"log entry {index} assigns task {event.task} to peer {event.peer}, which overcommits the resource "
-                    f"{name}: tasks require {held}, but the peer has {info.resources.get(name, 0)} (in thousandths of "
-                    "a unit)"
+                raise self.bad_entry(
+                    f"assigns task {event.task} to peer {event.peer}, which overcommits the resource {name}: tasks "
+                    f"require {held}, but the peer has {info.resources.get(name, 0)} (in thousandths of a unit)"
                 )
 
 
@@ -88,14 +76,11 @@ class RolloutsEnforced(LedgerChecker):
 
     name = "rollouts_enforced"
 
-    def __init__(self, world: World, ledger: Ledger) -> None:
-        super().__init__(ledger)
-        self._world = world
-        self._rollout: RolloutModel | None = None
-        self._advertised: dict[str, set[str]] = {}
-        """The handler versions that each peer advertised when it opened its session."""
-        self._allowed: dict[tuple[TaskId, int], set[str]] = {}
-        """The handler versions that each attempt may run, by (task, fencing token)."""
+    _rollout: RolloutModel | None = None
+    _advertised: dict[str, set[str]] = {}
+    """The handler versions that each peer advertised when it opened its session."""
+    _allowed: dict[tuple[TaskId, int], set[str]] = {}
+    """The handler versions that each attempt may run, by (task, fencing token)."""
 
     def read(self, entry: LedgerEntry) -> None:
         states = [self._rollout]
@@ -121,19 +106,19 @@ class RolloutsEnforced(LedgerChecker):
             return  # There was no rollout at some point of this entry, so any version is allowed.
         for event in entry.tasks:
             if event.kind == "running" and event.handler == HANDLER:
-                self._check_grant(entry.at, event, rollouts, advertised.get(event.peer, {DEFAULT_VERSION}))
+                self._check_grant(event, rollouts, advertised.get(event.peer, {DEFAULT_VERSION}))
 
-    def _check_grant(self, index: int, event: TaskEvent, rollouts: list[RolloutModel], available: set[str]) -> None:
+    def _check_grant(self, event: TaskEvent, rollouts: list[RolloutModel], available: set[str]) -> None:
         expected = {_expected_version(rollout, event.record.key or event.task) for rollout in rollouts}
         if not expected & available:
-            raise self.violation(
-                f"log entry {index} assigns task {event.task} to peer {event.peer}, which has handler version "
+            raise self.bad_entry(
+                f"assigns task {event.task} to peer {event.peer}, which has handler version "
                 f"{_format_versions(available)}, but the rollout requires version {_format_versions(expected)}"
             )
         self._allowed[event.task, event.fence] = expected & available
 
     def end(self) -> None:
-        for peer, _, attempt, _ in self._world.started_attempts:
+        for peer, _, attempt, _ in self.world.started_attempts:
             expected = self._allowed.get((attempt.task, attempt.fence))
             if expected is not None and attempt.version not in expected:
                 raise self.violation(
@@ -170,12 +155,10 @@ class ArgumentsAccepted(LedgerChecker):
 
     name = "arguments_accepted"
 
-    def __init__(self, ledger: Ledger) -> None:
-        super().__init__(ledger)
-        self._signatures: dict[SessionKey, Signature] = {}
-        self._open: set[SessionKey] = set()
-        self._misrouted: dict[TaskId, tuple[int, set[SessionKey]]] = {}
-        """For each attempt on a peer that rejects it, the fencing token and the open sessions that accept it."""
+    _signatures: dict[SessionKey, Signature] = {}
+    _open: set[SessionKey] = set()
+    _misrouted: dict[TaskId, tuple[int, set[SessionKey]]] = {}
+    """For each attempt on a peer that rejects it, the fencing token and the open sessions that accept it."""
 
     def read(self, entry: LedgerEntry) -> None:
         for command in entry.commands:
@@ -191,7 +174,7 @@ class ArgumentsAccepted(LedgerChecker):
             if isinstance(event, SessionEvent):
                 self._on_session_event(event)
             elif isinstance(event, TaskEvent) and event.handler == HANDLER:
-                self._on_task_event(entry.at, event)
+                self._on_task_event(event)
 
     def _on_session_event(self, event: SessionEvent) -> None:
         session = (event.peer, event.incarnation)
@@ -202,7 +185,7 @@ class ArgumentsAccepted(LedgerChecker):
             for _, accepting in self._misrouted.values():
                 accepting.discard(session)
 
-    def _on_task_event(self, index: int, event: TaskEvent) -> None:
+    def _on_task_event(self, event: TaskEvent) -> None:
         if event.kind == "running":
             self._misrouted.pop(event.task, None)
             if event.record.options is not None and event.record.options.on_failure is not None:
@@ -214,9 +197,9 @@ class ArgumentsAccepted(LedgerChecker):
         elif event.kind in HANDLER_OUTCOMES:
             fence, accepting = self._misrouted.pop(event.task, (0, set()))
             if accepting and fence == event.fence:
-                raise self.violation(
-                    f"log entry {index} ends an attempt of task {event.task} on peer {event.peer}, whose handler does "
-                    f"not accept the arguments, although the handler of peer {min(accepting)[0]} does"
+                raise self.bad_entry(
+                    f"ends an attempt of task {event.task} on peer {event.peer}, whose handler does not accept the "
+                    f"arguments, although the handler of peer {min(accepting)[0]} does"
                 )
 
     def _accepts(self, session: SessionKey, names: set[str]) -> bool:

@@ -13,23 +13,52 @@ import msgspec
 from xxhash import xxh3_64_intdigest, xxh3_128_intdigest
 
 from quorate.consensus.fsm import StateMachine
-from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
-from quorate.netsim.checkers.core.commits import CommitTracker, ProgressTracker
-from quorate.netsim.checkers.core.durable_log import DurableLog, DurableLogs
+from quorate.consensus.protocol.members import RaftConfig
+from quorate.netsim.checkers.core.checker import Checker
+from quorate.netsim.checkers.core.durable_log import FIRST_INDEX, DurableLog
+from quorate.netsim.checkers.core.invariant import CheckTrigger
 from quorate.netsim.world.host import SimHost
-from quorate.netsim.world.world import World
+
+
+class FlushedMajority(Checker):
+    name = "flushed_majority"
+    trigger = CheckTrigger.STATE_CHANGE
+
+    _highest: int = FIRST_INDEX
+    _configs: dict[str, RaftConfig] = {}
+    """The membership configuration of each peer at its previous check."""
+
+    def step(self, host: SimHost) -> None:
+        index, config = self.progress.current.commit, host.live_peer.raft.config
+        before = self._configs.get(host.id, config)
+        self._configs[host.id] = config
+        if index <= self._highest:
+            return
+        self._highest = index
+        own_log = self.logs[host.id]
+        term = own_log.term_at(index)
+        if term is None:
+            raise self.violation(f"peer {host.id} reports log entry {index} as committed, but has not flushed it")
+        holders = {
+            peer for peer, log in self.logs.items() if log.holds(index, term) or log.held_before_wipe(index, term)
+        }
+        # A leader may commit an entry and change the configuration in the same step.
+        if not any(len(voters & holders) > len(voters) / 2 for voters in (config.voters.keys(), before.voters.keys())):
+            raise self.violation(
+                f"peer {host.id} reports log entry {index} of term {term} as committed, but a majority of the voters "
+                f"({', '.join(config.voters)}) has not flushed it; it is flushed on "
+                f"{', '.join(sorted(holders)) or 'no disk'}"
+            )
 
 
 class OneLeader(Checker):
     name = "one_leader"
     trigger = CheckTrigger.ROLE_CHANGE
 
-    def __init__(self, progress: ProgressTracker) -> None:
-        self._progress = progress
-        self._leaders: dict[int, str] = {}
+    _leaders: dict[int, str] = {}
 
     def step(self, host: SimHost) -> None:
-        current = self._progress.current
+        current = self.progress.current
         if current.role != "leader":
             return
         first = self._leaders.setdefault(current.term, host.id)
@@ -41,20 +70,15 @@ class LeaderCompleteness(Checker):
     name = "leader_completeness"
     trigger = CheckTrigger.ROLE_CHANGE
 
-    def __init__(self, progress: ProgressTracker, logs: DurableLogs, commits: CommitTracker) -> None:
-        self._progress = progress
-        self._logs = logs
-        self._commits = commits
-        self._checked: set[tuple[int, str]] = set()
+    _checked: set[tuple[int, str]] = set()
 
     def step(self, host: SimHost) -> None:
-        current = self._progress.current
+        current = self.progress.current
         if current.role != "leader" or (current.term, host.id) in self._checked:
             return
         self._checked.add((current.term, host.id))
-        assert current.peer is not None
-        log, last_index = self._logs.by_host[host.id], current.peer.raft.last_index
-        for index, committed in self._commits.committed.items():
+        log, last_index = self.logs[host.id], host.live_peer.raft.last_index
+        for index, committed in self.commits.committed.items():
             if committed.in_term <= current.term and not (index <= last_index and log.holds(index, committed.term)):
                 raise self.violation(
                     f"peer {host.id} leads in term {current.term} without log entry {index} of term {committed.term}, "
@@ -71,13 +95,15 @@ class LogMatching(Checker):
 
     name = "log_matching"
 
-    def __init__(self, logs: DurableLogs) -> None:
-        self._seen: dict[tuple[int, int], tuple[int, int | None, str]] = {}
-        """Maps each log entry's (index, term) to its hash, the previous entry's term and the host that stored it."""
-        logs.append_listeners.append(self.on_append)
+    _seen: dict[tuple[int, int], tuple[int, int | None, str]] = {}
+    """Maps each log entry's (index, term) to its hash, the previous entry's term and the host that stored it."""
 
-    def on_append(self, log: DurableLog, index: int, term: int, fingerprint: int) -> None:
-        before = log.term_at(index - 1)
+    def __post_init__(self) -> None:
+        for log in self.logs.values():
+            log.listeners.append(self._on_append)
+
+    def _on_append(self, log: DurableLog, index: int, term: int, command: bytes) -> None:
+        fingerprint, before = hash(command), log.term_at(index - 1)
         first = self._seen.get((index, term))
         if first is None or first[1] is None:
             self._seen[index, term] = (fingerprint, before, log.host.id)
@@ -115,14 +141,12 @@ class EqualStates(Checker):
     name = "equal_states"
     trigger = CheckTrigger.STATE_CHANGE
 
-    def __init__(self, progress: ProgressTracker) -> None:
-        self._progress = progress
-        self._hashes: dict[int, tuple[bytes, str]] = {}
+    _hashes: dict[int, tuple[bytes, str]] = {}
 
     def step(self, host: SimHost) -> None:
-        current = self._progress.current
+        current = self.progress.current
         index = current.applied
-        if index == current.applied_before or current.peer is None:
+        if index == current.applied_before:
             return
         digest = host.observed_hash
         first = self._hashes.get(index)
@@ -141,20 +165,17 @@ class FullStates(Checker):
     name = "full_states"
     trigger = CheckTrigger.STATE_CHANGE
 
-    def __init__(self, world: World, progress: ProgressTracker) -> None:
-        self._world = world
-        self._progress = progress
-        self._dumps: dict[int, tuple[bytes, str]] = {}
-        self._next: dict[str, int] = {}
+    _dumps: dict[int, tuple[bytes, str]] = {}
+    _next: dict[str, int] = {}
 
     def step(self, host: SimHost) -> None:
-        current = self._progress.current
-        if current.applied == current.applied_before or current.peer is None:
+        current = self.progress.current
+        if current.applied == current.applied_before:
             return
         if current.applied < self._next.get(host.id, 0) and not current.restored:
             return
         self._next[host.id] = current.applied - current.applied % DUMP_EVERY + DUMP_EVERY
-        self._check(host.id, current.peer.machine)
+        self._check(host.id, host.live_peer.machine)
 
     def _check(self, peer: str, state: StateMachine) -> None:
         dump = state.dump()
@@ -172,7 +193,7 @@ class FullStates(Checker):
             )
 
     def end(self) -> None:
-        for host in self._world.live():
+        for host in self.world.live():
             self._check(host.id, host.live_peer.machine)
 
 

@@ -1,8 +1,11 @@
 """Check that requests are answered once and in time, and that the answers are linearizable."""
 
 import heapq
-from collections.abc import Sequence
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
 from itertools import count
+
+from msgspec import field
 
 from quorate.consensus.fsm.codec import read_entry
 from quorate.consensus.protocol.commands import Done
@@ -17,11 +20,9 @@ from quorate.consensus.protocol.messages import (
 )
 from quorate.consensus.raft import Raft
 from quorate.consensus.raft.core.log import REGULAR
-from quorate.netsim.checkers.core.checker import Checker, CheckTrigger, Cursor
-from quorate.netsim.checkers.core.client_record import ClientHistoryEntry, ClientRecord, ObservedRead, ObservedRequest
-from quorate.netsim.checkers.core.commits import CommitTracker
-from quorate.netsim.checkers.core.event_log import MergedEventLog
-from quorate.netsim.checkers.durability import SentMessages
+from quorate.netsim.checkers.core.checker import Checker, MessageChecker
+from quorate.netsim.checkers.core.client_record import ClientHistoryEntry, ObservedRead, ObservedRequest
+from quorate.netsim.checkers.core.invariant import CheckTrigger
 from quorate.netsim.linearizability import (
     CAS_REGISTER,
     SUBMISSIONS,
@@ -32,7 +33,6 @@ from quorate.netsim.linearizability import (
 )
 from quorate.netsim.linearizability.model import Json
 from quorate.netsim.world.host import SimHost
-from quorate.netsim.world.world import World
 from quorate.scheduling.model.task import TaskId
 
 GRACE_S = 1.0
@@ -50,17 +50,15 @@ class OneResponse(Checker):
     name = "one_response"
     trigger = CheckTrigger.PERIODIC
 
-    def __init__(self, world: World, record: ClientRecord) -> None:
-        self._requests, self._responses = Cursor(record.requests), Cursor(record.responses)
-        self._order = count()
-        self._open: dict[str, list[tuple[float, int, ObservedRequest]]] = {host: [] for host in world.hosts}
-        self._stepped_at: dict[str, float] = {}
-        self._resumed_at: dict[str, float] = {}
+    _order: Iterator[int] = field(default_factory=count)
+    _open: dict[str, list[tuple[float, int, ObservedRequest]]] = field(default_factory=lambda: defaultdict(list))
+    _stepped_at: dict[str, float] = {}
+    _resumed_at: dict[str, float] = {}
 
     def step(self, host: SimHost) -> None:
-        for request in self._requests.take():
+        for request in self.unread(self.record.requests):
             heapq.heappush(self._open[request.peer], (request.deadline, next(self._order), request))
-        for request in self._responses.take():
+        for request in self.unread(self.record.responses):
             if request.response_count > 1:
                 raise self.violation(
                     f"peer {request.peer} sent {request.response_count} responses to the single request '{request}'"
@@ -88,11 +86,8 @@ class ReadsSeeAcknowledged(Checker):
     name = "reads_see_acknowledged"
     trigger = CheckTrigger.EVENTS
 
-    def __init__(self, event_log: MergedEventLog, record: ClientRecord) -> None:
-        self._event_log = event_log
-        self._responses, self._reads = Cursor(record.responses), Cursor(record.reads)
-        self._acknowledged_to = [0]
-        """A running maximum: element n is the highest log index among the first n responses sent to clients."""
+    _acknowledged_to: list[int] = field(default_factory=lambda: [0])
+    """A running maximum: element n is the highest log index among the first n responses sent to clients."""
 
     def step(self, _host: SimHost) -> None:
         self.end()
@@ -100,10 +95,10 @@ class ReadsSeeAcknowledged(Checker):
     def end(self) -> None:
         """Check the linearizable reads that have completed since this checker last ran."""
         reached = self._acknowledged_to
-        for response in self._responses.take():
+        for response in self.unread(self.record.responses):
             done = response.outcome.value if isinstance(response.outcome, Done) else ()
-            reached.append(max([reached[-1], *(self._event_log.accepted.get(TaskId(task), 0) for task in done)]))
-        for read in self._reads.take():
+            reached.append(max([reached[-1], *(self.event_log.accepted.get(TaskId(task), 0) for task in done)]))
+        for read in self.unread(self.record.reads):
             self._check(read)
 
     def _check(self, read: ObservedRead) -> None:
@@ -120,7 +115,7 @@ class ReadsSeeAcknowledged(Checker):
             )
 
 
-class LeadershipConfirmed(Checker):
+class LeadershipConfirmed(MessageChecker):
     """Checks the answers to keepalives and read requests, which rely on the leader still being in office.
 
     Invariants:
@@ -132,27 +127,21 @@ class LeadershipConfirmed(Checker):
     name = "leadership_confirmed"
     trigger = CheckTrigger.STATE_CHANGE
 
-    def __init__(self, world: World, record: ClientRecord, commits: CommitTracker, sent: SentMessages) -> None:
-        self._world = world
-        self._record = record
-        self._commits = commits
-        self._order = count(1)
-        self._followed: dict[tuple[str, int], int] = {}
-        """The position in `_order` of each follower's last reply in each term."""
-        self._requests: dict[tuple[str | int, ...], tuple[int, int]] = {}
-        """The position in `_order` of each request, and the highest commit index at that time."""
-        self._expiries: dict[tuple[str | int, ...], int] = {}
-        """The index of the last uncommitted expiry when a keepalive was first sent to the leader of a term."""
-        self._reads = Cursor(record.reads)
-        sent.readers.append(self._on_message)
+    _order: Iterator[int] = field(default_factory=lambda: count(1))
+    _followed: dict[tuple[str, int], int] = {}
+    """The position in `_order` of each follower's last reply in each term."""
+    _requests: dict[tuple[str | int, ...], tuple[int, int]] = {}
+    """The position in `_order` of each request, and the highest commit index at that time."""
+    _expiries: dict[tuple[str | int, ...], int] = {}
+    """The index of the last uncommitted expiry when a keepalive was first sent to the leader of a term."""
 
-    def _on_message(self, raft: Raft, target: str, message: Message) -> None:
+    def on_message(self, raft: Raft, target: str, message: Message) -> None:
         if isinstance(message, AppendEntriesReply | SnapshotReply):
             self._followed[raft.me, message.term] = next(self._order)
         elif isinstance(message, Keepalive):
             request = (raft.me, message.incarnation, message.number)
             self._on_request(request)
-            if (leader := self._world.running(target)) is not None and leader.raft.leading:
+            if (leader := self.world.running(target)) is not None and leader.raft.leading:
                 self._expiries.setdefault((*request, leader.raft.term), _last_expiry(leader.raft))
         elif isinstance(message, ReadIndexRequest):
             self._on_request((raft.me, message.request))
@@ -162,7 +151,7 @@ class LeadershipConfirmed(Checker):
             self._check_answer(raft, (target, message.request), message.index, "read")
 
     def _on_request(self, request: tuple[str | int, ...]) -> None:
-        self._requests.setdefault(request, (next(self._order), self._commits.highest))
+        self._requests.setdefault(request, (next(self._order), self.commits.highest))
 
     def _check_answer(self, raft: Raft, request: tuple[str | int, ...], index: int, kind: str) -> None:
         (sent, committed), voters = self._requests[request], raft.config.voters
@@ -182,8 +171,8 @@ class LeadershipConfirmed(Checker):
 
     def end(self) -> None:
         """Check the reads that clients have completed, including those that the leader served without a message."""
-        responses = self._record.responses
-        for read in self._reads.take():
+        responses = self.record.responses
+        for read in self.unread(self.record.reads):
             writes = (response for response in responses[: read.responses_before] if response.do != "keepalive")
             acknowledged = max((write.index for write in writes), default=0)
             if read.applied < acknowledged:
@@ -209,13 +198,11 @@ class Linearizable(Checker):
 
     name = "linearizable"
 
-    def __init__(self, record: ClientRecord) -> None:
-        self._record = record
-        self._checked = 0
+    _checked: int = 0
 
     def end(self) -> None:
-        excluded = self._record.purged_keys | self._record.self_cancelling_keys
-        entries = (entry for entry in self._record.history if entry.f in SUBMISSIONS.signatures)
+        excluded = self.record.purged_keys | self.record.self_cancelling_keys
+        entries = (entry for entry in self.record.history if entry.f in SUBMISSIONS.signatures)
         self._check(SUBMISSIONS, [entry for entry in entries if entry.key not in excluded])
 
     def _check(self, model: SequentialModel, entries: Sequence[ClientHistoryEntry]) -> None:
@@ -245,4 +232,4 @@ class KvLinearizable(Linearizable):
     name = "kv_linearizable"
 
     def end(self) -> None:
-        self._check(CAS_REGISTER, self._record.kv_history)
+        self._check(CAS_REGISTER, self.record.kv_history)

@@ -4,13 +4,9 @@ from typing import NamedTuple
 
 from quorate.consensus.protocol.commands import AppendJournal, Finish, FinishOp, Reconcile, StageTasks
 from quorate.consensus.protocol.events import TaskEvent
-from quorate.netsim.checkers.core.checker import Checker, CheckTrigger, Cursor
-from quorate.netsim.checkers.core.client_record import ClientRecord
-from quorate.netsim.checkers.core.event_log import MergedEventLog
-from quorate.netsim.checkers.core.ledger import Ledger, LedgerChecker, LedgerEntry
-from quorate.netsim.world.host import SimHost
+from quorate.netsim.checkers.core.checker import LedgerChecker, TaskEventChecker
+from quorate.netsim.checkers.core.ledger import LedgerEntry
 from quorate.netsim.world.workers import HANDLER, fences_in, is_result_of, result_of, value_key
-from quorate.netsim.world.world import World
 from quorate.scheduling.model.effects import CustomEvent, PutValue
 from quorate.scheduling.model.task import TERMINAL_STATES, Lineage, State, Task, TaskId, unique_key_of
 
@@ -22,7 +18,7 @@ class CommittedResult(NamedTuple):
     ended_stamp: int
 
 
-class OneResult(Checker):
+class OneResult(TaskEventChecker):
     """Checks that each task has one result, committed by the attempt that holds the current fencing token.
 
     Invariants:
@@ -33,48 +29,39 @@ class OneResult(Checker):
     """
 
     name = "one_result"
-    trigger = CheckTrigger.EVENTS
 
-    def __init__(self, world: World, event_log: MergedEventLog, record: ClientRecord) -> None:
-        self._world = world
-        self._event_log = event_log
-        self._record = record
-        self._running: dict[TaskId, int] = {}
-        self._ended: dict[TaskId, CommittedResult] = {}
-        self._succeeded: set[tuple[TaskId, int]] = set()
-        self._finishes = Cursor(world.finished_attempts)
+    _running: dict[TaskId, int] = {}
+    _ended: dict[TaskId, CommittedResult] = {}
+    _succeeded: set[tuple[TaskId, int]] = set()
 
-    def step(self, _host: SimHost) -> None:
-        for index, event in self._event_log.tasks:
-            if event.kind in ("running", "reconciled"):
-                self._running[event.task] = event.fence
-                self._ended.pop(event.task, None)  # The conflict policy may let an offline result replace the outcome.
-            elif event.kind == "retried":
-                self._ended.pop(event.task, None)
-            elif event.state in TERMINAL_STATES:
-                self._check_end(index, event)
-            elif event.state is not State.RUNNING and event.kind != "submitted":
-                self._running.pop(event.task, None)
+    def on_task_event(self, event: TaskEvent) -> None:
+        if event.kind in ("running", "reconciled"):
+            self._running[event.task] = event.fence
+            self._ended.pop(event.task, None)  # An offline result may replace the outcome.
+        elif event.kind == "retried":
+            self._ended.pop(event.task, None)
+        elif event.state in TERMINAL_STATES:
+            self._check_end(event)
+        elif event.state is not State.RUNNING and event.kind != "submitted":
+            self._running.pop(event.task, None)
 
-    def _check_end(self, index: int, event: TaskEvent) -> None:
+    def _check_end(self, event: TaskEvent) -> None:
         task, record = event.task, event.record
         before = self._ended.get(task)
         if before is not None:
-            raise self.violation(
-                f"log entry {index} ends task {task} as {event.state}, but it had already ended as {before.state}"
-            )
+            raise self.bad_entry(f"ends task {task} as {event.state}, but it had already ended as {before.state}")
         fence = self._running.pop(task, None)
         self._ended[task] = CommittedResult(str(event.state), event.fence, record.result, record.ended_stamp)
         if event.state is not State.SUCCEEDED:
             return
         if fence != event.fence:
             raise self.violation(
-                f"log entry {index}: task {task} succeeded with fencing token {event.fence}, but the running attempt "
-                f"has fencing token {fence}"
+                f"log entry {self.index}: task {task} succeeded with fencing token {event.fence}, but the running "
+                f"attempt has fencing token {fence}"
             )
         if event.handler != HANDLER:
             return
-        for finished in self._finishes.take():
+        for finished in self.unread(self.world.finished_attempts):
             if finished.outcome == "succeeded":
                 self._succeeded.add((finished.task, finished.fence))
         if record.runtime is not None and record.runtime.island_stamp:
@@ -99,8 +86,8 @@ class OneResult(Checker):
         merged.
         """
         fences = {fence for task_id, fence in self._succeeded if task_id == task.id}
-        done = self._world.offline_successes
-        if task.id in done or task.key in [self._record.outbox_keys.get(other) for other in done]:
+        done = self.world.offline_successes
+        if task.id in done or task.key in [self.record.outbox_keys.get(other) for other in done]:
             fences.add(0)
         if not fences.issuperset(fences_in(task.result or b"")):
             raise self.violation(
@@ -109,7 +96,7 @@ class OneResult(Checker):
             )
 
     def end(self) -> None:
-        for host in self._world.live():
+        for host in self.world.live():
             for task, expected in self._ended.items():
                 found = host.live_peer.find(task)
                 if found is None or found.ended_stamp != expected.ended_stamp:
@@ -134,11 +121,8 @@ class AtomicEffects(LedgerChecker):
 
     name = "atomic_effects"
 
-    def __init__(self, world: World, ledger: Ledger) -> None:
-        super().__init__(ledger)
-        self._world = world
-        self._expected_values: dict[tuple[str, str], bytes | None] = {}
-        """The expected value for each (namespace, key)."""
+    _expected_values: dict[tuple[str, str], bytes | None] = {}
+    """The expected value for each (namespace, key)."""
 
     def read(self, entry: LedgerEntry) -> None:
         for command in entry.commands:
@@ -155,29 +139,26 @@ class AtomicEffects(LedgerChecker):
             if isinstance(op, StageTasks):
                 # A task with a key may be a duplicate, which a success does not create.
                 staged = [task.id for task in op.tasks if task.id in accepted or not (task.key or unique_key_of(task))]
-                self._check_staged_tasks(entry.at, finish, staged, accepted, succeeded)
+                self._check_staged_tasks(finish, staged, accepted, succeeded)
             elif isinstance(op, CustomEvent) and emitted is not succeeded:
-                raise self.violation(
-                    f"log entry {entry.at} is not atomic: {_describe(finish, succeeded)}, but the handler's custom "
-                    "event, which must be emitted if and only if the task succeeds, was "
-                    f"{('emitted' if emitted else 'not emitted')}"
+                raise self.bad_entry(
+                    f"is not atomic: {_describe(finish, succeeded)}, but the handler's custom event, which must be "
+                    f"emitted if and only if the task succeeds, was {('emitted' if emitted else 'not emitted')}"
                 )
             elif isinstance(op, PutValue) and op.key == value_key(finish.task):
                 key = (op.namespace, op.key)
                 self._expected_values[key] = result_of(finish.fence) if succeeded else self._expected_values.get(key)
 
-    def _check_staged_tasks(
-        self, index: int, finish: Finish, staged: list[TaskId], accepted: set[TaskId], succeeded: bool
-    ) -> None:
+    def _check_staged_tasks(self, finish: Finish, staged: list[TaskId], accepted: set[TaskId], succeeded: bool) -> None:
         count = len(accepted.intersection(staged))
         if count != (len(staged) if succeeded else 0):
-            raise self.violation(
-                f"log entry {index} is not atomic: {_describe(finish, succeeded)}, but {count} of the {len(staged)} "
-                "child tasks were created; a success must create all of them, and a failure none"
+            raise self.bad_entry(
+                f"is not atomic: {_describe(finish, succeeded)}, but {count} of the {len(staged)} child tasks were "
+                "created; a success must create all of them, and a failure none"
             )
 
     def end(self) -> None:
-        for host in self._world.live():
+        for host in self.world.live():
             for (namespace, key), value in self._expected_values.items():
                 found = host.live_peer.machine.kv.value(namespace, key)
                 if (None if found is None else found.value) != value:
@@ -209,12 +190,9 @@ class LineageRecorded(LedgerChecker):
 
     name = "lineage_recorded"
 
-    def __init__(self, world: World, ledger: Ledger) -> None:
-        super().__init__(ledger)
-        self._world = world
-        self._lineages: dict[TaskId, Lineage | None] = {}
-        self._staged_by: dict[TaskId, TaskId | None] = {}
-        """The parent of each staged task. It is None on an island, where a key can stand for another task."""
+    _lineages: dict[TaskId, Lineage | None] = {}
+    _staged_by: dict[TaskId, TaskId | None] = {}
+    """The parent of each staged task. It is None on an island, where a key can stand for another task."""
 
     def read(self, entry: LedgerEntry) -> None:
         for command in entry.commands:
@@ -251,6 +229,6 @@ class LineageRecorded(LedgerChecker):
 
     def end(self) -> None:
         children = [task for task, lineage in self._lineages.items() if lineage is not None]
-        for host in self._world.live():
+        for host in self.world.live():
             for task in filter(None, map(host.live_peer.find, children)):
                 self._check_unchanged(task, f"peer {host.id}")

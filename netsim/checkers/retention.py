@@ -2,11 +2,10 @@
 
 from quorate.consensus.fsm.tasks.tombstones import MIN_TOMBSTONE_MS, TOMBSTONE_MS
 from quorate.consensus.protocol.commands import Done
-from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
-from quorate.netsim.checkers.core.client_record import ClientRecord
-from quorate.netsim.checkers.core.ledger import Ledger, LedgerChecker, LedgerEntry
+from quorate.netsim.checkers.core.checker import Checker, LedgerChecker
+from quorate.netsim.checkers.core.invariant import CheckTrigger
+from quorate.netsim.checkers.core.ledger import LedgerEntry
 from quorate.netsim.world.host import SimHost
-from quorate.netsim.world.world import World
 from quorate.scheduling.model.task import TaskId
 
 GRACE_MS = 1_000
@@ -24,9 +23,6 @@ class RetentionBounded(Checker):
     name = "retention_bounded"
     trigger = CheckTrigger.PERIODIC
 
-    def __init__(self, world: World) -> None:
-        self._world = world
-
     def step(self, host: SimHost) -> None:
         machine = host.live_peer.machine
         limit = machine.limits.tombstone_bytes
@@ -42,7 +38,7 @@ class RetentionBounded(Checker):
                 )
 
     def end(self) -> None:
-        for host in self._world.live():
+        for host in self.world.live():
             machine = host.live_peer.machine
             limit, floor = machine.limits.history_bytes, machine.history_floor()[0]
             rows = [row for row in host.history.latest_rows() if floor < row.end_seq <= machine.end_seq]
@@ -62,27 +58,22 @@ class PermanentPurge(LedgerChecker):
 
     name = "permanent_purge"
 
-    def __init__(self, world: World, record: ClientRecord, ledger: Ledger) -> None:
-        super().__init__(ledger)
-        self._world = world
-        self._record = record
-
     def read(self, entry: LedgerEntry) -> None:
-        purged = self._record.purged
+        purged = self.record.purged
         for event in entry.tasks if purged else ():
             if event.task in purged and entry.at > purged[event.task].entry:
-                raise self.violation(f"log entry {entry.at} emits an event for the purged task {event.task}")
+                raise self.bad_entry(f"emits an event for the purged task {event.task}")
 
     def end(self) -> None:
-        purged = self._record.purged
+        purged = self.record.purged
         if not purged:
             return
-        for host in self._world.live():
+        for host in self.world.live():
             for task in purged:
                 if host.live_peer.find(task) is not None:
                     raise self.violation(f"peer {host.id} still has the purged task {task}")
         self._check_reads()
-        for position, request in enumerate(self._record.requests):
+        for position, request in enumerate(self.record.requests):
             if request.do == "submit" and isinstance(request.outcome, Done):
                 purge = purged.get(TaskId(request.outcome.value[0]))
                 if purge is not None and position >= purge.requests_before:
@@ -92,13 +83,13 @@ class PermanentPurge(LedgerChecker):
 
     def _check_reads(self) -> None:
         invoked_at: dict[int, int] = {}
-        for position, entry in enumerate(self._record.history):
+        for position, entry in enumerate(self.record.history):
             if entry.f != "get":
                 continue
             if entry.type == "invoke":
                 invoked_at[entry.process] = position
             elif isinstance(entry.value, tuple):
                 task, state, _fence = entry.value
-                purge = self._record.purged.get(TaskId(str(task)))
+                purge = self.record.purged.get(TaskId(str(task)))
                 if purge is not None and state and invoked_at[entry.process] >= purge.history_length:
                     raise self.violation(f"a read returned the purged task {task} in state {state}")

@@ -1,5 +1,7 @@
 """Check the occurrences of schedules, and the schedules that are declared in code."""
 
+from msgspec import Struct
+
 from quorate.consensus.protocol.commands import (
     Command,
     DeleteSchedule,
@@ -11,8 +13,8 @@ from quorate.consensus.protocol.commands import (
     SetSchedule,
 )
 from quorate.consensus.protocol.events import OccurrenceEvent, TaskEvent
-from quorate.netsim.checkers.core.ledger import Ledger, LedgerChecker, LedgerEntry
-from quorate.netsim.world.world import World
+from quorate.netsim.checkers.core.checker import LedgerChecker
+from quorate.netsim.checkers.core.ledger import LedgerEntry
 from quorate.scheduling.cron.calendar import Interval, parse_rule
 from quorate.scheduling.cron.schedule import MAX_CLOCK_ERROR_MS, MAX_MISSED_COUNT, MISFIRE_GRACE_MS, ScheduleSpec
 
@@ -25,15 +27,14 @@ The proposing peer decides by its own clock, whereas the checker uses the log en
 """
 
 
-class ScheduleModel:
+class ScheduleModel(Struct):
     """The expected state of a schedule, computed from the log."""
 
-    def __init__(self, spec: ScheduleSpec, index: int, next_ms: int) -> None:
-        self.spec = spec
-        self.generation = index
-        self.next_ms = next_ms
-        self.paused = False
-        self.fired: set[int] = set()
+    spec: ScheduleSpec
+    generation: int
+    next_ms: int
+    paused: bool = False
+    fired: set[int] = set()
 
     @property
     def every_ms(self) -> int:
@@ -53,42 +54,35 @@ class OccurrenceOnce(LedgerChecker):
 
     name = "occurrence_once"
 
-    def __init__(self, world: World, ledger: Ledger) -> None:
-        super().__init__(ledger)
-        self._world = world
-        self._schedules: dict[str, ScheduleModel] = {}
+    _schedules: dict[str, ScheduleModel] = {}
 
     def read(self, entry: LedgerEntry) -> None:
         for schedule in self._schedules.values():
             if schedule.generation < entry.set_back_at and not schedule.paused:
                 schedule.generation, schedule.next_ms = entry.set_back_at, 0
-        changed = set()
-        for command in entry.commands:
-            if isinstance(command, SetSchedule | DeleteSchedule):
-                changed.add(f"{command.namespace}/{command.name}")
+        changed = {_name_of(command) for command in entry.commands if isinstance(command, SetSchedule | DeleteSchedule)}
         created = {event.task: event for event in entry.tasks if _occurrence_of(event)}
         for event in created.values():
             if event.kind == "submitted":
-                self._on_task_created(entry.at, event, changed)
+                self._on_task_created(event, changed)
         for command in entry.commands:
             self._on_command(entry, command)
 
-    def _on_task_created(self, index: int, event: TaskEvent, changed: set[str]) -> None:
+    def _on_task_created(self, event: TaskEvent, changed: set[str]) -> None:
         name, occurrence_ms = _occurrence_of(event) or ("", 0)
         schedule = self._schedules.get(name)
         if schedule is None or name in changed:
             return
         if occurrence_ms in schedule.fired:
-            raise self.violation(
-                f"log entry {index} creates a second task, {event.task}, for the run of schedule {name} that was due "
-                f"at {occurrence_ms}"
+            raise self.bad_entry(
+                f"creates a second task, {event.task}, for the run of schedule {name} that was due at {occurrence_ms}"
             )
         schedule.fired.add(occurrence_ms)
 
     def _on_command(self, entry: LedgerEntry, command: Command) -> None:
         if not isinstance(command, SetSchedule | DeleteSchedule | PauseSchedule | ResumeSchedule | FireSchedule):
             return
-        name = f"{command.namespace}/{command.name}"
+        name = _name_of(command)
         schedule = self._schedules.get(name)
         if isinstance(command, SetSchedule):
             self._set(entry, name, command, schedule)
@@ -125,26 +119,30 @@ class OccurrenceOnce(LedgerChecker):
             return
         decided = (fire.next_ms - fire.due_ms) // every_ms
         if fire.missed < MAX_MISSED_COUNT and decided != fire.missed + bool(fire.fires_ms):
-            raise self.violation(
-                f"log entry {entry.at} advances schedule {name} past {decided} scheduled runs (from {fire.due_ms} to "
-                f"{fire.next_ms}), which is inconsistent with the {fire.missed} runs that it reports as missed"
+            raise self.bad_entry(
+                f"advances schedule {name} past {decided} scheduled runs (from {fire.due_ms} to {fire.next_ms}), which "
+                f"is inconsistent with the {fire.missed} runs that it reports as missed"
             )
         last_missed_ms = fire.next_ms - every_ms * (2 if fire.fires_ms else 1)
         late_ms = MISFIRE_GRACE_MS if not fire.fires_ms or schedule.spec.catch_up != "last" else 0
         if fire.missed and last_missed_ms > entry.scheduling_ms - late_ms + MARGIN_MS:
-            raise self.violation(
-                f"log entry {entry.at} skips the run of schedule {name} that was due at {last_missed_ms}, although it "
-                "was not late enough to be skipped"
+            raise self.bad_entry(
+                f"skips the run of schedule {name} that was due at {last_missed_ms}, although it was not late enough "
+                "to be skipped"
             )
         schedule.next_ms = fire.next_ms
 
     def _on_delete(self, entry: LedgerEntry, name: str, schedule: ScheduleModel) -> None:
-        if not schedule.paused and (self._world.now - self._world.healed_at) * 1000 > DECIDED_WITHIN_MS:
+        if not schedule.paused and (self.world.now - self.world.healed_at) * 1000 > DECIDED_WITHIN_MS:
             late_ms = entry.scheduling_ms - schedule.next_ms
             if not -MAX_CLOCK_ERROR_MS - schedule.every_ms <= late_ms <= DECIDED_WITHIN_MS + schedule.every_ms:
                 when = f"overdue by {late_ms} ms" if late_ms > 0 else f"still {-late_ms} ms away"
                 raise self.violation(f"the run of schedule {name} that is due at {schedule.next_ms} is {when}")
         del self._schedules[name]
+
+
+def _name_of(command: SetSchedule | DeleteSchedule | PauseSchedule | ResumeSchedule | FireSchedule) -> str:
+    return f"{command.namespace}/{command.name}"
 
 
 def _first_ms(entry: LedgerEntry, command: SetSchedule | ResumeSchedule) -> int:
@@ -159,22 +157,21 @@ def _occurrence_of(event: TaskEvent) -> tuple[str, int] | None:
     return options.schedule, options.occurrence_ms
 
 
-class DeclarationModel:
+class DeclarationModel(Struct):
     """What the log allows one schedule to do. The arguments of its task identify a definition."""
 
-    def __init__(self) -> None:
-        self.fired_ms: set[int] = set()
-        self.declared: dict[str, bytes] = {}
-        """The definition that each peer declares."""
-        self.every_ms: dict[bytes, int] = {}
-        """The interval of every definition that was ever declared, or 0 if its tasks need not be evenly spaced."""
-        self.allowed: set[bytes] = set()
-        """The definitions that may be in effect."""
-        self.paused = False
-        self.is_checked = True
-        self.last_ms = 0
-        self.next_ms = 0
-        """The occurrence that must fire next, or 0 if a change has made it unknown."""
+    fired_ms: set[int] = set()
+    declared: dict[str, bytes] = {}
+    """The definition that each peer declares."""
+    every_ms: dict[bytes, int] = {}
+    """The interval of every definition that was ever declared, or 0 if its tasks need not be evenly spaced."""
+    allowed: set[bytes] = set()
+    """The definitions that may be in effect."""
+    paused: bool = False
+    is_checked: bool = True
+    last_ms: int = 0
+    next_ms: int = 0
+    """The occurrence that must fire next, or 0 if a change has made it unknown."""
 
     def declare(self, peer: str, spec: ScheduleSpec | None) -> None:
         definition = None if spec is None else spec.task.args
@@ -189,9 +186,8 @@ class DeclarationModel:
         self.declared[peer] = spec.task.args
         self.allowed = {spec.task.args, *(self.allowed if spec.task.args in self.every_ms else ())}
         rule = parse_rule(spec.rule)
-        self.every_ms[spec.task.args] = (
-            rule.every_s * 1000 if isinstance(rule, Interval) and spec.overlap == "allow" else 0
-        )
+        every_s = rule.every_s if isinstance(rule, Interval) and spec.overlap == "allow" else 0
+        self.every_ms[spec.task.args] = every_s * 1000
 
 
 class DeclaredSchedules(LedgerChecker):
@@ -207,10 +203,8 @@ class DeclaredSchedules(LedgerChecker):
 
     name = "declared_schedules"
 
-    def __init__(self, ledger: Ledger) -> None:
-        super().__init__(ledger)
-        self._models: dict[str, DeclarationModel] = {}
-        self._set_back_at = 0
+    _models: dict[str, DeclarationModel] = {}
+    _set_back_at: int = 0
 
     def read(self, entry: LedgerEntry) -> None:
         if entry.set_back_at != self._set_back_at:
@@ -224,7 +218,7 @@ class DeclaredSchedules(LedgerChecker):
         changed = self._apply_commands(entry)
         for event, problem in zip(runs, before, strict=True):
             if problem and (problem := self._find_problem(event)):
-                raise self.violation(f"log entry {entry.at} creates task {event.task}, but {problem}")
+                raise self.bad_entry(f"creates task {event.task}, but {problem}")
         for event in runs:
             model, options = self._model_of(event), event.record.options
             assert model is not None
@@ -246,10 +240,10 @@ class DeclaredSchedules(LedgerChecker):
                     self._models.setdefault(name, DeclarationModel()).declare(command.peer, specs.get(name))
             elif isinstance(command, PauseSchedule | ResumeSchedule):
                 changed = True
-                if (model := self._models.get(f"{command.namespace}/{command.name}")) is not None:
+                if (model := self._models.get(_name_of(command))) is not None:
                     model.paused, model.next_ms = isinstance(command, PauseSchedule) and bool(model.declared), 0
             elif isinstance(command, SetSchedule):
-                name = f"{command.namespace}/{command.name}"
+                name = _name_of(command)
                 if name in self._models and not self._models[name].declared:
                     del self._models[name]  # A client reuses the name.
             elif isinstance(command, ExpireDeclarations):

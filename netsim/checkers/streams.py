@@ -7,15 +7,13 @@ Invariants:
   task ended.
 """
 
-from collections.abc import Callable
+from functools import partial
 
-from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
-from quorate.netsim.checkers.core.client_record import GAP, ClientRecord, ObservedStream
-from quorate.netsim.checkers.core.commits import ProgressTracker
-from quorate.netsim.checkers.core.event_log import MergedEventLog
-from quorate.netsim.checkers.core.liveness import LivenessChecker
+from quorate.consensus.protocol.events import TaskEvent
+from quorate.netsim.checkers.core.checker import Checker, TaskEventChecker
+from quorate.netsim.checkers.core.client_record import GAP, ObservedStream
+from quorate.netsim.checkers.core.invariant import CheckTrigger
 from quorate.netsim.world.host import SimHost
-from quorate.netsim.world.world import World
 from quorate.scheduling.model.task import TERMINAL_STATES, Task, TaskId
 
 EventPosition = tuple[int, int]
@@ -28,42 +26,33 @@ LATE_WAITS = 50
 """Number of finished tasks that the final check waits for on every peer. Each wait must return immediately."""
 
 
-class EveryEventOnce(LivenessChecker):
+class EveryEventOnce(Checker):
     name = "every_event_once"
     trigger = CheckTrigger.EVENTS
 
-    def __init__(self, world: World, event_log: MergedEventLog, record: ClientRecord) -> None:
-        super().__init__(world)
-        self._event_log = event_log
-        self._record = record
-        self._next: dict[EventPosition, EventPosition] = {}
-        """Maps the position of each event to the position of its successor."""
-        self._last = BEGINNING
-        self._last_event_at = 0.0
-        self._checked: dict[int, int] = {}
-        """Number of events already checked for each subscriber."""
+    _next: dict[EventPosition, EventPosition] = {}
+    """Maps the position of each event to the position of its successor."""
+    _last: EventPosition = BEGINNING
+    _last_event_at: float = 0.0
 
     def step(self, _host: SimHost) -> None:
-        for index, n, _ in self._event_log.new:
+        for index, n, _ in self.event_log.new:
             self._next[self._last] = (index, n)
             self._last = (index, n)
-        self._last_event_at = self._world.now
+        self._last_event_at = self.world.now
         self._check()
 
     def _check(self) -> None:
-        for number, stream in enumerate(self._record.streams):
-            checked = self._checked.get(number, 0)
-            if checked < len(stream.events):
-                self._checked[number] = len(stream.events)
-                for position in range(checked, len(stream.events)):
-                    self._check_event(number, stream, position)
+        for number, stream in enumerate(self.record.streams):
+            for position in range(len(stream.events) - len(self.unread(stream.events)), len(stream.events)):
+                self._check_event(number, stream, position)
 
     def _check_event(self, number: int, stream: ObservedStream, position: int) -> None:
         received = stream.events[position]
         if received is GAP:
             return
         index, n, summary = received
-        known = self._event_log.events_at(index)
+        known = self.event_log.events_at(index)
         if known is not None and (n >= len(known) or known[n] != summary):
             raise self.violation(
                 f"subscriber {number} received {summary} as event {n} of log entry {index}, but the log has no such "
@@ -71,9 +60,7 @@ class EveryEventOnce(LivenessChecker):
             )
         before = stream.events[position - 1] if position else (*BEGINNING, summary)
         if before is GAP:
-            before = next(
-                (item for item in reversed(stream.events[:position]) if item is not GAP), (*BEGINNING, summary)
-            )
+            before = next(filter(None, reversed(stream.events[:position])), (*BEGINNING, summary))
             if (index, n) <= before[:2]:
                 raise self.violation(
                     f"subscriber {number} read events out of order: event {index}.{n} came after event "
@@ -88,7 +75,7 @@ class EveryEventOnce(LivenessChecker):
             )
 
     def outstanding(self) -> str:
-        for number, stream in enumerate(self._record.streams):
+        for number, stream in enumerate(self.record.streams):
             following = self._next.get(stream.position)
             if following is not None and not (stream.events and stream.events[-1] is GAP):
                 index, n = stream.position
@@ -99,7 +86,7 @@ class EveryEventOnce(LivenessChecker):
 
     def end(self) -> None:
         self._check()
-        if self._world.now > self._last_event_at + CATCH_UP_S:
+        if self.world.now > self._last_event_at + CATCH_UP_S:
             super().end()
 
 
@@ -107,24 +94,18 @@ def _format_position(position: EventPosition | None) -> str:
     return "nothing" if position is None else f"{position[0]}.{position[1]}"
 
 
-class WaitResults(LivenessChecker):
+class WaitResults(TaskEventChecker):
     name = "wait_results"
-    trigger = CheckTrigger.EVENTS
 
-    def __init__(self, world: World, event_log: MergedEventLog, record: ClientRecord) -> None:
-        super().__init__(world)
-        self._event_log = event_log
-        self._record = record
-        self._outcomes: dict[TaskId, list[tuple[str, int, int]]] = {}
+    _outcomes: dict[TaskId, list[tuple[str, int, int]]] = {}
 
-    def step(self, _host: SimHost) -> None:
-        for _, event in self._event_log.tasks:
-            if event.state in TERMINAL_STATES:
-                self._outcomes.setdefault(event.task, []).append(_outcome_of(event.record))
+    def on_task_event(self, event: TaskEvent) -> None:
+        if event.state in TERMINAL_STATES:
+            self._outcomes.setdefault(event.task, []).append(_outcome_of(event.record))
 
     def end(self) -> None:
         """Check the outcome sent to each waiting client, and that waiting for a finished task returns immediately."""
-        for wait in self._record.waits:
+        for wait in self.record.waits:
             if wait.calls > 1:
                 raise self.violation(
                     f"a waiter on peer {wait.peer} for task {wait.task} was notified {wait.calls} times"
@@ -134,14 +115,14 @@ class WaitResults(LivenessChecker):
                     f"a waiter on peer {wait.peer} for task {wait.task} received the state {wait.record.state} with "
                     f"fencing token {wait.record.fence}, but the log has {self._outcomes.get(wait.task)}"
                 )
-        for task in list(dict.fromkeys(wait.task for wait in self._record.waits))[-LATE_WAITS:]:
+        for task in list(dict.fromkeys(wait.task for wait in self.record.waits))[-LATE_WAITS:]:
             self._check_late_wait(task)
 
     def _check_late_wait(self, task: TaskId) -> None:
-        for host in self._world.live():
+        for host in self.world.live():
             received: list[Task | None] = []
             host.live_peer.wait(task, received.append)()
-            if task in self._record.purge_requested:
+            if task in self.record.purge_requested:
                 continue
             if task in self._outcomes and [_outcome_of(item) for item in received if item] != self._outcomes[task][-1:]:
                 raise self.violation(
@@ -158,6 +139,10 @@ SAMPLE_EVERY = 4
 """The checker samples one in this many accepted tasks, and waits on every peer for those tasks to finish."""
 
 
+def _count_call(waits: dict[TaskId, int], task: TaskId, _record: Task | None) -> None:
+    waits[task] += 1
+
+
 class WaitersWoken(Checker):
     """Checks that clients waiting for a task are woken.
 
@@ -169,26 +154,23 @@ class WaitersWoken(Checker):
     name = "waiters_woken"
     trigger = CheckTrigger.STATE_CHANGE
 
-    def __init__(self, progress: ProgressTracker, event_log: MergedEventLog) -> None:
-        self._progress = progress
-        self._event_log = event_log
-        self._number = 0
-        self._waits: dict[str, dict[TaskId, int]] = {}
-        """For each host and task, how many times the peer has called the checker's completion callback."""
-        self._sampled: list[tuple[int, TaskId]] = []
-        """The tasks that the checker has chosen to wait for, each with the log index of its submission."""
-        self._registered: dict[str, int] = {}
-        """For each host, the position in `_sampled` of the next task that the checker has to start waiting for."""
-        self._ended: set[TaskId] = set()
-        """Tasks that have ended at least once."""
+    _number: int = 0
+    _waits: dict[str, dict[TaskId, int]] = {}
+    """For each host and task, how many times the peer has called the checker's completion callback."""
+    _sampled: list[tuple[int, TaskId]] = []
+    """The tasks that the checker has chosen to wait for, each with the log index of its submission."""
+    _registered: dict[str, int] = {}
+    """For each host, the position in `_sampled` of the next task that the checker has to start waiting for."""
+    _ended: set[TaskId] = set()
+    """Tasks that have ended at least once."""
 
     def step(self, host: SimHost) -> None:
-        current = self._progress.current
+        current = self.progress.current
         if current.restarted or host.id not in self._waits:
             self._waits[host.id] = {}
             self._registered[host.id] = len(self._sampled)
         # The events come first, because this peer may be the first to apply the entry in which a task ended.
-        for index, event in self._event_log.tasks:
+        for index, event in self.event_log.tasks:
             if event.kind == "submitted":
                 self._number += 1
                 if self._number % SAMPLE_EVERY == 0:
@@ -203,26 +185,17 @@ class WaitersWoken(Checker):
 
     def _register_waiters(self, host: SimHost, waits: dict[TaskId, int]) -> None:
         """Register a completion callback on this peer for each task in `_sampled` that the peer now knows about."""
-        current, registered = self._progress.current, self._registered[host.id]
-        assert current.peer is not None
+        current, registered = self.progress.current, self._registered[host.id]
         while registered < len(self._sampled) and self._sampled[registered][0] <= current.applied:
             task = self._sampled[registered][1]
             registered += 1
-            if task in current.peer.machine.tasks:
+            if task in host.live_peer.machine.tasks:
                 waits[task] = 0
-                current.peer.wait(task, self._make_waiter(waits, task))
+                host.live_peer.wait(task, partial(_count_call, waits, task))
         self._registered[host.id] = registered
 
-    @staticmethod
-    def _make_waiter(waits: dict[TaskId, int], task: TaskId) -> Callable[[Task | None], None]:
-        def woken(_record: Task | None) -> None:
-            waits[task] += 1
-
-        return woken
-
     def _check(self, host: SimHost, waits: dict[TaskId, int]) -> None:
-        peer = self._progress.current.peer
-        assert peer is not None
+        peer = host.live_peer
         live = peer.machine.tasks
         for task in [task for task in waits if task not in live]:
             if not waits[task] and not peer.replica.history_complete and peer.find(task) is None:

@@ -16,13 +16,11 @@ Invariants:
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import Done, Refused
 from quorate.consensus.protocol.events import TaskEvent
-from quorate.netsim.checkers.core.checker import Checker, CheckTrigger, Cursor
-from quorate.netsim.checkers.core.client_record import ClientRecord
-from quorate.netsim.checkers.core.commits import ProgressTracker
-from quorate.netsim.checkers.core.event_log import MergedEventLog
-from quorate.netsim.checkers.core.ledger import Ledger, LedgerChecker, LedgerEntry
+from quorate.netsim.checkers.core.checker import Checker, LedgerChecker, TaskEventChecker
+from quorate.netsim.checkers.core.client_record import ObservedRequest
+from quorate.netsim.checkers.core.invariant import CheckTrigger
+from quorate.netsim.checkers.core.ledger import LedgerEntry
 from quorate.netsim.world.host import SimHost
-from quorate.netsim.world.world import World
 from quorate.scheduling.model.task import TERMINAL_STATES, State, TaskId, TaskOptions
 
 
@@ -30,78 +28,52 @@ class TaskDurability(Checker):
     name = "task_durability"
     trigger = CheckTrigger.STATE_CHANGE
 
-    def __init__(
-        self, world: World, progress: ProgressTracker, event_log: MergedEventLog, record: ClientRecord
-    ) -> None:
-        self._world = world
-        self._progress = progress
-        self._event_log = event_log
-        self._record = record
-        self._responses = Cursor(record.responses)
-        self._accepted: dict[TaskId, int] = {}
-        """The log index at which each acknowledged task was accepted."""
-        self._unconfirmed: list[tuple[TaskId, int, str]] = []
-        """Acknowledged tasks whose peer crashed before it emitted their `submitted` event.
+    _accepted: dict[TaskId, int] = {}
+    """The log index at which each acknowledged task was accepted."""
+    _unconfirmed: list[tuple[TaskId, int, ObservedRequest]] = []
+    """Acknowledged tasks whose peer crashed before it emitted their `submitted` event, with the index in the response.
 
-        Each item is (task, log index, message). The message is raised as a violation if no other peer emits the event.
-        """
-        self._hosts_to_check: set[str] = set()
+    Another peer must emit the event.
+    """
+    _hosts_to_check: set[str] = set()
 
     def step(self, host: SimHost) -> None:
         self._read_responses()
-        if self._progress.current.restored:
+        if self.progress.current.restored:
             self._hosts_to_check.add(host.id)
         if host.id in self._hosts_to_check and host.peer is not None and host.peer.replica.history_complete:
             self._hosts_to_check.discard(host.id)
             self._check_peer(host.peer)
 
-    def _read_responses(self) -> None:
-        if self._unconfirmed:
-            self._recheck_unconfirmed()
-        for request in self._responses.take():
+    def _read_responses(self, *, is_final: bool = False) -> None:
+        acknowledged, self._unconfirmed = self._unconfirmed, []
+        for request in self.unread(self.record.responses):
             if request.do == "submit" and isinstance(request.outcome, Done):
-                self._on_acknowledged(request.key, request.peer, request.index, request.outcome)
-
-    def _on_acknowledged(self, key: str, peer: str, index: int, done: Done) -> None:
-        for value in done.value:
-            task = TaskId(value)
-            entry = self._event_log.accepted.get(task)
-            message = (
-                f"peer {peer} acknowledged the submission with key {key!r} as task {task} at log index "
-                f"{index}, but the log does not contain the task at that index"
-            )
-            if entry is None and index > self._event_log.last_index:
-                self._unconfirmed.append((task, index, message))
+                acknowledged += [(TaskId(task), request.index, request) for task in request.outcome.value]
+        for task, index, request in acknowledged:
+            entry = self.event_log.accepted.get(task)
+            if entry is None and index > self.event_log.last_index and not is_final:
+                self._unconfirmed.append((task, index, request))
             elif entry is None or 0 < index < entry:
-                raise self.violation(message)
+                raise self.violation(
+                    f"peer {request.peer} acknowledged the submission with key {request.key!r} as task {task} at log "
+                    f"index {index}, but the log does not contain the task at that index"
+                )
             else:
                 self._accepted[task] = entry
-
-    def _recheck_unconfirmed(self) -> None:
-        unconfirmed, self._unconfirmed = self._unconfirmed, []
-        for task, index, message in unconfirmed:
-            entry = self._event_log.accepted.get(task)
-            if entry is not None and entry <= index:
-                self._accepted[task] = entry
-            elif index > self._event_log.last_index:
-                self._unconfirmed.append((task, index, message))
-            else:
-                raise self.violation(message)
 
     def _check_peer(self, peer: Peer) -> None:
         reached = peer.machine.index
         for task, entry in self._accepted.items():
-            if entry <= reached and task not in self._record.purge_requested and peer.find(task) is None:
+            if entry <= reached and task not in self.record.purge_requested and peer.find(task) is None:
                 raise self.violation(
                     f"acknowledged task {task} is missing on peer {peer.id}, which has applied the log up to index "
                     f"{reached}"
                 )
 
     def end(self) -> None:
-        self._read_responses()
-        for _, _, message in self._unconfirmed:
-            raise self.violation(message)
-        for host in self._world.live():
+        self._read_responses(is_final=True)
+        for host in self.world.live():
             self._check_peer(host.live_peer)
 
 
@@ -109,89 +81,62 @@ class RejectedNeverApplied(Checker):
     name = "rejected_never_applied"
     trigger = CheckTrigger.EVENTS
 
-    def __init__(self, event_log: MergedEventLog, record: ClientRecord) -> None:
-        self._event_log = event_log
-        self._responses = Cursor(record.responses)
-        self._rejected: dict[TaskId, str] = {}
+    _rejected: dict[TaskId, str] = {}
 
     def step(self, _host: SimHost) -> None:
-        for index, event in self._event_log.tasks:
-            if event.kind == "submitted" and event.task in self._rejected:
-                self._raise(event.task, index)
-        self._read_responses()
-
-    def _read_responses(self) -> None:
-        for request in self._responses.take():
-            if not isinstance(request.outcome, Refused):
-                continue
-            for task in request.ids:
-                self._rejected[task] = request.outcome.reason
-                if task in self._event_log.accepted:
-                    self._raise(task, self._event_log.accepted[task])
-
-    def _raise(self, task: TaskId, index: int) -> None:
-        raise self.violation(
-            f"the client was told that task {task} was rejected ({self._rejected[task]}), but log entry {index} "
-            "accepts it"
-        )
+        self.end()
 
     def end(self) -> None:
-        self._read_responses()
-
-
-class NoDuplicates(Checker):
-    name = "no_duplicates"
-    trigger = CheckTrigger.EVENTS
-
-    def __init__(self, event_log: MergedEventLog, record: ClientRecord) -> None:
-        self._event_log = event_log
-        self._record = record
-        self._responses = Cursor(record.responses)
-        self._ids: set[TaskId] = set()
-        self._keys: dict[tuple[str, str], TaskId] = {}
-        self._returned: dict[str, str] = {}
-
-    def step(self, _host: SimHost) -> None:
-        self._read_responses()
-        for index, event in self._event_log.tasks:
-            if event.kind != "submitted":
-                continue
-            if event.task in self._ids:
-                raise self.violation(f"log entry {index} accepts task {event.task}, which was accepted before")
-            self._ids.add(event.task)
-            key = event.record.key
-            if key in self._record.purged_keys:
-                continue
-            if key and self._keys.setdefault((event.namespace, key), event.task) != event.task:
+        changed = [event.task for _, event in self.event_log.tasks]
+        for request in self.unread(self.record.responses):
+            if isinstance(request.outcome, Refused):
+                self._rejected.update(dict.fromkeys(request.ids, request.outcome.reason))
+                changed += request.ids
+        for task in changed:
+            if task in self._rejected and task in self.event_log.accepted:
                 raise self.violation(
-                    f"log entry {index} accepts task {event.task} with key {key!r}, which already belongs to "
-                    f"{self._keys[event.namespace, key]}"
+                    f"the client was told that task {task} was rejected ({self._rejected[task]}), but log entry "
+                    f"{self.event_log.accepted[task]} accepts it"
                 )
 
-    def _read_responses(self) -> None:
-        for request in self._responses.take():
-            if request.key in self._record.purged_keys:
-                continue
-            if request.do == "submit" and isinstance(request.outcome, Done):
-                first = self._returned.setdefault(request.key, request.outcome.value[0])
-                if first != request.outcome.value[0]:
-                    raise self.violation(
-                        f"submissions with the idempotency key {request.key} first returned task {first} and later "
-                        f"task {request.outcome.value[0]}"
-                    )
+
+class NoDuplicates(TaskEventChecker):
+    name = "no_duplicates"
+
+    _ids: set[TaskId] = set()
+    _keys: dict[tuple[str, str], TaskId] = {}
+    _returned: dict[str, str] = {}
+
+    def step(self, host: SimHost) -> None:
+        self.end()
+        super().step(host)
+
+    def on_task_event(self, event: TaskEvent) -> None:
+        if event.kind != "submitted":
+            return
+        if event.task in self._ids:
+            raise self.bad_entry(f"accepts task {event.task}, which was accepted before")
+        self._ids.add(event.task)
+        key = event.record.key
+        if key and key not in self.record.purged_keys:
+            first = self._keys.setdefault((event.namespace, key), event.task)
+            if first != event.task:
+                raise self.bad_entry(f"accepts task {event.task} with key {key!r}, which already belongs to {first}")
 
     def end(self) -> None:
-        self._read_responses()
+        for request in self.unread(self.record.responses):
+            key, outcome = request.key, request.outcome
+            if request.do == "submit" and isinstance(outcome, Done) and key not in self.record.purged_keys:
+                first = self._returned.setdefault(key, outcome.value[0])
+                if first != outcome.value[0]:
+                    raise self.violation(f"the idempotency key {key} returned task {first}, then {outcome.value[0]}")
 
 
 class UniqueWhilePending(LedgerChecker):
     name = "unique_while_pending"
 
-    def __init__(self, record: ClientRecord, ledger: Ledger) -> None:
-        super().__init__(ledger)
-        self._record = record
-        self._pending: dict[tuple[str, str, str], dict[TaskId, TaskEvent]] = {}
-        self._ended_at: dict[TaskId, int] = {}
+    _pending: dict[tuple[str, str, str], dict[TaskId, TaskEvent]] = {}
+    _ended_at: dict[TaskId, int] = {}
 
     def read(self, entry: LedgerEntry) -> None:
         for event in entry.tasks:
@@ -213,7 +158,7 @@ class UniqueWhilePending(LedgerChecker):
 
     def end(self) -> None:
         first: dict[str, TaskId] = {}
-        for key, task, sent_at, _, _ in self._record.unique_responses:
+        for key, task, sent_at, _, _ in self.record.unique_responses:
             if first.setdefault(key, task) != task:
                 raise self.violation(f"the request {key!r} first returned task {first[key]} and later {task}")
             if self._ended_at.get(task, sent_at + 1) <= sent_at:
@@ -228,36 +173,32 @@ def _is_debounced_pair(first: TaskEvent, second: TaskEvent, *others: TaskEvent) 
 class DebounceEnforced(LedgerChecker):
     name = "debounce_enforced"
 
-    def __init__(self, record: ClientRecord, ledger: Ledger) -> None:
-        super().__init__(ledger)
-        self._record = record
-        self._limits: dict[TaskId, float] = {}
-        self._start_ages: dict[TaskId, float] = {}
-        self._starts: dict[TaskId, tuple[int, bytes]] = {}
-        """The log index and the arguments of the first attempt of each debounced task."""
+    _limits: dict[TaskId, float] = {}
+    _start_ages: dict[TaskId, float] = {}
+    _starts: dict[TaskId, tuple[int, bytes]] = {}
+    """The log index and the arguments of the first attempt of each debounced task."""
 
-    def read(self, entry: LedgerEntry) -> None:
-        for event in entry.tasks:
-            task, options = event.task, event.record.options or TaskOptions()
-            if not options.debounce_ms:
-                continue
-            if event.kind in ("submitted", "debounced"):
-                limit = self._limits.setdefault(task, entry.age + (options.debounce_max_ms or float("inf")))
-                self._start_ages[task] = min(entry.age + options.debounce_ms, limit)
-                if event.state is State.SCHEDULED and entry.age >= limit:
-                    raise self.violation(f"log entry {entry.at} postpones task {task} beyond its limit")
-            elif event.kind == "running":
-                self._starts.setdefault(task, (entry.at, event.record.args))
-                if entry.age < self._start_ages[task]:
-                    raise self.violation(f"log entry {entry.at} starts task {task} during its debounce period")
-            elif event.kind == "withdrawn" and event.attempt == 1:
-                del self._starts[task]
+    def on_task_event(self, entry: LedgerEntry, event: TaskEvent) -> None:
+        task, options = event.task, event.record.options or TaskOptions()
+        if not options.debounce_ms:
+            return
+        if event.kind in ("submitted", "debounced"):
+            limit = self._limits.setdefault(task, entry.age + (options.debounce_max_ms or float("inf")))
+            self._start_ages[task] = min(entry.age + options.debounce_ms, limit)
+            if event.state is State.SCHEDULED and entry.age >= limit:
+                raise self.bad_entry(f"postpones task {task} beyond its limit")
+        elif event.kind == "running":
+            self._starts.setdefault(task, (entry.at, event.record.args))
+            if entry.age < self._start_ages[task]:
+                raise self.bad_entry(f"starts task {task} during its debounce period")
+        elif event.kind == "withdrawn" and event.attempt == 1:
+            del self._starts[task]
 
     def end(self) -> None:
         answered_at: dict[tuple[TaskId, bytes], int] = {}
-        for response in self._record.unique_responses:
+        for response in self.record.unique_responses:
             answered_at.setdefault((response.task, response.args), response.answered_at)
-        for key, task, sent_at, _, args in self._record.unique_responses:
+        for key, task, sent_at, _, args in self.record.unique_responses:
             if task not in self._starts:
                 continue
             started_at, used = self._starts[task]
@@ -268,18 +209,14 @@ class DebounceEnforced(LedgerChecker):
 class DelaysEnforced(LedgerChecker):
     name = "delays_enforced"
 
-    def __init__(self, record: ClientRecord, ledger: Ledger) -> None:
-        super().__init__(ledger)
-        self._delays_ms = record.delays_ms
-        self._start_ages: dict[TaskId, int] = {}
+    _start_ages: dict[TaskId, int] = {}
 
-    def read(self, entry: LedgerEntry) -> None:
-        for event in entry.tasks:
-            if event.kind == "submitted" and self._delays_ms.get(event.task):
-                self._start_ages[event.task] = entry.age + self._delays_ms[event.task]
-                expected = entry.scheduling_ms + self._delays_ms[event.task]
-                if event.record.not_before_ms != expected:
-                    actual = event.record.not_before_ms
-                    raise self.violation(f"task {event.task} has the start time {actual}, expected {expected}")
-            elif event.kind == "running" and entry.age < self._start_ages.get(event.task, 0):
-                raise self.violation(f"log entry {entry.at} starts task {event.task} before its delay has passed")
+    def on_task_event(self, entry: LedgerEntry, event: TaskEvent) -> None:
+        if event.kind == "submitted" and self.record.delays_ms.get(event.task):
+            self._start_ages[event.task] = entry.age + self.record.delays_ms[event.task]
+            expected = entry.scheduling_ms + self.record.delays_ms[event.task]
+            if event.record.not_before_ms != expected:
+                actual = event.record.not_before_ms
+                raise self.violation(f"task {event.task} has the start time {actual}, expected {expected}")
+        elif event.kind == "running" and entry.age < self._start_ages.get(event.task, 0):
+            raise self.bad_entry(f"starts task {event.task} before its delay has passed")

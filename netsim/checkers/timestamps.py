@@ -10,10 +10,10 @@ Invariants:
 """
 
 from quorate.consensus.leader.clock import MAX_DOWNTIME_MS, MAX_JUMP_WAIT_MS, jump_wait_ms
-from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
+from quorate.netsim.checkers.core.checker import Checker
+from quorate.netsim.checkers.core.invariant import CheckTrigger
 from quorate.netsim.scenario.operations import RATE_BOUND
 from quorate.netsim.world.host import SimHost
-from quorate.netsim.world.world import World
 from quorate.scheduling.model.hlc import EARLIEST_PLAUSIBLE_MS
 
 DRIFT_MS = 500
@@ -28,17 +28,15 @@ class BoundedTimestamps(Checker):
     name = "bounded_timestamps"
     trigger = CheckTrigger.STATE_CHANGE
 
-    def __init__(self, world: World) -> None:
-        self._clocks = [host.clock for host in world.hosts.values()]
-        self._had_single_voter = False
-        """Whether the cluster ever had only one voter.
+    _had_single_voter: bool = False
+    """Whether the cluster ever had only one voter.
 
-        If so, timestamps are not checked, because a single voter has no other clock to compare its own with.
-        """
-        self._had_setback = False
-        """Whether the timestamps have run on their own, so that they may be ahead by less than a jump."""
-        self._allowed_ms = 0
-        """The cached upper bound for timestamps. It never decreases."""
+    If so, timestamps are not checked, because a single voter has no other clock to compare its own with.
+    """
+    _had_setback: bool = False
+    """Whether the timestamps have run on their own, so that they may be ahead by less than a jump."""
+    _allowed_ms: int = 0
+    """The cached upper bound for timestamps. It never decreases."""
 
     def step(self, host: SimHost) -> None:
         peer = host.live_peer
@@ -47,7 +45,7 @@ class BoundedTimestamps(Checker):
         stamped_ms = peer.machine.scheduling_ms - self._had_setback * peer.replica.cluster_time.tolerance_ms
         if stamped_ms <= self._allowed_ms or self._had_single_voter:
             return
-        second_ms = sorted(clock.furthest_ms() for clock in self._clocks)[-2]
+        second_ms = sorted(each.clock.furthest_ms() for each in self.world.hosts.values())[-2]
         self._allowed_ms = second_ms + peer.settings.max_skew_ms + DRIFT_MS
         if stamped_ms > self._allowed_ms:
             ahead_s = (stamped_ms - second_ms) / 1000
@@ -61,19 +59,15 @@ class ClusterTimeFollows(Checker):
     name = "cluster_time_follows"
     trigger = CheckTrigger.PERIODIC
 
-    def __init__(self, world: World) -> None:
-        self._world = world
-        self._first: tuple[float, int, int] | None = None
-        """The simulation time, the cluster's age and its Unix time when all peers first knew them."""
+    _first: tuple[float, int, int] | None = None
+    """The simulation time, the cluster's age and its Unix time when all peers first knew them."""
 
     def step(self, host: SimHost) -> None:
-        peer, world = host.live_peer, self._world
+        peer, world = host.live_peer, self.world
         time = peer.replica.cluster_time
         if not (peer.raft.leading and time.is_measured and peer.machine.term == peer.raft.term):
             return
-        if not self._first and not all(
-            each.peer and each.peer.replica.cluster_time.is_measured for each in world.live()
-        ):
+        if not self._first and not all(each.live_peer.replica.cluster_time.is_measured for each in world.live()):
             return
         self._first = self._first or (world.now, time.age(), time.wall_ms())
         since, first_age, first_ms = self._first
@@ -84,15 +78,12 @@ class ClusterTimeFollows(Checker):
         if abs((aged_ms := time.age() - first_age) - passed_ms) > allowed_ms:
             raise self.violation(f"the cluster has aged by {aged_ms} ms in {passed_ms:.0f} ms")
         ahead_ms = time.wall_ms() - max(first_ms, world.wall_start_ms) - passed_ms
-        if (
-            ahead_ms > allowed_ms + MAX_DOWNTIME_MS
-            and passed_ms < MAX_JUMP_WAIT_MS
-            and first_ms >= EARLIEST_PLAUSIBLE_MS
-        ):
+        is_brief = passed_ms < MAX_JUMP_WAIT_MS and first_ms >= EARLIEST_PLAUSIBLE_MS
+        if is_brief and ahead_ms > allowed_ms + MAX_DOWNTIME_MS:
             raise self.violation(f"the timestamps have followed a brief jump of {ahead_ms / 1000:.0f} s")
 
     def end(self) -> None:
-        world = self._world
+        world = self.world
         clocks_ms = [host.clock.wall_ms() for host in world.hosts.values()]
         for host in world.live():
             if not host.live_peer.raft.leading or min(clocks_ms) < EARLIEST_PLAUSIBLE_MS:

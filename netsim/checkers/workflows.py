@@ -12,37 +12,35 @@ Invariants:
 from collections import defaultdict
 
 from quorate.consensus.protocol.commands import AppendJournal
-from quorate.netsim.checkers.core.client_record import ClientRecord
-from quorate.netsim.checkers.core.ledger import Ledger, LedgerChecker, LedgerEntry
-from quorate.netsim.checkers.core.liveness import LivenessChecker
+from quorate.netsim.checkers.core.checker import Checker, LedgerChecker
+from quorate.netsim.checkers.core.ledger import LedgerEntry
 from quorate.netsim.world.workers import WORKFLOW, fences_in
-from quorate.netsim.world.world import World
 from quorate.scheduling.model.journal import Called, Ended, JournalEvent, Retried, Suspend
 from quorate.scheduling.model.task import TERMINAL_STATES, State, TaskId
 
 
-class StepsCommittedOnce(LivenessChecker):
+class StepsCommittedOnce(Checker):
     name = "steps_committed_once"
 
     def end(self) -> None:
         runs: defaultdict[str, list[int]] = defaultdict(list)
-        for start in self._world.started_attempts:
+        for start in self.world.started_attempts:
             runs[start.attempt.labels.get("call", "")].append(start.attempt.fence)
-        for scripted in self._world.workflow_attempts:
+        for scripted in self.world.workflow_attempts:
             for label in scripted.steps:
                 runs[label].append(scripted.attempt.fence)
-        for scripted in self._world.workflow_attempts:
+        for scripted in self.world.workflow_attempts:
             for label, result, _ in scripted.seen:
                 if label in runs and result is not None and [max(runs[label])] != fences_in(result):
                     raise self.violation(f"call {label} committed {result!r}, but ran with fences {runs[label]}")
 
 
-class ReplaysAgree(LivenessChecker):
+class ReplaysAgree(Checker):
     name = "replays_agree"
 
     def end(self) -> None:
         longest: dict[tuple[TaskId, int, int], list[tuple[str, bytes | None, int]]] = {}
-        for scripted in sorted(self._world.workflow_attempts, key=lambda scripted: -len(scripted.seen)):
+        for scripted in sorted(self.world.workflow_attempts, key=lambda scripted: -len(scripted.seen)):
             task, seen = scripted.attempt.task, scripted.seen
             retries = sum(isinstance(entry.event, Retried) for entry in scripted.replay.entries)
             if not scripted.is_changed:
@@ -53,23 +51,19 @@ class ReplaysAgree(LivenessChecker):
                     raise self.violation(f"workflow {task} diverged with its own code: {scripted.outcome.reason}")
 
 
-class SignalsDeliveredOnce(LivenessChecker):
+class SignalsDeliveredOnce(Checker):
     name = "signals_delivered_once"
-
-    def __init__(self, world: World, record: ClientRecord) -> None:
-        super().__init__(world)
-        self._record = record
 
     def end(self) -> None:
         read: dict[tuple[TaskId, int], int] = {}
-        for scripted in self._world.workflow_attempts:
+        for scripted in self.world.workflow_attempts:
             task, before = scripted.attempt.task, scripted.script.signals_read
             read[task, scripted.attempt.fence] = count = before + len(scripted.signals)
             read[task, -1] = max(read.get((task, -1), 0), count)
             if scripted.signals != list(range(before + 1, count + 1)):
                 raise self.violation(f"workflow {task} read the signals {scripted.signals} after {before}")
-        leader = self._world.leader()
-        for task, (acknowledged, sent) in self._record.signals.items():
+        leader = self.world.leader()
+        for task, (acknowledged, sent) in self.record.signals.items():
             found = None if leader is None else leader.find(task)
             if found is None or found.state not in TERMINAL_STATES:
                 continue
@@ -84,11 +78,11 @@ class SignalsDeliveredOnce(LivenessChecker):
                 )
 
 
-class DivergenceHeld(LivenessChecker):
+class DivergenceHeld(Checker):
     name = "divergence_held"
 
     def end(self) -> None:
-        for scripted in self._world.workflow_attempts:
+        for scripted in self.world.workflow_attempts:
             outcome = scripted.outcome
             is_held = isinstance(outcome, Suspend) and outcome.hold == "diverged"
             if scripted.is_changed and (scripted.steps or scripted.writes or not is_held):
@@ -101,12 +95,9 @@ class DivergenceHeld(LivenessChecker):
 class JournalsFenced(LedgerChecker):
     name = "journals_fenced"
 
-    def __init__(self, world: World, ledger: Ledger) -> None:
-        super().__init__(ledger)
-        self._world = world
-        self._running: dict[TaskId, int] = {}
-        self._is_current: dict[tuple[TaskId, str], bool] = {}
-        """For each record that names its attempt, whether that attempt wrote it before it was revoked."""
+    _running: dict[TaskId, int] = {}
+    _is_current: dict[tuple[TaskId, str], bool] = {}
+    """For each record that names its attempt, whether that attempt wrote it before it was revoked."""
 
     def read(self, entry: LedgerEntry) -> None:
         for command in entry.commands:
@@ -117,7 +108,7 @@ class JournalsFenced(LedgerChecker):
             self._running[event.task] = event.fence if event.state is State.RUNNING else 0
 
     def end(self) -> None:
-        for scripted in self._world.workflow_attempts:
+        for scripted in self.world.workflow_attempts:
             for entry in scripted.replay.entries:
                 if (key := _identify(entry.event)) and not self._is_current.get(key, True):
                     raise self.violation(f"a revoked attempt of {scripted.attempt.task} appended {entry.event}")
@@ -129,11 +120,11 @@ def _identify(event: JournalEvent) -> tuple[TaskId, str] | None:
     return (event.call, event.result.decode()) if isinstance(event, Ended) and event.result else None
 
 
-class DescendantsEnd(LivenessChecker):
+class DescendantsEnd(Checker):
     name = "descendants_end"
 
     def outstanding(self) -> str:
-        leader = self._world.leader()
+        leader = self.world.leader()
         for task in () if leader is None else leader.machine.tasks.values():
             parent = leader.find(task.lineage.parent) if leader and task.lineage else None
             has_stopped = parent and parent.handler == WORKFLOW and parent.state in (State.FAILED, State.CANCELLED)
@@ -142,11 +133,11 @@ class DescendantsEnd(LivenessChecker):
         return ""
 
 
-class WorkflowsContinue(LivenessChecker):
+class WorkflowsContinue(Checker):
     name = "workflows_continue"
 
     def outstanding(self) -> str:
-        leader = self._world.leader()
+        leader = self.world.leader()
         for task in () if leader is None else leader.machine.tasks.values():
             if task.handler == WORKFLOW and task.state not in TERMINAL_STATES:
                 return f"workflow {task.id} has not ended: {task.state} {task.reason}"

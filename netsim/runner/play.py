@@ -14,7 +14,9 @@ from contextlib import contextmanager
 import msgspec
 
 from quorate.consensus.protocol.commands import Claim
-from quorate.netsim.checkers import SETTLE_WITHIN_S, InvariantMonitor, all_checkers, raft_checkers
+from quorate.netsim.checkers import ALL_CHECKERS, RAFT_CHECKERS
+from quorate.netsim.checkers.core.liveness import SETTLE_WITHIN_S, detect_busy_loop
+from quorate.netsim.checkers.core.monitor import InvariantMonitor
 from quorate.netsim.report.transcript import format_transcript
 from quorate.netsim.runner.swarm import expand_load
 from quorate.netsim.scenario.scenario import Scenario
@@ -99,9 +101,9 @@ def play(scenario: Scenario, *, trace: Trace | None = None, observers: Sequence[
     """Run a scenario. A failed check or an exception in a peer is reported in the result."""
     world = World(scenario.seed, conditions=scenario.conditions, trace=trace)
     clients = SimClients(world)
-    create_checkers = raft_checkers if scenario.conditions.raft_only else all_checkers
-    monitor = InvariantMonitor(world, create_checkers(world, clients.record))
-    world.watchers.append(monitor.step)
+    if scenario.conditions.raft_only:
+        detect_busy_loop(world)
+    monitor = InvariantMonitor(world, clients.record, RAFT_CHECKERS if scenario.conditions.raft_only else ALL_CHECKERS)
     check, text, at = OK, "", 0.0
     try:
         for observe in observers:

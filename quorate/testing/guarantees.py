@@ -1,9 +1,11 @@
 """Check the cluster's guarantees during and after a test.
 
-`application_checkers` lists the invariants that are checked. A test may leave tasks unfinished.
+`APPLICATION_CHECKERS` lists the invariants that are checked. A test may leave tasks unfinished.
 """
 
-from quorate.netsim.checkers import InvariantMonitor, application_checkers
+from quorate.netsim.checkers import APPLICATION_CHECKERS
+from quorate.netsim.checkers.core.client_record import ClientRecord
+from quorate.netsim.checkers.core.monitor import InvariantMonitor
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.world import World
 
@@ -11,8 +13,7 @@ from quorate.netsim.world.world import World
 class GuaranteeChecker:
     def __init__(self, world: World) -> None:
         self._world = world
-        self._watch = InvariantMonitor(world, application_checkers(world))
-        world.watchers.append(self._watch.step)
+        self._watch = InvariantMonitor(world, ClientRecord(), APPLICATION_CHECKERS)
 
     def all_peers_ready(self) -> bool:
         """Return whether every peer is running and has a valid session lease."""

@@ -1,60 +1,96 @@
-"""The base class of all checkers."""
+"""The base classes of checkers. Each selects what its subclasses are called with."""
 
 from collections.abc import Sequence
-from enum import Enum
-from typing import Generic, TypeVar
+from typing import TypeVar
 
+from quorate.consensus.protocol.events import Event, TaskEvent
+from quorate.consensus.protocol.messages import Message
+from quorate.consensus.raft import Raft
+from quorate.netsim.checkers.core.client_record import ClientRecord
+from quorate.netsim.checkers.core.commits import CommitTracker, ProgressTracker
+from quorate.netsim.checkers.core.durable_log import DurableLog
+from quorate.netsim.checkers.core.event_log import MergedEventLog
+from quorate.netsim.checkers.core.invariant import CheckTrigger, Invariant
+from quorate.netsim.checkers.core.ledger import LedgerEntry
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.host import SimHost
+from quorate.netsim.world.world import World
 
 T = TypeVar("T")
 
 
-class CheckTrigger(Enum):
-    """Selects when a checker runs.
+class Checker(Invariant):
+    """Verifies an invariant from the observations that all checkers share.
 
-    A step is one iteration of a peer's event loop. Running each checker only after the steps that are relevant to it
-    keeps simulations fast.
+    Subclasses override `step` and set `trigger`, or override `outstanding` or `end`.
     """
 
-    STEP = "every step"
-    PERIODIC = "several times per virtual second"
-    ROLE_CHANGE = "role or term of the peer changed"
-    STATE_CHANGE = "role, term, commit index or state of the peer changed"
-    EVENTS = "a peer emitted new events"
-    COORDINATION_EVENTS = "a peer emitted new session, lock or barrier events"
-    END = "only at the end of the run"
+    world: World
+    record: ClientRecord
+    progress: ProgressTracker
+    event_log: MergedEventLog
+    logs: dict[str, DurableLog]
+    commits: CommitTracker
+    _read_counts: dict[int, int] = {}
+
+    def unread(self, items: Sequence[T]) -> Sequence[T]:
+        """Return the items of an append-only list that this checker has not read yet."""
+        start, self._read_counts[id(items)] = self._read_counts.get(id(items), 0), len(items)
+        return items[start:]
 
 
-class Checker:
-    """Verifies an invariant from the observable behavior of peers. Subclasses override `step`, `end` or both."""
+class EntryChecker(Checker):
+    """Examines log entries in order. `index` is the log index of the current one."""
 
-    name: str
-    """The name used in reports and in `Violation.check`."""
-    trigger = CheckTrigger.END
+    index: int = 0
 
-    def step(self, host: SimHost) -> None:
-        """Check the cluster after the peer on `host` has run one iteration of its event loop.
-
-        Raises `Violation` on failure.
-        """
-
-    def end(self) -> None:
-        """Run the final check, after all faults have ended and the cluster is idle. Raises `Violation` on failure."""
-
-    def violation(self, text: str) -> Violation:
-        """Return the error that reports a violation of this invariant."""
-        return Violation(self.name, text)
+    def bad_entry(self, text: str) -> Violation:
+        """Return a violation that the current entry causes. `text` says what it does, such as "starts task t"."""
+        return self.violation(f"log entry {self.index} {text}")
 
 
-class Cursor(Generic[T]):
-    """A position in a list that only grows."""
+class EventChecker(EntryChecker):
+    """Examines each event when the first peer emits it."""
 
-    def __init__(self, items: Sequence[T]) -> None:
-        self._items = items
-        self._position = 0
+    trigger = CheckTrigger.EVENTS
 
-    def take(self) -> Sequence[T]:
-        """Return the items that were appended since the last call."""
-        start, self._position = self._position, len(self._items)
-        return self._items[start:]
+    def step(self, _host: SimHost) -> None:
+        for index, _, event in self.event_log.new:
+            self.index = index
+            self.on_event(event)
+
+    def on_event(self, event: Event) -> None:
+        raise NotImplementedError
+
+
+class TaskEventChecker(EntryChecker):
+    """Examines each task event when the first peer emits it."""
+
+    trigger = CheckTrigger.EVENTS
+
+    def step(self, _host: SimHost) -> None:
+        for index, event in self.event_log.tasks:
+            self.index = index
+            self.on_task_event(event)
+
+    def on_task_event(self, event: TaskEvent) -> None:
+        raise NotImplementedError
+
+
+class LedgerChecker(EntryChecker):
+    """Examines each applied log entry with its commands and events. Subclasses override one of the two methods."""
+
+    def read(self, entry: LedgerEntry) -> None:
+        for event in entry.tasks:
+            self.on_task_event(entry, event)
+
+    def on_task_event(self, entry: LedgerEntry, event: TaskEvent) -> None:
+        raise NotImplementedError
+
+
+class MessageChecker(Checker):
+    """Examines each message between peers when it is sent."""
+
+    def on_message(self, raft: Raft, target: str, message: Message) -> None:
+        """Check a message that the Raft node `raft` sends to the peer `target`."""
+        raise NotImplementedError

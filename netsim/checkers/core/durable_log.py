@@ -26,7 +26,6 @@ from quorate.consensus.storage.wal_format import (
     record_bytes,
 )
 from quorate.netsim.world.host import SimHost
-from quorate.netsim.world.world import World
 
 FIRST_INDEX = 1
 """Index of the implicit first entry of every log, which is never written to disk."""
@@ -38,16 +37,13 @@ _LENGTH_KIND = struct.Struct("<I4xBB")
 
 EntryDigest = tuple[int, int]
 """The Raft term of a log entry and a hash of its bytes."""
-AppendListener = Callable[["DurableLog", int, int, int], None]
-"""Called with (log, index, term, fingerprint) for every flushed entry."""
 
 
 class DurableLog:
     """The Raft log entries and snapshots that one simulated host has flushed to its disk."""
 
-    def __init__(self, host: SimHost, listeners: list[AppendListener], commands: dict[tuple[int, int], bytes]) -> None:
+    def __init__(self, host: SimHost) -> None:
         self.host = host
-        self._commands = commands
         self.entries: dict[int, EntryDigest] = {}
         self.last = FIRST_INDEX
         self.base: tuple[int, int] = (FIRST_INDEX, 0)
@@ -65,7 +61,8 @@ class DurableLog:
         """The log entries that this host lost when its disk was wiped, with one dictionary per wipe."""
         self.changed_from = UNCHANGED
         """The lowest index truncated or overwritten since `CommitTracker` last reset this value."""
-        self._listeners = listeners
+        self.listeners: list[Callable[[DurableLog, int, int, bytes], None]] = []
+        """Called with (log, index, term, command) for every flushed entry, before it is recorded."""
         self._segment_bases: dict[int, int] = {}
         host.disk.flush_listeners.append(self.on_flush)
         host.disk.wipe_listeners.append(self.on_wipe)
@@ -110,17 +107,11 @@ class DurableLog:
 
     def on_flush(self, ops: Sequence[DiskOp]) -> None:
         for op in ops:
-            kind = type(op)
-            if kind is Write:
-                assert isinstance(op, Write)
-                number = segment_number(op.name)
-                if number is not None:
-                    self._on_write(number, op)
-            elif kind is Rename:
-                assert isinstance(op, Rename)
+            if isinstance(op, Write) and (number := segment_number(op.name)) is not None:
+                self._on_write(number, op)
+            elif isinstance(op, Rename):
                 self._on_rename(op.new)
-            elif kind is Remove:
-                assert isinstance(op, Remove)
+            elif isinstance(op, Remove):
                 self._on_remove(op.name)
 
     def _on_write(self, segment: int, write: Write) -> None:
@@ -130,16 +121,22 @@ class DurableLog:
             if isinstance(header, SegmentHeader):
                 self._on_header(segment, header)
             offset = SECTOR
-        last_header_offset = len(data) - HEADER_BYTES
-        while offset <= last_header_offset:
+        while offset + HEADER_BYTES <= len(data):
             length, kind, mask = _LENGTH_KIND.unpack_from(data, offset)
             payload_at = offset + HEADER_BYTES
             payload = data[payload_at : payload_at + length] if not mask else _unmask(write, segment, offset)
             if kind == ENTRY:
                 index, term = INDEX_TERM.unpack_from(payload)
                 self._append(index, term, payload[INDEX_TERM.size :])
-            elif kind in (TRUNCATE, RESET):
-                self._truncate_or_reset(kind, *INDEX_TERM.unpack_from(payload))
+            elif kind == TRUNCATE:
+                index, term = INDEX_TERM.unpack_from(payload)
+                self._truncate(index)
+                if index <= self.base[0]:
+                    self.base = (index - 1, term)
+            elif kind == RESET:
+                self._truncate(0)
+                self.base = INDEX_TERM.unpack_from(payload)
+                self.last = self.base[0]
             elif kind == VOTE:
                 self.vote = max(self.vote, (INDEX.unpack_from(payload)[0], payload[INDEX.size :].decode()))
             offset += record_bytes(length)
@@ -147,25 +144,14 @@ class DurableLog:
     def _append(self, index: int, term: int, command: bytes) -> None:
         if index <= self.last:
             self._truncate(index)
-        fingerprint = hash(command)
-        self._commands.setdefault((index, term), command)
-        for listener in self._listeners:
-            listener(self, index, term, fingerprint)
-        self.entries[index] = (term, fingerprint)
+        for listener in self.listeners:
+            listener(self, index, term, command)
+        self.entries[index] = (term, hash(command))
         self.last = index
-
-    def _truncate_or_reset(self, kind: int, index: int, term: int) -> None:
-        if kind == TRUNCATE:
-            self._truncate(index)
-            if index <= self.base[0]:
-                self.base = (index - 1, term)
-        else:
-            self._truncate(0)
-            self.base, self.last = (index, term), index
 
     def _truncate(self, index: int) -> None:
         self.changed_from = min(self.changed_from, index)
-        for dropped in [i for i in self.entries if i >= index] if index == 0 else range(index, self.last + 1):
+        for dropped in list(self.entries) if index == 0 else range(index, self.last + 1):
             self.entries.pop(dropped, None)
         self.last = min(self.last, index - 1)
 
@@ -227,18 +213,3 @@ def _unmask(write: Write, segment: int, offset: int) -> bytes:
     """Return the payload of a WAL record, undoing the XOR mask that the WAL applies to avoid all-zero sectors."""
     found = read_record(bytes(write.offset) + write.data, segment, write.offset + offset)
     return found.payload if isinstance(found, WalRecord) else bytes(INDEX_TERM.size)
-
-
-class DurableLogs:
-    """The flushed Raft logs of all hosts.
-
-    Each callback in `append_listeners` is called with every newly flushed entry, before the entry is recorded.
-    """
-
-    def __init__(self, world: World) -> None:
-        self.append_listeners: list[AppendListener] = []
-        self.commands: dict[tuple[int, int], bytes] = {}
-        """The payload of each flushed entry, by index and term. `Ledger` removes the entries that it has read."""
-        self.by_host = {
-            host.id: DurableLog(host, self.append_listeners, self.commands) for host in world.hosts.values()
-        }

@@ -5,8 +5,9 @@ An event is added when the first peer emits it. Peers emit no events for entries
 Invariant: all peers emit the same events for the same log entry.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from itertools import groupby
+from operator import attrgetter
 
 from quorate.consensus.protocol.events import (
     BarrierEvent,
@@ -21,8 +22,8 @@ from quorate.consensus.protocol.events import (
     ValueEvent,
 )
 from quorate.consensus.replica.reactor import IndexedEvent
-from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
 from quorate.netsim.checkers.core.client_record import EventSummary
+from quorate.netsim.checkers.core.invariant import CheckTrigger, Invariant
 from quorate.netsim.world.host import SimHost
 from quorate.scheduling.model.task import TaskId
 
@@ -51,35 +52,31 @@ def summarize_event(event: Event) -> EventSummary:
     return event.kind, event.name, 0, event.breaker
 
 
-def _index(indexed: IndexedEvent) -> int:
-    return indexed.at
-
-
-class MergedEventLog(Checker):
+class MergedEventLog(Invariant):
     name = "equal_events"
     trigger = CheckTrigger.STATE_CHANGE
 
-    def __init__(self) -> None:
-        self.pending: list[tuple[str, Sequence[IndexedEvent]]] = []
-        """Events that peers have emitted since the last check."""
-        self._summaries: dict[int, list[EventSummary]] = {}
-        self.last_index = 0
-        """Index of the last log entry that produced events."""
-        self.new: list[IndexedEvent] = []
-        """The events that were first emitted in the event loop iteration that is being checked, in log order."""
-        self.tasks: list[tuple[int, TaskEvent]] = []
-        """The task events in `new`, each with its log index."""
-        self.has_coordination_events = False
-        """Whether `new` contains events about client sessions, locks or barriers."""
-        self.accepted: dict[TaskId, int] = {}
-        """The log index at which each task was accepted."""
+    pending: list[tuple[str, Sequence[IndexedEvent]]] = []
+    """Events that peers have emitted since the last check."""
+    _summaries: dict[int, list[EventSummary]] = {}
+    last_index: int = 0
+    """Index of the last log entry that produced events."""
+    new: list[IndexedEvent] = []
+    """The events that were first emitted in the event loop iteration that is being checked, in log order."""
+    tasks: list[tuple[int, TaskEvent]] = []
+    """The task events in `new`, each with its log index."""
+    has_coordination_events: bool = False
+    """Whether `new` contains events about client sessions, locks or barriers."""
+    accepted: dict[TaskId, int] = {}
+    """The log index at which each task was accepted."""
 
     def watch(self, host: SimHost) -> None:
         """Subscribe to a process before its first step, in which it may replay its log.
 
-        Subscribing later would deliver buffered events, whose task records lack fields that the checkers read.
+        Subscribing later would deliver buffered events, whose task records lack fields that the checkers read. The
+        events are checked after the step, because a `Violation` must not be raised inside the peer's own code.
         """
-        host.live_peer.subscribe((0, 0), self._sink_of(host.id))
+        host.live_peer.subscribe((0, 0), lambda events: self.pending.append((host.id, events)))
 
     def step(self, _host: SimHost) -> None:
         if self.new:
@@ -87,22 +84,12 @@ class MergedEventLog(Checker):
         if self.pending:
             pending, self.pending = self.pending, []
             for peer, events in pending:
-                if events and events[0].at == events[-1].at:  # Fast path: all events belong to one entry.
-                    self._merge(peer, events)
-                    continue
-                for _, entry in groupby(events, key=_index):
+                for _, entry in groupby(events, key=attrgetter("at")):
                     self._merge(peer, list(entry))
 
     def events_at(self, index: int) -> Sequence[EventSummary] | None:
         """Return the event summaries of a log entry, or None if they are not retained."""
         return self._summaries.get(index)
-
-    def _sink_of(self, peer: str) -> Callable[[Sequence[IndexedEvent]], None]:
-        """Return a callback that buffers a peer's events for checking later.
-
-        Checking them immediately would raise a `Violation` inside the peer's own code.
-        """
-        return lambda events: self.pending.append((peer, events))
 
     def _merge(self, peer: str, events: Sequence[IndexedEvent]) -> None:
         index = events[0].at

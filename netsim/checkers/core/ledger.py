@@ -13,8 +13,8 @@ One log entry can hold several commands. Checkers cannot see the state between t
 the changes within one entry.
 """
 
-from abc import ABC, abstractmethod
 from collections.abc import Callable
+from contextlib import suppress
 from typing import NamedTuple
 
 import msgspec
@@ -52,10 +52,10 @@ from quorate.consensus.protocol.commands import (
 )
 from quorate.consensus.protocol.commands.entry import NO_ADJUSTMENTS, ClockAdjustments, Expiry
 from quorate.consensus.protocol.events import Event, TaskEvent
-from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
 from quorate.netsim.checkers.core.commits import CommitTracker, ProgressTracker
-from quorate.netsim.checkers.core.durable_log import FIRST_INDEX, DurableLogs
+from quorate.netsim.checkers.core.durable_log import FIRST_INDEX, DurableLog
 from quorate.netsim.checkers.core.event_log import MergedEventLog
+from quorate.netsim.checkers.core.invariant import CheckTrigger, Invariant
 from quorate.netsim.world.host import SimHost
 
 DECODED_COMMANDS = (
@@ -129,17 +129,6 @@ class LedgerEntry(NamedTuple):
     """The task events among `events`."""
 
 
-class LedgerChecker(Checker, ABC):
-    """Base class for checkers that examine each applied log entry, with its commands and events, in log order."""
-
-    def __init__(self, ledger: "Ledger") -> None:
-        ledger.readers.append(self.read)
-
-    @abstractmethod
-    def read(self, entry: LedgerEntry) -> None:
-        """Check one log entry. Raises `Violation` on failure."""
-
-
 class _ProposerState(msgspec.Struct, eq=False):
     incarnation: int
     floor: int = 0
@@ -150,29 +139,35 @@ _read_entry = msgspec.msgpack.Decoder(_RawEntry).decode
 _read_command = msgspec.msgpack.Decoder(Command).decode
 
 
-class Ledger(Checker):
+class Ledger(Invariant):
     name = "monotonic_time"
     trigger = CheckTrigger.STATE_CHANGE
 
-    def __init__(
-        self, progress: ProgressTracker, event_log: MergedEventLog, logs: DurableLogs, commits: CommitTracker
-    ) -> None:
-        self._progress = progress
-        self._event_log = event_log
-        self._flushed = logs.commands
-        self._commits = commits
-        self._proposers: dict[str, _ProposerState] = {}
-        self._events: dict[int, list[Event]] = {}
-        self._published_index = FIRST_INDEX
-        self._elapsed = self._stamp = self._renewed = self._set_back_at = 0
-        self._adjustments = NO_ADJUSTMENTS
-        self.readers: list[Callable[[LedgerEntry], None]] = []
-        """Called for every log entry that has events or a command listed in `DECODED_COMMANDS`."""
+    progress: ProgressTracker
+    event_log: MergedEventLog
+    commits: CommitTracker
+    on_entry: Callable[[LedgerEntry], None]
+    """Called for every log entry that has events or a command listed in `DECODED_COMMANDS`."""
+    _flushed: dict[tuple[int, int], bytes] = {}
+    """The payload of each flushed entry that has not been read yet, by index and term."""
+    _proposers: dict[str, _ProposerState] = {}
+    _events: dict[int, list[Event]] = {}
+    _published_index: int = FIRST_INDEX
+    _last: _RawEntry = _RawEntry(0, 0, False, [])
+    _renewed: int = 0
+    _set_back_at: int = 0
+
+    def __post_init__(self) -> None:
+        for log in self.commits.logs.values():
+            log.listeners.append(self._on_flush)
+
+    def _on_flush(self, _log: DurableLog, index: int, term: int, command: bytes) -> None:
+        self._flushed.setdefault((index, term), command)
 
     def step(self, _host: SimHost) -> None:
-        for at, _, event in self._event_log.new:
+        for at, _, event in self.event_log.new:
             self._events.setdefault(at, []).append(event)
-        applied = self._progress.current.applied
+        applied = self.progress.current.applied
         if applied <= self._published_index:
             return
         for index in range(self._published_index + 1, applied + 1):
@@ -183,52 +178,37 @@ class Ledger(Checker):
                 del self._flushed[stale_key]
 
     def _publish(self, index: int) -> None:
-        committed = self._commits.committed.get(index)
+        committed = self.commits.committed.get(index)
         raw = self._flushed.pop((index, committed.term), b"") if committed is not None else b""
         commands: list[Command] = []
         silent: list[str] = []
         if raw[:1] == REGULAR:
-            try:
+            with suppress(msgspec.MsgspecError, ValueError):  # A malformed entry has no effect.
                 entry = _read_entry(memoryview(raw)[1:])
-                commands = [
-                    _read_command(op.command) for op in entry.ops if self._takes_effect(op) and _tag(op) in _TAGS
-                ]
-            except (msgspec.MsgspecError, ValueError):
-                entry = None  # A malformed entry has no effect.
-            if entry is not None:
+                ops = [op for op in entry.ops if self._takes_effect(op)]
+                commands = [_read_command(op.command) for op in ops if _tag(op) in _TAGS]
                 self._advance_time(index, entry)
                 silent = [silence.session.id for silence in entry.expiry.silent] if entry.expiry else []
         events = self._events.pop(index, [])
-        if commands or events or silent:
-            tasks = [event for event in events if isinstance(event, TaskEvent)]
-            scheduling_ms = max(0, (self._stamp >> 16) - self._adjustments.setback_ms)
-            age = self._elapsed + self._adjustments.downtime_ms
-            applied = LedgerEntry(
-                index,
-                self._elapsed,
-                self._renewed,
-                silent,
-                scheduling_ms,
-                age,
-                self._set_back_at,
-                commands,
-                events,
-                tasks,
-            )
-            for read in self.readers:
-                read(applied)
+        if not (commands or events or silent):
+            return
+        tasks = [event for event in events if isinstance(event, TaskEvent)]
+        elapsed, adjustments = self._last.elapsed, self._last.adjustments
+        now_ms = max(0, (self._last.stamp >> 16) - adjustments.setback_ms)
+        age = elapsed + adjustments.downtime_ms
+        renewed, set_back_at = self._renewed, self._set_back_at
+        self.on_entry(LedgerEntry(index, elapsed, renewed, silent, now_ms, age, set_back_at, commands, events, tasks))
 
     def _advance_time(self, index: int, entry: _RawEntry) -> None:
-        setback_ms, new_setback_ms = self._adjustments.setback_ms, entry.adjustments.setback_ms
-        is_settled = setback_ms and not new_setback_ms and entry.stamp < self._stamp
-        if setback_ms != new_setback_ms and not is_settled:
+        last, self._last = self._last, entry
+        is_settled = last.adjustments.setback_ms and not entry.adjustments.setback_ms and entry.stamp < last.stamp
+        if last.adjustments.setback_ms != entry.adjustments.setback_ms and not is_settled:
             self._set_back_at = index
-        if entry.elapsed < self._elapsed or (entry.stamp < self._stamp and not is_settled):
-            before, after = (self._elapsed, self._stamp), (entry.elapsed, entry.stamp)
+        if entry.elapsed < last.elapsed or (entry.stamp < last.stamp and not is_settled):
+            before, after = (last.elapsed, last.stamp), (entry.elapsed, entry.stamp)
             raise self.violation(
                 f"log entry {index} moves the cluster's (monotonic time, timestamp) backwards, from {before} to {after}"
             )
-        self._elapsed, self._stamp, self._adjustments = entry.elapsed, entry.stamp, entry.adjustments
         if entry.first_of_term:
             self._renewed = entry.elapsed
 

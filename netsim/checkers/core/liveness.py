@@ -35,30 +35,14 @@ def detect_busy_loop(world: World) -> None:
     world.watchers.append(count)
 
 
-class LivenessChecker(Checker):
-    """Base class for conditions that must eventually hold after all faults have ended."""
-
-    def __init__(self, world: World) -> None:
-        self._world = world
-
-    def outstanding(self) -> str:
-        """Describe the condition that this checker is still waiting for, or return an empty string if it holds."""
-        return ""
-
-    def end(self) -> None:
-        outstanding = self.outstanding()
-        if outstanding:
-            raise self.violation(outstanding)
-
-
-class ReplicasConverge(LivenessChecker):
+class ReplicasConverge(Checker):
     name = "replicas_converge"
 
     def outstanding(self) -> str:
-        peers = [host.peer for host in self._world.live() if host.peer is not None]
-        if len(peers) != len(self._world.ids):
-            down = sorted(set(self._world.ids) - {peer.id for peer in peers})
-            return f"not all {len(self._world.ids)} peers are running; down: {', '.join(down)}"
+        peers = [host.live_peer for host in self.world.live()]
+        if len(peers) != len(self.world.ids):
+            down = sorted(set(self.world.ids) - {peer.id for peer in peers})
+            return f"not all {len(self.world.ids)} peers are running; down: {', '.join(down)}"
         if len({(peer.machine.index, peer.machine.state_hash) for peer in peers}) != 1:
             positions = [
                 f"{peer.id}: {peer.raft.role}, term {peer.raft.term}, applied index {peer.machine.index}"
@@ -72,8 +56,8 @@ class ReplicasConverge(LivenessChecker):
 
         A small lag is allowed, because timers and schedules can append entries at any moment.
         """
-        peers = [host.peer for host in self._world.live() if host.peer is not None]
-        if len(peers) != len(self._world.ids):
+        peers = [host.live_peer for host in self.world.live()]
+        if len(peers) != len(self.world.ids):
             super().end()
         behind = min(peers, key=lambda peer: peer.machine.index).machine
         ahead = max(peers, key=lambda peer: peer.machine.index)
@@ -86,23 +70,23 @@ class ReplicasConverge(LivenessChecker):
             super().end()
 
 
-class TasksFinish(LivenessChecker):
+class TasksFinish(Checker):
     name = "tasks_finish"
 
     def outstanding(self) -> str:
-        for host in self._world.live():
+        for host in self.world.live():
             for task in host.live_peer.machine.tasks.values():
                 if task.state not in TERMINAL_STATES:
                     return f"task {task.id} has not ended on peer {host.id}: {task.state} {task.reason}".rstrip()
         return ""
 
 
-class HistoriesEqual(LivenessChecker):
+class HistoriesEqual(Checker):
     name = "histories_equal"
 
     def outstanding(self) -> str:
-        for host in self._world.live():
-            if host.peer is not None and not host.peer.replica.history_complete:
+        for host in self.world.live():
+            if not host.live_peer.replica.history_complete:
                 return f"peer {host.id} has gaps in its history of finished tasks"
         return ""
 
@@ -113,7 +97,7 @@ class HistoriesEqual(LivenessChecker):
         """
         super().end()
         first_rows: dict[int, Task] = {}
-        for host in self._world.live():
+        for host in self.world.live():
             keys: dict[tuple[str, str], Task] = {}
             last_seq = host.live_peer.machine.end_seq
             rows = {row.end_seq: row for row in host.history.rows_between(0, last_seq, 1 << 40)}

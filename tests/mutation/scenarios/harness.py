@@ -14,8 +14,10 @@ from quorate.consensus.protocol.config import LeaderConfig
 from quorate.consensus.protocol.levels import OLDEST
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.replica.settings import PeerSettings
-from quorate.netsim.checkers import SETTLE_WITHIN_S, Checker, ClientRecord, InvariantMonitor, all_checkers
-from quorate.netsim.checkers.core.liveness import TasksFinish, detect_busy_loop
+from quorate.netsim.checkers import ALL_CHECKERS
+from quorate.netsim.checkers.core.client_record import ClientRecord
+from quorate.netsim.checkers.core.liveness import SETTLE_WITHIN_S, TasksFinish, detect_busy_loop
+from quorate.netsim.checkers.core.monitor import InvariantMonitor
 from quorate.netsim.checkers.workflows import DescendantsEnd, WorkflowsContinue
 from quorate.netsim.runner.play import play
 from quorate.netsim.scenario.scenario import Scenario
@@ -90,8 +92,8 @@ class ScenarioCluster:
         )
 
     def _install_checkers(self) -> None:
-        self._checkers = InvariantMonitor(self.world, checkers_for_partial_run(self.world, self.record))
-        self.world.watchers.append(self._checkers.step)
+        checkers = [each for each in ALL_CHECKERS if each not in (TasksFinish, WorkflowsContinue, DescendantsEnd)]
+        self._checkers = InvariantMonitor(self.world, self.record, checkers)
 
     # --- queries
 
@@ -253,12 +255,3 @@ class ScenarioCluster:
 def play_or_raise(scenario: Scenario) -> None:
     if (violation := play(scenario).violation) is not None:
         raise violation
-
-
-def checkers_for_partial_run(world: World, record: ClientRecord) -> list[Checker]:
-    """Create the checkers for a simulation that may stop while tasks are still unfinished.
-
-    This returns every checker except those that require tasks to finish.
-    """
-    skipped = TasksFinish | WorkflowsContinue | DescendantsEnd
-    return [checker for checker in all_checkers(world, record) if not isinstance(checker, skipped)]

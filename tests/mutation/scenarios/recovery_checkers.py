@@ -9,7 +9,7 @@ from itertools import pairwise
 
 from quorate.consensus.protocol.lineage import ClusterRecovery
 from quorate.consensus.protocol.ports import PeerId
-from quorate.netsim.checkers.core.checker import Checker, CheckTrigger
+from quorate.netsim.checkers.core.invariant import CheckTrigger, Invariant
 from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.world import World
 
@@ -18,25 +18,24 @@ ORIGINAL = ClusterRecovery(0, "", "")
 """Stands for the creation of the original cluster, which precedes all recoveries."""
 
 
-class FencesAcrossRecoveries(Checker):
+class FencesAcrossRecoveries(Invariant):
     name = "fences_across_recoveries"
     trigger = CheckTrigger.PERIODIC
 
-    def __init__(self, world: World) -> None:
-        self._world = world
-        self._checked = 0
-        self._ranges: dict[ClusterRecovery, tuple[int, int]] = {}
-        """The lowest and highest token of each cluster's attempts."""
-        self._clusters: dict[PeerId, ClusterRecovery] = {}
+    world: World
+    _checked: int = 0
+    _ranges: dict[ClusterRecovery, tuple[int, int]] = {}
+    """The lowest and highest token of each cluster's attempts."""
+    _clusters: dict[PeerId, ClusterRecovery] = {}
 
     def step(self, host: SimHost) -> None:
         if host.peer is not None:
             self._clusters[host.id] = max(host.peer.raft.lineage.recoveries, default=ORIGINAL)
-        for started in self._world.started_attempts[self._checked :]:
-            self._record(self._clusters.get(started.peer, ORIGINAL), started.attempt.fence)
-        self._checked = len(self._world.started_attempts)
+        for started in self.world.started_attempts[self._checked :]:
+            self._add(self._clusters.get(started.peer, ORIGINAL), started.attempt.fence)
+        self._checked = len(self.world.started_attempts)
 
-    def _record(self, cluster: ClusterRecovery, fence: int) -> None:
+    def _add(self, cluster: ClusterRecovery, fence: int) -> None:
         if fence >= 2**53:
             raise self.violation(f"fencing token {fence} is too large for a JSON client")
         lowest, highest = self._ranges.get(cluster, (fence, fence))
@@ -49,13 +48,12 @@ class FencesAcrossRecoveries(Checker):
                 )
 
 
-class SupersededPeersIdle(Checker):
+class SupersededPeersIdle(Invariant):
     name = "superseded_peers_idle"
     trigger = CheckTrigger.PERIODIC
 
-    def __init__(self) -> None:
-        self._positions: dict[tuple[PeerId, int], tuple[int, int]] = {}
-        """The term and last log index with which each superseded process was first seen."""
+    _positions: dict[tuple[PeerId, int], tuple[int, int]] = {}
+    """The term and last log index with which each superseded process was first seen."""
 
     def step(self, host: SimHost) -> None:
         peer = host.peer

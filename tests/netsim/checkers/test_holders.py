@@ -4,8 +4,8 @@ import pytest
 
 from quorate.consensus.protocol.events import LockEvent
 from quorate.consensus.replica.reactor import IndexedEvent
-from quorate.netsim.checkers.core.client_record import CoordinationRecord, ObservedAcquisition
-from quorate.netsim.checkers.core.event_log import MergedEventLog
+from quorate.netsim.checkers.core.client_record import ClientRecord, ObservedAcquisition
+from quorate.netsim.checkers.core.monitor import InvariantMonitor
 from quorate.netsim.checkers.locks import MutualExclusion
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.world import World
@@ -21,14 +21,16 @@ def check_grants(*granted: str) -> None:
     The sessions are named `s1` and `s2`. Whatever the order, the client of `s2` is set up to believe that its first
     acquisition is still valid after the step.
     """
-    event_log, record = MergedEventLog(), CoordinationRecord()
+    world, record = World(1), ClientRecord()
+    checker = InvariantMonitor(world, record, [MutualExclusion]).checkers[3]
+    assert isinstance(checker, MutualExclusion)
     for session in ("s1", "s2"):
         acquisition = ObservedAcquisition("ring", "default", ("round",), 0, 1, 0, session)
         acquisition.assumes_held = lambda session=session: session == "s2"  # type: ignore[misc]  # lambda default
         acquisition.fences = [granted.index(session) + 1]
-        record.acquisitions[session] = acquisition
-    event_log.new = [IndexedEvent(60 + n, 0, grant(session, n)) for n, session in enumerate(granted, 1)]
-    MutualExclusion(event_log, record).step(World(1).hosts["a"])
+        record.coordination.acquisitions[session] = acquisition
+    checker.event_log.new = [IndexedEvent(60 + n, 0, grant(session, n)) for n, session in enumerate(granted, 1)]
+    checker.step(world.hosts["a"])
 
 
 def test_checker_accepts_lock_passing_between_two_clients_within_one_step() -> None:

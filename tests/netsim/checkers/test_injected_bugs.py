@@ -12,9 +12,10 @@ import pytest
 from msgspec.structs import replace
 
 from quorate.consensus.protocol.commands import Done
-from quorate.netsim.checkers import ClientRecord, all_checkers, raft_checkers
-from quorate.netsim.checkers.core.checker import CheckTrigger
-from quorate.netsim.checkers.core.event_log import MergedEventLog
+from quorate.netsim.checkers import ALL_CHECKERS, RAFT_CHECKERS
+from quorate.netsim.checkers.core.client_record import ClientRecord
+from quorate.netsim.checkers.core.invariant import CheckTrigger
+from quorate.netsim.checkers.core.monitor import InvariantMonitor
 from quorate.netsim.checkers.requests import ReadsSeeAcknowledged
 from quorate.netsim.runner.play import play, record_run
 from quorate.netsim.runner.profiles import HETEROGENEOUS_PEERS, PROFILES
@@ -478,16 +479,8 @@ RAFT_ONLY = {
     "sessions_settle": leases.never_expire_a_session,
 }
 """Maps the checkers that only the `raft` profile uses to injected bugs."""
-EVERY_CHECKER = {
-    checker.name for create in (all_checkers, raft_checkers) for checker in create(World(1), ClientRecord())
-}
-
-
-COORDINATION_CHECKERS = {
-    checker.name
-    for checker in all_checkers(World(1), ClientRecord())
-    if checker.trigger is CheckTrigger.COORDINATION_EVENTS
-}
+EVERY_CHECKER = InvariantMonitor(World(1), ClientRecord(), (*ALL_CHECKERS, *RAFT_CHECKERS)).check_counts().keys()
+COORDINATION_CHECKERS = {each.name for each in ALL_CHECKERS if each.trigger is CheckTrigger.COORDINATION_EVENTS}
 
 
 @pytest.fixture(autouse=True)
@@ -565,10 +558,12 @@ def test_safety_violation_is_reported_without_waiting_for_end_of_simulation(monk
 
 def test_checker_detects_stale_read_served_by_lagging_replica() -> None:
     """The replica obtains a correct Raft read index, but answers before it has applied the log up to that index."""
-    event_log, record = MergedEventLog(), ClientRecord()
-    event_log.accepted[TaskId("T")] = 7
+    record = ClientRecord()
+    checker = InvariantMonitor(World(1), record, [ReadsSeeAcknowledged]).checkers[3]
+    assert isinstance(checker, ReadsSeeAcknowledged)
+    checker.event_log.accepted[TaskId("T")] = 7
     record.add_response(record.add_request("a", 1, "submit", "k", 1.0), Done(["T"]), 7)
     read = record.begin_read("b")
     record.end_read(read, 9, 6)
     with pytest.raises(Violation, match="served at applied index 6, but log entry 7 was already acknowledged"):
-        ReadsSeeAcknowledged(event_log, record).end()
+        checker.end()

@@ -9,12 +9,10 @@ from typing import Any
 import pytest
 
 import quorate
-from quorate.netsim.checkers import Checker, application_checkers
-from quorate.netsim.checkers.core.ledger import Ledger
+from quorate.netsim.checkers import APPLICATION_CHECKERS
 from quorate.netsim.checkers.placement import RolloutsEnforced
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.workers import HANDLER
-from quorate.netsim.world.world import World
 from quorate.testing import Cluster
 from tests.mutation.mutants import scheduler
 
@@ -129,12 +127,7 @@ def test_task_that_starts_while_paused_is_a_violation(monkeypatch: pytest.Monkey
 
 
 def test_rollout_checker_accepts_deleted_and_unrelated_rollouts(monkeypatch: pytest.MonkeyPatch) -> None:
-    def with_rollout_checker(world: World) -> list[Checker]:
-        checkers = application_checkers(world)
-        ledger = next(checker for checker in checkers if isinstance(checker, Ledger))
-        return [*checkers, RolloutsEnforced(world, ledger)]
-
-    monkeypatch.setattr("quorate.testing.guarantees.application_checkers", with_rollout_checker)
+    monkeypatch.setattr("quorate.testing.guarantees.APPLICATION_CHECKERS", (*APPLICATION_CHECKERS, RolloutsEnforced))
     with Cluster() as cluster:
         cluster.register(quorate.task(HANDLER)(lambda: 1 / 0))
         cluster.rollouts.start(HANDLER, kind="flag", percent=100)
