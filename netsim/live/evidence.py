@@ -10,6 +10,8 @@ from typing import Any
 import msgspec
 from msgspec import structs
 
+from quorate.netsim.linearizability.history import EventType, HistoryEvent
+
 DONE, REFUSED, UNKNOWN = "done", "refused", "unknown"
 SUBMIT, GET, CANCEL = "submit", "get", "cancel"
 SIGNAL, REQUEST_CANCEL = "signal", "request_cancel"
@@ -160,34 +162,28 @@ def _parse_effects_file(path: Path) -> Iterator[HandlerRun | HandlerExit]:
             raise MalformedEffectsError(f"{path.name}, line {number}: {error}") from None
 
 
-def history_lines(evidence: Evidence) -> Iterator[dict[str, Any]]:
-    """Yield the requests as events for `quorate netsim check --model submissions`.
-
-    The history ends with a read of every task on every peer.
-    """
-    lines: list[tuple[int, int, dict[str, Any]]] = []
+def history_events(evidence: Evidence) -> list[HistoryEvent]:
+    """Return the requests as a history for the `submissions` model. It ends with a read of every task on every peer."""
+    events = []
     for request in evidence.requests:
         if request.action == SIGNAL:
             continue
-        action = CANCEL if request.action == REQUEST_CANCEL else request.action
-        base = {"process": request.process, "f": action, "key": request.key}
-        lines.append((request.invoked_ns, 0, {**base, "type": "invoke", "value": None, "time": request.invoked_ns}))
-        completion = {"type": _KINDS[request.outcome], "value": _value(request), "time": request.ended_ns}
+        action, kind = CANCEL if request.action == REQUEST_CANCEL else request.action, _KINDS[request.outcome]
         if request.action == GET and request.status == 404:
-            completion["type"] = "ok"
+            kind = "ok"
         elif request.action == REQUEST_CANCEL and request.outcome == DONE:
-            completion["type"] = "info"
-        lines.append((request.ended_ns, 1, {**base, **completion}))
-    yield from (line for _, _, line in sorted(lines, key=lambda item: item[:2]))
-    last_ns = max((at_ns for at_ns, _, _ in lines), default=0)
+            kind = "info"
+        events.append(HistoryEvent(request.process, "invoke", action, request.key, None, request.invoked_ns))
+        events.append(HistoryEvent(request.process, kind, action, request.key, _value(request), request.ended_ns))
+    events.sort(key=lambda event: (event.time, event.type != "invoke"))
     for peer, tasks in evidence.tasks.items():
         for task in tasks.values():
-            base = {"process": f"end {peer}", "f": GET, "key": task.key, "time": last_ns + 1}
-            yield {**base, "type": "invoke", "value": None}
-            yield {**base, "type": "ok", "value": [task.id, task.state, task.fence]}
+            events.append(HistoryEvent(f"end {peer}", "invoke", GET, task.key))
+            events.append(HistoryEvent(f"end {peer}", "ok", GET, task.key, [task.id, task.state, task.fence]))
+    return events
 
 
-_KINDS = {DONE: "ok", REFUSED: "fail", UNKNOWN: "info"}
+_KINDS: dict[str, EventType] = {DONE: "ok", REFUSED: "fail", UNKNOWN: "info"}
 
 
 def _value(request: RecordedRequest) -> object:
