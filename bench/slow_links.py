@@ -5,8 +5,8 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from quorate.netsim.live.network.links import LoopbackNetwork, both_directions
-from quorate.netsim.live.network.proxy import AddLatency
+from quorate.netsim.live.network.links import LoopbackNetwork
+from quorate.netsim.live.network.proxy import LinkRule
 
 
 @contextmanager
@@ -18,7 +18,7 @@ def slow_network(peers: tuple[str, ...], one_way_s: float) -> Iterator[LoopbackN
     thread.start()
     try:
         asyncio.run_coroutine_threadsafe(network.open(), loop).result()
-        delay = network.links.add_rule(both_directions(peers, peers), AddLatency(one_way_s))
+        delay = network.apply(peers, peers, LinkRule(delay_s=one_way_s))
         asyncio.run_coroutine_threadsafe(delay, loop).result()
         yield network
     finally:

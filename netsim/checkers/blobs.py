@@ -54,7 +54,7 @@ class BlobsDurable(Checker):
         if peer.machine.index > self._applied:
             self._applied = peer.machine.index
             kept = [blobs for task, blobs in self._task_blobs.items() if task not in self.record.purge_requested]
-            self._check_copies(set(peer.machine.blobs.references).union(*kept), peer.raft.committed_config)
+            self._check_copies(set(peer.machine.blobs.references).union(*kept), peer.raft.contacts.committed)
 
     def _check_copies(self, used: set[BlobId], config: RaftConfig) -> None:
         before = self._config or config

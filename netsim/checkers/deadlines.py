@@ -15,6 +15,8 @@ Invariants:
 
 import heapq
 
+from msgspec import field
+
 from quorate.consensus.protocol.events import TaskEvent
 from quorate.netsim.checkers.core.checker import LedgerChecker
 from quorate.netsim.checkers.core.ledger import LedgerEntry
@@ -104,7 +106,7 @@ class ExpiryEnforced(LedgerChecker):
 
     _limits: dict[TaskId, tuple[bool, int]] = {}
     """For each task that can still expire, whether its limit is relative, and when it ends."""
-    _timers: dict[bool, list[tuple[int, TaskId]]] = {True: [], False: []}
+    _timers: dict[bool, list[tuple[int, TaskId]]] = field(default_factory=lambda: {True: [], False: []})
 
     def read(self, entry: LedgerEntry) -> None:
         now = {True: entry.age, False: entry.scheduling_ms}

@@ -43,9 +43,9 @@ class DurableClaims(MessageChecker):
         if not (log.has(index) and disk.holds(index, log.term_at(index))):
             raise self.violation(f"peer {host.id} counts log entry {index} as flushed, but its disk lacks it")
         term, vote = disk.vote
-        if (raft.term, log.vote or "") != disk.vote and (raft.term, bool(log.vote)) <= (term, bool(vote)):
+        if (raft.term, log.wal.vote or "") != disk.vote and (raft.term, bool(log.wal.vote)) <= (term, bool(vote)):
             raise self.violation(f"peer {host.id} has forgotten its term or its vote in term {term}")
-        if raft.leading and raft.contacts:
+        if raft.leading and raft.contacts.peers:
             self._check_vote(host.id, raft.term, host.id)
 
     def on_message(self, raft: Raft, target: str, message: Message) -> None:
@@ -196,7 +196,7 @@ class CommitsRemembered(Checker):
 
     def step(self, host: SimHost) -> None:
         peer, now = host.live_peer, self.world.now
-        if not peer.can_send_hello or host.disk.corrupted:
+        if not peer.raft.can_send_hello or host.disk.corrupted:
             return
         commit, stored, seen = peer.raft.commit_index, self._stored.get(host.id, 0), self._seen.get(host.id)
         if commit < stored:

@@ -38,12 +38,12 @@ class OutboxDelivered(Checker):
 
     def outstanding(self) -> str:
         for host in self.world.live():
-            if host.live_peer.islands.outbox.waiting:
-                return f"{host.live_peer.islands.outbox.waiting} outbox entries are still pending on peer {host.id}"
-            if host.live_peer.islands.island.offline_log.episodes:
+            if host.live_peer.outbox.waiting:
+                return f"{host.live_peer.outbox.waiting} outbox entries are still pending on peer {host.id}"
+            if host.live_peer.island.offline_log.episodes:
                 return (
                     f"peer {host.id} has not uploaded the results that it produced without a quorum (last rejection: "
-                    f"{host.live_peer.islands.uploader.last_rejection or 'none'})"
+                    f"{host.live_peer.uploader.last_rejection or 'none'})"
                 )
         return ""
 
@@ -53,7 +53,7 @@ class OutboxDelivered(Checker):
             if disk != self.world.hosts[peer_id].disk.wipes:
                 continue  # The only disk that held the entry was wiped.
             peer = self.world.running(peer_id)
-            entry = None if peer is None else peer.islands.outbox.entries.get(number)
+            entry = None if peer is None else peer.outbox.entries.get(number)
             if peer is None or entry is None:
                 raise self.violation(
                     f"peer {peer_id} stored the submission with key {key!r} in its outbox (number {number}) and then "
@@ -134,7 +134,7 @@ class PartitionDetected(Checker):
             self._quorum_reachable_at[host.id] = self.world.now
             return
         partitioned_s = min(peer.isolated_s, self.world.now - self._quorum_reachable_at.get(host.id, 0.0))
-        if partitioned_s > NOTIFY_WITHIN_S + TOLERANCE_S and peer.execution.proctor.trusted(peer.now()):
+        if partitioned_s > NOTIFY_WITHIN_S + TOLERANCE_S and peer.proctor.trusted(peer.now()):
             raise self.violation(
                 f"peer {host.id} has been without a quorum for {partitioned_s:.1f} s, but still considers its session "
                 "valid"

@@ -57,8 +57,8 @@ class LeasesHonored(Checker):
         if self._checked_count < len(self.record.lease_grants):
             self._check_grants()
         state = (raft.applied_index, len(self.record.lease_grants))
-        is_idle = raft.first_of_term < host.live_peer.machine.index and raft.applied_index == raft.last_index
-        if raft.leading and is_idle and state != self._timers_checked:
+        is_established = raft.leading and raft.first_of_term < host.live_peer.machine.index
+        if is_established and raft.applied_index == raft.last_index and state != self._timers_checked:
             self._timers_checked = state
             self._check_timers(host, host.live_peer)
 
@@ -113,7 +113,7 @@ class SessionsSettle(Checker):
 
     def outstanding(self) -> str:
         for host in self.world.live():
-            if not host.live_peer.execution.proctor.trusted(host.live_peer.now()):
+            if not host.live_peer.proctor.trusted(host.live_peer.now()):
                 return f"peer {host.id} has no valid session"
             for session in host.live_peer.machine.coordination.sessions:
                 return f"session {session} has not expired on peer {host.id}"
@@ -134,7 +134,7 @@ class LeaseSafety(EventChecker):
         holder = self.world.running(event.peer)
         if holder is None or holder.replica.proposer.incarnation != event.incarnation:
             return
-        if holder.machine.index < self.index and holder.execution.proctor.trusted(holder.now()):
+        if holder.machine.index < self.index and holder.proctor.trusted(holder.now()):
             raise self.bad_entry(f"expired the session of peer {event.peer} while that peer considered it valid")
 
 

@@ -158,4 +158,6 @@ def check(
             counterexample = Counterexample(model, until(operations, result.stuck.ret), None, result)
             counterexample.minimize(time.monotonic() + seconds)
             return LinearizabilityVerdict("not linearizable", count, len(by_key), key, counterexample)
-    return LinearizabilityVerdict("unknown" if unknown else "linearizable", count, len(by_key), *unknown[:1])
+    if unknown:
+        return LinearizabilityVerdict("unknown", count, len(by_key), unknown[0])
+    return LinearizabilityVerdict("linearizable", count, len(by_key))

@@ -5,15 +5,15 @@ that examined nothing is not mistaken for a pass.
 """
 
 import itertools
+import sys
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Any, TypeVar
+from collections.abc import Callable, Iterator
+from typing import TypeVar
 
 import msgspec
 
-from quorate.netsim.linearizability import SUBMISSIONS, OperationHistory, SearchBudget
+from quorate.netsim.linearizability import SUBMISSIONS, pair_events
 from quorate.netsim.linearizability import check as check_linearizability
-from quorate.netsim.linearizability.model import format_value
 from quorate.netsim.live.evidence import (
     CANCEL,
     DONE,
@@ -27,11 +27,13 @@ from quorate.netsim.live.evidence import (
     Evidence,
     HandlerRun,
     ObservedTask,
-    history_lines,
+    RecordedRequest,
+    history_events,
 )
 
 MAX_REPORTED_VIOLATIONS = 20
 """Maximum number of violations listed for one check."""
+HISTORY_BUDGET_S = 60.0
 SAGA_CALLS = ("reserve", "charge", "refund", "release")
 
 
@@ -52,15 +54,19 @@ Findings = Iterator[str | None]
 """One element per examined item: None if it is valid, otherwise a description of the violation."""
 
 
+def _acknowledged(evidence: Evidence, action: str) -> list[RecordedRequest]:
+    return [request for request in evidence.requests if request.action == action and request.outcome == DONE]
+
+
+def _reported_tasks(evidence: Evidence) -> list[tuple[str, ObservedTask]]:
+    """Return every task of every peer, each with the ID of that peer."""
+    return [(peer, task) for peer, tasks in evidence.tasks.items() for task in tasks.values()]
+
+
 def acknowledged_tasks_are_durable(evidence: Evidence) -> Findings:
-    for request in evidence.requests:
-        if request.action == SUBMIT and request.outcome == DONE:
-            missing = [peer for peer, tasks in evidence.tasks.items() if request.task not in tasks]
-            yield (
-                f"task {request.task} (key {request.key}) was acknowledged but is missing on {missing}"
-                if missing
-                else None
-            )
+    for request in _acknowledged(evidence, SUBMIT):
+        missing = [peer for peer, tasks in evidence.tasks.items() if request.task not in tasks]
+        yield f"the acknowledged task {request.task} (key {request.key}) is missing on {missing}" if missing else None
 
 
 def rejected_submissions_have_no_effect(evidence: Evidence) -> Findings:
@@ -68,7 +74,7 @@ def rejected_submissions_have_no_effect(evidence: Evidence) -> Findings:
     for request in evidence.requests:
         if request.action == SUBMIT:
             outcomes[request.key].add(request.outcome)
-    present = {task.key: (peer, task.id) for peer, tasks in evidence.tasks.items() for task in tasks.values()}
+    present = {task.key: (peer, task.id) for peer, task in _reported_tasks(evidence)}
     for key, seen in outcomes.items():
         if seen == {REFUSED}:
             yield f"every submission of key {key} was rejected, but {present[key]} exists" if key in present else None
@@ -76,54 +82,31 @@ def rejected_submissions_have_no_effect(evidence: Evidence) -> Findings:
 
 def one_task_per_idempotency_key(evidence: Evidence) -> Findings:
     """Check that each idempotency key refers to only one task, across all responses and all peers."""
-    ids: dict[str, set[str]] = defaultdict(set)
-    for request in evidence.requests:
-        if request.action == SUBMIT and request.outcome == DONE:
-            ids[request.key].add(request.task)
-    for tasks in evidence.tasks.values():
-        for task in tasks.values():
-            if task.key:
-                ids[task.key].add(task.id)
+    ids: dict[str | None, set[str]] = defaultdict(set)
+    for request in _acknowledged(evidence, SUBMIT):
+        ids[request.key].add(request.task)
+    for _, task in _reported_tasks(evidence):
+        ids[task.key].add(task.id)
     for key, found in ids.items():
-        yield f"key {key} belongs to {len(found)} tasks: {sorted(found)}" if len(found) > 1 else None
+        yield f"key {key} belongs to {len(found)} tasks: {sorted(found)}" if key and len(found) > 1 else None
 
 
 def no_phantom_tasks(evidence: Evidence) -> Findings:
-    submitted_keys = {request.key for request in evidence.requests if request.action == SUBMIT}
-    for peer, tasks in evidence.tasks.items():
-        for task in tasks.values():
-            yield (
-                None
-                if task.key in submitted_keys
-                else f"{peer} has task {task.id} with key {task.key}, which no client submitted"
-            )
+    submitted = {request.key for request in evidence.requests if request.action == SUBMIT}
+    for peer, task in _reported_tasks(evidence):
+        yield None if task.key in submitted else f"{peer} has task {task.id}, but no client submitted key {task.key}"
 
 
 def every_accepted_task_ends(evidence: Evidence) -> Findings:
-    for peer, tasks in evidence.tasks.items():
-        for task in tasks.values():
-            yield (
-                None
-                if task.state in TERMINAL_STATES
-                else f"task {task.id} is still {task.state} on {peer} after all faults were healed"
-            )
+    for peer, task in _reported_tasks(evidence):
+        yield None if task.state in TERMINAL_STATES else f"task {task.id} is still {task.state} on {peer} after healing"
 
 
 def one_result_on_all_peers(evidence: Evidence) -> Findings:
-    by_task: dict[str, dict[str, ObservedTask]] = defaultdict(dict)
-    for peer, tasks in evidence.tasks.items():
-        for task in tasks.values():
-            by_task[task.id][peer] = task
-    for task_id, reported in by_task.items():
-        missing = sorted(set(evidence.tasks) - set(reported))
-        if missing:
-            yield f"task {task_id} is on {sorted(reported)} and not on {missing}"
-        elif any(item != next(iter(reported.values())) for item in reported.values()):
-            yield f"peers disagree about task {task_id}: " + "; ".join(
-                f"{peer}: {item}" for peer, item in reported.items()
-            )
-        else:
-            yield None
+    for task_id, task in {task.id: task for _, task in _reported_tasks(evidence)}.items():
+        reported = {peer: tasks.get(task_id) for peer, tasks in evidence.tasks.items()}
+        is_equal = all(other == task for other in reported.values())
+        yield None if is_equal else f"peers disagree about task {task_id}: {reported}"
 
 
 def fencing_tokens_increase(evidence: Evidence) -> Findings:
@@ -138,9 +121,7 @@ def fencing_tokens_increase(evidence: Evidence) -> Findings:
         fences = [sorted(found) for _, found in sorted(attempts.items())]
         flat = [fence for found in fences for fence in found]
         increases = len(flat) == len(fences) and all(earlier < later for earlier, later in itertools.pairwise(flat))
-        yield (
-            None if increases else f"fencing tokens of task {task} do not increase with each attempt: {dict(attempts)}"
-        )
+        yield None if increases else f"the fencing tokens of task {task} do not increase: {dict(attempts)}"
     for (task, fence), ran in calls.items():
         where = [f"{effect.peer}/{effect.pid}" for effect in ran]
         yield None if len(ran) == 1 else f"task {task} ran {len(ran)} times with fencing token {fence}: {where}"
@@ -148,16 +129,11 @@ def fencing_tokens_increase(evidence: Evidence) -> Findings:
 
 def results_belong_to_attempts_that_ran(evidence: Evidence) -> Findings:
     ran = {(effect.task, effect.fence, effect.run) for effect in evidence.effects or ()}
-    for peer, tasks in evidence.tasks.items():
-        for task in tasks.values():
-            if task.state == "succeeded":
-                run = task.result.get("run", "") if isinstance(task.result, dict) else ""
-                really_ran = (task.id, task.fence, run) in ran
-                message = (
-                    f"{peer}: no handler run with fencing token {task.fence} produced result {task.result} of "
-                    f"task {task.id}"
-                )
-                yield None if really_ran else message
+    for peer, task in _reported_tasks(evidence):
+        if task.state == "succeeded":
+            run = task.result.get("run", "") if isinstance(task.result, dict) else ""
+            message = f"{peer}: no run with fencing token {task.fence} produced result {task.result} of task {task.id}"
+            yield None if (task.id, task.fence, run) in ran else message
 
 
 def committed_steps_never_repeat(evidence: Evidence) -> Findings:
@@ -212,55 +188,41 @@ def _views_of_workflows(evidence: Evidence) -> dict[str, list[tuple[str, ...]]]:
 
 
 def _ended_workflows(evidence: Evidence) -> list[ObservedTask]:
-    tasks = {task.id: task for reported in evidence.tasks.values() for task in reported.values()}
+    tasks = {task.id: task for _, task in _reported_tasks(evidence)}
     return [task for task in tasks.values() if task.handler == ORDER and task.state in TERMINAL_STATES]
 
 
 def cancelled_stays_cancelled(evidence: Evidence) -> Findings:
-    for request in evidence.requests:
-        if request.action == CANCEL and request.outcome == DONE:
-            states = {
-                peer: tasks[request.task].state for peer, tasks in evidence.tasks.items() if request.task in tasks
-            }
-            wrong = {peer: state for peer, state in states.items() if state != "cancelled"}
-            yield f"cancellation of task {request.task} was acknowledged, but its state is {wrong}" if wrong else None
+    for request in _acknowledged(evidence, CANCEL):
+        states = {peer: tasks[request.task].state for peer, tasks in evidence.tasks.items() if request.task in tasks}
+        wrong = {peer: state for peer, state in states.items() if state != "cancelled"}
+        yield f"cancellation of task {request.task} was acknowledged, but its state is {wrong}" if wrong else None
 
 
 def reads_see_acknowledged_tasks(evidence: Evidence) -> Findings:
     """Check that a request sent after a task was acknowledged finds that task on any peer."""
     acknowledged_at: dict[str, int] = {}
+    for request in _acknowledged(evidence, SUBMIT):
+        acknowledged_at[request.task] = min(acknowledged_at.get(request.task, request.ended_ns), request.ended_ns)
     for request in evidence.requests:
-        if request.action == SUBMIT and request.outcome == DONE:
-            acknowledged_at[request.task] = min(acknowledged_at.get(request.task, request.ended_ns), request.ended_ns)
-    for request in evidence.requests:
-        if (
-            request.action in (GET, CANCEL, REQUEST_CANCEL, SIGNAL)
-            and acknowledged_at.get(request.task, request.invoked_ns) < request.invoked_ns
-        ):
+        if request.action != SUBMIT and acknowledged_at.get(request.task, request.invoked_ns) < request.invoked_ns:
             not_found = request.status == 404
             yield f"{request.via} returned 404 for task {request.task} after it was acknowledged" if not_found else None
 
 
 def terminal_states_are_final(evidence: Evidence) -> Findings:
     """Check that once a response shows a terminal state, all later responses show the same state."""
-    terminal_states: dict[str, tuple[int, str]] = {}
-    reported = [item for item in evidence.requests if item.outcome == DONE and item.state in TERMINAL_STATES]
-    for request in sorted(reported, key=lambda item: item.ended_ns):
-        terminal_states.setdefault(request.task, (request.ended_ns, request.state))
-    for request in evidence.requests:
-        ended_ns, state = terminal_states.get(request.task, (0, ""))
-        if request.outcome == DONE and request.state and state and request.invoked_ns > ended_ns:
-            same = request.state == state
-            yield (
-                None
-                if same
-                else f"task {request.task} was reported as {state}, but {request.via} later returned {request.state}"
-            )
-    for peer, tasks in evidence.tasks.items():
-        for task, (_, state) in terminal_states.items():
-            if task in tasks:
-                same = tasks[task].state == state
-                yield None if same else f"task {task} was reported as {state}, but is {tasks[task].state} on {peer}"
+    done = [request for request in evidence.requests if request.outcome == DONE and request.state]
+    first: dict[str, RecordedRequest] = {}
+    for request in sorted(done, key=lambda request: request.ended_ns):
+        if request.state in TERMINAL_STATES:
+            first.setdefault(request.task, request)
+    reports = [(request.invoked_ns, request.via, request.task, request.state) for request in done]
+    reports += [(sys.maxsize, peer, task.id, task.state) for peer, task in _reported_tasks(evidence)]
+    for asked_ns, peer, task, state in reports:
+        if task in first and asked_ns > first[task].ended_ns:
+            final = first[task].state
+            yield None if state == final else f"task {task} was reported as {final}, but {peer} later reported {state}"
 
 
 def one_leader_per_term(evidence: Evidence) -> Findings:
@@ -292,11 +254,7 @@ def response_statuses_are_expected(evidence: Evidence) -> Findings:
     expected |= {action: {200, 404, 409, 503, 429, 504, 0} for action in (CANCEL, REQUEST_CANCEL, SIGNAL)}
     for request in evidence.requests:
         is_valid = request.status in expected[request.action]
-        yield (
-            None
-            if is_valid
-            else f"{request.via} returned unexpected status {request.status} for {request.action}: {request.error}"
-        )
+        yield None if is_valid else f"{request.via} returned {request.status} for {request.action}: {request.error}"
 
 
 def peers_stay_up(evidence: Evidence) -> Findings:
@@ -316,6 +274,13 @@ def _incidents(evidence: Evidence, check: "Check") -> Findings:
             yield f"{item.at:.1f} s, {item.peer}: {item.message}"
 
 
+def client_history_is_linearizable(evidence: Evidence) -> Findings:
+    """Check the history of the clients' requests. A search that runs out of time is a failure."""
+    operations = pair_events(enumerate(history_events(evidence)), SUBMISSIONS)
+    verdict = check_linearizability(operations, SUBMISSIONS, HISTORY_BUDGET_S)
+    yield from [None] * len(operations) if verdict.result == "linearizable" else [str(verdict)]
+
+
 Check = Callable[[Evidence], Findings]
 
 RESPONSE_CHECKS: dict[Check, str] = {
@@ -328,6 +293,7 @@ RESPONSE_CHECKS: dict[Check, str] = {
     cancelled_stays_cancelled: "at-most-once commit: an acknowledged cancellation is final",
     reads_see_acknowledged_tasks: "linearizable reads: a read sees every task acknowledged before it",
     terminal_states_are_final: "linearizable reads: a reported terminal state never changes",
+    client_history_is_linearizable: "linearizable reads: the client history of each key is linearizable",
     one_leader_per_term: "election safety: each term has at most one leader",
     replicas_agree: "replicas have equal states at equal indexes and converge on one index",
     response_statuses_are_expected: "explicit outcomes: every response has a documented status other than 500",
@@ -348,10 +314,8 @@ def run_checks(evidence: Evidence) -> list[LiveCheckResult]:
     """Run every check and return the results in a fixed order."""
     verdicts = [run_check(check, guarantee, evidence) for check, guarantee in RESPONSE_CHECKS.items()]
     for check, guarantee in EFFECT_CHECKS.items():
-        if evidence.effects is None:
-            verdicts.append(LiveCheckResult(check.__name__, guarantee, None, []))
-        else:
-            verdicts.append(run_check(check, guarantee, evidence))
+        skipped = LiveCheckResult(check.__name__, guarantee, None, [])
+        verdicts.append(skipped if evidence.effects is None else run_check(check, guarantee, evidence))
     return verdicts
 
 
@@ -363,120 +327,3 @@ def run_check(check: Callable[[EvidenceT], Findings], guarantee: str, evidence: 
     if len(violations) > MAX_REPORTED_VIOLATIONS:
         reported.append(f"... and {len(violations) - MAX_REPORTED_VIOLATIONS} more")
     return LiveCheckResult(check.__name__, guarantee, len(findings), reported)
-
-
-HISTORY_BUDGET_S = 60.0
-HISTORY_CHECK = "client_history_is_linearizable"
-HISTORY_GUARANTEE = "linearizable reads: the client history of each key is linearizable"
-
-
-def check_history(lines: Iterable[Mapping[str, Any]]) -> LiveCheckResult:
-    """Check that the client history from `evidence.history_lines` is linearizable. A timeout is a failure."""
-    history = OperationHistory(SUBMISSIONS)
-    for line in lines:
-        history.record(line["process"], line["type"], line["f"], line["value"], line["key"])
-    verdict = check_linearizability(history.operations(), SUBMISSIONS, SearchBudget(seconds=HISTORY_BUDGET_S))
-    key, violations = format_value(verdict.key), []
-    if verdict.counterexample is not None:
-        violations.append(f"key {key}: " + "; ".join(map(str, verdict.counterexample.operations)))
-    elif verdict.result != "linearizable":
-        violations.append(f"the check of key {key} timed out")
-    return LiveCheckResult(HISTORY_CHECK, HISTORY_GUARANTEE, verdict.operations, violations)
-
-
-def run_common_checks(evidence: Evidence) -> list[LiveCheckResult]:
-    """Run the guarantee checks and the linearizability check."""
-    return [*run_checks(evidence), check_history(history_lines(evidence))]
-
-
-class ShardOutage(msgspec.Struct, frozen=True):
-    """The loss of a whole shard. Times are monotonic nanoseconds."""
-
-    shard: str
-    started_ns: int
-    restarted_ns: int
-    """The time at which the peers were restarted or resumed."""
-    ended_ns: int
-    """The time at which the peers were ready again."""
-
-
-class ShardedEvidence(msgspec.Struct, frozen=True):
-    """The peers and the evidence of each shard, by shard name, and the outages of whole shards."""
-
-    peers: Mapping[str, Sequence[str]]
-    shards: Mapping[str, Evidence]
-    outages: Sequence[ShardOutage]
-
-
-def requests_are_forwarded(run: ShardedEvidence) -> Findings:
-    """Check that every shard served requests that entered through a peer of another shard."""
-    for shard, evidence in run.shards.items():
-        outcomes = [request.outcome for request in evidence.requests if request.via not in run.peers[shard]]
-        yield from [None] * outcomes.count(DONE)
-        if outcomes and DONE not in outcomes:
-            yield f"none of {len(outcomes)} requests for {shard} succeeded through a peer of another shard"
-
-
-def shards_fail_independently(run: ShardedEvidence) -> Findings:
-    """Check that an outage causes no failed request, no lost attempt and no standstill in any other shard."""
-    for outage in run.outages:
-        for shard, evidence in run.shards.items():
-            if shard != outage.shard:
-                for problem in _find_errors(evidence, outage, run.peers[outage.shard]):
-                    yield problem and f"{shard}, during the outage of {outage.shard}: {problem}"
-
-
-def _find_errors(evidence: Evidence, outage: ShardOutage, lost_peers: Sequence[str]) -> Findings:
-    for request in evidence.requests:
-        if (
-            request.via not in lost_peers
-            and request.ended_ns > outage.started_ns
-            and request.invoked_ns < outage.ended_ns
-        ):
-            # A 409 is the correct response to a request to change a task that has already finished.
-            is_served = request.outcome == DONE or (request.action != SUBMIT and request.status == 409)
-            yield None if is_served else f"{request.action} of key {request.key} via {request.via}: {request.error}"
-    tasks = {task.id: task for held in evidence.tasks.values() for task in held.values()}
-    runs = [run for run in evidence.effects or () if outage.started_ns < run.at_ns < outage.ended_ns and not run.label]
-    for run in runs:
-        task = tasks.get(run.task)
-        # The workload makes some attempts fail and cancels some tasks. Every other attempt must commit its result.
-        is_expected = run.outcome == "failed" or (
-            task is not None and (task.state == "cancelled" or task.fence == run.fence)
-        )
-        yield None if is_expected else f"attempt {run.attempt} of task {run.task} on {run.peer} was lost"
-    started = {run.task for run in evidence.effects or () if run.at_ns < outage.restarted_ns}
-    halfway_ns = (outage.started_ns + outage.restarted_ns) // 2
-    for request in evidence.requests:
-        task = tasks.get(request.task)
-        if request.action == SUBMIT and outage.started_ns < request.ended_ns < halfway_ns and task and task.attempt:
-            is_expected = task.id in started or task.state == "cancelled"
-            yield None if is_expected else f"task {task.id} did not start until the lost shard was back"
-
-
-SHARD_CHECKS = {
-    requests_are_forwarded: "routing: any peer accepts a request for any shard",
-    shards_fail_independently: "isolation: losing a whole shard causes no error in the other shards",
-}
-
-
-def run_shard_checks(run: ShardedEvidence) -> list[LiveCheckResult]:
-    """Run the checks that involve more than one shard."""
-    return [run_check(check, guarantee, run) for check, guarantee in SHARD_CHECKS.items()]
-
-
-def merge_results(results: Mapping[str, Sequence[LiveCheckResult]]) -> list[LiveCheckResult]:
-    """Combine the shards' results of the same checks into one result per check. Each violation names its shard."""
-    return [
-        LiveCheckResult(
-            parts[0].check,
-            parts[0].guarantee,
-            sum(part.examined or 0 for part in parts),
-            [
-                f"{shard}: {text}" if shard else text
-                for shard, part in zip(results, parts, strict=True)
-                for text in part.violations
-            ],
-        )
-        for parts in zip(*results.values(), strict=True)
-    ]

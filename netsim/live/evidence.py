@@ -3,12 +3,11 @@
 Evidence is plain data that is saved in the run directory. The checks use nothing else.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
 import msgspec
-from msgspec import structs
 
 from quorate.netsim.linearizability.history import EventType, HistoryEvent
 
@@ -41,8 +40,8 @@ class RecordedRequest(msgspec.Struct, frozen=True, kw_only=True):
     error: str = ""
 
 
-class HandlerRun(msgspec.Struct, frozen=True, tag="started"):
-    """The record that a handler writes when it starts, as proof that the attempt ran."""
+class HandlerRun(msgspec.Struct, frozen=True):
+    """The record that a handler writes when it starts, as proof that the attempt ran, and again when it ends."""
 
     peer: str
     pid: int
@@ -60,15 +59,6 @@ class HandlerRun(msgspec.Struct, frozen=True, tag="started"):
     """`ORDER` for an attempt of that workflow. For one of its calls, the workflow's ID and the name of the call."""
     seen: tuple[str, ...] = ()
     """The outcomes that an attempt of a workflow saw. The outcome of a call is the ID of a run."""
-
-
-class HandlerExit(msgspec.Struct, frozen=True, tag="finished"):
-    """The record that a handler writes when it finishes."""
-
-    run: str
-    outcome: str
-    at_ns: int
-    seen: tuple[str, ...] = ()
 
 
 class ObservedWorkflow(msgspec.Struct, frozen=True):
@@ -132,34 +122,21 @@ class Evidence(msgspec.Struct, frozen=True, kw_only=True):
     """Number of injected faults of each kind."""
 
 
-class MalformedEffectsError(ValueError):
-    """A file in which handlers record their runs contains a complete line that cannot be decoded."""
-
-
 def read_effects(directory: Path) -> list[HandlerRun]:
     """Read the handler runs of all processes in time order, ignoring a last line that was torn by a kill.
 
     Raises:
-        MalformedEffectsError: A complete line cannot be decoded.
+        ValueError: A complete line cannot be decoded.
     """
-    lines = [line for path in sorted(directory.glob("*.jsonl")) for line in _parse_effects_file(path)]
-    exits = {line.run: line for line in lines if isinstance(line, HandlerExit)}
-    effects = sorted((line for line in lines if isinstance(line, HandlerRun)), key=lambda effect: effect.at_ns)
-    return [
-        structs.replace(effect, ended_ns=handler_exit.at_ns, outcome=handler_exit.outcome, seen=handler_exit.seen)
-        if (handler_exit := exits.get(effect.run))
-        else effect
-        for effect in effects
-    ]
-
-
-def _parse_effects_file(path: Path) -> Iterator[HandlerRun | HandlerExit]:
-    data = path.read_bytes()
-    for number, line in enumerate(data[: data.rfind(b"\n") + 1].splitlines(), 1):
-        try:
-            yield msgspec.json.decode(line, type=HandlerRun | HandlerExit)
-        except msgspec.DecodeError as error:
-            raise MalformedEffectsError(f"{path.name}, line {number}: {error}") from None
+    runs: dict[str, HandlerRun] = {}
+    for path in directory.glob("*.jsonl"):
+        for number, line in enumerate(path.read_bytes().split(b"\n")[:-1], 1):
+            try:
+                run = msgspec.json.decode(line, type=HandlerRun)
+            except msgspec.DecodeError as error:
+                raise ValueError(f"{path.name}, line {number}: {error}") from None
+            runs[run.run] = run
+    return sorted(runs.values(), key=lambda run: run.at_ns)
 
 
 def history_events(evidence: Evidence) -> list[HistoryEvent]:

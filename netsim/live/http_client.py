@@ -6,10 +6,9 @@ was never established or the response says so.
 
 import asyncio
 import ssl
-import time
 from collections.abc import Mapping
 from contextlib import closing
-from types import TracebackType
+from dataclasses import dataclass, field
 from typing import Any, Self
 
 import msgspec
@@ -30,7 +29,6 @@ class PeerResponse(msgspec.Struct, frozen=True):
     status: int
     outcome: str
     body: Any
-    seconds: float
 
     @property
     def error_text(self) -> str:
@@ -40,36 +38,30 @@ class PeerResponse(msgspec.Struct, frozen=True):
         return f"{self.status or 'no response'} {self.body}".strip()
 
 
-class PeerCredentials(msgspec.Struct, frozen=True):
-    """The TLS context (None for plain HTTP) and the headers to send with every request."""
-
-    tls: ssl.SSLContext | None = None
-    headers: Mapping[str, str] = {}
-
-
+@dataclass
 class PeerHttpClient:
     """An HTTP client without retries or failover, used with `async with`. `urls` maps peer IDs to base URLs."""
 
-    def __init__(self, urls: Mapping[str, str], credentials: PeerCredentials) -> None:
-        self.peers = tuple(urls)
-        self._urls = dict(urls)
-        self._credentials = credentials
+    urls: Mapping[str, str]
+    tls: ssl.SSLContext | None = None
+    headers: Mapping[str, str] = field(default_factory=dict)
+
+    @property
+    def peers(self) -> tuple[str, ...]:
+        return tuple(self.urls)
 
     async def __aenter__(self) -> Self:
         self._pool = AsyncPool(MAX_CONNECTIONS)
         return self
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, *_error: object) -> None:
         await self._pool.aclose()
 
     async def request(
         self, peer: str, method: str, path: str, body: object = None, *, timeout_s: float = 5.0, key: str = ""
     ) -> PeerResponse:
         """Send a request. `key` is its idempotency key. Network errors and timeouts are returned as outcomes."""
-        started_at = time.monotonic()
-        headers = {**self._credentials.headers, "Quorate-Timeout": f"{timeout_s:g}"}
+        headers = {**self.headers, "Quorate-Timeout": f"{timeout_s:g}"}
         headers |= {"Idempotency-Key": key} if key else {}
         data = b""
         if body is not None:
@@ -78,18 +70,16 @@ class PeerHttpClient:
         received = bytearray()
         try:
             async with asyncio.timeout(timeout_s + GRACE_S):
-                response = await self._pool.open(
-                    method, str(URL(self._urls[peer] + path)), headers, data, self._credentials.tls
-                )
+                response = await self._pool.open(method, str(URL(self.urls[peer] + path)), headers, data, self.tls)
                 with closing(response):
                     while chunk := await response.read():
                         received += chunk
         except UnreachableError as error:
-            return PeerResponse(0, REFUSED, f"no connection: {error}", time.monotonic() - started_at)
+            return PeerResponse(0, REFUSED, f"no connection: {error}")
         except OSError as error:  # This includes a timeout.
-            return PeerResponse(0, UNKNOWN, type(error).__name__, time.monotonic() - started_at)
+            return PeerResponse(0, UNKNOWN, type(error).__name__)
         decoded = _decode_body(bytes(received))
-        return PeerResponse(response.status, _outcome(response.status, decoded), decoded, time.monotonic() - started_at)
+        return PeerResponse(response.status, _outcome(response.status, decoded), decoded)
 
 
 def _outcome(status: int, decoded: object) -> str:

@@ -4,42 +4,25 @@ Invariant: this module corrupts only bytes that WAL recovery is required to veri
 recovery code has failed to detect the corruption.
 """
 
+import contextlib
+from collections.abc import Iterator
 from pathlib import Path
-
-import msgspec
 
 from quorate.consensus.storage.wal import segment_number
 from quorate.consensus.storage.wal_format import HEADER_BYTES, SECTOR
 
 
-class FlippedByte(msgspec.Struct, frozen=True):
-    path: Path
-    offset: int
-    original: int
-
-
-class EmptyWalError(Exception):
-    """The data directory has no WAL record to corrupt."""
-
-
-def flip(directory: Path, choice: int) -> FlippedByte:
-    """Corrupt a peer's WAL by flipping one bit. The random number `choice` selects the byte.
-
-    Raises `EmptyWalError` if the WAL has no records.
-    """
+@contextlib.contextmanager
+def corrupted(directory: Path, choice: int) -> Iterator[tuple[Path, int]]:
+    """Flip one bit in the WAL of a stopped peer, and yield its file and offset. The number `choice` selects it."""
     candidates = [candidate for path in _segments(directory) for candidate in _candidate_offsets(path)]
-    if not candidates:
-        raise EmptyWalError(
-            f"cannot inject corruption: the write-ahead log in the data directory {directory.name} has no records yet"
-        )
     path, offset = candidates[choice % len(candidates)]
     original = path.read_bytes()[offset]
     _write(path, offset, original ^ 0x10)
-    return FlippedByte(path, offset, original)
-
-
-def restore(flipped: FlippedByte) -> None:
-    _write(flipped.path, flipped.offset, flipped.original)
+    try:
+        yield path, offset
+    finally:
+        _write(path, offset, original)
 
 
 def written_bytes(directory: Path) -> int:

@@ -39,7 +39,7 @@ GIVE_UP_PROBABILITY = 0.3
 REPEAT_PROBABILITY = 0.2
 CANCEL_PROBABILITY = 0.25
 """The fraction of workflows that their client cancels after it has sent the signals."""
-OPERATION_WEIGHTS = ((SUBMIT, 0.6), (GET, 0.3), (CANCEL, 0.1))
+OPERATION_WEIGHTS = {SUBMIT: 0.6, GET: 0.3, CANCEL: 0.1}
 
 TaskFactory = Callable[[random.Random, str], Mapping[str, Any]]
 """A function that takes a random number generator and an idempotency key, and returns a task request.
@@ -89,9 +89,7 @@ class TaskWorkload:
             await self._pause(rng.expovariate(1 / self._pause_s))
             if self._stopped.is_set():
                 return
-            (action,) = rng.choices(
-                [action for action, _ in OPERATION_WEIGHTS], [share for _, share in OPERATION_WEIGHTS]
-            )
+            (action,) = rng.choices(list(OPERATION_WEIGHTS), list(OPERATION_WEIGHTS.values()))
             if action == SUBMIT or not self._acknowledged:
                 process = await self._submit(process, rng, f"{self._prefix}{number}-{count}")
             else:
@@ -118,7 +116,7 @@ class TaskWorkload:
                 return process
             await self._pause(rng.uniform(*RETRY_DELAY_S))
             if self._stopped.is_set():
-                return process
+                break
         return process
 
     async def _send_signals(self, process: int, rng: random.Random, key: str, task: str) -> None:
@@ -143,7 +141,7 @@ class TaskWorkload:
     ) -> RecordedRequest:
         via = rng.choice(self.entry_peers)
         invoked_ns = time.monotonic_ns()
-        response = PeerResponse(0, UNKNOWN, "the run ended before a response arrived", 0.0)
+        response = PeerResponse(0, UNKNOWN, "the run ended before a response arrived")
         try:
             response = await self._send(via, action, key, task, body)
         finally:

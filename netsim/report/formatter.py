@@ -3,19 +3,13 @@
 The sentences refer to a task by its idempotency key if the trace reveals that key, and otherwise by its shortened ID.
 """
 
-from collections.abc import Callable, Iterable, Mapping
-from typing import NamedTuple
+from collections import defaultdict
+from collections.abc import Iterable, Mapping
 
 from quorate.consensus.protocol.failpoints import FAILPOINTS
 from quorate.netsim.scenario.trace import TraceEvent
-from quorate.netsim.world.faults.registry import FAULT_KINDS
 
-DOWN_EVENTS = ("kill", "power", "wipe", "freeze")
-UP_EVENTS = ("start", "thaw")
-LINK_FAULTS = {name for name, kind in FAULT_KINDS.items() if kind.has_other_side and name != "transfer"} | {
-    "bandwidth_limit"
-}
-"""Fault kinds that affect the links between peers."""
+CRASH_EVENTS = ("kill", "power", "wipe")
 INSTANT_FAULTS = (
     "drop",
     "stale_frames",
@@ -40,73 +34,6 @@ INSTANT_FAULTS = (
 The end of such a fault either changes nothing or is already shown as the restart of a peer.
 """
 
-
-class FaultTargets(NamedTuple):
-    """The peers that a fault affected. `to` is set only for link faults."""
-
-    on: tuple[str, ...]
-    to: tuple[str, ...]
-
-
-class RoleTracker:
-    """Tracks the live peers and the leader from trace events, which must be observed in order.
-
-    They determine which peers a fault affected if it named its targets by role, such as `leader`.
-    """
-
-    def __init__(self, peers: Iterable[str]) -> None:
-        self._peers = tuple(peers)
-        self._live: set[str] = set()
-        self._leader_terms: dict[str, int] = {}
-        """The term of each peer that considers itself the leader."""
-
-    def observe(self, event: TraceEvent) -> None:
-        if event.kind in DOWN_EVENTS:
-            self._live.discard(event.peer)
-        elif event.kind in UP_EVENTS:
-            self._live.add(event.peer)
-        if event.kind in (*DOWN_EVENTS[:-1], "start"):
-            self._leader_terms.pop(event.peer, None)
-        elif event.kind == "role":
-            self._leader_terms.pop(event.peer, None)
-            if event.fields.get("role") == "leader":
-                self._leader_terms[event.peer] = int(event.fields.get("term", 0))
-
-    def targets_of(self, fault: TraceEvent) -> FaultTargets:
-        on = self._resolve(str(fault.fields.get("on", "")), ()) or self._peers
-        if fault.fields.get("do") not in LINK_FAULTS:
-            return FaultTargets(on, ())
-        to = self._resolve(str(fault.fields.get("to", "others")), on)
-        return FaultTargets(on, tuple(peer for peer in to if peer not in on))
-
-    def _resolve(self, names: str, targets: tuple[str, ...]) -> tuple[str, ...]:
-        found: set[str] = set()
-        for name in names.replace(",", " ").split():
-            match name:
-                case "leader":
-                    found.add(self._leader())
-                case "follower":
-                    leader = self._leader()
-                    found.update([peer for peer in self._peers if peer in self._live and peer != leader][:1])
-                case "all":
-                    found.update(self._peers)
-                case "others":
-                    found.update(peer for peer in self._peers if peer not in targets)
-                case _:
-                    found.add(name)
-        return tuple(peer for peer in self._peers if peer in found)
-
-    def _leader(self) -> str:
-        """Return the live leader with the highest term, or an empty string."""
-        leaders = [peer for peer in self._leader_terms if peer in self._live]
-        return max(leaders, key=lambda peer: self._leader_terms[peer], default="")
-
-
-def peers_of(events: Iterable[TraceEvent]) -> tuple[str, ...]:
-    """Return all peers that started during the run."""
-    return tuple(sorted({event.peer for event in events if event.kind == "start"}))
-
-
 TraceFields = Mapping[str, str | int | float]
 
 EVENT_TEXT = {
@@ -121,7 +48,27 @@ EVENT_TEXT = {
     "settled": "the cluster has settled: all requests answered, all tasks ended, all replicas equal",
     "truncated": "the trace is truncated here; only violations follow",
 }
-"""Templates for events that need only the peer's name."""
+"""Templates for events that need only the peer's name. Any fields of the event are listed after the text."""
+SENTENCES = {
+    "start": "{peer} starts {recovery}",
+    "killed_at": "{peer} dies at {point} ({meaning})",
+    "role": "{peer} {role} term {term}",
+    "commit": "{peer} advances its commit index to {index}",
+    "snapshot": "{peer} saves a snapshot",
+    "installed": "{peer} installs a snapshot from the leader",
+    "fault": "fault: {fault}",
+    "fault_over": "fault ends: {fault}",
+    "invoke": "a client asks {peer} to {do}",
+    "control": "a client asks {peer} to {do}",
+    "response": "the request to {peer} to {do} {verb}: {outcome}",
+    "attempt": "{peer} runs {task}",
+    "attempt_over": "{task} on {peer}: its handler {how}",
+    "subscribe": "a client subscribes to events on {peer} after position {after}",
+    "client": "client {name} {action}",
+    "message": "{peer} → {to}: {what}",
+    "violation": "VIOLATION of {check}: {text}",
+}
+"""Templates that use the fields of an event."""
 
 ROLE_TEXT = {
     "leader": "becomes leader of",
@@ -180,12 +127,8 @@ FAULT_TEXT = {
     "clock_rate": "the clock of {on} drifts",
     "bandwidth_limit": "bandwidth between {on} and {to} is limited",
     "corrupt_wal": "one byte in the log of {on} is corrupted while it is down",
-    "kill_shard": "the shard of {on} is down (kill -9)",
-    "freeze_shard": "the shard of {on} is stopped (SIGSTOP)",
 }
-"""Templates by fault kind. The last four kinds occur only in live chaos tests."""
-ONE_SIDED_FAULT_TEXT = {"slow_link": "latency among {on} increases"}
-"""Templates for network faults that name only one set of peers (`on`, but no `to`)."""
+"""Templates by fault kind. The last two kinds occur only in live chaos tests."""
 AMOUNT_TEXT = {
     "slow_link": " by {:g} s",
     "version": " (feature levels up to {:g})",
@@ -235,54 +178,52 @@ SHORT_ID_LENGTH = 8
 """Number of trailing characters that are shown of a task ID."""
 
 
+def describe_fault(fields: TraceFields) -> str:
+    """Describe a fault, such as "a partitioned from b, c"."""
+    kind, amount = str(fields.get("do", "?")), fields.get("amount")
+    template = FAULT_TEXT.get(kind, kind.replace("_", " ") + " of {on}")
+    if kind == "slow_link" and not fields.get("to"):
+        template = "latency among {on} increases"
+    text = template.format(on=fields.get("on") or "no peer", to=fields.get("to") or "no peer", amount=amount)
+    if kind in AMOUNT_TEXT and isinstance(amount, int | float):
+        text += AMOUNT_TEXT[kind].format(amount)
+    return f"{text} (at {fields['when']})" if "when" in fields else text
+
+
+def name_outcome(fields: TraceFields) -> str:
+    """Return the outcome of a request, such as "accepted" or "rejected"."""
+    outcome = str(fields.get("outcome", "?"))
+    return OUTCOME_TEXT.get(outcome, outcome).replace("_", " ")
+
+
+def describe_outcome(fields: TraceFields) -> str:
+    """Describe the outcome of a request with the reason for a failure, such as "rejected (no_quorum)"."""
+    has_reason = fields.get("detail") and fields.get("outcome") not in ("done", "ok")
+    return f"{name_outcome(fields)} ({fields['detail']})" if has_reason else name_outcome(fields)
+
+
+def _describe_operation(fields: TraceFields) -> str:
+    return f"{fields.get('do', '')} {fields.get('key', fields.get('client', ''))}".strip()
+
+
 class EventFormatter:
     """Describes the events of one run."""
 
     def __init__(self, events: Iterable[TraceEvent]) -> None:
-        events = tuple(events)
         self._names: dict[str, str] = {}
-        self.targets: dict[str, FaultTargets] = {}
-        """The affected peers, by fault number."""
-        self._requests: dict[str, TraceFields] = {}
-        """The trace fields of each request, by request number."""
-        roles = RoleTracker(peers_of(events))
-        for event in events:
-            roles.observe(event)
-            if event.kind == "invoke":
-                self._requests[str(event.fields.get("n"))] = event.fields
-            if event.kind == "fault":
-                self.targets[str(event.fields.get("n"))] = roles.targets_of(event)
-            if event.kind == "response" and event.fields.get("outcome") == "done" and event.fields.get("detail"):
-                self._names.setdefault(str(event.fields["detail"]), str(event.fields.get("client", "")))
-        self._formatters: dict[str, Callable[[TraceEvent], str]] = {
-            "start": self._start,
-            "killed_at": self._killed_at,
-            "role": self._role,
-            "commit": self._commit,
-            "snapshot": lambda event: f"{event.peer} saves a snapshot",
-            "installed": lambda event: f"{event.peer} installs a snapshot from the leader",
-            "fault": lambda event: f"fault: {self.describe_fault(event.fields)}",
-            "fault_over": lambda event: f"fault ends: {self.describe_fault(event.fields)}",
-            "invoke": self.describe_request,
-            "control": self._control,
-            "response": self._response,
-            "attempt": lambda event: f"{event.peer} runs {self.describe_task(event.fields)}",
-            "attempt_over": lambda event: (
-                f"{self.describe_task(event.fields)} on {event.peer}: its handler {_attempt_outcome(event)}"
-            ),
-            "subscribe": lambda event: (
-                f"a client subscribes to events on {event.peer} after position {event.fields.get('after')}"
-            ),
-            "client": lambda event: f"client {event.fields.get('name', '?')} {event.fields.get('action', '')}",
-            "message": lambda event: f"{event.peer} → {event.fields.get('to', '?')}: {event.fields.get('what', '?')}",
-            "violation": lambda event: f"VIOLATION of {event.fields.get('check', '?')}: {event.fields.get('text', '')}",
-        }
+        self._begun: dict[tuple[str, object], TraceFields] = {}
+        """The fields of each request and fault, by the kind of its first event and its number."""
+        for _, kind, _, fields in events:
+            if kind in ("invoke", "fault"):
+                self._begun[kind, fields.get("n")] = fields
+            elif kind == "response" and fields.get("outcome") == "done" and fields.get("detail"):
+                self._names.setdefault(str(fields["detail"]), str(fields.get("client", "")))
 
     def describe(self, event: TraceEvent) -> str:
         """Describe an event, without its time."""
-        formatter = self._formatters.get(event.kind)
-        if formatter is not None:
-            return formatter(event)
+        if event.kind in SENTENCES:
+            values = defaultdict(lambda: "?", {**event.fields, "peer": event.peer, **self._phrases(event)})
+            return SENTENCES[event.kind].format_map(values).rstrip()
         fields = ", ".join(f"{name} {value}" for name, value in event.fields.items())
         details = f" ({fields})" if fields else ""
         if event.kind in EVENT_TEXT:
@@ -290,71 +231,33 @@ class EventFormatter:
         subject = f"{event.peer}: " if event.peer else ""
         return f"{subject}{event.kind.replace('_', ' ')}{details}"
 
-    def describe_fault(self, fields: TraceFields) -> str:
-        """Describe a fault, such as "a partitioned from b, c"."""
-        kind, amount = str(fields.get("do", "?")), fields.get("amount")
-        targets = self.targets.get(str(fields.get("n")), FaultTargets((), ()))
-        on, to = (", ".join(side) or "no peer" for side in targets)
-        text = (not targets.to and ONE_SIDED_FAULT_TEXT.get(kind)) or FAULT_TEXT.get(
-            kind, kind.replace("_", " ") + " of {on}"
-        )
-        text = text.format(on=on, to=to, amount=amount)
-        if kind in AMOUNT_TEXT and isinstance(amount, int | float):
-            text += AMOUNT_TEXT[kind].format(amount)
-        return f"{text} (at {fields['when']})" if "when" in fields else text
-
-    def describe_request(self, event: TraceEvent) -> str:
-        """Describe a request, such as "a client asks c to submit k7"."""
-        return f"a client asks {event.peer} to {self._operation(event.fields)}"
-
-    @staticmethod
-    def _control(event: TraceEvent) -> str:
-        do, key = str(event.fields.get("do", "?")), str(event.fields.get("key", "")).strip()
-        return f"a client asks {event.peer} to {CONTROL_TEXT.get(do, do + ' {key}').format(key=key)}"
-
-    def _response(self, event: TraceEvent) -> str:
-        request = self._operation(self._requests.get(str(event.fields.get("n")), event.fields))
-        verb = "times out" if event.fields.get("outcome") == "gone" else "returns"
-        return f"the request to {event.peer} to {request} {verb}: {self.describe_outcome(event.fields)}"
-
-    def describe_outcome(self, fields: TraceFields) -> str:
-        """Describe an outcome, such as "accepted" or "rejected (no_quorum)"."""
-        outcome, detail = str(fields.get("outcome", "?")), fields.get("detail")
-        text = OUTCOME_TEXT.get(outcome, outcome).replace("_", " ")
-        return f"{text} ({detail})" if detail and outcome not in ("done", "ok") else text
-
-    def describe_task(self, fields: TraceFields) -> str:
+    def _describe_task(self, fields: TraceFields) -> str:
         """Describe an attempt, such as "k7 (fence 12)"."""
         task = str(fields.get("task", "?"))
         return f"{self._names.get(task, f'task …{task[-SHORT_ID_LENGTH:]}')} (fence {fields.get('fence', '?')})"
 
-    @staticmethod
-    def _operation(fields: TraceFields) -> str:
-        return " ".join(
-            str(part) for part in (fields.get("do", ""), fields.get("key", fields.get("client", ""))) if part
-        )
+    def _phrases(self, event: TraceEvent) -> dict[str, str]:
+        """Return the parts of the event's sentence that are not simply the values of its fields."""
+        fields = event.fields
 
-    @staticmethod
-    def _start(event: TraceEvent) -> str:
-        outcome = str(event.fields.get("recovery", ""))
-        return f"{event.peer} starts {RECOVERY_TEXT.get(outcome, outcome)}".rstrip()
+        def text(name: str) -> str:
+            return str(fields.get(name, ""))
 
-    @staticmethod
-    def _killed_at(event: TraceEvent) -> str:
-        point = str(event.fields.get("point", "?"))
-        meaning = FAILPOINTS.get(point, "")
-        return f"{event.peer} dies at {point}" + (f" ({meaning})" if meaning else "")
-
-    @staticmethod
-    def _role(event: TraceEvent) -> str:
-        role = str(event.fields.get("role", ""))
-        return f"{event.peer} {ROLE_TEXT.get(role, role + ' in')} term {event.fields.get('term', '?')}"
-
-    @staticmethod
-    def _commit(event: TraceEvent) -> str:
-        return f"{event.peer} advances its commit index to {event.fields.get('index', '?')}"
-
-
-def _attempt_outcome(event: TraceEvent) -> str:
-    outcome = str(event.fields.get("how", "ended"))
-    return "was cancelled" if outcome == "cancelled" else outcome
+        match event.kind:
+            case "start":
+                return {"recovery": RECOVERY_TEXT.get(text("recovery"), text("recovery"))}
+            case "killed_at":
+                return {"meaning": FAILPOINTS.get(text("point"), "?")}
+            case "role":
+                return {"role": ROLE_TEXT.get(text("role"), f"{text('role')} in")}
+            case "fault" | "fault_over":
+                return {"fault": describe_fault(self._begun.get(("fault", fields.get("n")), fields))}
+            case "control":
+                return {"do": CONTROL_TEXT.get(text("do"), text("do") + " {key}").format(key=text("key").strip())}
+            case "invoke" | "response":
+                operation = _describe_operation(self._begun.get(("invoke", fields.get("n")), fields))
+                verb = "times out" if text("outcome") == "gone" else "returns"
+                return {"do": operation, "verb": verb, "outcome": describe_outcome(fields)}
+            case "attempt" | "attempt_over":
+                return {"task": self._describe_task(fields), "how": text("how").replace("cancelled", "was cancelled")}
+        return {}

@@ -125,18 +125,18 @@
     let drawn = 0;
     for (const request of run.requests) {
       if (!isVisible(request.since, request.until) || request.row >= MAX_ROWS || drawn++ > MAX_DRAWN) continue;
-      bar(svg, request.since, request.until, tops.clients + request.row * ROW, ROW - 2, `request ${request.outcome}`, request.title);
+      bar(svg, request.since, request.until, tops.clients + request.row * ROW, ROW - 2, `request ${request.kind}`, request.title);
     }
   };
 
   const drawMessages = (svg) => {
-    const visible = run.messages.filter((m) => isVisible(m.since, m.until) && m.source in tops && m.target in tops);
+    const visible = run.messages.filter((m) => isVisible(m.since, m.until) && m.source in tops && m.to in tops);
     for (const message of visible.slice(0, MAX_DRAWN)) {
       const line = make("line", {
-        x1: x(message.since), y1: tops[message.source] + STATE / 2, x2: x(message.until), y2: tops[message.target] + STATE / 2,
+        x1: x(message.since), y1: tops[message.source] + STATE / 2, x2: x(message.until), y2: tops[message.to] + STATE / 2,
         class: "message",
       });
-      line.append(make("title", {}, `${message.source} → ${message.target}: ${message.what}`));
+      line.append(make("title", {}, `${message.source} → ${message.to}: ${message.what}`));
       svg.append(line);
     }
     if (visible.length > MAX_DRAWN) byId("pointed").textContent = `Only ${MAX_DRAWN} of ${visible.length} messages are drawn: zoom in to see all.`;
@@ -144,9 +144,9 @@
 
   const drawMarks = (svg) => {
     for (const mark of run.marks) {
-      if (!isVisible(mark.at, mark.at) || tops[mark.peer] === undefined) continue;
-      const drawn = make("text", { x: x(mark.at) - 5, y: tops[mark.peer] - 2, class: "mark" }, SYMBOLS[mark.kind] || "•");
-      drawn.append(make("title", {}, `${mark.at.toFixed(3)} s: ${mark.title}`));
+      if (!isVisible(mark.since, mark.since) || tops[mark.peer] === undefined) continue;
+      const drawn = make("text", { x: x(mark.since) - 5, y: tops[mark.peer] - 2, class: "mark" }, SYMBOLS[mark.kind] || "•");
+      drawn.append(make("title", {}, `${mark.since.toFixed(3)} s: ${mark.title}`));
       svg.append(drawn);
     }
   };

@@ -40,6 +40,10 @@ class Trace:
         elif len(self.events) == MAX_EVENTS:
             self.events.append(TraceEvent(at, "truncated", "", {}))
 
+    def annotate(self, **fields: str) -> None:
+        """Set fields of the event that was just stored, without changing the digest."""
+        self.events[-1].fields.update(fields)
+
     def update_digest(self, line: str) -> None:
         """Include a line of text in the hash of the run without storing an event."""
         self._digest.update(line.encode())

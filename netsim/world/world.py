@@ -33,6 +33,9 @@ class World(SimCluster):
         self._fault_count += 1
         kind, fault = FAULT_KINDS[spec.do], ActiveFault(self, spec, self._fault_count)
         fault.trace("fault")
+        if self.trace.keep:  # Reports name the peers that roles such as `leader` stood for.
+            other_side = fault.other_side if kind.has_other_side else ()
+            self.trace.annotate(on=", ".join(fault.targets), to=", ".join(other_side))
         kind.inject(fault)
         if not fault.took_effect:
             return None

@@ -11,8 +11,7 @@ from aiohttp import web
 from playwright.sync_api import Page, expect
 from yarl import URL
 
-from quorate.netsim.live.network.links import both_directions
-from quorate.netsim.live.network.proxy import HoldTraffic, ResetConnections
+from quorate.netsim.live.network.proxy import HOLD, RESET
 from tests.browser.conftest import LogIn, SecuredCluster, assert_accessible
 from tests.polling import eventually
 
@@ -200,11 +199,11 @@ def test_broken_link_between_other_peers_is_shown(page: Page, cluster: SecuredCl
     one, other = (peer for peer in cluster.ids if peer != leader)
     log_in(leader)
     open_menu(page, "Cluster")
-    rule = cluster.loop.run(cluster.links.add_rule(both_directions(one, other), ResetConnections()))
+    cluster.loop.run(cluster.links.apply(one, other, RESET))
     try:
         expect(page.locator("td .badge", has_text="broken")).to_have_count(2)
     finally:
-        cluster.loop.run(cluster.links.remove_rules(rule))
+        cluster.loop.run(cluster.links.apply("abc", "abc"))
     expect(page.locator("td .badge", has_text="broken")).to_have_count(0)
 
 
@@ -214,7 +213,7 @@ def test_partitioned_peer_shows_its_staleness_and_operator_resolves_conflict(
     task = {"handler": "shop.count_stock", "key": "shelf-12", "partition": {"island": "run", "on_conflict": "ask"}}
     log_in("c")
     open_menu(page, "Reconciliation")
-    rule = cluster.loop.run(cluster.links.add_rule(both_directions("c", "ab"), HoldTraffic()))
+    cluster.loop.run(cluster.links.apply("c", "ab", HOLD))
     try:
         expect(page.locator("#stale")).to_contain_text(re.compile(r"no quorum.*as of [\d.]+ s ago"))
         eventually(lambda: cluster.view("c")["island"] == ["c"], 30, "c reports the partition")
@@ -225,7 +224,7 @@ def test_partitioned_peer_shows_its_staleness_and_operator_resolves_conflict(
         cluster.wait_for_task("a", cluster.request("a", "POST", "/v1/tasks", task)[1]["id"])
         assert_accessible(page)
     finally:
-        cluster.loop.run(cluster.links.remove_rules(rule))
+        cluster.loop.run(cluster.links.apply("abc", "abc"))
     cluster.wait_until_ready()
     page.get_by_role("link", name="shop.count_stock").click()
     expect(page.get_by_role("heading", level=1)).to_contain_text("needs intervention")

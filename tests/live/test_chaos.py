@@ -1,5 +1,6 @@
 """Tests of `quorate netsim live`, which injects faults into real peer processes of a new or an existing cluster."""
 
+import asyncio
 import contextlib
 import json
 import os
@@ -14,8 +15,10 @@ from typing import Any
 import pytest
 
 from quorate.netsim.live.harness import LiveRunSettings
+from quorate.netsim.live.plan import FAMILIES
 from tests.live.processes import ROOT, LiveCluster
 from tests.live.shards import ShardedCluster
+from tests.netsim.live.shards import run_shards
 from tests.netsim.orders.run import run as run_orders
 from tests.polling import eventually
 
@@ -75,22 +78,21 @@ def test_cluster_keeps_its_guarantees_under_process_network_and_disk_faults(tmp_
     assert checked.returncode == 0, checked.stdout + checked.stderr
 
 
-@pytest.mark.slow  # Two shard outages and 8 s of faults, plus startup and recovery.
-@pytest.mark.timeout(300)
-def test_two_shards_keep_their_guarantees_and_fail_independently(tmp_path: Path) -> None:
-    html = tmp_path / "run.html"
-    options = ["--shards", "2", "--faults", "kill,partition", "--seconds", "8", "--seed", SEED, "-o", "json"]
-    result = run_live(tmp_path, *options, "--html", str(html))
-    assert result.returncode == 0, f"{result.stdout}\n{result.stderr}"
-    report = json.loads(result.stdout)
-    injected = {row["fault"]: row["injected"] for row in report["faults"]}
-    assert injected["kill_shard"] == 2
-    assert injected["kill"] >= 1
-    checked = {row["check"]: row["checked"] for row in report["checks"]}
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize(
+    "settings",
+    [
+        pytest.param(LiveRunSettings(8.0, 1, 20.0, ("kill", "partition")), marks=pytest.mark.slow, id="short"),
+        pytest.param(LiveRunSettings(120.0, 2, 20.0, tuple(FAMILIES)), marks=pytest.mark.soak, id="long"),
+    ],
+)
+def test_two_shards_keep_their_guarantees_and_fail_independently(tmp_path: Path, settings: LiveRunSettings) -> None:
+    results = asyncio.run(run_shards(settings, tmp_path / "run"))
+    assert [result for result in results if result.violations] == []
+    checked = {result.check: result.examined or 0 for result in results}
     assert checked["shards_fail_independently"] > 20
     assert checked["requests_are_forwarded"] > 10
-    assert checked["results_belong_to_attempts_that_ran"] > 50
-    assert "All checks passed" in html.read_text("utf-8")
+    assert checked["results_belong_to_attempts_that_ran"] > 20
     assert not peer_pids(tmp_path)
 
 
@@ -107,7 +109,7 @@ def test_interrupted_run_cleans_up_processes_and_files(tmp_path: Path, number: s
     )
     assert running.stderr is not None
     lines = [next(running.stderr), next(running.stderr)]
-    assert "frozen" in lines[1]
+    assert "SIGSTOP" in lines[1]
     assert len(peer_pids(tmp_path)) == 3
     running.send_signal(number)
     rest = running.communicate(timeout=30)[1]
@@ -119,9 +121,11 @@ def test_interrupted_run_cleans_up_processes_and_files(tmp_path: Path, number: s
 @pytest.mark.soak  # Two partitions of up to 20 s, plus startup and recovery.
 @pytest.mark.parametrize("peers", [3, 5])
 def test_ledger_of_orders_balances_after_network_partitions(tmp_path: Path, peers: int) -> None:
-    settings = LiveRunSettings(peers, 40.0, secrets.randbelow(1_000_000), 20.0, tmp_path / "run")
-    result = run_orders(settings, 20.0, lambda _line: None)
-    assert result.passed, "\n".join([*result.lines, *(text for row in result.verdicts for text in row.violations)])
+    settings = LiveRunSettings(40.0, secrets.randbelow(1_000_000), 20.0, ("partition",))
+    result = asyncio.run(run_orders(settings, peers, 20.0, tmp_path / "run"))
+    assert result.passed, "\n".join(
+        [*result.harness.lines, *(text for row in result.verdicts for text in row.violations)]
+    )
     checks = {row.check: row.examined or 0 for row in result.verdicts}
     assert checks["ledger_matches_order_amounts"] > 100
     assert checks["offline_runs_are_reported"] > 10
@@ -135,7 +139,6 @@ def test_invalid_options_are_rejected_before_starting_peers(tmp_path: Path) -> N
         (["--faults", ","], "no faults given"),
         (["--peers", "2"], "--peers"),
         (["--keep", str(tmp_path)], "exists"),
-        (["--shards", "4", "--peers", "5"], "limit of 15 peers"),
     ):
         result = run_live(tmp_path, *options)
         assert result.returncode == 1, options

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 import quorate
-from quorate.netsim.live.network.links import ProxyMesh, both_directions
-from quorate.netsim.live.network.proxy import HoldTraffic
+from quorate.netsim.live.network.links import ProxyMesh
+from quorate.netsim.live.network.proxy import HOLD
 from tests.live.loop_thread import LoopThread
 from tests.live.processes import LiveCluster
 from tests.polling import eventually
@@ -56,7 +56,7 @@ def is_delivered(site: quorate.Client, number: int) -> bool:
 def test_tasks_and_results_stored_without_quorum_are_delivered_even_after_peer_is_killed(
     linked: ProxiedCluster,
 ) -> None:
-    partition = linked.loop.run(linked.links.add_rule(both_directions("c", "ab"), HoldTraffic()))
+    linked.loop.run(linked.links.apply("c", "ab", HOLD))
     with quorate.Client([f"127.0.0.1:{linked.http_port['c']}"], timeout=60) as site:
         eventually(lambda: site.outbox.list() == [] and site.island == ("c",), 30, "c reports the partition")
         queued = site.outbox.put({"handler": "builtin.echo", "args": {"order": 1}})
@@ -68,7 +68,7 @@ def test_tasks_and_results_stored_without_quorum_are_delivered_even_after_peer_i
         eventually(lambda: linked.request("c", "GET", "/livez")[0] == 200, 60, "c has restarted")
         (done,) = site.outbox.get(offline.number).offline_results
         assert (done.peer, done.result) == ("c", {"order": 2})
-        linked.loop.run(linked.links.remove_rules(partition))
+        linked.loop.run(linked.links.apply("c", "ab"))
         for entry, order in ((queued, 1), (offline, 2)):
             eventually(partial(is_delivered, site, entry.number), 60, "the entry is delivered")
             (task,) = site.outbox.get(entry.number).committed_ids

@@ -10,7 +10,7 @@ import httpx
 import pytest
 
 from quorate.cli.common.errors import ExitCode
-from quorate.netsim.live.network.proxy import LinkProxy, ResetConnections
+from quorate.netsim.live.network.proxy import OPEN, RESET, LinkProxy
 from quorate.node.http.shards.revocations import MAX_RETRY_S
 from tests.live.loop_thread import LoopThread
 from tests.live.secure_shards import SecureCluster
@@ -83,18 +83,18 @@ def test_unreached_shard_is_reported_and_catches_up_after_the_sender_restarts(tm
 
 def test_other_members_deliver_a_revocation_when_the_link_returns_after_their_leader_died(tmp_path: Path) -> None:
     cluster, loop = SecureCluster(tmp_path, {"office": "abc", "north": "d"}, tls=False), LoopThread("link")
-    link, cut = LinkProxy(cluster.http_port["d"]), ResetConnections()
+    link = LinkProxy(cluster.http_port["d"])
     loop.run(link.open())
     for peer in "abc":
         cluster.use_file(peer, cluster.describe().replace(f':{link.target}"', f':{link.port}"'))
     try:
         with cluster.running():
             leader = eventually(lambda: cluster.view("a")["leader"], 30.0, "the office has a leader")
-            loop.run(link.add(cut))
+            loop.run(link.apply(RESET))
             assert cluster.send(leader, "POST", PATH, {"tokens": ["ci"]}).json()["pending_shards"] == ["north"]
             cluster.kill(leader)
             assert cluster.status("d", "ci") == 200
-            loop.run(link.remove(cut))
+            loop.run(link.apply(OPEN))
             wait_for_status(cluster, "d", "ci", 401)
     finally:
         loop.stop(link.close)

@@ -2,15 +2,13 @@
 
 Invariants:
 - Bytes arrive unchanged and in order, or the connection is reset.
-- Rules combine: any hold blocks the link, and the slowest delay or bandwidth limit applies.
 - Held data is delivered when the rule is removed. After `QUEUED_CHUNKS` chunks, the sender gets backpressure.
 """
 
 import asyncio
 import contextlib
+import math
 import struct
-from collections.abc import Iterator
-from enum import StrEnum
 from socket import SO_LINGER, SOL_SOCKET
 
 import msgspec
@@ -24,38 +22,29 @@ ACCEPT_ITERATIONS = 5
 _RESET_ON_CLOSE = struct.pack("ii", 1, 0)
 
 
-class LinkDirection(StrEnum):
-    """A direction of traffic. FORWARD is from the peer that opened the connection."""
-
-    FORWARD = "forward"
-    REVERSE = "reverse"
-    BOTH = "both"
+FORWARD, REVERSE = "forward", "reverse"
+"""The directions of traffic. `FORWARD` is from the peer that opened the connection."""
 
 
-class HoldTraffic(msgspec.Struct, frozen=True):
-    """Block traffic silently, like packet loss."""
+class LinkRule(msgspec.Struct, frozen=True):
+    """What a proxy does to its traffic. The default forwards it at once.
 
-    direction: LinkDirection = LinkDirection.BOTH
+    Attributes:
+        holds: The directions in which traffic is blocked silently, like packet loss.
+        resets: Whether existing and new connections are reset, as by a firewall that rejects them.
+        delay_s: The added latency, which does not reduce the throughput.
+        bytes_per_s: The limit on the throughput in each direction.
+    """
 
-
-class ResetConnections(msgspec.Struct, frozen=True):
-    """Reset existing and new connections, like a firewall that rejects them."""
-
-
-class AddLatency(msgspec.Struct, frozen=True):
-    """Delay all traffic without reducing throughput."""
-
-    seconds: float
-
-
-class LimitBandwidth(msgspec.Struct, frozen=True):
-    """Limit the throughput in each direction."""
-
-    bytes_per_s: float
+    holds: tuple[str, ...] = ()
+    resets: bool = False
+    delay_s: float = 0.0
+    bytes_per_s: float = math.inf
 
 
-LinkRule = HoldTraffic | ResetConnections | AddLatency | LimitBandwidth
-Stream = tuple[asyncio.StreamReader, asyncio.StreamWriter]
+OPEN, HOLD, RESET = LinkRule(), LinkRule(holds=(FORWARD, REVERSE)), LinkRule(resets=True)
+_Chunks = asyncio.Queue[tuple[float, bytes]]
+"""Data with the time at which it is due. A queue decouples reads from writes, so latency costs no throughput."""
 
 
 class LinkProxy:
@@ -64,9 +53,8 @@ class LinkProxy:
     def __init__(self, target: int) -> None:
         self.target = target
         self.port = 0
-        self._rules: list[LinkRule] = []
+        self._rule = OPEN
         self._changed = asyncio.Condition()
-        self._writers: set[asyncio.StreamWriter] = set()
         self._serving: set[asyncio.Task[None]] = set()
         self._server: asyncio.Server | None = None
 
@@ -83,127 +71,67 @@ class LinkProxy:
             for _ in range(ACCEPT_ITERATIONS):
                 await asyncio.sleep(0)
             self._server.close()
-        self.drop()
-        serving = list(self._serving)
-        for task in serving:
-            task.cancel()
-        await asyncio.gather(*serving, return_exceptions=True)
+        await self.apply(RESET)
 
-    async def add(self, rule: LinkRule) -> None:
-        self._rules.append(rule)
-        if isinstance(rule, ResetConnections):
-            self.drop()
-        await self._notify()
-
-    async def remove(self, rule: LinkRule) -> None:
-        self._rules.remove(rule)
-        await self._notify()
-
-    def drop(self) -> None:
-        """Reset all current connections. New connections are not affected."""
-        for writer in self._writers:
-            self._abort(writer)
-
-    # --- connections
+    async def apply(self, rule: LinkRule) -> None:
+        """Replace the current rule."""
+        self._rule = rule
+        async with self._changed:
+            self._changed.notify_all()
+        if rule.resets and self._serving:
+            for task in self._serving:
+                task.cancel()
+            await asyncio.wait(self._serving)
 
     async def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         task = asyncio.current_task()
         assert task is not None
         self._serving.add(task)
-        try:
-            await self._serve((reader, writer))
-        except (OSError, asyncio.CancelledError):
-            pass  # The target is down or the run has ended. Either way, reset the connection.
-        finally:
-            self._serving.discard(task)
-            self._abort(writer)
-
-    async def _serve(self, downstream: Stream) -> None:
-        with self._track(downstream[1]):
-            if self._rules_of_type(ResetConnections) or len(self._writers) > 2 * MAX_CONNECTIONS:
+        with contextlib.ExitStack() as cleanup:
+            cleanup.callback(self._serving.discard, task)
+            cleanup.callback(_abort, writer)
+            if self._rule.resets or len(self._serving) > MAX_CONNECTIONS:
                 return
-            await self._wait_until_open(LinkDirection.FORWARD)
-            upstream = await asyncio.open_connection("127.0.0.1", self.target)
-            with self._track(upstream[1]):
-                forward = asyncio.ensure_future(self._forward(downstream[0], upstream[1], LinkDirection.FORWARD))
-                reverse = asyncio.ensure_future(self._forward(upstream[0], downstream[1], LinkDirection.REVERSE))
-                try:
-                    await asyncio.wait([forward, reverse], return_when=asyncio.FIRST_COMPLETED)
-                finally:
-                    forward.cancel()
-                    reverse.cancel()
-                    await asyncio.gather(forward, reverse, return_exceptions=True)
-                    self._abort(upstream[1])
+            try:
+                await self._wait_until_open(FORWARD)
+                target_reader, target_writer = await asyncio.open_connection("127.0.0.1", self.target)
+                cleanup.callback(_abort, target_writer)
+                async with asyncio.TaskGroup() as group:
+                    for source, sink, direction in ((reader, target_writer, FORWARD), (target_reader, writer, REVERSE)):
+                        chunks: _Chunks = asyncio.Queue(QUEUED_CHUNKS)
+                        group.create_task(self._read(source, chunks))
+                        group.create_task(self._write(chunks, sink, direction))
+            except* (OSError, asyncio.CancelledError):
+                pass  # One side is gone, or a rule resets the connection.
 
-    @contextlib.contextmanager
-    def _track(self, writer: asyncio.StreamWriter) -> Iterator[None]:
-        self._writers.add(writer)
-        try:
-            yield
-        finally:
-            self._writers.discard(writer)
-
-    async def _forward(
-        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, direction: LinkDirection
-    ) -> None:
-        """Forward data until one side closes. A queue decouples reads from writes, so latency costs no throughput."""
-        queue: asyncio.Queue[tuple[float, bytes]] = asyncio.Queue(QUEUED_CHUNKS)
-        reading = asyncio.ensure_future(self._read(reader, queue))
-        try:
-            await self._write(queue, writer, direction)
-        finally:
-            reading.cancel()
-            await asyncio.gather(reading, return_exceptions=True)
-
-    async def _read(self, reader: asyncio.StreamReader, queue: asyncio.Queue[tuple[float, bytes]]) -> None:
-        now = asyncio.get_running_loop().time
+    async def _read(self, reader: asyncio.StreamReader, chunks: _Chunks) -> None:
         data = b"-"
         while data:
             try:
                 data = await reader.read(CHUNK_BYTES)
             except OSError:
                 data = b""  # Treat a reset as the end of the stream.
-            delay_s = max((rule.seconds for rule in self._rules_of_type(AddLatency)), default=0.0)
-            await queue.put((now() + delay_s, data))
+            await chunks.put((asyncio.get_running_loop().time() + self._rule.delay_s, data))
 
-    async def _write(
-        self, queue: asyncio.Queue[tuple[float, bytes]], writer: asyncio.StreamWriter, direction: LinkDirection
-    ) -> None:
-        now = asyncio.get_running_loop().time
+    async def _write(self, chunks: _Chunks, writer: asyncio.StreamWriter, direction: str) -> None:
         while True:
-            due, data = await queue.get()
-            await asyncio.sleep(max(0.0, due - now()))
-            if rates := [rule.bytes_per_s for rule in self._rules_of_type(LimitBandwidth)]:
-                await asyncio.sleep(len(data) / min(rates))
+            due, data = await chunks.get()
+            await asyncio.sleep(max(0.0, due - asyncio.get_running_loop().time()) + len(data) / self._rule.bytes_per_s)
             await self._wait_until_open(direction)
             if not data:
-                return
+                raise ConnectionResetError
             writer.write(data)
-            try:
-                await writer.drain()
-            except OSError:
-                return
+            await writer.drain()
 
-    # --- rules
-
-    def _rules_of_type(self, kind: type[msgspec.Struct]) -> list:  # type: ignore[type-arg]
-        return [rule for rule in self._rules if isinstance(rule, kind)]
-
-    def _is_held(self, direction: LinkDirection) -> bool:
-        return any(rule.direction in (direction, LinkDirection.BOTH) for rule in self._rules_of_type(HoldTraffic))
-
-    async def _wait_until_open(self, direction: LinkDirection) -> None:
+    async def _wait_until_open(self, direction: str) -> None:
         async with self._changed:
-            await self._changed.wait_for(lambda: not self._is_held(direction))
+            await self._changed.wait_for(lambda: direction not in self._rule.holds)
 
-    async def _notify(self) -> None:
-        async with self._changed:
-            self._changed.notify_all()
 
-    def _abort(self, writer: asyncio.StreamWriter) -> None:
-        """Close with RST instead of FIN, so that the peer does not see a graceful shutdown."""
-        if writer.transport.is_closing():
-            return
-        with contextlib.suppress(OSError, AttributeError):
-            writer.get_extra_info("socket").setsockopt(SOL_SOCKET, SO_LINGER, _RESET_ON_CLOSE)
-        writer.transport.abort()
+def _abort(writer: asyncio.StreamWriter) -> None:
+    """Close with RST instead of FIN, so that the peer does not see a graceful shutdown."""
+    if writer.transport.is_closing():
+        return
+    with contextlib.suppress(OSError, AttributeError):
+        writer.get_extra_info("socket").setsockopt(SOL_SOCKET, SO_LINGER, _RESET_ON_CLOSE)
+    writer.transport.abort()

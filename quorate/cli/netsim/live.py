@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import os
 import secrets
+from collections import Counter
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 
@@ -13,30 +14,25 @@ from quorate.cli.common.errors import CommandError, ExitCode
 from quorate.cli.common.help import examples
 from quorate.cli.common.options import EXISTING_FILE, OUTPUT, resolve_output
 from quorate.cli.common.output import Output
-from quorate.cli.netsim.options import OUT
+from quorate.cli.netsim.options import OUT, write_report
 from quorate.platforms import require_linux
 
 if TYPE_CHECKING:
-    from quorate.netsim.live.harness import LiveRunSettings
-    from quorate.netsim.live.http_client import PeerCredentials
-    from quorate.netsim.live.lifecycle import LiveRunResult
+    from quorate.netsim.live.harness import LiveRunResult, LiveRunSettings
+    from quorate.netsim.live.http_client import PeerHttpClient
     from quorate.node.config import ClusterConfig
 
 PEERS, SECONDS, RATE, DRILL_RATE = 3, 60.0, 20.0, 5.0
-MAX_TOTAL_PEERS = 15
-APPLICATION = "quorate.cli.netsim.live_handlers"
-ALLOWED_KEY, AUTO_RESTART_KEY = "drills.allowed", "drills.auto_restart"
 
 
 @click.command(epilog=examples("netsim live --seconds 30 --faults kill,partition"))
-@click.option("--peers", type=click.IntRange(3, 9), help=f"Number of peers to start per shard (default: {PEERS}).")
-@click.option("--shards", type=click.IntRange(1, 5), help="Number of shards to start (default: 1).")
+@click.option("--peers", type=click.IntRange(3, 9), help=f"Number of peers to start (default: {PEERS}).")
 @click.option(
     "--seconds",
     type=click.FloatRange(5.0, 3_600.0),
     default=SECONDS,
     show_default=True,
-    help="Duration of fault injection, excluding startup, shard outages and the final checks.",
+    help="Duration of fault injection, excluding startup and the final checks.",
 )
 @click.option(
     "--faults",
@@ -64,7 +60,6 @@ ALLOWED_KEY, AUTO_RESTART_KEY = "drills.allowed", "drills.auto_restart"
 @OUTPUT
 def live(  # noqa: PLR0917  # Click passes options by name.
     peers: int | None,
-    shards: int | None,
     seconds: float,
     faults: str | None,
     seed: int | None,
@@ -80,9 +75,6 @@ def live(  # noqa: PLR0917  # Click passes options by name.
     are killed, frozen, partitioned, slowed down and given disk faults. Afterwards the clients' responses are compared
     with the handlers' logs and each peer's state. A seed reproduces the fault schedule, but not the exact timing.
 
-    With --shards, clients send each shard's requests to the peers of all shards, and every shard gets its own faults
-    and checks. Before that, each shard in turn is killed and frozen as a whole, which must not affect the others.
-
     With --cluster, the command tests an existing cluster instead of starting one. This is called a drill, and the
     cluster file must set `drills: {allowed: true}`. A drill submits tasks to the namespace `drill` and freezes one
     local peer at a time. If the file also sets `auto_restart: true`, it kills peers too. In a sharded cluster, it
@@ -91,27 +83,37 @@ def live(  # noqa: PLR0917  # Click passes options by name.
     Exits with code 7 if a guarantee was violated.
     """
     require_linux("Injecting faults into real peers", "simulate the faults with `quorate netsim run`")
+    from quorate.netsim.live.harness import ClusterNotReadyError, LiveRunSettings, run_interruptibly
+    from quorate.netsim.live.plan import FAMILIES
+    from quorate.netsim.live.run import run
+    from quorate.node.config import load
+
     if keep is not None and keep.exists():
         raise click.BadParameter(f"{str(keep)!r} already exists; choose a new directory", param_hint="--keep")
     seed = secrets.randbelow(1_000_000) if seed is None else seed
-    if cluster is not None:
-        for name, given in (("--peers", peers), ("--shards", shards), ("--keep", keep)):
-            if given is not None:
-                raise click.UsageError(
-                    f"{name} cannot be used with --cluster, which tests an existing cluster and starts no peers"
-                )
-        outcome = _run_drill(cluster, seconds, faults, seed, rate or DRILL_RATE)
+    if cluster is None:
+        families = _parse_faults(faults, tuple(FAMILIES), "there is no such fault")
+        settings = LiveRunSettings(seconds, seed, rate or RATE, families)
+        work = run(settings, peers or PEERS, keep, _log)
+    elif peers or keep:
+        name = "--peers" if peers else "--keep"
+        raise click.UsageError(f"{name} excludes --cluster, which tests an existing cluster and starts no peers")
     else:
-        from quorate.netsim.live.harness import LiveRunSettings
-
-        outcome = _run_chaos(LiveRunSettings(peers or PEERS, seconds, seed, rate or RATE, keep, shards or 1), faults)
-    _print_outcome(outcome, resolve_output(output))
+        config = load(cluster)
+        settings = LiveRunSettings(seconds, seed, rate or DRILL_RATE, _allowed_faults(config, cluster, faults))
+        work = _drill(config, settings)
+    try:
+        result = run_interruptibly(work)
+    except ClusterNotReadyError as error:
+        hint = "The cluster was not changed." if cluster else "All peers were stopped. Fix the problem and try again."
+        raise CommandError(f"{error}.", hint, ExitCode.REJECTED) from error
+    _print_result(result, settings, resolve_output(output))
     if keep is not None:
         _log(f"Data and logs are in {keep}.")
     if html is not None:
-        _write_html(html, outcome)
-        _log(f"Wrote the HTML report to {html}.")
-    return ExitCode.SUCCESS if outcome.passed else ExitCode.FAILED
+        facts = {"seed": str(seed), "mechanisms": result.mechanisms}
+        write_report(html, f"live chaos, seed {seed}", result.trace(), facts, "\n".join(result.harness.lines))
+    return ExitCode.SUCCESS if result.passed else ExitCode.FAILED
 
 
 def _log(line: str) -> None:
@@ -131,158 +133,78 @@ def _parse_faults(requested: str | None, possible: tuple[str, ...], problem: str
     return names
 
 
-def _run_chaos(settings: LiveRunSettings, faults: str | None) -> LiveRunResult:
-    from quorate.netsim.live.managed import PeerExitedError
-    from quorate.netsim.live.monitor import EvidenceUnavailableError
-    from quorate.netsim.live.plan import FAMILIES
-    from quorate.netsim.live.run import run
+async def _drill(config: ClusterConfig, settings: LiveRunSettings) -> LiveRunResult:
+    from quorate.netsim.live.drill import NAMESPACE, drill
 
-    if settings.peers * settings.shards > MAX_TOTAL_PEERS:
-        raise click.UsageError(
-            f"{settings.shards} shards of {settings.peers} peers exceed the limit of {MAX_TOTAL_PEERS} peers; "
-            "reduce --shards or --peers"
-        )
-    families = _parse_faults(faults, tuple(FAMILIES), "there is no such fault")
-    try:
-        return run(settings, APPLICATION, families, _log)
-    except PeerExitedError as error:
-        hint = "All peers were stopped. Fix the problem and try again."
-        raise CommandError(str(error), hint, ExitCode.REJECTED) from error
-    except EvidenceUnavailableError as error:
-        raise CommandError(str(error), _seed_hint(settings.seed), ExitCode.FAILED) from error
-
-
-def _run_drill(file: Path, seconds: float, faults: str | None, seed: int, rate: float) -> LiveRunResult:
-    from quorate.netsim.live import drill
-    from quorate.netsim.live.monitor import EvidenceUnavailableError
-    from quorate.node.config import load
-
-    config = load(file)
-    families = _allowed_faults(config, file, faults)
     group = config.peers
     if config.shard_map is not None:
-        shard = config.shard_map.shard_of(drill.NAMESPACE)
+        shard = config.shard_map.shard_of(NAMESPACE)
         group = config.peers_in(shard)
-        _log(f"The drill tests only shard {shard}, which owns the namespace `{drill.NAMESPACE}`.")
-    peers = tuple(drill.DrillPeer(peer.id, f"{config.http_scheme}://{peer.http}", peer.data) for peer in group)
-    settings = drill.DrillSettings(
-        cluster=config.cluster,
-        peers=peers,
-        credentials=_credentials(config),
-        seconds=seconds,
-        families=families,
-        seed=seed,
-        rate=rate,
-    )
-    try:
-        return drill.drill(settings, _log)
-    except drill.DrillPreconditionError as refused:
-        raise CommandError(f"{refused}.", "The cluster was not changed.", ExitCode.REJECTED) from refused
-    except EvidenceUnavailableError as error:
-        raise CommandError(str(error), "Check the peers with `quorate doctor`.", ExitCode.FAILED) from error
+        _log(f"The drill tests only shard {shard}, which owns the namespace `{NAMESPACE}`.")
+    http = _create_client(config, {peer.id: f"{config.http_scheme}://{peer.http}" for peer in group})
+    return await drill(settings, config.cluster, http, {peer.id: peer.data for peer in group}, _log)
 
 
 def _allowed_faults(config: ClusterConfig, file: Path, faults: str | None) -> tuple[str, ...]:
     if not config.drills.allowed:
-        message = f"Cluster {config.cluster} does not allow drills: {file} does not set `{ALLOWED_KEY}: true`."
+        message = f"Cluster {config.cluster} does not allow drills: {file} does not set `drills.allowed: true`."
         hint = "To allow them, add `drills: {allowed: true}` to the file. The cluster was not changed."
         raise CommandError(message, hint, ExitCode.REJECTED)
     if faults is not None and "kill" in faults.split(",") and not config.drills.auto_restart:
-        message = f"A drill cannot kill peers of {config.cluster}: {file} does not set `{AUTO_RESTART_KEY}: true`."
+        message = f"A drill cannot kill peers of {config.cluster}: {file} does not set `drills.auto_restart: true`."
         hint = "Set it only if a supervisor restarts killed peers. The cluster was not changed."
         raise CommandError(message, hint, ExitCode.REJECTED)
     possible = ("freeze", "kill") if config.drills.auto_restart else ("freeze",)
     return _parse_faults(faults, possible, "this fault is not available in a drill")
 
 
-def _credentials(config: ClusterConfig) -> PeerCredentials:
-    """Return the credentials for testing an existing cluster: its admin certificate and the bearer token, if any."""
+def _create_client(config: ClusterConfig, urls: dict[str, str]) -> PeerHttpClient:
+    """Return a client for an existing cluster, with its admin certificate and the bearer token, if any."""
     import ssl
 
-    from quorate.netsim.live.http_client import PeerCredentials
+    from quorate.netsim.live.http_client import PeerHttpClient
     from quorate.node.security import certs
 
     token = click.get_current_context().find_root().params.get("token") or os.environ.get("QUORATE_TOKEN")
     headers = {"Authorization": f"Bearer {token}"} if token else {}
     if config.tls is None:
-        return PeerCredentials(None, headers)
+        return PeerHttpClient(urls, None, headers)
     context = ssl.create_default_context(cafile=str(config.tls.ca))
     admin = config.tls.for_peer(certs.ADMIN)
     if admin.cert.is_file() and admin.key.is_file():
         context.load_cert_chain(admin.cert, admin.key)
-    return PeerCredentials(context, headers)
+    return PeerHttpClient(urls, context, headers)
 
 
-def _write_html(file: Path, outcome: LiveRunResult) -> None:
-    from quorate.netsim.report.page import render_page
+def _print_result(result: LiveRunResult, settings: LiveRunSettings, output: Output) -> None:
+    from quorate.netsim.live.plan import kinds_of
 
-    metadata = {
-        "seed": str(outcome.seed),
-        "mechanisms": outcome.mechanisms,
-        "seconds": f"{outcome.seconds:.1f} of real time",
-    }
-    title = f"live chaos, seed {outcome.seed}"
-    file.write_text(
-        render_page(title, outcome.peers, outcome.events, metadata, "\n".join(outcome.lines)), encoding="utf-8"
-    )
-
-
-def _print_outcome(outcome: LiveRunResult, output: Output) -> None:
-    from quorate.netsim.live.plan import FAULT_DESCRIPTIONS
-
+    harness, evidence = result.harness, result.evidence
     faults = [
-        {
-            "fault": row.kind,
-            "injected": row.injected,
-            "skipped": row.skipped,
-            "description": FAULT_DESCRIPTIONS[row.kind],
-        }
-        for row in outcome.faults
+        {"fault": kind, "injected": harness.injected[kind], "skipped": harness.skipped[kind]}
+        for kind in kinds_of(settings.families)
     ]
-    checks: list[dict[str, Any]] = [
-        {
-            "check": verdict.check,
-            "guarantee": verdict.guarantee,
-            "checked": verdict.examined,
-            "verdict": _format_verdict(verdict.examined, verdict.violations),
-            "violations": verdict.violations,
-        }
-        for verdict in outcome.verdicts
+    checks = [
+        {"check": each.check, "guarantee": each.guarantee, "checked": each.examined, "violations": each.violations}
+        | {"verdict": "FAILED" if each.violations else "passed" if each.examined else "not exercised"}
+        for each in result.verdicts
     ]
+    requests = Counter(sorted(f"{request.action} {request.outcome}" for request in evidence.requests))
+    tasks = max(map(len, evidence.tasks.values()), default=0)
+    attempts = None if evidence.effects is None else len(evidence.effects)
     if output.is_json:
-        output.document(
-            {
-                "passed": outcome.passed,
-                "seed": outcome.seed,
-                "seconds": round(outcome.seconds, 3),
-                "mechanisms": outcome.mechanisms,
-                "faults": faults,
-                "checks": checks,
-                "requests": outcome.requests,
-                "tasks": outcome.tasks,
-                "attempts": outcome.attempts,
-            }
-        )
+        run = {"seed": settings.seed, "seconds": round(harness.now(), 3), "mechanisms": result.mechanisms}
+        totals = {"requests": requests, "tasks": tasks, "attempts": attempts}
+        output.document({"passed": result.passed, **run, "faults": faults, "checks": checks, **totals})
         return
     output.rows(("fault", "injected", "skipped"), faults)
     click.echo()
     output.rows(("check", "checked", "verdict"), checks)
-    for check in checks:
-        if check["violations"]:
-            click.echo("\n  ".join([f"\n{check['check']} ({check['guarantee']}):", *check["violations"]]))
-    requests = ", ".join(f"{count:,} {kind}" for kind, count in outcome.requests.items())
-    attempts = "" if outcome.attempts is None else f", {outcome.attempts:,} attempts that ran"
-    click.echo(f"\n{outcome.tasks:,} tasks{attempts}; requests: {requests}.")
-    click.echo(f"Fault mechanisms: {outcome.mechanisms}.")
-    click.echo("All guarantees held." if outcome.passed else "A GUARANTEE WAS VIOLATED.")
-    click.echo(_seed_hint(outcome.seed))
-
-
-def _format_verdict(checked: int | None, violations: list[str]) -> str:
-    if violations:
-        return "FAILED"
-    return "passed" if checked else "not exercised"
-
-
-def _seed_hint(seed: int) -> str:
-    return f"--seed {seed} repeats this fault schedule, although the timing will differ."
+    for verdict in result.verdicts:
+        if verdict.violations:
+            click.echo("\n  ".join([f"\n{verdict.check} ({verdict.guarantee}):", *verdict.violations]))
+    ran = "" if attempts is None else f", {attempts:,} attempts that ran"
+    click.echo(f"\n{tasks:,} tasks{ran}; requests: {', '.join(f'{n:,} {kind}' for kind, n in requests.items())}.")
+    click.echo(f"Fault mechanisms: {result.mechanisms}.")
+    click.echo("All guarantees held." if result.passed else "A GUARANTEE WAS VIOLATED.")
+    click.echo(f"--seed {settings.seed} repeats this fault schedule, although the timing will differ.")

@@ -17,13 +17,13 @@ from pathlib import Path
 import msgspec
 
 import quorate
-from quorate.netsim.live.evidence import ORDER, SIGNAL, SIGNAL_NAME, SIGNALS, HandlerExit, HandlerRun
+from quorate.netsim.live.evidence import ORDER, SIGNAL, SIGNAL_NAME, SIGNALS, HandlerRun
 
 _calls = itertools.count(1)
 _append_lock = threading.Lock()
 
 
-def _append(item: HandlerRun | HandlerExit) -> None:
+def _append(item: HandlerRun) -> None:
     """Append a line. If the disk is full, leave the file unchanged and raise `OSError`."""
     line = msgspec.json.encode(item) + b"\n"
     with _append_lock:
@@ -47,13 +47,14 @@ def _logged(label: str = "", seen: Sequence[str] = ()) -> Iterator[str]:
     context = quorate.current()
     run = f"{os.getpid()}-{time.monotonic_ns()}-{next(_calls)}"
     peer, at_ns = os.environ["QUORATE_LIVE_PEER"], time.monotonic_ns()
-    _append(HandlerRun(peer, os.getpid(), run, context.call_id, context.attempt, context.raw_fence, at_ns, label=label))
+    start = HandlerRun(peer, os.getpid(), run, context.call_id, context.attempt, context.raw_fence, at_ns, label=label)
+    _append(start)
     outcome = "failed"
     try:
         yield run
         outcome = "succeeded"
     finally:
-        _append(HandlerExit(run, outcome, time.monotonic_ns(), tuple(seen)))
+        _append(msgspec.structs.replace(start, ended_ns=time.monotonic_ns(), outcome=outcome, seen=tuple(seen)))
 
 
 @quorate.task("chaos.record")

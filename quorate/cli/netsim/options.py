@@ -1,10 +1,14 @@
 """Options shared by the `quorate netsim` commands. Importing this module does not load the simulator."""
 
 import os
+from collections.abc import Sequence
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
+
+if TYPE_CHECKING:
+    from quorate.netsim.scenario.trace import TraceEvent
 
 
 class OutFile(click.Path):
@@ -46,3 +50,13 @@ def validate_profiles(profiles: tuple[str, ...]) -> tuple[str, ...]:
         if name not in PROFILES:
             raise click.BadParameter(f"got {name!r}, expected one of: {', '.join(PROFILES)}")
     return profiles
+
+
+def write_report(
+    path: Path, title: str, events: "Sequence[TraceEvent]", facts: dict[str, str], transcript: str
+) -> None:
+    """Write the HTML report that `--html` requests."""
+    from quorate.netsim.report.page import render_page
+
+    path.write_text(render_page(title, events, facts, transcript), "utf-8")
+    click.echo(f"Wrote the HTML report to {path}", err=True)

@@ -8,7 +8,7 @@ import click
 from quorate.cli.common.errors import CommandError, ExitCode
 from quorate.cli.common.help import examples
 from quorate.cli.common.options import OUTPUT, resolve_output
-from quorate.cli.netsim.options import OUT, validate_profiles
+from quorate.cli.netsim.options import OUT, validate_profiles, write_report
 
 if TYPE_CHECKING:
     from quorate.netsim.runner.play import RunResult
@@ -96,22 +96,16 @@ def _document(result: "RunResult", *, trace: bool) -> dict[str, Any]:
 
 def write_html(path: Path, result: "RunResult") -> None:
     """Write the HTML report of a run to `path`."""
-    from quorate.netsim.report.page import render_page
     from quorate.netsim.runner import loader
-    from quorate.netsim.scenario.scenario import peer_names
 
     scenario = result.scenario
-    title = scenario.name or f"seed {scenario.seed}"
-    metadata = {
+    facts = {
         "seed": str(scenario.seed),
         "seconds": f"{result.virtual_s:.1f} of virtual time",
         "digest": result.digest,
         "scenario": loader.dump_scenario(scenario),
     }
-    path.write_text(
-        render_page(title, peer_names(scenario.conditions.peers), result.events, metadata, result.transcript), "utf-8"
-    )
-    click.echo(f"Wrote the HTML report to {path}", err=True)
+    write_report(path, scenario.name or f"seed {scenario.seed}", result.events, facts, result.transcript)
 
 
 def summarize(result: "RunResult") -> str:

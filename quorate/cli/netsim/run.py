@@ -3,10 +3,12 @@
 Progress is printed on stderr.
 """
 
+import math
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
+from itertools import takewhile
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 
@@ -15,12 +17,12 @@ from quorate.cli.common.help import examples
 from quorate.cli.common.options import EXISTING_FILE, OUTPUT, resolve_output
 from quorate.cli.common.output import TABLE, Output
 from quorate.cli.netsim.options import JOBS, OUT, PROFILE, validate_profiles
+from quorate.cli.netsim.replay import write_html
 
 if TYPE_CHECKING:
     from quorate.netsim.runner.campaign import CampaignJob, CampaignStats
     from quorate.netsim.runner.failures import MinimizedFailure
     from quorate.netsim.runner.play import RunResult
-    from quorate.netsim.scenario.scenario import Scenario
 
 
 LINE_INTERVAL_S = 10.0
@@ -49,6 +51,7 @@ def _describe_violation(result: "RunResult") -> str:
 
 
 SEEDS = 20
+FAILURE_FIELDS = ("profile", "seed", "check", "text", "at", "digest")
 MAX_SHRUNK_RUNS = 3
 """The maximum number of failing runs to reduce to a minimal scenario. Further failures are only listed by name."""
 
@@ -108,34 +111,42 @@ def run(  # noqa: PLR0917  # Click passes options by name.
     can be injected) and how often each invariant was checked. Exits with code 7 if an invariant was violated.
     """
     from quorate.netsim.runner import campaign
+    from quorate.netsim.runner.play import record_run
 
     planned = _build_jobs(validate_profiles(profiles), scenarios, seeds, first)
-    if not planned:
-        raise CommandError("No runs were selected.", "Specify --profile or --scenario.", ExitCode.REJECTED)
-    stats, failed = campaign.empty_stats(), []
-    deadline = None if seconds is None else time.monotonic() + seconds
+    stats, failed, runs = campaign.empty_stats(), [], 0
+    deadline = time.monotonic() + (seconds or math.inf)
+    in_time = takewhile(lambda _job: time.monotonic() < deadline, planned)
     try:
-        for result in with_progress(campaign.run(_until_deadline(planned, deadline), jobs), len(planned)):
+        for result in with_progress(campaign.run(in_time, jobs), len(planned)):
             stats.add(result)
+            runs += 1
             if result.failed:
                 failed.append(result)
     except KeyboardInterrupt:
-        click.echo(f"\n{_partial_summary(stats, failed, len(planned))}", err=True)
+        names = ", ".join(f"{result.profile}-{result.seed} ({result.check})" for result in failed)
+        verdict = f"violations in {names}" if failed else "no violations"
+        click.echo(f"\nAfter {runs:,} of {len(planned):,} runs: {verdict}.", err=True)
         raise
     minimized = shrink_failures(planned, failed)
     if html is not None:
-        _write_html(html, minimized[0].run.scenario if minimized else planned[0].build_scenario())
+        scenario = minimized[0].run.scenario if minimized else planned[0].build_scenario()
+        write_html(html, record_run(scenario, messages=True))
     printer = resolve_output(output)
     if printer.is_json:
-        printer.document(_as_document(stats, failed, minimized))
+        summaries = [{name: getattr(result, name) for name in FAILURE_FIELDS} for result in failed]
+        printer.document({"failed": summaries, "files": [str(failure.file) for failure in minimized], "stats": stats})
     else:
-        (print_stats if everything else print_covered)(stats)
+        print_stats(stats, everything=everything)
         for failure in minimized:
             print_failure(failure)
         if not failed:
-            click.echo(f"\n{_summary(stats)}")
+            virtual_s = sum(row.virtual_s for row in stats.profiles.values())
+            click.echo(f"\nNo violations in {runs:,} run{'s' * (runs != 1)}, {virtual_s:,.0f} virtual seconds.")
     if failed:
-        raise violation_error(stats, failed, minimized)
+        source = minimized[0].file if minimized else f"{failed[0].seed} --profile {failed[0].profile}"
+        message = f"{len(failed)} of {runs} runs violated an invariant. First, {_describe_violation(failed[0])}"
+        raise CommandError(message, f"To reproduce: quorate netsim replay {source}", ExitCode.FAILED)
 
 
 def _build_jobs(
@@ -161,13 +172,6 @@ def _build_jobs(
     return jobs
 
 
-def _until_deadline(jobs: "list[CampaignJob]", deadline: float | None) -> "Iterator[CampaignJob]":
-    for job in jobs:
-        if deadline is not None and time.monotonic() >= deadline:
-            return
-        yield job
-
-
 def shrink_failures(jobs: "list[CampaignJob]", failed: "list[RunResult]") -> "list[MinimizedFailure]":
     from quorate.netsim.runner.failures import FAILURES_DIR, minimize_failure
 
@@ -183,70 +187,27 @@ def shrink_failures(jobs: "list[CampaignJob]", failed: "list[RunResult]") -> "li
     return minimized
 
 
-def _write_html(path: Path, scenario: "Scenario") -> None:
-    from quorate.cli.netsim.replay import write_html
-    from quorate.netsim.runner.play import record_run
-
-    write_html(path, record_run(scenario, messages=True))
-
-
-def print_covered(stats: "CampaignStats") -> None:
-    """Print the simulation statistics, listing only the faults and failpoints that some run exercised."""
-    gaps = len(stats.coverage_gaps())
-    _print_tables(stats, lambda counts: {name: count for name, count in counts.items() if count})
-    if gaps:
-        click.echo(f"\n{gaps} faults and failpoints were not covered (--all lists them).")
-
-
-def print_stats(stats: "CampaignStats") -> None:
-    """Print the simulation statistics, including the faults and failpoints that no run exercised."""
-    _print_tables(stats, dict)
-
-
-def _print_tables(stats: "CampaignStats", select: Callable[[Mapping[str, int]], dict[str, int]]) -> None:
+def print_stats(stats: "CampaignStats", *, everything: bool) -> None:
+    """Print the simulation statistics. `everything` includes the faults and failpoints that no run exercised."""
     table = Output(TABLE)
-    table.rows(("profile", "seeds", "failed", "first_failed", "virtual_s", "speed"), _profile_rows(stats))
-    for title, counts, columns in (
-        ("fault", select(stats.faults), ("fault", "injected")),
-        ("failpoint", select(stats.failpoints), ("failpoint", "reached")),
-    ):
-        click.echo()
-        rows = [{columns[0]: name, columns[1]: count or "never"} for name, count in sorted(counts.items())]
-        table.rows(columns, rows or [{columns[0]: f"no {title}", columns[1]: ""}])
-    click.echo()
-    names = sorted({*stats.checks, *stats.violations})
-    checks = [
-        {"check": name, "evaluated": stats.checks.get(name, 0), "violations": stats.violations.get(name, 0)}
-        for name in names
-    ]
-    table.rows(("check", "evaluated", "violations"), checks)
-
-
-def _summary(stats: "CampaignStats") -> str:
-    """Return the summary line that is printed when no run violated an invariant."""
-    runs = sum(row.seeds for row in stats.profiles.values())
-    virtual_s = sum(row.virtual_s for row in stats.profiles.values())
-    return f"No violations in {runs:,} {'run' if runs == 1 else 'runs'}, {virtual_s:,.0f} virtual seconds."
-
-
-def _partial_summary(stats: "CampaignStats", failed: "list[RunResult]", planned: int) -> str:
-    runs = sum(row.seeds for row in stats.profiles.values())
-    names = ", ".join(f"{result.profile}-{result.seed} ({result.check})" for result in failed)
-    return f"After {runs:,} of {planned:,} runs: " + (f"violations in {names}." if failed else "no violations.")
-
-
-def _profile_rows(stats: "CampaignStats") -> list[dict[str, Any]]:
-    return [
-        {
-            "profile": name,
-            "seeds": row.seeds,
-            "failed": row.failed,
-            "first_failed": row.first_failed,
-            "virtual_s": round(row.virtual_s),
-            "speed": f"{row.virtual_s / row.real_s:.0f} x" if row.real_s else "",
-        }
+    profiles = [
+        {"profile": name, "seeds": row.seeds, "failed": row.failed, "first_failed": row.first_failed}
+        | {"virtual_s": round(row.virtual_s), "speed": f"{row.virtual_s / row.real_s:.0f} x" if row.real_s else ""}
         for name, row in stats.profiles.items()
     ]
+    table.rows(("profile", "seeds", "failed", "first_failed", "virtual_s", "speed"), profiles)
+    for title, column, counts in (("fault", "injected", stats.faults), ("failpoint", "reached", stats.failpoints)):
+        click.echo()
+        rows = [{title: name, column: n or "never"} for name, n in sorted(counts.items()) if n or everything]
+        table.rows((title, column), rows or [{title: f"no {title}", column: ""}])
+    click.echo()
+    checks = [
+        {"check": name, "evaluated": stats.checks.get(name, 0), "violations": stats.violations.get(name, 0)}
+        for name in sorted({*stats.checks, *stats.violations})
+    ]
+    table.rows(("check", "evaluated", "violations"), checks)
+    if not everything and (gaps := stats.coverage_gaps()):
+        click.echo(f"\n{len(gaps)} faults and failpoints were not covered (--all lists them).")
 
 
 def print_failure(failure: "MinimizedFailure") -> None:
@@ -256,32 +217,3 @@ def print_failure(failure: "MinimizedFailure") -> None:
     )
     click.echo(f"\n{failure.run.scenario.name}: {size} ({tried})\n\n{failure.run.transcript}")
     click.echo(f"Saved as {failure.file}. To reproduce: quorate netsim replay {failure.file}")
-
-
-def _as_document(
-    stats: "CampaignStats", failed: "list[RunResult]", minimized: "list[MinimizedFailure]"
-) -> dict[str, Any]:
-    return {
-        "failed": [
-            {name: getattr(result, name) for name in ("profile", "seed", "check", "text", "at", "digest")}
-            for result in failed
-        ],
-        "files": [str(failure.file) for failure in minimized],
-        "stats": stats,
-    }
-
-
-def violation_error(
-    stats: "CampaignStats", failed: "list[RunResult]", minimized: "list[MinimizedFailure]"
-) -> CommandError:
-    from quorate.netsim.runner.campaign import last_line
-
-    runs = sum(row.seeds for row in stats.profiles.values())
-    first = failed[0]
-    which = f"{first.profile}-{first.seed}: {first.check}: {last_line(first.text)}"
-    replay_args = minimized[0].file if minimized else f"{first.seed} --profile {first.profile}"
-    return CommandError(
-        f"{len(failed)} of {runs} runs violated an invariant. The first was {which}",
-        f"To reproduce: quorate netsim replay {replay_args}",
-        ExitCode.FAILED,
-    )

@@ -43,7 +43,7 @@ def generate_counterexample(kind: str, rng: random.Random) -> Counterexample:
 def test_counterexample_is_not_linearizable(kind: str, rng: random.Random) -> None:
     counterexample = generate_counterexample(kind, rng)
     model = MODELS[generators.KINDS[kind][0]]
-    starts = list(relevant_states(model, counterexample.operations)) if counterexample.start else [None]
+    starts = list(relevant_states(model, counterexample.operations)) if counterexample.start is not None else [None]
     assert all(search(counterexample.operations, model, start, SearchBudget()).stuck for start in starts)
     if len(counterexample.operations) <= LONGEST_FOR_BRUTE_FORCE:
         assert not brute_force.has_order(counterexample.operations, model, starts)
@@ -104,7 +104,7 @@ def test_stale_read_in_long_history_shrinks_to_two_operations() -> None:
     stale = HistoryOperation(99, "read", None, None, writes[100].argument, last.ret + 1, last.ret + 2)
     verdict = check([*operations, stale], MODELS["register"])
     assert verdict.counterexample is not None
-    assert verdict.counterexample.start
+    assert verdict.counterexample.start is not None
     assert len(verdict.counterexample.operations) == 2
     assert verdict.counterexample.failure.stuck == stale
 

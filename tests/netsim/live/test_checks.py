@@ -7,15 +7,12 @@ import pytest
 from msgspec import structs
 
 from quorate.netsim.live import checks as guarantees
-from quorate.netsim.live.checks import HISTORY_CHECK as LINEARIZABLE
-from quorate.netsim.live.checks import check_history
 from quorate.netsim.live.evidence import (
     Evidence,
     HandlerRun,
     Incident,
     ObservedTask,
     RecordedRequest,
-    history_lines,
 )
 from tests.netsim.live.sample_evidence import (
     PEERS,
@@ -29,11 +26,12 @@ from tests.netsim.live.sample_evidence import (
     workflow_run,
 )
 
+LINEARIZABLE = guarantees.client_history_is_linearizable.__name__
 Tamper = Callable[[Evidence], Evidence]
 
 
 def failed_checks(evidence: Evidence) -> set[str]:
-    verdicts = [*guarantees.run_checks(evidence), check_history(history_lines(evidence))]
+    verdicts = guarantees.run_checks(evidence)
     return {verdict.check for verdict in verdicts if verdict.violations}
 
 
@@ -195,7 +193,7 @@ TAMPERED: list[tuple[str, Tamper, set[str]]] = [
 
 
 def test_every_check_runs_and_passes_on_records_of_correct_chaos_run() -> None:
-    verdicts = [*guarantees.run_checks(valid_evidence()), check_history(history_lines(valid_evidence()))]
+    verdicts = guarantees.run_checks(valid_evidence())
     assert {verdict.check: verdict.violations for verdict in verdicts if verdict.violations} == {}
     assert all(verdict.examined for verdict in verdicts)
 
@@ -208,7 +206,7 @@ def test_corrupted_run_records_fail_exactly_the_expected_checks(tamper: Tamper, 
 
 
 def test_every_check_is_tested_with_corrupted_run_records() -> None:
-    every = {check.__name__ for check in (*guarantees.RESPONSE_CHECKS, *guarantees.EFFECT_CHECKS)} | {LINEARIZABLE}
+    every = {check.__name__ for check in (*guarantees.RESPONSE_CHECKS, *guarantees.EFFECT_CHECKS)}
     assert set().union(*(expected_checks for _, _, expected_checks in TAMPERED)) == every
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from quorate.consensus.storage.wal_format import SECTOR
 from quorate.netsim.live import drill, wal_files
-from quorate.netsim.live.evidence import HandlerExit, MalformedEffectsError, read_effects
+from quorate.netsim.live.evidence import read_effects
 from quorate.node.disk.directory import DirectoryLock
 from tests.netsim.live.sample_evidence import effect
 
@@ -22,7 +22,7 @@ def test_handler_records_are_sorted_by_time_and_partly_written_line_is_ignored(t
 
 
 def test_handler_exit_record_is_matched_to_its_start_record(tmp_path: Path) -> None:
-    handler_exit = HandlerExit(effect(1).run, "failed", 1_500)
+    handler_exit = msgspec.structs.replace(effect(1), outcome="failed", ended_ns=1_500)
     encode = msgspec.json.encode
     (tmp_path / "a-1.jsonl").write_bytes(
         b"".join(encode(line) + b"\n" for line in (effect(1), effect(2), handler_exit))
@@ -34,7 +34,7 @@ def test_handler_exit_record_is_matched_to_its_start_record(tmp_path: Path) -> N
 
 def test_error_for_malformed_handler_record_names_file_and_line(tmp_path: Path) -> None:
     (tmp_path / "a-1.jsonl").write_bytes(msgspec.json.encode(effect(1)) + b'\n{"task": 7}\n')
-    with pytest.raises(MalformedEffectsError, match=r"a-1\.jsonl, line 2"):
+    with pytest.raises(ValueError, match=r"a-1\.jsonl, line 2"):
         read_effects(tmp_path)
 
 
@@ -44,21 +44,13 @@ def test_wal_corruption_changes_one_byte_and_can_be_reverted(tmp_path: Path) -> 
     log.write_bytes(written + bytes(4096))
     seen = set()
     for choice in range(9):
-        flipped = wal_files.flip(tmp_path, choice)
-        now = log.read_bytes()
-        assert [at for at in range(len(now)) if now[at] != (written + bytes(4096))[at]] == [flipped.offset]
-        seen.add(flipped.offset)
-        wal_files.restore(flipped)
+        with wal_files.corrupted(tmp_path, choice) as (_, offset):
+            now = log.read_bytes()
+        assert [at for at in range(len(now)) if now[at] != (written + bytes(4096))[at]] == [offset]
+        seen.add(offset)
         assert log.read_bytes() == written + bytes(4096)
     assert {offset // SECTOR for offset in seen} == {0, 1}
     assert wal_files.written_bytes(tmp_path) == len(written)
-
-
-def test_corrupting_directory_without_wal_raises(tmp_path: Path) -> None:
-    (tmp_path / "identity").write_bytes(b"x")
-    with pytest.raises(wal_files.EmptyWalError):
-        wal_files.flip(tmp_path, 3)
-    assert wal_files.written_bytes(tmp_path) == 0
 
 
 def test_peer_pid_is_found_from_the_process_that_locks_its_data_directory(tmp_path: Path) -> None:

@@ -5,7 +5,7 @@ import itertools
 import pytest
 
 from quorate.netsim.live import drill
-from quorate.netsim.live.plan import END_MARGIN_S, FAMILIES, FAULT_DESCRIPTIONS, NETWORK_FAMILIES, SHARD_OUTAGES, plan
+from quorate.netsim.live.plan import END_MARGIN_S, FAMILIES, NETWORK_FAMILIES, kinds_of, plan
 from quorate.netsim.scenario.scenario import Fault
 
 PEERS = ("a", "b", "c")
@@ -23,24 +23,17 @@ def test_seed_determines_fault_schedule() -> None:
 
 @pytest.mark.parametrize("seed", range(20))
 def test_plan_schedules_at_most_one_network_fault_and_one_other_fault_at_a_time(seed: int) -> None:
-    faults = plan(seed, PEERS, 60, ALL)
-    network_kinds = {kind for family in NETWORK_FAMILIES for kind in FAMILIES[family]}
-    for sequence in ([f for f in faults if f.do in network_kinds], [f for f in faults if f.do not in network_kinds]):
+    for sequence, is_network in zip(plan(seed, PEERS, 60, ALL), (False, True), strict=True):
+        assert {fault.do in kinds_of(NETWORK_FAMILIES) for fault in sequence} == {is_network}
         assert len(sequence) > 5
         for earlier, later in itertools.pairwise(sequence):
             assert end_of(earlier) < later.at
         assert end_of(sequence[-1]) <= 60 - END_MARGIN_S
 
 
-def test_every_fault_kind_is_scheduled_and_described() -> None:
-    kinds = {kind for family in FAMILIES.values() for kind in family}
-    assert {fault.do for fault in plan(1, PEERS, 120, ALL)} == kinds
-    assert set(FAULT_DESCRIPTIONS) == {*kinds, *SHARD_OUTAGES.values()}
-
-
-def test_only_requested_fault_families_are_scheduled() -> None:
-    assert {fault.do for fault in plan(1, PEERS, 60, ("kill",))} == {"kill"}
-    assert {fault.do for fault in plan(1, PEERS, 60, ("slow", "freeze"))} == {"slow_link", "bandwidth_limit", "freeze"}
+@pytest.mark.parametrize("families", [ALL, ("kill",), ("slow", "freeze")])
+def test_every_fault_kind_of_the_requested_families_is_scheduled(families: tuple[str, ...]) -> None:
+    assert {fault.do for sequence in plan(1, PEERS, 120, families) for fault in sequence} == set(kinds_of(families))
 
 
 @pytest.mark.parametrize("seed", range(20))

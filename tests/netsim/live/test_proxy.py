@@ -6,15 +6,8 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from quorate.netsim.live.network.links import LoopbackNetwork, ProxyMesh, both_directions
-from quorate.netsim.live.network.proxy import (
-    AddLatency,
-    HoldTraffic,
-    LimitBandwidth,
-    LinkDirection,
-    LinkProxy,
-    ResetConnections,
-)
+from quorate.netsim.live.network.links import LoopbackNetwork, ProxyMesh
+from quorate.netsim.live.network.proxy import HOLD, OPEN, RESET, REVERSE, LinkProxy, LinkRule
 from tests.polling import eventually_async
 
 SHORT_S = 0.2
@@ -98,7 +91,7 @@ async def test_open_link_forwards_both_directions_in_order(link: LinkProxy) -> N
 
 @pytest.mark.parametrize("iterations", range(8))
 async def test_close_ends_connection_at_any_stage_of_accepting(link: LinkProxy, iterations: int) -> None:
-    await link.add(HoldTraffic())
+    await link.apply(HOLD)
     with socket.create_connection(("127.0.0.1", link.port)) as connection:
         connection.setblocking(False)
         for _ in range(iterations):
@@ -111,24 +104,22 @@ async def test_close_ends_connection_at_any_stage_of_accepting(link: LinkProxy, 
 async def test_proxy_delivers_buffered_data_after_link_is_unblocked(link: LinkProxy, echo: Echo) -> None:
     connection = await dial(link)
     assert await connection.round_trip(b"before") == b"BEFORE"
-    hold = HoldTraffic()
-    await link.add(hold)
+    await link.apply(HOLD)
     connection.writer.write(b"meanwhile")
     assert await connection.is_silent()
     assert bytes(echo.received) == b"before"
-    await link.remove(hold)
+    await link.apply(OPEN)
     assert await connection.receive(9) == b"MEANWHILE"
     connection.writer.close()
 
 
 async def test_connection_opened_on_blocked_link_waits_until_link_is_unblocked(link: LinkProxy, echo: Echo) -> None:
-    hold = HoldTraffic()
-    await link.add(hold)
+    await link.apply(HOLD)
     connection = await dial(link)
     connection.writer.write(b"hello")
     assert await connection.is_silent()
     assert not echo.received
-    await link.remove(hold)
+    await link.apply(OPEN)
     assert await connection.receive(5) == b"HELLO"
     connection.writer.close()
 
@@ -136,12 +127,11 @@ async def test_connection_opened_on_blocked_link_waits_until_link_is_unblocked(l
 async def test_blocking_one_direction_leaves_the_other_direction_open(link: LinkProxy, echo: Echo) -> None:
     connection = await dial(link)
     await connection.round_trip(b"x")
-    hold = HoldTraffic(LinkDirection.REVERSE)
-    await link.add(hold)
+    await link.apply(LinkRule(holds=(REVERSE,)))
     connection.writer.write(b"there")
     await eventually_async(lambda: _is(bytes(echo.received) == b"xthere"), 5.0, "forward traffic arrives")
     assert await connection.is_silent()
-    await link.remove(hold)
+    await link.apply(OPEN)
     assert await connection.receive(5) == b"THERE"
     connection.writer.close()
 
@@ -150,40 +140,15 @@ async def _is(condition: bool) -> bool:
     return condition
 
 
-async def test_link_stays_blocked_until_all_overlapping_block_rules_are_removed(link: LinkProxy) -> None:
-    connection = await dial(link)
-    first, second = HoldTraffic(), HoldTraffic(LinkDirection.FORWARD)
-    await link.add(first)
-    await link.add(second)
-    await link.remove(first)
-    connection.writer.write(b"x")
-    assert await connection.is_silent()
-    await link.remove(second)
-    assert await connection.receive(1) == b"X"
-    connection.writer.close()
-
-
 async def test_proxy_in_reset_mode_breaks_existing_and_new_connections(link: LinkProxy) -> None:
     connection = await dial(link)
     await connection.round_trip(b"x")
-    reset = ResetConnections()
-    await link.add(reset)
+    await link.apply(RESET)
     with pytest.raises(ConnectionResetError):
         await connection.receive(1)
     with pytest.raises((ConnectionError, asyncio.IncompleteReadError)):
         await (await dial(link)).round_trip(b"y")
-    await link.remove(reset)
-    again = await dial(link)
-    assert await again.round_trip(b"z") == b"Z"
-    again.writer.close()
-
-
-async def test_dropping_connections_breaks_existing_ones_but_allows_new_ones(link: LinkProxy) -> None:
-    connection = await dial(link)
-    await connection.round_trip(b"x")
-    link.drop()
-    with pytest.raises(ConnectionResetError):
-        await connection.receive(1)
+    await link.apply(OPEN)
     again = await dial(link)
     assert await again.round_trip(b"z") == b"Z"
     again.writer.close()
@@ -192,7 +157,7 @@ async def test_dropping_connections_breaks_existing_ones_but_allows_new_ones(lin
 async def test_injected_latency_does_not_accumulate_across_consecutive_writes(link: LinkProxy) -> None:
     connection = await dial(link)
     await connection.round_trip(b"x")
-    await link.add(AddLatency(0.2))
+    await link.apply(LinkRule(delay_s=0.2))
     loop = asyncio.get_running_loop()
     started_at = loop.time()
     for _ in range(20):
@@ -207,7 +172,7 @@ async def test_injected_latency_does_not_accumulate_across_consecutive_writes(li
 async def test_bandwidth_limit_slows_transfer(link: LinkProxy) -> None:
     connection = await dial(link)
     await connection.round_trip(b"x")
-    await link.add(LimitBandwidth(20_000))
+    await link.apply(LinkRule(bytes_per_s=20_000))
     loop = asyncio.get_running_loop()
     started_at = loop.time()
     await connection.round_trip(b"y" * 10_000)
@@ -227,7 +192,7 @@ async def test_blocking_one_direction_affects_connections_opened_by_either_peer(
     await b.open()
     links = ProxyMesh({"a": a.port, "b": b.port})
     await links.open()
-    applied = await links.hold_one_way([("a", "b")])
+    await links.hold_one_way("a", "b")
     by_a = Connection(*await asyncio.open_connection("127.0.0.1", links.port("a", "b")))
     by_b = Connection(*await asyncio.open_connection("127.0.0.1", links.port("b", "a")))
     by_a.writer.write(b"from a")
@@ -235,17 +200,12 @@ async def test_blocking_one_direction_affects_connections_opened_by_either_peer(
     await eventually_async(lambda: _is(bytes(a.received) == b"from b"), 5.0, "traffic from b arrives")
     assert await by_b.is_silent(), "replies from a must also be held"
     assert not b.received
-    await links.remove_rules(applied)
+    await links.apply("a", "b")
     assert await by_a.receive(6) == b"FROM A"
     assert await by_b.receive(6) == b"FROM B"
     await links.close()
     a.close()
     b.close()
-
-
-def test_links_between_two_sets_of_peers_are_listed_once_in_each_direction() -> None:
-    assert both_directions(["a"], ["b", "c"]) == [("a", "b"), ("a", "c"), ("b", "a"), ("c", "a")]
-    assert both_directions(["a", "b"], ["a", "b"]) == [("a", "b"), ("b", "a")]
 
 
 def test_advertised_address_cannot_bypass_proxies() -> None:

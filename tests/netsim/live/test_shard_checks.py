@@ -1,11 +1,11 @@
-"""Tests of the checks that `quorate netsim live --shards` adds."""
+"""Tests of the checks that the chaos test of several shards adds."""
 
 import pytest
 from msgspec.structs import replace
 
-from quorate.netsim.live.checks import LiveCheckResult, ShardedEvidence, ShardOutage, merge_results, run_shard_checks
 from quorate.netsim.live.evidence import Evidence, HandlerRun, RecordedRequest
 from tests.netsim.live.sample_evidence import effect, recorded_request, task
+from tests.netsim.live.shards import ShardedEvidence, ShardOutage, run_shard_checks
 
 OUTAGE = ShardOutage("lost", started_ns=100, restarted_ns=800, ended_ns=1_000)
 SUBMISSION = recorded_request(0, "submit", "k1", 200, task="t1")
@@ -47,8 +47,3 @@ def test_disturbed_task_in_another_shard_is_a_violation(run: HandlerRun, expecte
 
 def test_shard_that_serves_no_forwarded_request_is_a_violation() -> None:
     assert set(find_violations(replace(FORWARDED, outcome="refused", status=503))) == {"requests_are_forwarded"}
-
-
-def test_merged_result_keeps_the_violations_of_every_shard() -> None:
-    results = {"one": [LiveCheckResult("check", "text", 2, [])], "two": [LiveCheckResult("check", "text", 3, ["bad"])]}
-    assert merge_results(results) == [LiveCheckResult("check", "text", 5, ["two: bad"])]

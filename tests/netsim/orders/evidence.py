@@ -6,18 +6,13 @@ contact the cluster.
 """
 
 import contextlib
-from collections.abc import AsyncIterator
 from typing import Any
 
 import msgspec
 
 from quorate.netsim.live.evidence import Evidence
+from quorate.netsim.live.harness import PAGE_SIZE, REQUEST_TIMEOUT_S, fetch_items
 from quorate.netsim.live.http_client import PeerHttpClient
-from quorate.netsim.live.monitor import (
-    PAGE_SIZE,
-    REQUEST_TIMEOUT_S,
-    EvidenceUnavailableError,
-)
 from tests.netsim.orders.ledger import OrderLedger
 from tests.netsim.orders.order import ShopOrder
 from tests.netsim.orders.workload import OrderReceipt
@@ -118,33 +113,16 @@ async def wait_for_reconciliation(http: PeerHttpClient) -> ObservedPartitionStat
 async def _fetch_state(http: PeerHttpClient) -> ObservedPartitionState:
     entries, pending_uploads = {}, {}
     for peer in http.peers:
-        found = [item async for item in _paginate(http, peer, "/v1/outbox", "entries")]
+        found = await fetch_items(http, peer, f"/v1/outbox?limit={PAGE_SIZE}", "entries")
         entries[peer] = {entry.number: entry for entry in msgspec.convert(found, list[ObservedOutboxEntry])}
-        pending_uploads[peer] = int((await _fetch_page(http, peer, "/v1/reconciliations", ""))["pending_uploads"])
+        response = await http.request(peer, "GET", "/v1/reconciliations", timeout_s=REQUEST_TIMEOUT_S)
+        pending_uploads[peer] = int(response.body["pending_uploads"])
     first = http.peers[0]
-    reconciliations = [item async for item in _paginate(http, first, "/v1/reconciliations", "reconciliations")]
-    conflicts = [item async for item in _paginate(http, first, "/v1/conflicts", "conflicts")]
+    reconciliations = await fetch_items(http, first, f"/v1/reconciliations?limit={PAGE_SIZE}", "reconciliations")
+    conflicts = await fetch_items(http, first, f"/v1/conflicts?limit={PAGE_SIZE}", "conflicts")
     return ObservedPartitionState(
         entries,
         pending_uploads,
         msgspec.convert(reconciliations, list[ObservedReconciliation]),
         msgspec.convert(conflicts, list[ObservedConflict]),
     )
-
-
-async def _paginate(http: PeerHttpClient, peer: str, path: str, name: str) -> AsyncIterator[Any]:
-    cursor: str | None = ""
-    while cursor is not None:
-        page = await _fetch_page(http, peer, path, cursor)
-        for item in page[name]:
-            yield item
-        cursor = page["cursor"]
-
-
-async def _fetch_page(http: PeerHttpClient, peer: str, path: str, cursor: str) -> dict[str, Any]:
-    query = f"?limit={PAGE_SIZE}" + (f"&cursor={cursor}" if cursor else "")
-    response = await http.request(peer, "GET", path + query, timeout_s=REQUEST_TIMEOUT_S)
-    if response.status != 200:
-        raise EvidenceUnavailableError(f"GET {path} failed on peer {peer}: {response.error_text}")
-    page: dict[str, Any] = response.body
-    return page

@@ -3,18 +3,19 @@
 No other faults are injected, so any discrepancy is caused by partition handling.
 """
 
+import asyncio
 import random
 from collections.abc import Sequence
 from pathlib import Path
 
 import msgspec
 
-from quorate.netsim.live.harness import LiveRunSettings, prepare_cluster, start_cluster
-from quorate.netsim.live.lifecycle import LiveRunResult, Reporter, build_result, run_interruptibly
-from quorate.netsim.live.managed import ManagedCluster
+from quorate.netsim.live.faults import MECHANISMS, LiveFaultInjector
+from quorate.netsim.live.harness import LiveHarness, LiveRunResult, LiveRunSettings
+from quorate.netsim.live.managed import launch_cluster
 from quorate.netsim.live.plan import END_MARGIN_S, FIRST_AT_S
-from quorate.netsim.live.run_log import RunLog
-from quorate.netsim.scenario.scenario import Fault
+from quorate.netsim.live.workload import DEADLINE_S
+from quorate.netsim.scenario.scenario import Fault, peer_names
 from tests.netsim.orders import ledger
 from tests.netsim.orders.checks import run_checks
 from tests.netsim.orders.evidence import ObservedPartitionState, OrderEvidence, wait_for_reconciliation
@@ -58,34 +59,24 @@ def plan_partitions(seed: int, peers: Sequence[str], seconds: float, partition_s
     return tuple(schedule)
 
 
-def run(settings: LiveRunSettings, partition_s: float, report: Reporter) -> LiveRunResult:
-    """Run the workload with network partitions of `partition_s` seconds.
-
-    Raises the same exceptions as `quorate.netsim.live.run.run`, and `EvidenceUnavailableError`.
-    """
-    with prepare_cluster(
-        settings, "tests.netsim.orders.handlers", {"queues": {QUEUE: QUEUE_SETTINGS}, "workers": WORKERS}
-    ) as cluster:
-        return run_interruptibly(_run(settings, partition_s, cluster, RunLog(report)))
-
-
-async def _run(
-    settings: LiveRunSettings, partition_s: float, cluster: ManagedCluster, run_log: RunLog
-) -> LiveRunResult:
-    async with start_cluster(cluster, run_log) as shards:
-        (harness,) = shards.values()
+async def run(settings: LiveRunSettings, size: int, partition_s: float, directory: Path) -> LiveRunResult:
+    """Run the workload on `size` peers with network partitions of `partition_s` seconds."""
+    peers = peer_names(size)
+    config = {"modules": ["tests.netsim.orders.handlers"], "queues": {QUEUE: QUEUE_SETTINGS}, "workers": WORKERS}
+    async with launch_cluster({peer: {} for peer in peers}, config, directory) as cluster:
+        harness = LiveHarness(cluster.http, print, KEY_PREFIX)
+        faults = LiveFaultInjector(cluster, harness)
+        await faults.wait_for_startup()
         ledger.create(cluster.effects / ledger.FILE)
-        message = (
-            f"{len(cluster.peers)} peers take orders for {settings.seconds:g} s with partitions of {partition_s:g} s"
-        )
-        run_log.report(f"{message}, seed {settings.seed}")
-        workload = OrderWorkload(harness.http, settings.seed, settings.rate)
-        await harness.run_and_heal(
-            settings.seconds, workload, plan_partitions(settings.seed, cluster.peers, settings.seconds, partition_s)
-        )
-        state = await wait_for_reconciliation(harness.http)
-        run_log.report(_describe_reconciliation(state))
-        evidence = await harness.collect_evidence(workload.requests, KEY_PREFIX)
+        async with harness.watch():
+            harness.report(f"{size} peers take orders for {settings.seconds:g} s, seed {settings.seed}")
+            workload = OrderWorkload(cluster.http, settings.seed, settings.rate)
+            partitions = plan_partitions(settings.seed, peers, settings.seconds, partition_s)
+            await faults.run_and_heal(settings.seconds, workload, [partitions])
+            await asyncio.sleep(DEADLINE_S)  # The last request can still take effect until its deadline.
+            state = await wait_for_reconciliation(cluster.http)
+            harness.report(_describe_reconciliation(state))
+            evidence = await faults.collect_evidence(workload.requests)
     observed = OrderEvidence(
         evidence=evidence,
         tried=frozenset(workload.attempted),
@@ -94,10 +85,7 @@ async def _run(
         ledger=ledger.read(cluster.effects / ledger.FILE),
     )
     _save_evidence(cluster.directory, observed)
-    orders = OrderIndex(observed)
-    return build_result(
-        settings.seed, cluster.peers, cluster.network.mechanisms, ("partition",), evidence, run_checks(orders), run_log
-    )
+    return LiveRunResult(harness, MECHANISMS, evidence, run_checks(OrderIndex(observed)))
 
 
 def _describe_reconciliation(state: ObservedPartitionState) -> str:

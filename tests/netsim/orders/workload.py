@@ -108,7 +108,7 @@ class OrderWorkload:
         """Submit the order and return whether the outcome is final: accepted, or rejected for key reuse."""
         self.attempted.add(order)
         invoked_ns = time.monotonic_ns()
-        response = PeerResponse(0, UNKNOWN, "the run ended before a response arrived", 0.0)
+        response = PeerResponse(0, UNKNOWN, "the run ended before a response arrived")
         path = "/v1/tasks?accept=local" if action == SUBMIT_LOCAL else "/v1/tasks"
         try:
             response = await self._http.request(via, "POST", path, order.task, timeout_s=DEADLINE_S)

@@ -62,7 +62,7 @@ def run() -> RunResult:
 
 @pytest.fixture(scope="module")
 def text(run: RunResult) -> str:
-    return render_page("old leader", ["a", "b", "c"], run.events, {"seed": "4"}, run.transcript)
+    return render_page("old leader", run.events, {"seed": "4"}, run.transcript)
 
 
 def test_page_is_well_formed_and_self_contained(text: str) -> None:
@@ -97,32 +97,32 @@ def test_page_escapes_text_from_the_run() -> None:
         TraceEvent(1.0, "invoke", "a", {"n": 1, "do": EVIL, "key": EVIL}),
         TraceEvent(2.0, "violation", "", {"check": EVIL, "text": EVIL}),
     ]
-    parsed = outline(render_page(EVIL, ["a"], events, {EVIL: EVIL}, EVIL))
+    parsed = outline(render_page(EVIL, events, {EVIL: EVIL}, EVIL))
     assert parsed.scripts == 2
-    assert json.loads(parsed.data)["title"] == EVIL
+    assert json.loads(parsed.data)["violation"]["text"] == EVIL
 
 
 def test_timeline_chart_shows_the_events_recorded_in_the_simulation_trace(run: RunResult) -> None:
-    chart = build_chart("t", ["a", "b", "c"], run.events, {})
-    leaders = [(span.peer, span.term) for span in chart.spans if span.kind == "leader"]
+    chart = build_chart(run.events)
+    leaders = [(span.peer, span.term) for span in chart["spans"] if span.kind == "leader"]
     assert leaders[:2] == [("b", 1), ("c", 2)]
-    (partition,) = chart.faults
+    (partition,) = chart["faults"]
     assert (partition.kind, partition.on, partition.to, partition.since, partition.until) == (
         "partition",
-        ("b",),
-        ("a", "c"),
+        ["b"],
+        ["a", "c"],
         2.0,
         8.0,
     )
-    assert {request.outcome for request in chart.requests} == {"done", "ok", "unknown", "no_quorum"}
-    assert len(chart.tasks) == 4
-    assert chart.messages
-    assert chart.violation is None
+    assert {request.kind for request in chart["requests"]} == {"done", "ok", "unknown", "no_quorum"}
+    assert len(chart["tasks"]) == 4
+    assert chart["messages"]
+    assert chart["violation"] is None
 
 
 @pytest.mark.parametrize("outcome", ["refused", "no_quorum", "unknown", "gone", "unanswered"])
 def test_unsuccessful_requests_have_their_own_color(outcome: str) -> None:
-    assert f".request.{outcome}" in render_page("t", ["a"], [], {}, "")
+    assert f".request.{outcome}" in render_page("t", [], {}, "")
 
 
 def test_overlapping_bars_get_separate_rows() -> None:
@@ -137,13 +137,13 @@ def test_overlapping_bars_get_separate_rows() -> None:
         TraceEvent(4.0, "kill", "a", {}),
         TraceEvent(9.0, "settled", "", {}),
     ]
-    chart = build_chart("t", ["a"], events, {})
-    assert [(task.row, task.until, task.kind) for task in chart.tasks] == [
+    chart = build_chart(events)
+    assert [(task.row, task.until, task.kind) for task in chart["tasks"]] == [
         (0, 3.0, "succeeded"),
         (1, 4.0, "killed"),
         (0, 4.0, "killed"),
     ]
-    assert chart.task_rows == {"a": 2}
+    assert chart["task_rows"] == {"a": 2}
 
 
 def test_chart_shows_peer_as_down_or_frozen_until_it_resumes() -> None:
@@ -156,7 +156,7 @@ def test_chart_shows_peer_as_down_or_frozen_until_it_resumes() -> None:
         TraceEvent(5.0, "role", "a", {"role": "leader", "term": 2}),
         TraceEvent(6.0, "settled", "", {}),
     ]
-    spans = build_chart("t", ["a"], events, {}).spans
+    spans = build_chart(events)["spans"]
     assert [(span.kind, span.since, span.until) for span in spans] == [
         ("down", 1.0, 2.0),
         ("frozen", 3.0, 4.0),

@@ -2,7 +2,7 @@
 
 import pytest
 
-from quorate.netsim.live.plan import FAULT_DESCRIPTIONS
+from quorate.netsim.live.plan import FAMILIES, kinds_of
 from quorate.netsim.report.formatter import FAULT_TEXT, EventFormatter
 from quorate.netsim.report.transcript import MAX_LISTED_REQUESTS, format_transcript
 from quorate.netsim.scenario.trace import Trace, TraceEvent
@@ -69,8 +69,8 @@ def test_transcript_shows_role_change_only_when_a_peer_becomes_leader() -> None:
     assert lines(LEADS, follows) == ["1.000  b becomes leader of term 3"]
 
 
-def test_transcript_names_the_actual_peer_when_a_fault_targets_the_leader() -> None:
-    partition = TraceEvent(2.0, "fault", "", {"n": 1, "do": "partition", "on": "leader"})
+def test_transcript_names_the_same_peers_when_a_fault_on_the_leader_ends() -> None:
+    partition = TraceEvent(2.0, "fault", "", {"n": 1, "do": "partition", "on": "b", "to": "a, c"})
     healed = TraceEvent(3.0, "fault_over", "", {"n": 1, "do": "partition", "on": "leader"})
     other = TraceEvent(2.5, "role", "a", {"role": "leader", "term": 4})
     assert lines(LEADS, partition, other, healed) == [
@@ -97,7 +97,7 @@ def test_invariant_violation_is_last_line_of_transcript() -> None:
     assert lines(LEADS, violation)[-1] == "9.000  VIOLATION of one_leader: two of them"
 
 
-@pytest.mark.parametrize("kind", sorted({*FAULT_KINDS, *FAULT_DESCRIPTIONS}))
+@pytest.mark.parametrize("kind", sorted({*FAULT_KINDS, *kinds_of(FAMILIES)}))
 def test_every_fault_kind_has_a_description(kind: str) -> None:
     assert kind in FAULT_TEXT
     fault = TraceEvent(2.0, "fault", "", {"n": 1, "do": kind, "on": "a", "to": "b", "amount": 2.0})

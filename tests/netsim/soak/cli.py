@@ -100,7 +100,7 @@ def soak(
     if printer.is_json:
         printer.document(results)
     else:
-        print_stats(results.commits[commit_id])
+        print_stats(results.commits[commit_id], everything=True)
         click.echo()
         printer.rows(COLUMNS, _rows(results))
         click.echo()

@@ -77,7 +77,7 @@ def test_run_summary_lists_unused_fault_types_only_when_the_all_flag_is_given(wo
 def test_violation_exits_7_and_saves_reproducing_scenario(workspace: Workspace) -> None:
     result = workspace.run("run", "--scenario", workspace.scenario(BAD), "--jobs", "1")
     assert result.code == 7
-    assert "1 of 1 runs violated an invariant. The first was mine-3: fake_check: a peer was killed" in result.error
+    assert "1 of 1 runs violated an invariant. First, mine-3 violated fake_check: a peer was killed" in result.error
     file = Path("netsim-failures/mine-3.yaml")
     assert f"quorate netsim replay {file}" in result.error
     assert "VIOLATION of fake_check" in result.out
