@@ -183,7 +183,7 @@ class TaskRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
         delay: Seconds from the commit of the submission to the earliest start time, on the cluster's clock. It cannot
             be combined with `not_before`.
         expires: Seconds from the submission, or a time, after which the task is cancelled if it has not started.
-        timeout: Timeout of each attempt, in seconds. Defaults to the handler's timeout, then to the cluster's.
+        timeout: Seconds per attempt, or 0 for no limit. Defaults to the handler's timeout, then to the cluster's.
         at_deadline: Action at the deadline: do nothing, cancel the task, or escalate it to the highest priority.
         total_timeout: Seconds allowed from submission to completion, including all attempts and delays.
         held: Whether to hold the task until it is made ready.

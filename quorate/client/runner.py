@@ -5,7 +5,7 @@ import contextlib
 import functools
 import sys
 import weakref
-from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
+from collections.abc import AsyncGenerator, Callable, Coroutine, Iterable, Iterator
 from concurrent.futures import Future
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
 
@@ -14,7 +14,6 @@ from quorate.client.blobs import has_blobs, load_result
 from quorate.client.core import ClientCore
 from quorate.client.sessions.specs import thread_owner
 from quorate.client.transport.blocking_backend import BlockingBackend, start_thread
-from quorate.client.transport.streams import AsyncStream
 from quorate.client.transport.waiter import CompletionListener
 
 T = TypeVar("T")
@@ -60,18 +59,19 @@ class BlockingRunner:
     def _drive(self, coroutine: Coroutine[Any, Any, T]) -> T:
         return self._backend.run(coroutine)
 
-    def iterate(self, stream: AsyncStream[T]) -> Iterator[T]:
-        """Yield the items of an async stream, fetching one batch at a time."""
+    def iterate(self, items: AsyncGenerator[T, None]) -> Iterator[T]:
+        """Yield the items of an async generator."""
 
-        async def fetch(_: ClientCore) -> Sequence[T] | None:
-            return await anext(stream.batches, None)
+        async def fetch(_: ClientCore) -> T:
+            return await anext(items)
 
         try:
-            while (batch := self.run(fetch)) is not None:
-                yield from batch
+            with contextlib.suppress(StopAsyncIteration):
+                while True:
+                    yield self.run(fetch)
         finally:
             if not sys.is_finalizing():  # a daemon thread may have been stopped while it held the backend's lock
-                self._drive(stream.aclose())
+                self._drive(_close_generator(items))
 
     def watch(self, listeners: Iterable[tuple[str, CompletionListener]]) -> None:
         """Call each listener when its task finishes. This call does not block."""
@@ -94,6 +94,10 @@ class BlockingRunner:
         if self._finalizer.detach():
             _close(self.core, self._backend)
             self._backend.join(JOIN_S)
+
+
+async def _close_generator(items: AsyncGenerator[Any, None]) -> None:
+    await items.aclose()
 
 
 def _close(core: ClientCore, backend: BlockingBackend) -> None:
@@ -143,7 +147,7 @@ def blocking(
 
 
 def iterating(
-    method: Callable[Concatenate[Target, P], AsyncStream[T]],
+    method: Callable[Concatenate[Target, P], AsyncGenerator[T, None]],
 ) -> Callable[Concatenate[BlockingWrapper[Target], P], Iterator[T]]:
     """Like `blocking`, for a method that returns an async iterator."""
 

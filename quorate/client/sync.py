@@ -135,10 +135,7 @@ class Submitter:
 
 
 class Client(
-    ClientBase,
-    Submitter,
-    Resources,
-    CoordinationFactories[Lock[Grant], Election, Barrier, Membership, VoteHandle],
+    ClientBase, Submitter, Resources, CoordinationFactories[Lock[Grant], Election, Barrier, Membership, VoteHandle]
 ):
     """A thread-safe, blocking client that fails over between peers.
 

@@ -33,44 +33,25 @@ if TYPE_CHECKING:
 TIMEOUT_S = 10.0
 CONNECT_TIMEOUT_S = 2.0
 
+
+def _option(name: str, text: str, **settings: Any) -> Callable[[Any], Any]:
+    """Declare an option whose environment variable is the same for all commands."""
+    settings.setdefault("envvar", f"QUORATE_{name.replace('-', '_').upper()}")
+    return click.option(f"--{name}", help=text, default=None, **settings)
+
+
 COMMON_OPTIONS = (
-    click.option(
-        "--endpoints", envvar="QUORATE_ENDPOINTS", metavar="HOST:PORT,...", help="Peer addresses, tried in order."
-    ),
-    click.option(
-        "--cluster",
-        envvar="QUORATE_CLUSTER",
-        metavar="FILE",
-        type=EXISTING_FILE,
-        help="Read peer addresses and certificates from a cluster file.",
-    ),
-    click.option(
-        "--token", envvar="QUORATE_TOKEN", help="Bearer token. Prefer QUORATE_TOKEN, which process lists do not show."
-    ),
-    click.option("--ca", envvar="QUORATE_CA", metavar="PEM", help="CA certificate of the cluster."),
-    click.option("--cert", envvar="QUORATE_CERT", metavar="PEM", help="Client certificate."),
-    click.option("--tls-key", envvar="QUORATE_KEY", metavar="PEM", help="Private key of the client certificate."),
-    click.option(
-        "--insecure-discovery",
-        envvar="QUORATE_INSECURE_DISCOVERY",
-        is_flag=True,
-        default=None,
-        help="Without TLS, also send the token to peer addresses learned from the cluster.",
-    ),
-    click.option(
-        "--shard",
-        envvar="QUORATE_SHARD",
-        metavar="NAME",
-        help="In a sharded cluster, the shard for commands that name no namespace, task or peer.",
-    ),
-    click.option(
-        "--timeout",
-        envvar="QUORATE_TIMEOUT",
-        type=Seconds(0.1),
-        help=f"Time limit per request, including failover (default: {TIMEOUT_S:g}).",
-    ),
+    _option("endpoints", "Peer addresses, tried in order.", metavar="HOST:PORT,..."),
+    _option("cluster", "Read peer addresses and certificates from a cluster file.", type=EXISTING_FILE),
+    _option("token", "Bearer token. Prefer QUORATE_TOKEN, which process lists do not show."),
+    _option("ca", "CA certificate of the cluster.", metavar="PEM"),
+    _option("cert", "Client certificate.", metavar="PEM"),
+    _option("tls-key", "Private key of the client certificate.", metavar="PEM", envvar="QUORATE_KEY"),
+    _option("insecure-discovery", "Without TLS, also send the token to discovered peer addresses.", is_flag=True),
+    _option("shard", "The shard for commands that name no namespace, task or peer.", metavar="NAME"),
+    _option("timeout", f"Time limit per request, including failover (default: {TIMEOUT_S:g}).", type=Seconds(0.1)),
     OUTPUT,
-    click.option("--debug", is_flag=True, default=None, help="Print a traceback on errors."),
+    _option("debug", "Print a traceback on errors.", is_flag=True),
 )
 
 _ARGUMENTS = {name: name for name in ("endpoints", "token", "ca", "cert", "insecure_discovery", "shard")}

@@ -3,7 +3,7 @@
 A lock is owned by the asyncio task that acquired it.
 """
 
-from collections.abc import Callable
+from collections.abc import AsyncGenerator, Callable
 from typing import Any, Generic, TypeVar, cast
 
 from quorate.api import locks as locks_api
@@ -13,7 +13,6 @@ from quorate.client.coordination.holders import Holders, watch_holders
 from quorate.client.core import AsyncResource, ClientCore
 from quorate.client.sessions.acquisition import Acquisition, acquire
 from quorate.client.sessions.specs import LockSpec
-from quorate.client.transport.streams import AsyncStream
 from quorate.conversion.durations import Duration, to_seconds
 
 T = TypeVar("T")
@@ -109,14 +108,14 @@ class AsyncElection(AsyncLock[AsyncLeadership]):
         """Return the current leader and its published value, or None if there is no leader."""
         return next(iter((await self.info()).holders), None)
 
-    def observe(self) -> AsyncStream[HolderInfo | None]:
+    def observe(self) -> AsyncGenerator[HolderInfo | None, None]:
         """Watch the election.
 
         Returns:
             An endless iterator that yields the current leader, and then each change of the leader or its value. None
             means that there is no leader.
         """
-        return AsyncStream(watch_holders(self._transport, self._spec, lambda holders: next(iter(holders), None)))
+        return watch_holders(self._transport, self._spec, lambda holders: next(iter(holders), None))
 
 
 class AsyncMembership(AsyncLock[AsyncLeadership]):
@@ -132,11 +131,11 @@ class AsyncMembership(AsyncLock[AsyncLeadership]):
         """Return the current members, in the order in which they joined."""
         return tuple((await self.info()).holders)
 
-    def observe(self) -> AsyncStream[Holders]:
+    def observe(self) -> AsyncGenerator[Holders, None]:
         """Watch the group.
 
         Returns:
             An endless iterator that yields the current members, and then the members after each join, departure or
             change of a published value.
         """
-        return AsyncStream(watch_holders(self._transport, self._spec, lambda holders: holders))
+        return watch_holders(self._transport, self._spec, lambda holders: holders)

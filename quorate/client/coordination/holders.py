@@ -39,27 +39,25 @@ def owner_of(key: str, members: Sequence[HolderInfo]) -> HolderInfo | None:
 
 async def watch_holders(
     transport: HttpTransport, spec: LockSpec, select: Callable[[Holders], T]
-) -> AsyncGenerator[list[T], None]:
+) -> AsyncGenerator[T, None]:
     """Watch the leader of an election or the members of a group.
 
     Apply `select` to the list of current leaders or members, and yield its result at the start and after every change.
-    Each result is wrapped in a one-item batch, because `AsyncStream` consumes batches.
     """
     endpoint, name = locks_api.GET, spec.names[0]
     filters = {"primitive": spec.kind, "name": name, "namespace": spec.namespace}
     while True:
         response = await transport.send(build_request(endpoint, name, query=spec.query))
         holders = tuple(endpoint.decode(response.body).holders)
-        yield [select(holders)]
+        yield select(holders)
         after = f"{response.headers['Quorate-Index']}.{LAST_EVENT_OF_ENTRY}"
-        async with contextlib.aclosing(transport.events(after, filters)) as batches:
-            async for batch in batches:
-                if any(event.kind == "gap" for event in batch):
+        async with contextlib.aclosing(transport.events(after, filters)) as events:
+            async for event in events:
+                if event.kind == "gap":
                     break  # events were missed, so read the current state again
-                for event in batch:
-                    previous, holders = holders, _apply_event(_decode_event(event), holders)
-                    if holders != previous:
-                        yield [select(holders)]
+                previous, holders = holders, _apply_event(_decode_event(event), holders)
+                if holders != previous:
+                    yield select(holders)
 
 
 def _decode_event(event: Event) -> LockEventInfo:

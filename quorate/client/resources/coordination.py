@@ -1,12 +1,13 @@
 """List the coordination primitives that are in use."""
 
+from collections.abc import AsyncGenerator
+
 from quorate.api import barriers as barriers_api
 from quorate.api import locks as locks_api
 from quorate.api.barriers import BarrierInfo, VoteInfo
 from quorate.api.locks import PrimitiveInfo
 from quorate.client.core import AsyncResource
 from quorate.client.protocol.filters import DEFAULT_NAMESPACE
-from quorate.client.transport.streams import AsyncStream
 from quorate.scheduling.model.limits import PrimitiveKind
 
 
@@ -15,7 +16,7 @@ class AsyncCoordination(AsyncResource):
 
     def locks(
         self, prefix: str = "", *, kind: PrimitiveKind = "lock", namespace: str = DEFAULT_NAMESPACE
-    ) -> AsyncStream[PrimitiveInfo]:
+    ) -> AsyncGenerator[PrimitiveInfo, None]:
         """List the locks, or other lock-like primitives, that are in use.
 
         Args:
@@ -29,7 +30,7 @@ class AsyncCoordination(AsyncResource):
         query = {"namespace": namespace, "prefix": prefix, "kind": kind}
         return self._transport.paginate(locks_api.LIST, lambda page: page.items, query)
 
-    def barriers(self, prefix: str = "", *, namespace: str = DEFAULT_NAMESPACE) -> AsyncStream[BarrierInfo]:
+    def barriers(self, prefix: str = "", *, namespace: str = DEFAULT_NAMESPACE) -> AsyncGenerator[BarrierInfo, None]:
         """List the barriers that are in use.
 
         Args:
@@ -42,7 +43,7 @@ class AsyncCoordination(AsyncResource):
         query = {"namespace": namespace, "prefix": prefix}
         return self._transport.paginate(barriers_api.LIST, lambda page: page.items, query)
 
-    def votes(self, prefix: str = "", *, namespace: str = DEFAULT_NAMESPACE) -> AsyncStream[VoteInfo]:
+    def votes(self, prefix: str = "", *, namespace: str = DEFAULT_NAMESPACE) -> AsyncGenerator[VoteInfo, None]:
         """List the open and recently decided votes.
 
         Args:

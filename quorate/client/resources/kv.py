@@ -1,5 +1,6 @@
 """Read and write the key-value store. Each write has its own idempotency key, so failover never applies it twice."""
 
+from collections.abc import AsyncGenerator
 from typing import Any
 
 import msgspec
@@ -9,7 +10,6 @@ from quorate.api.kv import IncrementRequest, KeyValueInfo
 from quorate.client.core import AsyncResource
 from quorate.client.protocol.filters import DEFAULT_NAMESPACE, Consistency
 from quorate.client.protocol.messages import format_seconds
-from quorate.client.transport.streams import AsyncStream
 from quorate.conversion.durations import Duration, to_seconds
 from quorate.conversion.plain import require_plain
 
@@ -95,7 +95,7 @@ class AsyncKeyValues(AsyncResource):
         """
         await self._transport.call(kv_api.DELETE, key, query={"namespace": namespace}, headers=_precondition(expect))
 
-    def list(self, prefix: str = "", *, namespace: str = DEFAULT_NAMESPACE) -> AsyncStream[KeyValueInfo]:
+    def list(self, prefix: str = "", *, namespace: str = DEFAULT_NAMESPACE) -> AsyncGenerator[KeyValueInfo, None]:
         """List entries, fetching pages as needed.
 
         Args:

@@ -1,12 +1,11 @@
 """Manage the weights and quotas of namespaces, and task configs: named sets of defaults for tasks and workflows."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import AsyncGenerator, Mapping, Sequence
 from typing import Any, TypedDict, Unpack
 
 from quorate.api import namespaces as namespaces_api
 from quorate.api.namespaces import ConfigInfo, NamespaceInfo
 from quorate.client.core import AsyncResource
-from quorate.client.transport.streams import AsyncStream
 from quorate.conversion.durations import Duration, convert_durations
 from quorate.conversion.requests import normalize_retry
 from quorate.scheduling.model.task import Retry
@@ -73,7 +72,7 @@ class AsyncNamespaces(AsyncResource):
         """
         await self._transport.call(namespaces_api.RESET, name)
 
-    def list(self) -> AsyncStream[NamespaceInfo]:
+    def list(self) -> AsyncGenerator[NamespaceInfo, None]:
         """Return an iterator over the namespaces that have settings or unfinished tasks, sorted by name."""
         return self._transport.paginate(namespaces_api.LIST, lambda page: page.namespaces, {})
 

@@ -24,7 +24,7 @@ from quorate.client.blobs import send_with_blobs
 from quorate.client.core import AsyncResource
 from quorate.client.protocol.filters import Consistency, build_query
 from quorate.client.protocol.messages import build_request
-from quorate.client.transport.streams import collect
+from quorate.client.transport.http import collect
 from quorate.scheduling.model.limits import ConflictResolution
 
 

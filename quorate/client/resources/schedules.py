@@ -9,7 +9,7 @@ from quorate.client.aio_handle import AsyncHandle
 from quorate.client.core import AsyncResource
 from quorate.client.protocol.filters import DEFAULT_NAMESPACE
 from quorate.client.protocol.tasks import RequestFactory
-from quorate.client.transport.streams import collect
+from quorate.client.transport.http import collect
 from quorate.conversion.durations import Duration, convert_durations
 from quorate.conversion.requests import normalize_request
 

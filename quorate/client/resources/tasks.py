@@ -24,7 +24,6 @@ from quorate.client.protocol.messages import ClientRequest, Query, build_request
 from quorate.client.protocol.sse import Event
 from quorate.client.protocol.tasks import TypedSignal, V_contra
 from quorate.client.transport.http import REOPEN_PAUSE_S
-from quorate.client.transport.streams import AsyncStream
 
 MAX_PROBLEMS = 100
 HISTORY_BYTES = 1024 * 1024 * 1024
@@ -156,7 +155,7 @@ LOG_POLL_INTERVAL_S = 0.5
 class AsyncTaskMethods(AsyncResource):
     """The client methods that operate on existing tasks."""
 
-    def tasks(self, **filters: Unpack[TaskFilters]) -> AsyncStream[TaskInfo]:
+    def tasks(self, **filters: Unpack[TaskFilters]) -> AsyncGenerator[TaskInfo, None]:
         """List unfinished and finished tasks, fetching pages as needed.
 
         Without a namespace, the list covers all shards. It issues an `IncompleteListWarning` if one is unavailable.
@@ -169,9 +168,9 @@ class AsyncTaskMethods(AsyncResource):
         """
         return self._transport.paginate(tasks_api.LIST, lambda page: page.tasks, build_query(filters))
 
-    def logs(
+    async def logs(
         self, task: str, *, attempt: int | None = None, follow: bool = False, consistency: Consistency = "linearizable"
-    ) -> AsyncStream[AttemptLogInfo]:
+    ) -> AsyncGenerator[AttemptLogInfo, None]:
         """Read the lines that a task's handler printed or logged, from the peers that ran its attempts.
 
         Args:
@@ -187,12 +186,6 @@ class AsyncTaskMethods(AsyncResource):
         Raises:
             NotFoundError: The task or the attempt does not exist. This is raised during iteration.
         """
-        return AsyncStream(self._read_logs(task, attempt, consistency, follow=follow))
-
-    async def _read_logs(
-        self, task: str, attempt: int | None, consistency: Consistency, *, follow: bool
-    ) -> AsyncGenerator[list[AttemptLogInfo], None]:
-        """Yield each line once, and each change of an attempt's status to one that has no lines."""
 
         async def fetch(**query: int | None) -> TaskLogsInfo:
             return await self._transport.call(explain_api.LOGS, task, query={**query, "consistency": consistency})
@@ -212,11 +205,11 @@ class AsyncTaskMethods(AsyncResource):
                     if not part.lines:
                         break
                     positions[number] = part.lines[-1].number
-                    yield [part]
+                    yield part
                 if part.status == "empty" and ((part.running and follow) or (overview.is_workflow and not attempt)):
                     continue  # The attempt may still log something, and most attempts of a workflow log nothing.
                 if part.status not in ("available", statuses.get(number)):
-                    yield [part]
+                    yield part
                 statuses[number] = part.status
             if not follow or overview.has_ended or (attempt is not None and not overview.attempts[0].running):
                 return
@@ -259,7 +252,7 @@ class AsyncTaskMethods(AsyncResource):
         """
         return await self._core.signal(task, signal, value, key)
 
-    def journal(self, task: str, consistency: Consistency = "linearizable") -> AsyncStream[JournalEntryInfo]:
+    def journal(self, task: str, consistency: Consistency = "linearizable") -> AsyncGenerator[JournalEntryInfo, None]:
         """Read the calls that a workflow has made and the events that it has received.
 
         Args:
@@ -326,7 +319,7 @@ class AsyncTaskMethods(AsyncResource):
         """
         return await self._transport.call(tasks_api.RETRY, task)
 
-    def events(self, after: str = "", **filters: Unpack[StreamFilters]) -> AsyncStream[Event]:
+    def events(self, after: str = "", **filters: Unpack[StreamFilters]) -> AsyncGenerator[Event, None]:
         """Stream cluster events. If a peer fails, the stream resumes on another without repeating events.
 
         Args:
@@ -337,7 +330,7 @@ class AsyncTaskMethods(AsyncResource):
         Returns:
             An endless iterator over the events.
         """
-        return AsyncStream(self._transport.events(after, build_query(filters)))
+        return self._transport.events(after, build_query(filters))
 
 
 class AsyncDiagnostics(AsyncResource):

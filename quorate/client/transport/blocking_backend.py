@@ -210,7 +210,7 @@ class BlockingBackend(Backend):
 
     def _resume(
         self, coroutine: Coroutine[Any, Any, T], task: _Task, value: object, error: BaseException | None
-    ) -> Callable[[], object]:
+    ) -> Any:
         """Run the coroutine up to its next wait, and return the function that performs that wait."""
         with self._lock:
             outer, self._current = self._current, task
@@ -220,7 +220,7 @@ class BlockingBackend(Backend):
                     error = _Cancelled()
                 elif isinstance(error, OSError) and self.now() >= task.deadline:
                     error = _Expired()
-                return cast("Callable[[], object]", coroutine.send(value) if error is None else coroutine.throw(error))
+                return coroutine.send(value) if error is None else coroutine.throw(error)
             finally:
                 self._current = outer
 

@@ -32,7 +32,6 @@ from quorate.client.protocol.sse import START_OF_LOG, Event, EventReader
 from quorate.client.transport.backend import Backend
 from quorate.client.transport.discovery import PEER_TIMEOUT_S
 from quorate.client.transport.routing import ShardRouter
-from quorate.client.transport.streams import AsyncStream
 from quorate.client.transport.transfers import watch_transfer
 from quorate.connections import UnreachableError
 from quorate.connections.tls_errors import explain_rejected_client
@@ -102,28 +101,25 @@ class HttpTransport:
             options["key"] = self.backend.new_key()
         return endpoint.decode((await self.send(build_request(endpoint, parameter, **options))).body)
 
-    def paginate(
+    async def paginate(
         self, endpoint: Endpoint[PageT], items: Callable[[PageT], Sequence[T]], query: Query, parameter: str = ""
-    ) -> AsyncStream[T]:
+    ) -> AsyncGenerator[T, None]:
         """Iterate over the `items` of every page of a list endpoint. No connection is held between pages."""
-
-        async def pages() -> AsyncGenerator[Sequence[T], None]:
-            shard, cursor, reported = "", None, set[str]()
-            while True:
-                request = build_request(endpoint, parameter, query={**query, "cursor": cursor}, shard=shard)
-                response = await self.send(request)
-                page = endpoint.decode(response.body)
-                unreachable = getattr(page, "unreachable_shards", None)
-                if not isinstance(unreachable, dict):  # The cursor is valid in one shard.
-                    shard = response.headers.get(SHARD_HEADER, "")
-                elif unreachable.keys() - reported:
-                    reported.update(unreachable)
-                    warnings.warn(IncompleteListWarning(unreachable), stacklevel=1)
-                yield items(page)
-                if not (cursor := page.cursor):
-                    return
-
-        return AsyncStream(pages())
+        shard, cursor, reported = "", None, set[str]()
+        while True:
+            request = build_request(endpoint, parameter, query={**query, "cursor": cursor}, shard=shard)
+            response = await self.send(request)
+            page = endpoint.decode(response.body)
+            unreachable = getattr(page, "unreachable_shards", None)
+            if not isinstance(unreachable, dict):  # The cursor is valid in one shard.
+                shard = response.headers.get(SHARD_HEADER, "")
+            elif unreachable.keys() - reported:
+                reported.update(unreachable)
+                warnings.warn(IncompleteListWarning(unreachable), stacklevel=1)
+            for item in items(page):
+                yield item
+            if not (cursor := page.cursor):
+                return
 
     async def long_poll(self, request: ClientRequest, on_lines: Callable[[list[bytes]], None]) -> ClientResponse:
         """Pass the lines of a response to `on_lines` as they arrive.
@@ -165,8 +161,8 @@ class HttpTransport:
         finally:
             head.stream.close()
 
-    async def events(self, after: str, query: Mapping[str, str]) -> AsyncGenerator[list[Event], None]:
-        """Yield batches of events indefinitely.
+    async def events(self, after: str, query: Mapping[str, str]) -> AsyncGenerator[Event, None]:
+        """Yield events indefinitely.
 
         A broken stream resumes on another peer of the same shard after the last event received.
         """
@@ -185,8 +181,8 @@ class HttpTransport:
             try:
                 async with aclosing(self.read(request, head)) as chunks:
                     async for chunk in chunks:
-                        if events := reader.feed(chunk):
-                            yield events
+                        for event in reader.feed(chunk):
+                            yield event
             except OSError:
                 pass
             except (msgspec.DecodeError, ValueError) as error:
@@ -262,3 +258,12 @@ class HttpTransport:
 
 def _oversized_error(what: str, endpoint: str, limit_bytes: int) -> ConnectError:
     return ConnectError(f"a {what} from {endpoint} exceeds {limit_bytes} bytes; check that it is a Quorate peer")
+
+
+async def collect(items: AsyncGenerator[T, None], limit: float = math.inf) -> list[T]:
+    """Read the items of a paginated list, stopping after `limit` of them."""
+    found: list[T] = []
+    async with aclosing(items):
+        while len(found) < limit and (item := await anext(items, None)) is not None:
+            found.append(item)
+    return found

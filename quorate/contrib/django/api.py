@@ -1,5 +1,7 @@
 """The names of Django's Tasks API, from `django.tasks` in Django 6 or from its `django-tasks` backport."""
 
+# ruff: noqa: F401
+
 import django
 
 if django.VERSION >= (6, 0):
@@ -15,17 +17,3 @@ else:
     from django_tasks.exceptions import InvalidTaskError as InvalidTask
     from django_tasks.exceptions import TaskResultDoesNotExist
     from django_tasks.utils import normalize_json
-
-__all__ = [
-    "BaseTaskBackend",
-    "InvalidTask",
-    "Task",
-    "TaskContext",
-    "TaskError",
-    "TaskResult",
-    "TaskResultDoesNotExist",
-    "TaskResultStatus",
-    "normalize_json",
-    "signals",
-    "task_backends",
-]

@@ -79,11 +79,6 @@ class QuorateDriver(CoordinationDriverCachedRunWatchers):
     def _start(self) -> None:
         with translate_errors():
             client = HeartbeatClient(self._endpoints, self._timeout_s, self._namespace, self._credentials)
-            try:
-                client.open_session()
-            except BaseException:
-                client.close()
-                raise
         groups, thread = ToozGroups(client, self._member), ThreadPoolExecutor(1, "quorate-tooz")
         self._state = _DriverState(os.getpid(), client, groups, thread, {})
 

@@ -12,7 +12,6 @@ from tooz import ToozError
 from tooz.coordination import OperationTimedOut, ToozConnectionError
 
 from quorate.client.coordination.grants import Grant, Leadership
-from quorate.client.core import ClientCore
 from quorate.client.sessions.acquisition import acquire
 from quorate.client.sessions.session import KeepaliveSession
 from quorate.client.sessions.specs import lock_spec
@@ -41,25 +40,25 @@ class HeartbeatClient(Client):
         super().__init__(endpoints, **credentials)
         self.ttl_s = ttl_s
         self.namespace = namespace
-        self._session: KeepaliveSession | None = None
-        """The session that the last heartbeat renewed."""
-
-    def open_session(self) -> None:
-        """Open the session, which also verifies that the cluster is reachable."""
-        self._session = self._runner.run(lambda core: self._ensure_session(core, self.ttl_s * RENEW_BELOW_TTL_FRACTION))
+        try:  # Opening the session also verifies that the cluster is reachable.
+            self._session = self._renew(ttl_s * RENEW_BELOW_TTL_FRACTION)
+            """The session that the last heartbeat renewed."""
+        except BaseException:
+            self.close()
+            raise
 
     def heartbeat(self) -> bool:
         """Renew the session and return True.
 
         If it has expired and its locks are lost, open a new one and return False.
         """
-        before, self._session = self._session, self._runner.run(lambda core: self._ensure_session(core, math.inf))
+        before, self._session = self._session, self._renew(math.inf)
         return self._session is before
 
     def acquire(self, kind: PrimitiveKind, name: str, owner: str, wait_s: float | None, **options: Any) -> Leadership:
         """Acquire a lock, or raise `ConflictError` after `wait_s` seconds (None: no limit)."""
         spec = lock_spec(kind, [name], self.namespace, self.ttl_s, **options)._replace(renew_interval_s=MANUAL_RENEWAL)
-        self._runner.run(lambda core: self._ensure_session(core, self.ttl_s * RENEW_BELOW_TTL_FRACTION))
+        self._renew(self.ttl_s * RENEW_BELOW_TTL_FRACTION)
         return Leadership(self._runner.run(lambda core: acquire(core.sessions, spec, owner, wait_s)), self._runner)
 
     def try_acquire(self, *args: Any, **options: Any) -> Leadership | None:
@@ -72,13 +71,13 @@ class HeartbeatClient(Client):
                     raise
         return None
 
-    async def _ensure_session(self, core: ClientCore, min_remaining_s: float) -> KeepaliveSession:
+    def _renew(self, min_remaining_s: float) -> KeepaliveSession:
         """Return a live session, renewing it if less than `min_remaining_s` of its lease remains."""
         while True:
-            session = await core.sessions.get(self.ttl_s, MANUAL_RENEWAL, namespace=self.namespace)
+            session = self._runner.run(lambda core: core.sessions.get(self.ttl_s, MANUAL_RENEWAL, (), self.namespace))
             with contextlib.suppress(NotFoundError):
                 if session.trusted_until < boottime_s() + min_remaining_s:
-                    await session.renew()
+                    self._runner.run(lambda _: session.renew())  # noqa: B023  # It runs at once.
                 return session
 
 
