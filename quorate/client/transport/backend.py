@@ -88,7 +88,7 @@ class Backend(ABC):
 
     def jitter(self) -> float:
         """Return a random number from 0 to 1."""
-        return random.random()
+        return random.SystemRandom().random()  # The global generator belongs to the application.
 
     def process_id(self) -> int:
         """Return the ID of the client's process."""
