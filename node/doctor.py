@@ -12,24 +12,26 @@ import os
 import shutil
 import tempfile
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from itertools import chain
 from pathlib import Path
-from typing import Any, Literal
+from typing import ParamSpec
 
 import msgspec
 
 from quorate.api import cluster as cluster_api
 from quorate.api import shards as shards_api
 from quorate.consensus.raft.core import pysyncobj_adapter
-from quorate.node import reachability
 from quorate.node.config import ClusterConfig, ConfigError, ConfigProblem, PeerConfig, files, load
-from quorate.node.config.files import is_superseded
-from quorate.node.disk.backend import resolve_storage
 from quorate.node.handlers.import_probe import probe_imports
-from quorate.node.settings import file_budget, resolve_placement, resolve_policy, resolve_recoveries
-from quorate.node.system import plugins
+from quorate.node.reachability import HttpProbe, ProbeError, Prober, Severity, is_local
+from quorate.node.settings import file_budget, load_plugins
+from quorate.node.system.plugins import PluginError
 from quorate.platforms import flush_file
+
+P = ParamSpec("P")
 
 WRITE_BYTES = 4096
 MAX_FLUSHES = 200
@@ -61,19 +63,13 @@ def measure_flush_latency(directory: Path) -> FlushLatency:
             flush_file(stream.fileno(), data_only=True)
             samples_ms.append((time.perf_counter() - start) * 1000)
     samples_ms.sort()
-    return FlushLatency(
-        p50_ms=samples_ms[len(samples_ms) // 2],
-        p99_ms=samples_ms[min(len(samples_ms) - 1, len(samples_ms) * 99 // 100)],
-        flushes=len(samples_ms),
-    )
+    return FlushLatency(samples_ms[len(samples_ms) // 2], samples_ms[len(samples_ms) * 99 // 100], len(samples_ms))
 
 
 SLOW_FLUSH_MS = 5.0
 """Warning threshold for median fsync latency. Every write waits for an fsync, and a good disk is ten times faster."""
 MAX_PROBES = 32
 MAX_CONFLICTS = 5
-
-Severity = Literal["ok", "warning", "failed", "skipped"]
 
 
 class Diagnostic(msgspec.Struct, frozen=True):
@@ -91,7 +87,7 @@ def diagnose(path: Path | str, peer_id: str | None = None) -> list[Diagnostic]:
         config = load(path)
     except ConfigError as error:
         skipped = Diagnostic("skipped", "all other checks", "the cluster file is invalid", "fix the cluster file")
-        return [*(_from_problem("failed", problem) for problem in error.problems), skipped]
+        return [*_report("failed", error.problems), skipped]
     summary = f"{len(config.peers)} peers, cluster {config.cluster!r}"
     summary += f", {len(config.shards)} shards" if config.shards else ""
     return [Diagnostic("ok", "cluster file", summary), *check(config, peer_id)]
@@ -99,41 +95,44 @@ def diagnose(path: Path | str, peer_id: str | None = None) -> list[Diagnostic]:
 
 def check(config: ClusterConfig, peer_id: str | None = None) -> list[Diagnostic]:
     """Run all checks for one peer or, by default, for all peers whose address belongs to this host."""
-    diagnostics = [_from_problem("warning", warning) for warning in config.warnings]
-    diagnostics += [_check_pysyncobj(), _check_open_files(config)]
-    diagnostics += _check_modules(config)
-    diagnostics += _check_plugins(config)
+    diagnostics = [*_report("warning", config.warnings), _check_pysyncobj()]
+    diagnostics.append(_run("open-file limit", _check_open_files, config))
+    diagnostics += [*_check_modules(config), *_check_plugins(config)]
     if peer_id is not None and peer_id not in {peer.id for peer in config.peers}:
-        problems, _ = files.check_files(config, peer_id)
         skipped = Diagnostic("skipped", "files, disk and other peers", "the peer is unknown", "correct --peer")
-        return [*diagnostics, *(_from_problem("failed", problem) for problem in problems), skipped]
-    for peer in config.peers if peer_id is None else [config.peer(peer_id)]:
-        if peer_id is None and not reachability.is_local(peer.raft):
+        return [*diagnostics, *_report("failed", files.check_files(config, peer_id)[0]), skipped]
+    local = [config.peer(peer_id)] if peer_id else [peer for peer in config.peers if is_local(peer.raft)]
+    for peer in config.peers:
+        if peer in local:
+            diagnostics += _check_files(config, peer)
+        elif peer_id is None:
             reason = f"{peer.raft.host} is not an address of this host"
             fix = f"run this command with `--peer {peer.id}` on the host of that peer"
             diagnostics.append(Diagnostic("skipped", f"files and disk of peer {peer.id}", reason, fix))
-        else:
-            diagnostics += _check_files(config, peer)
-            diagnostics += _check_disk(config, peer)
-    diagnostics += _check_other_peers(config, peer_id)
-    return diagnostics
+    return [*diagnostics, *_check_other_peers(config, peer_id, local)]
 
 
-def _from_problem(level: Severity, problem: ConfigProblem) -> Diagnostic:
-    location = f"{problem.file}:{problem.line}" if problem.line else problem.file
-    return Diagnostic(level, f"{location} {problem.key}".rstrip(), problem.message, problem.fix)
+def _run(subject: str, run_check: Callable[P, str], *args: P.args, **kwargs: P.kwargs) -> Diagnostic:
+    """Run a check, which returns a description if it passes and otherwise raises ProbeError."""
+    try:
+        return Diagnostic("ok", subject, run_check(*args, **kwargs))
+    except ProbeError as error:
+        return Diagnostic(error.level, subject, str(error), error.fix)
+
+
+def _report(level: Severity, problems: Iterable[ConfigProblem]) -> list[Diagnostic]:
+    return [Diagnostic(level, f"{each.location} {each.key}".rstrip(), each.message, each.fix) for each in problems]
 
 
 def _check_pysyncobj() -> Diagnostic:
     try:
         pysyncobj_adapter.audited_code()
     except pysyncobj_adapter.UnauditedEngineError as error:
-        detail, _, fix = str(error).partition("; ")
-        return Diagnostic("failed", "pysyncobj", detail, fix)
+        return Diagnostic("failed", "pysyncobj", *str(error).split("; ", 1))
     return Diagnostic("ok", "pysyncobj", "0.3.17, checksum matches the audited release")
 
 
-def _check_open_files(config: ClusterConfig) -> Diagnostic:
+def _check_open_files(config: ClusterConfig) -> str:
     import resource
 
     limit, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -142,8 +141,8 @@ def _check_open_files(config: ClusterConfig) -> Diagnostic:
     if limit != resource.RLIM_INFINITY and limit < needed:
         ceiling = "any number" if hard_limit == resource.RLIM_INFINITY else f"up to {hard_limit:,}"
         fix = f"ulimit -n {needed} ({ceiling} allowed here), or lower `limits.connections`"
-        return Diagnostic("warning", "open-file limit", detail, fix)
-    return Diagnostic("ok", "open-file limit", detail)
+        raise ProbeError(detail, fix, "warning")
+    return detail
 
 
 def _check_modules(config: ClusterConfig) -> Iterator[Diagnostic]:
@@ -160,245 +159,165 @@ def _check_modules(config: ClusterConfig) -> Iterator[Diagnostic]:
             outcome = "timed out" if exit_code is None else f"ended the process with exit code {exit_code}"
             yield Diagnostic("failed", subject, f"the import {outcome}", "check the code that runs on import")
         elif errors[position]:
-            yield Diagnostic(
-                "failed", subject, errors[position], f"fix the module, install it or put it in {directory}"
-            )
+            fix = f"fix the module, install it or put it in {directory}"
+            yield Diagnostic("failed", subject, errors[position], fix)
         else:
             yield Diagnostic("ok", subject, "imported")
 
 
-def _check_plugins(config: ClusterConfig) -> Iterator[Diagnostic]:
-    """Load and resolve the plugins in the same way as a starting peer."""
+def _check_plugins(config: ClusterConfig) -> list[Diagnostic]:
     try:
-        found = {kind.group: plugins.load(kind) for kind in plugins.KINDS}
-    except plugins.PluginError as error:
-        yield Diagnostic("failed", "plugins", str(error), "fix or uninstall the plugin, which prevents startup")
-        yield Diagnostic("skipped", "configured plugins", "a plugin cannot be loaded", "fix that plugin first")
-        return
-    for group, installed in found.items():
-        if installed:
-            yield Diagnostic("ok", f"plugins {group}", ", ".join(installed))
-    resolvers: tuple[tuple[plugins.PluginKind, Callable[[ClusterConfig, Mapping[str, Any]], object]], ...] = (
-        (plugins.STRATEGIES, resolve_placement),
-        (plugins.POLICIES, resolve_policy),
-        (plugins.RECOVERIES, resolve_recoveries),
-        (plugins.STORAGES, resolve_storage),
-    )
-    for kind, resolve in resolvers:
-        try:
-            resolve(config, found[kind.group])
-        except ConfigError as error:
-            yield from (_from_problem("failed", problem) for problem in error.problems)
+        installed = load_plugins(config)
+    except PluginError as error:
+        failed = Diagnostic("failed", "plugins", str(error), "fix or uninstall the plugin, which prevents startup")
+        return [failed, Diagnostic("skipped", "configured plugins", "a plugin cannot be loaded", "fix it first")]
+    except ConfigError as error:
+        return _report("failed", error.problems)
+    return [Diagnostic("ok", f"plugins {kind.group}", ", ".join(names)) for kind, names in installed.items() if names]
 
 
 def _check_files(config: ClusterConfig, peer: PeerConfig) -> Iterator[Diagnostic]:
     problems, warnings = files.check_files(config, peer.id)
-    yield from (_from_problem("failed", problem) for problem in problems)
-    yield from (_from_problem("warning", warning) for warning in warnings)
+    yield from _report("failed", problems) + _report("warning", warnings)
     if not problems:
         checked = {"data directory": True, "certificate and key": config.tls, "token file": config.tokens}
         detail = ", ".join(name for name, configured in checked.items() if configured)
         yield Diagnostic("ok", f"files of peer {peer.id}", f"usable: {detail}")
-        if is_superseded(peer.data, config.group_name(peer.id), peer.id):
+        if (identity := files.read_disk_identity(config, peer.id)) and identity.lineage.superseded_by is not None:
             fix = "move the directory aside, so that the peer joins the new cluster; see docs/operations/recovery.md"
             yield Diagnostic("failed", f"cluster of peer {peer.id}", "superseded by a recovery or a restore", fix)
     mode = peer.data.stat().st_mode & 0o777 if os.path.isdir(peer.data) else 0
     if mode & 0o022:
         fix = f"chmod 700 {peer.data}"
         yield Diagnostic("warning", f"data directory {peer.data}", f"writable by other users (mode {mode:04o})", fix)
+    directory = files.find_existing_ancestor(peer.data)
+    yield _run(f"free space for {peer.data}", _check_free_space, directory, config.limits.free_disk_bytes)
+    yield _run(f"flush latency of {peer.data}", _check_flush_latency, directory)
 
 
-def _check_disk(config: ClusterConfig, peer: PeerConfig) -> Iterator[Diagnostic]:
-    directory = _nearest_existing(peer.data)
-    yield _check_free_space(config, peer, directory)
-    yield _check_flush_latency(peer, directory)
-
-
-def _check_free_space(config: ClusterConfig, peer: PeerConfig, directory: Path) -> Diagnostic:
-    minimum = config.limits.free_disk_bytes
-    subject = f"free space for {peer.data}"
+def _check_free_space(directory: Path, minimum: int) -> str:
     try:
         free = shutil.disk_usage(directory).free
-    except OSError as failure:
-        return Diagnostic(
-            "skipped", subject, f"cannot examine {directory}: {failure.strerror}", "check its permissions"
-        )
+    except OSError as error:
+        raise ProbeError(f"cannot examine {directory}: {error.strerror}", "check its permissions", "skipped") from error
     detail = f"{_format_size(free)} free; new tasks are rejected below {_format_size(minimum)}"
     if free < minimum:
-        return Diagnostic("failed", subject, detail, "free up disk space, or lower `limits.free_disk_bytes`")
+        raise ProbeError(detail, "free up disk space, or lower `limits.free_disk_bytes`")
     if free < 10 * minimum:
-        return Diagnostic("warning", subject, detail, "free up disk space")
-    return Diagnostic("ok", subject, detail)
+        raise ProbeError(detail, "free up disk space", "warning")
+    return detail
 
 
-def _check_flush_latency(peer: PeerConfig, directory: Path) -> Diagnostic:
-    subject = f"flush latency of {peer.data}"
+def _check_flush_latency(directory: Path) -> str:
     try:
         latency = measure_flush_latency(directory)
-    except OSError as failure:
-        return Diagnostic(
-            "failed",
-            subject,
-            f"cannot write in {directory}: {failure.strerror}",
-            "make the directory writable for this user",
-        )
+    except OSError as error:
+        raise ProbeError(f"cannot write in {directory}: {error.strerror}", "make it writable for this user") from error
     detail = f"p50 {latency.p50_ms:.2f} ms, p99 {latency.p99_ms:.2f} ms over {latency.flushes} flushes"
     if latency.p50_ms > SLOW_FLUSH_MS:
         fix = "use a local SSD, because every write waits for a flush"
-        return Diagnostic("warning", subject, f"{detail}; expected a p50 under {SLOW_FLUSH_MS:g} ms", fix)
-    return Diagnostic("ok", subject, detail)
+        raise ProbeError(f"{detail}; expected a p50 under {SLOW_FLUSH_MS:g} ms", fix, "warning")
+    return detail
 
 
-def _check_other_peers(config: ClusterConfig, peer_id: str | None) -> Iterator[Diagnostic]:
-    others = [peer for peer in config.peers if peer.id != peer_id]
-    credentials = reachability.load_credentials(config, peer_id)
-
+def _check_other_peers(config: ClusterConfig, peer_id: str | None, local: list[PeerConfig]) -> Iterator[Diagnostic]:
+    prober = Prober(config, peer_id)
     # Shards use only each other's HTTP ports, so a firewall may block the Raft ports of other shards.
-    own = [peer_id] if peer_id is not None else [peer.id for peer in config.peers if reachability.is_local(peer.raft)]
-    own_shards = {config.shard_of(peer) for peer in own or [peer.id for peer in config.peers]}
-    readiness: dict[str, Severity] = {}
+    own_shards = {config.shard_of(peer.id) for peer in local or config.peers}
+    readiness: dict[str, list[Severity]] = {shard: [] for shard in config.shards}
 
     def check_peer(peer: PeerConfig) -> list[Diagnostic]:
-        raft = [_check_raft_port(config, peer, credentials)] if config.shard_of(peer.id) in own_shards else []
-        ready, clock = _check_http_port(config, peer, credentials)
-        readiness[peer.id] = ready.level
-        responds = ready.level in ("ok", "warning")
-        return [*raft, ready, clock, *(_check_shards(config, peer, credentials, responds) if config.shards else ())]
+        shard, name, responses = config.shard_of(peer.id), f"peer {peer.id}", list[HttpProbe]()
+        raft = [_run(f"{name}, Raft at {peer.raft}", prober.probe_raft, peer)] if shard in own_shards else []
+        ready = _run(f"{name}, HTTP at {peer.http}", _check_readiness, prober, peer, responses.append)
+        follow_ups = {"clock": lambda: _check_clock(responses[0], config.timeouts.max_skew_s * 1000)}
+        if shard:
+            readiness[shard].append(ready.level)
+            follow_ups["shard map"] = partial(_compare_map, prober, peer)
+            follow_ups["links to other shards"] = partial(_find_unreachable_shards, prober, peer)
+        checked = [_run(f"{name}, {what}", run if responses else _skip) for what, run in follow_ups.items()]
+        return [*raft, ready, *checked]
 
     with ThreadPoolExecutor(max_workers=MAX_PROBES) as pool:
-        for diagnostics in pool.map(check_peer, others):
-            yield from diagnostics
-    for shard in config.shards:
-        if levels := [readiness[peer.id] for peer in config.peers_in(shard) if peer.id != peer_id]:
-            yield _check_group(shard, levels)
+        yield from chain.from_iterable(pool.map(check_peer, [peer for peer in config.peers if peer.id != peer_id]))
+    yield from (_run(f"shard {shard}", _check_quorum, levels) for shard, levels in readiness.items() if levels)
 
 
-def _check_group(shard: str, readiness: Sequence[Severity]) -> Diagnostic:
+def _skip() -> str:
+    raise ProbeError("the peer did not respond", "fix the peer's HTTP check first", "skipped")
+
+
+def _check_quorum(readiness: list[Severity]) -> str:
     """Check a shard's quorum, given the readiness of its peers. A peer is ready only while its shard has a quorum."""
-    subject, detail = f"shard {shard}", f"{readiness.count('ok')} of the {len(readiness)} checked peers are ready"
-    if "ok" in readiness:
-        return Diagnostic("ok", subject, f"has a quorum; {detail}")
-    return Diagnostic("skipped" if "skipped" in readiness else "failed", subject, detail, "see the checks of its peers")
+    detail = f"{readiness.count('ok')} of the {len(readiness)} checked peers are ready"
+    if "ok" not in readiness:
+        raise ProbeError(detail, "see the checks of its peers", "skipped" if "skipped" in readiness else "failed")
+    return f"has a quorum; {detail}"
 
 
-def _check_shards(
-    config: ClusterConfig, peer: PeerConfig, credentials: reachability.ProbeCredentials, responds: bool
-) -> Iterator[Diagnostic]:
-    """Check a running peer's shard map, and its connections to the other shards."""
-    for subject, run in (("shard map", _compare_map), ("links to other shards", _find_unreachable_shards)):
-        label = f"peer {peer.id}, {subject}"
-        if not responds:
-            yield Diagnostic("skipped", label, "the peer did not respond", "fix the peer's HTTP check first")
-            continue
-        try:
-            yield Diagnostic("ok", label, run(config, peer, credentials))
-        except reachability.ProbeError as error:
-            yield _from_probe_error(label, error)
-
-
-def _compare_map(config: ClusterConfig, peer: PeerConfig, credentials: reachability.ProbeCredentials) -> str:
+def _compare_map(prober: Prober, peer: PeerConfig) -> str:
     # The map hides conflicts from a caller with restricted access. Such a caller cannot read the ownership records.
-    reachability.fetch(config, peer, credentials, shards_api.OWNERSHIP)
-    info = reachability.fetch(config, peer, credentials, shards_api.MAP)
-    expected, actual = config.shard_map, info.to_map()
+    prober.fetch(peer, shards_api.OWNERSHIP)
+    info = prober.fetch(peer, shards_api.MAP)
+    expected, actual = prober.config.shard_map, info.to_map()
     fix = "use the same cluster file on all peers, and restart them; see docs/operations/sharding.md"
     if expected is None or actual is None:
-        raise reachability.ProbeError("the peer runs without shards", fix)
+        raise ProbeError("the peer runs without shards", fix)
     namespaces = sorted({*expected.namespaces, *actual.namespaces})
     compared = [
-        ("the peer's shard is", info.shard, config.shard_of(peer.id)),
+        ("the peer's shard is", info.shard, prober.config.shard_of(peer.id)),
         ("the default shard is", actual.default, expected.default),
         ("the shards are", sorted(actual.names), sorted(expected.names)),
         *[(f"namespace {name!r} is in shard", actual.shard_of(name), expected.shard_of(name)) for name in namespaces],
     ]
-    conflicts = [
-        f"{what} {found!r}, but this file says {wanted!r}" for what, found, wanted in compared if found != wanted
-    ]
+    differences = [f"{what} {got!r}, but this file says {wanted!r}" for what, got, wanted in compared if got != wanted]
     if info.problems:
         fix = "resolve the problem that the peer reports; see docs/operations/sharding.md"
-    if conflicts := [*info.problems, *conflicts]:
-        raise reachability.ProbeError("; ".join(conflicts[:MAX_CONFLICTS]), fix)
+    if conflicts := [*info.problems, *differences]:
+        raise ProbeError("; ".join(conflicts[:MAX_CONFLICTS]), fix)
     return "matches this file and the recorded owners"
 
 
-def _find_unreachable_shards(
-    config: ClusterConfig, peer: PeerConfig, credentials: reachability.ProbeCredentials
-) -> str:
-    reachability.fetch(config, peer, credentials, shards_api.OWNERSHIP)  # A restricted caller sees only some shards.
-    status = reachability.fetch(config, peer, credentials, cluster_api.STATUS)
-    reached = {shard.name for shard in status.shards if shard.state != "unreachable"}
-    if missing := [shard for shard in config.shards if shard not in reached]:
+def _find_unreachable_shards(prober: Prober, peer: PeerConfig) -> str:
+    prober.fetch(peer, shards_api.OWNERSHIP)  # A restricted caller sees only some shards.
+    reached = {shard.name for shard in prober.fetch(peer, cluster_api.STATUS).shards if shard.state != "unreachable"}
+    if missing := [shard for shard in prober.config.shards if shard not in reached]:
         fix = "start the peers of those shards, or check the firewall and the cluster file of this peer"
-        raise reachability.ProbeError(f"the peer cannot reach {', '.join(missing)}", fix)
+        raise ProbeError(f"the peer cannot reach {', '.join(missing)}", fix)
     return "the peer reaches every shard"
 
 
-def _from_probe_error(subject: str, error: reachability.ProbeError) -> Diagnostic:
-    level: Severity = "skipped" if isinstance(error, reachability.ProbeSkippedError) else "failed"
-    return Diagnostic(level, subject, str(error), error.fix)
-
-
-def _check_raft_port(config: ClusterConfig, peer: PeerConfig, credentials: reachability.ProbeCredentials) -> Diagnostic:
-    subject = f"peer {peer.id}, Raft at {peer.raft}"
-    try:
-        return Diagnostic("ok", subject, reachability.probe_raft(config, peer, credentials))
-    except reachability.ProbeError as error:
-        return _from_probe_error(subject, error)
-
-
-def _check_http_port(
-    config: ClusterConfig, peer: PeerConfig, credentials: reachability.ProbeCredentials
-) -> tuple[Diagnostic, Diagnostic]:
-    """Check the peer's readiness and its clock."""
-    subject, clock_subject = f"peer {peer.id}, HTTP at {peer.http}", f"peer {peer.id}, clock"
-    no_clock = Diagnostic("skipped", clock_subject, "the peer did not respond", "fix the peer's HTTP check first")
-    try:
-        response = reachability.probe_http(config, peer, credentials)
-    except reachability.ProbeError as error:
-        return _from_probe_error(subject, error), no_clock
-    clock = _check_clock(config, clock_subject, response.clock) if response.peer == peer.id else no_clock
-    return _check_readiness(peer, subject, response), clock
-
-
-def _check_readiness(peer: PeerConfig, subject: str, response: reachability.HttpProbe) -> Diagnostic:
+def _check_readiness(prober: Prober, peer: PeerConfig, on_response: Callable[[HttpProbe], None]) -> str:
+    """Check that a peer is ready. `on_response` receives the response if it comes from that peer."""
+    response = prober.probe_http(peer)
+    if response.peer == peer.id:
+        on_response(response)
     if response.status in (401, 403, 429):
         detail = f"the server refused to answer /readyz (status {response.status})"
-        return Diagnostic("skipped", subject, detail, "allow this host to request /readyz, or retry later")
+        raise ProbeError(detail, "allow this host to request /readyz, or retry later", "skipped")
     if response.peer != peer.id:
         server = f"peer {response.peer!r}" if response.peer else "not a Quorate peer"
-        return Diagnostic("failed", subject, f"the server at this address is {server}", "correct the `http` address")
-    if response.status == 200:
-        return Diagnostic("ok", subject, "ready")
-    reasons = "; ".join(response.failed_checks) or f"status {response.status}"
-    level: Severity = "failed" if response.is_superseded else "warning"
-    return Diagnostic(level, subject, f"not ready: {reasons}", "see that peer's log")
+        raise ProbeError(f"the server at this address is {server}", "correct the `http` address")
+    if response.status != 200:
+        detail = "not ready: " + ("; ".join(response.failed_checks) or f"status {response.status}")
+        raise ProbeError(detail, "see that peer's log", "failed" if response.is_superseded else "warning")
+    return "ready"
 
 
-def _check_clock(config: ClusterConfig, subject: str, clock: reachability.ClockOffset | None) -> Diagnostic:
-    if clock is None:
-        return Diagnostic("skipped", subject, "the response has no Date header", "compare the clocks by other means")
-    max_skew_ms = config.timeouts.max_skew_s * 1000
-    min_skew_ms = max(0.0, abs(clock.ahead_ms) - clock.uncertainty_ms)
-    detail = f"clock offset {clock.ahead_ms:+.0f} ms (+/- {clock.uncertainty_ms:.0f} ms)"
+def _check_clock(response: HttpProbe, max_skew_ms: float) -> str:
+    if response.ahead_ms is None:
+        raise ProbeError("the response has no Date header", "compare the clocks by other means", "skipped")
+    min_skew_ms, limit = abs(response.ahead_ms) - response.uncertainty_ms, f"{max_skew_ms:g} ms"
+    detail = f"clock offset {response.ahead_ms:+.0f} ms (+/- {response.uncertainty_ms:.0f} ms)"
     if min_skew_ms > max_skew_ms:
-        fix = "synchronize both clocks with NTP"
-        return Diagnostic("failed", subject, f"{detail}; expected at most {max_skew_ms:g} ms", fix)
+        raise ProbeError(f"{detail}; expected at most {limit}", "synchronize both clocks with NTP")
     if min_skew_ms > max_skew_ms / 2:
-        return Diagnostic(
-            "warning",
-            subject,
-            f"{detail}; a peer cannot be the leader if its clock is off by more than {max_skew_ms:g} ms",
-            "synchronize both clocks with NTP",
-        )
-    if abs(clock.ahead_ms) + clock.uncertainty_ms > max_skew_ms:
-        detail = f"{detail}; the measurement is too imprecise to confirm the limit of {max_skew_ms:g} ms"
-        return Diagnostic("skipped", subject, detail, "compare the clocks by other means")
-    return Diagnostic("ok", subject, detail)
-
-
-def _nearest_existing(directory: Path) -> Path:
-    """Return the directory or its nearest existing ancestor."""
-    return next(path for path in (directory, *directory.parents) if os.path.exists(path))
+        detail += f"; a peer cannot be the leader if its clock is off by more than {limit}"
+        raise ProbeError(detail, "synchronize both clocks with NTP", "warning")
+    if abs(response.ahead_ms) + response.uncertainty_ms > max_skew_ms:
+        detail += f"; the measurement is too imprecise to confirm the limit of {limit}"
+        raise ProbeError(detail, "compare the clocks by other means", "skipped")
+    return detail
 
 
 def _format_size(count: int) -> str:

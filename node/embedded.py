@@ -7,10 +7,12 @@ handlers, event loop policy and garbage collector unchanged.
 import asyncio
 import contextvars
 import threading
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from concurrent.futures import Future
+from contextlib import ExitStack, suppress
+from functools import partial
 from os import PathLike
 from pathlib import Path
-from types import TracebackType
 
 import structlog
 
@@ -84,25 +86,25 @@ class Peer:
         open_closed_streams()
         self.config = validate(config, peer_id) if isinstance(config, ClusterConfig) else load(Path(config), peer_id)
         self.id = peer_id
-        self._handlers = tuple(handlers)
-        self._processes = processes
-        self._interrupt = interrupt
-        self._bootstrap = bootstrap
+        self._create_node = partial(
+            Node,
+            self.config,
+            peer_id,
+            tuple(handlers),
+            in_process=not processes,
+            interrupt=interrupt,
+            bootstrap=bootstrap,
+        )
         self._shared = shared
-        self._host_lock: DirectoryLock | None = None
+        self._host_lock = ExitStack()
         self._takeover: asyncio.Task[None] | None = None
         self._node: Node | None = None
         self._default: EmbeddedPeer | None = None
-        self._thread: threading.Thread | None = None
-        self._loop: asyncio.AbstractEventLoop | None = None
-        self._stopping: asyncio.Event | None = None
-        self._failure: BaseException | None = None
-        self._started = threading.Event()
 
     @property
     def url(self) -> str:
         """The base URL of this peer's HTTP API, for use with `quorate.Client`."""
-        return f"{self.config.http_scheme}://{self.config.peer(self.id).http}"
+        return self.config.url_of(self.config.peer(self.id))
 
     @property
     def is_host(self) -> bool:
@@ -125,39 +127,25 @@ class Peer:
             PluginError: An installed plugin is invalid.
         """
         configure_embedded_logging()
-        if not self._shared:
-            await self._start_node()
-        elif not await self._try_to_host():
+        if not await self._try_to_host():
             self._takeover = asyncio.create_task(self._take_over())
         ca = None if self.config.tls is None else str(self.config.tls.ca)
         self._default = EmbeddedPeer(asyncio.get_running_loop(), local_endpoints(self.config, self.id), ca)
         EMBEDDED_PEERS.append(self._default)
 
-    async def _start_node(self) -> None:
-        node = Node(
-            self.config,
-            self.id,
-            self._handlers,
-            in_process=not self._processes,
-            interrupt=self._interrupt,
-            bootstrap=self._bootstrap,
-        )
-        await node.start()
-        self._node = node
-
     async def _try_to_host(self) -> bool:
         """Start the peer unless another process hosts it, and return whether it was started."""
-        data = self.config.peer(self.id).data
-        create_private_directory(data / HOST_LOCK_DIRECTORY)
-        try:
-            self._host_lock = DirectoryLock(data / HOST_LOCK_DIRECTORY)
-        except DirectoryInUseError:
-            return False
-        try:
-            await self._start_node()
-        except BaseException:
-            self._release_host_lock()
-            raise
+        with ExitStack() as host_lock:
+            if self._shared:
+                directory = self.config.peer(self.id).data / HOST_LOCK_DIRECTORY
+                create_private_directory(directory)
+                try:
+                    host_lock.callback(DirectoryLock(directory).release)
+                except DirectoryInUseError:
+                    return False
+            node = self._create_node()
+            await node.start()
+            self._node, self._host_lock = node, host_lock.pop_all()
         return True
 
     async def _take_over(self) -> None:
@@ -171,11 +159,6 @@ class Peer:
                 log.exception("takeover_failed", peer=self.id, retry_in_s=TAKEOVER_RETRY_S)
                 await asyncio.sleep(TAKEOVER_RETRY_S)
 
-    def _release_host_lock(self) -> None:
-        lock, self._host_lock = self._host_lock, None
-        if lock is not None:
-            lock.release()
-
     async def stop(self) -> None:
         """Shut down gracefully. Running handlers get `timeouts.shutdown_s`. Does nothing if the peer is not running."""
         EMBEDDED_PEERS[:] = [peer for peer in EMBEDDED_PEERS if peer is not self._default]
@@ -184,10 +167,8 @@ class Peer:
             await asyncio.wait([takeover])
         node, self._node = self._node, None
         if node is not None:
-            try:
+            with self._host_lock:
                 await node.stop()
-            finally:
-                self._release_host_lock()
             await asyncio.to_thread(embedded_log_queue.drain)
 
     async def wait_for_failure(self) -> BaseException:
@@ -211,49 +192,35 @@ class Peer:
         await self.start()
         return self
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, *_exception: object) -> None:
         await self.stop()
 
     # --- In a background thread ---
 
     def __enter__(self) -> "Peer":
+        started: Future[Callable[[], object]] = Future()
         # Handlers start from the context variables that the application has set so far.
-        self._thread = threading.Thread(
-            target=contextvars.copy_context().run, args=(self._run,), name=f"quorate-{self.id}", daemon=True
-        )
+        run = partial(contextvars.copy_context().run, asyncio.run, self._serve(started))
+        self._thread = threading.Thread(target=run, name=f"quorate-{self.id}", daemon=True)
         self._thread.start()
-        self._started.wait()
-        if self._failure is not None:
+        if started.exception() is not None:
             self._thread.join()
-            raise self._failure
+        self._request_stop = started.result()
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
-        if self._loop is not None and self._stopping is not None and not self._loop.is_closed():
-            self._loop.call_soon_threadsafe(self._stopping.set)
-        if self._thread is not None:
-            self._thread.join()
+    def __exit__(self, *_exception: object) -> None:
+        with suppress(RuntimeError):  # The event loop has closed after a fatal error.
+            self._request_stop()
+        self._thread.join()
 
-    def _run(self) -> None:
-        asyncio.run(self._serve())
-
-    async def _serve(self) -> None:
-        self._loop = asyncio.get_running_loop()
-        self._stopping = asyncio.Event()
+    async def _serve(self, started: Future[Callable[[], object]]) -> None:
+        """Run the peer until it fails or is stopped. `started` receives the function that stops it."""
         try:
             await self.start()
         except BaseException as error:  # noqa: BLE001 - re-raised by `__enter__`
-            self._failure = error
+            started.set_exception(error)
             return
-        finally:
-            self._started.set()
-        failed = asyncio.ensure_future(self.wait_for_failure())
-        stop_requested = asyncio.ensure_future(self._stopping.wait())
-        await asyncio.wait([failed, stop_requested], return_when=asyncio.FIRST_COMPLETED)
-        failed.cancel()
-        stop_requested.cancel()
+        running = asyncio.ensure_future(self.wait_for_failure())
+        started.set_result(partial(running.get_loop().call_soon_threadsafe, running.cancel))
+        await asyncio.wait([running])
         await self.stop()

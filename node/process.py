@@ -10,6 +10,7 @@ import asyncio
 import signal
 from asyncio import FIRST_COMPLETED
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 import structlog
@@ -48,13 +49,7 @@ DATA_DIRECTORY_ERRORS = (
     DirectoryInUseError,
     HistoryError,
 )
-ENVIRONMENT_ERRORS = (
-    HandlerModuleError,
-    PluginError,
-    UnauditedEngineError,
-    UntrustedCertificateError,
-    OSError,
-)
+ENVIRONMENT_ERRORS = (HandlerModuleError, PluginError, UnauditedEngineError, UntrustedCertificateError, OSError)
 
 log = structlog.get_logger("quorate.peer")
 
@@ -85,9 +80,8 @@ def run(
     _raise_open_file_limit(config, peer_id)
     try:
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-            return runner.run(
-                _run(config, peer_id, logging, on_loaded, bootstrap=bootstrap, require_worker=require_worker)
-            )
+            create_node = partial(Node, config, peer_id, logging=logging, bootstrap=bootstrap)
+            return runner.run(_run(create_node, on_loaded, require_worker=require_worker))
     except DATA_DIRECTORY_ERRORS as error:
         hint = f"The log and snapshots in {config.peer(peer_id).data} were not modified."
         raise StartupError(peer_id, str(error), hint) from error
@@ -98,18 +92,10 @@ def run(
         raise StartupError(peer_id, _format_error(error), hint) from error
 
 
-async def _run(
-    config: ClusterConfig,
-    peer_id: str,
-    logging: LogSettings,
-    on_loaded: Callable[[], None],
-    *,
-    bootstrap: bool,
-    require_worker: bool,
-) -> int:
+async def _run(create_node: Callable[[], Node], on_loaded: Callable[[], None], *, require_worker: bool) -> int:
     stop_requested = asyncio.ensure_future(_wait_for_stop_signal())
     await asyncio.sleep(0)  # Let that task install the signal handlers.
-    node = Node(config, peer_id, logging=logging, bootstrap=bootstrap)
+    node = create_node()
     node.on_state_replaced = collect_replaced_state
     starting = asyncio.ensure_future(node.start(on_loaded, require_worker=require_worker))
     await asyncio.wait([starting, stop_requested], return_when=FIRST_COMPLETED)

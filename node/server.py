@@ -13,20 +13,19 @@ Invariants:
 import asyncio
 import os
 import sys
-from asyncio import FIRST_COMPLETED
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import AsyncExitStack, ExitStack, suppress
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-import msgspec
 import structlog
+from msgspec.structs import replace
 from prometheus_client import CollectorRegistry
 
-from quorate.consensus.fsm import SeqRange, TaskFilter
 from quorate.consensus.peer import Peer
-from quorate.consensus.protocol.commands import MAX_SLOTS, Outcome
+from quorate.consensus.protocol.commands import MAX_SLOTS
 from quorate.consensus.protocol.handler_rpc import RpcRequest, RpcResponse
 from quorate.consensus.protocol.messages import Hello
 from quorate.consensus.protocol.ports import Ports
@@ -34,32 +33,29 @@ from quorate.consensus.protocol.rejections import expand_message
 from quorate.consensus.protocol.revocations import Certificate
 from quorate.consensus.raft import StartupRecovery
 from quorate.consensus.raft.core.identity import NAME as IDENTITY_FILE
-from quorate.consensus.status import PeerStatus, ReadinessCheck
+from quorate.consensus.status import ReadinessCheck
 from quorate.node.config import ClusterConfig
 from quorate.node.disk import blobs
-from quorate.node.disk.backend import resolve_storage
+from quorate.node.disk.backend import StorageFactory
 from quorate.node.disk.blobs import BlobDirectory, ThreadedBlobs
+from quorate.node.disk.directory import DirectoryDisk
 from quorate.node.driver import EventLoopDriver
 from quorate.node.handlers.registry import Definition, HandlerRegistry, HandlerSources, find_reference
 from quorate.node.history import SqliteHistory
 from quorate.node.history.database import FILE_NAME as HISTORY_FILE
-from quorate.node.history.failures import FailureQuery, FailureSummary
 from quorate.node.history.store import LIST_READERS
 from quorate.node.http import HttpServer, create_server
-from quorate.node.http.settings import HostStatus, RetentionFloor
-from quorate.node.security.tokens import ReloadableTokens
+from quorate.node.http.settings import HostStatus
 from quorate.node.settings import (
     http_settings,
+    load_plugins,
     peer_descriptor,
     peer_settings,
-    resolve_placement,
-    resolve_policy,
-    resolve_recoveries,
     shard_settings,
     transport_settings,
     worker_settings,
 )
-from quorate.node.startup import CatchUpProgress, StartupReporter
+from quorate.node.startup import StartupReporter
 from quorate.node.system import plugins
 from quorate.node.system.clock import BootClock, SecureEntropy
 from quorate.node.system.host import detect_resources, measure_usage
@@ -67,8 +63,8 @@ from quorate.node.system.housekeeping import LAG_WINDOW_S, Housekeeper
 from quorate.node.system.logs import DEFAULT_LOGGING, LogSettings
 from quorate.node.system.zones import load_zone
 from quorate.node.task_logs.store import TaskLogStore, TelemetryExchange, is_obsolete
-from quorate.node.transport import PeerTls, Transport, TransportCallbacks
 from quorate.node.transport.handshake import HandshakeRejection
+from quorate.node.transport.network import Transport
 from quorate.node.usage_metrics import UsageMetrics
 from quorate.node.workers.ipc import LogFailure, WorkerSettings
 from quorate.node.workers.pool import OnDone, WorkerPool
@@ -140,74 +136,64 @@ class Node:
         self.metrics = CollectorRegistry()
         self.me = config.peer(peer_id)
         self.host = detect_resources()
-        strategies = plugins.load(plugins.STRATEGIES)
-        policies = plugins.load(plugins.POLICIES)
-        priority_policy = resolve_policy(config, policies)
-        recoveries = resolve_recoveries(config, plugins.load(plugins.RECOVERIES))
-        self.settings = peer_settings(
-            config, peer_id, resolve_placement(config, strategies), priority_policy, policies, recoveries
-        )
-        self._open_storage = resolve_storage(config, plugins.load(plugins.STORAGES))
-        self.pool = _create_pool(
-            config,
-            msgspec.structs.replace(
-                worker_settings(config, peer_id, self.host, logging), interrupt_in_process=interrupt
-            ),
-            handlers,
-            self._on_work_done,
-            in_process=in_process,
-        )
+        installed = load_plugins(config)
+        self.settings = peer_settings(config, peer_id, installed)
+        self._open_storage: StorageFactory = installed[plugins.STORAGES].get(config.storage or "", DirectoryDisk)
+        workers = replace(worker_settings(config, peer_id, self.host, logging), interrupt_in_process=interrupt)
+        self.pool = _create_pool(config, workers, handlers, self._on_work_done, in_process=in_process)
         self._declarations: dict[str, Declaration] = {}
         """The declarations of this peer's handlers. The HTTP server shares this dictionary."""
         self._bootstrap = bootstrap
         self._loop = asyncio.get_running_loop()
         self._failure: asyncio.Future[BaseException] = self._loop.create_future()
         self._durable = asyncio.Event()
-        # Listings must not queue in the default executor, which the transport needs to resolve host names.
-        self._list_threads = ThreadPoolExecutor(LIST_READERS, "quorate-history-list")
         self._housekeeper = Housekeeper(self._loop, self._keep_house, self._is_busy)
-        self._usage_sampled_at = self._pruned_at = self._loop.time()
+        self._usage_sampled_at = self._pruned_at = self._inbox_cleared_at = self._loop.time()
         self._seen_index = 0
         self._slot_filter = SlotFilter()
-        self._cleanups: list[Callable[[], object]] = []
-        self._quarantine_logged = False
-        self._is_disk_hung = False
-        self._rollback_logged = False
+        self._storage = ExitStack()
+        """Closes the disk and the history, which waits for their writes."""
+        self._services = AsyncExitStack()
+        """Stops everything else except the workers."""
+        self._logged_faults: set[str] = set()
         self._snapshots_installed = 0
         self.on_state_replaced: Callable[[], None] = lambda: None
         """Called soon after a snapshot from the leader has replaced the state machine."""
 
-    async def start(
-        self, on_loaded: Callable[[], None] = lambda: None, *, require_worker: bool = False
-    ) -> StartupRecovery:
+    async def start(self, on_loaded: Callable[[], None] = lambda: None, *, require_worker: bool = False) -> None:
         """Recover from disk and start serving. On failure, stop all started components and re-raise.
 
         Args:
             on_loaded: Called after the data directory has been read and before the ports are opened.
             require_worker: Fail if the first worker fails, as a peer without data always does.
         """
+        self._tls = _load_tls(self.config, self.me.id)
         try:
-            return await self._start(on_loaded, require_worker=require_worker)
+            worker_deadline = self._loop.time() + FIRST_WORKER_WAIT_S
+            # A peer that has data loads it and catches up while its first worker starts.
+            await self.pool.open(0.0 if _has_data(self.me.data) and not require_worker else None)
+            recovery = self._open_peer()
+            on_loaded()
+            self._connect_components()
+            await self._serve(recovery, worker_deadline)
         except BaseException:
-            for cleanup in reversed(self._cleanups):
-                result = cleanup()
-                if asyncio.iscoroutine(result):
-                    await result
+            await self._services.aclose()
+            self._storage.close()
+            await self.pool.close(STOP_HOOKS_S)
             raise
 
-    async def _start(self, on_loaded: Callable[[], None], *, require_worker: bool) -> StartupRecovery:
-        loop = self._loop
-        self._tls = _load_tls(self.config, self.me.id)
-        self._cleanups.append(lambda: self.pool.close(STOP_HOOKS_S))
-        worker_deadline = loop.time() + FIRST_WORKER_WAIT_S
-        # A peer that has data loads it and catches up while its first worker starts.
-        await self.pool.open(0.0 if _has_data(self.me.data) and not require_worker else None)
-        self.disk = self._open_storage(self.me.data, loop, self._on_flushed, self._on_disk_error)
-        self._cleanups.append(self.disk.close)
-        self._open_history()
-        self._open_blobs()
-        entropy = SecureEntropy()
-        self.transport = self._create_transport(entropy.random)
+    def _open_peer(self) -> StartupRecovery:
+        loop, data, entropy = self._loop, self.me.data, SecureEntropy()
+        self.disk = self._open_storage(data, loop, self._on_flushed, self._on_disk_error)
+        self._storage.callback(self.disk.close)
+        self.history = SqliteHistory(data, loop, self._on_disk_error, has_other_copies=len(self.settings.voters) > 1)
+        self._storage.callback(self.history.close)
+        files = BlobDirectory(data / blobs.DIRECTORY_NAME, self.settings.free_space_floor_bytes)
+        files.prepare()
+        self.blobs = ThreadedBlobs(files, loop, lambda: self.driver.wake())  # noqa: PLW0108 - created later
+        self._services.callback(self.blobs.close)
+        self.transport = Transport(transport_settings(self.config, self.me.id, self._tls), self)
+        self._services.push_async_callback(self.transport.close)
         ports = Ports(
             clock=BootClock(),
             entropy=entropy,
@@ -222,118 +208,68 @@ class Node:
         self.peer = Peer(self.settings, ports, bootstrap=self._bootstrap)
         self.peer.replica.on_frame_rejected = self.transport.log_rejected_frame
         recovery = self.peer.open()
-        self.startup = StartupReporter(recovery.kind, self._startup_status, self._catch_up_progress, self.peer.now)
-        on_loaded()
-        self.driver = EventLoopDriver(loop, self.peer, self._on_step_error)
-        self._cleanups.append(self.driver.stop)
+        self.startup = StartupReporter(recovery.kind, self.peer)
+        return recovery
+
+    def _connect_components(self) -> None:
+        self.driver = EventLoopDriver(self._loop, self.peer, self._on_step_error)
+        self._services.callback(self.driver.stop)
         self.peer.on_waiting = self.driver.wake
         self.history.on_repaired = self._on_history_repaired
         self.peer.proctor.on_lease_changed = self.pool.supervisor.set_lease
         self.peer.attempts.on_effects_rejected = self._on_effects_rejected
         self.peer.cron.on_missed = _log_missed_occurrences
-        self._open_task_logs()
+        task_logs = TaskLogStore(self.pool.settings.task_log_directory, self.config.limits)
+        self._services.callback(task_logs.close)
+        task_logs.open(partial(is_obsolete, self.peer))
+        self._telemetry = TelemetryExchange(self.peer, task_logs, self.pool.find_progress)
+        self.peer.on_telemetry = self._telemetry.on_message
+        self.pool.log_size_listener = task_logs.record_size
         self.peer.outbox.on_delivery = self.pool.report_outbox_delivery
         self.pool.request_listener = self._on_handler_request
         self.pool.manifest_listener = self._advertise_handlers
         self._advertise_handlers()
         self._update_slots()
+        self.metrics.register(UsageMetrics(self.peer, self.history, self.pool.supervisor, self._tls))
+
+    async def _serve(self, recovery: StartupRecovery, worker_deadline: float) -> None:
         # The server's statistics and timeline need the events that the peer replays from its first step onward.
         self.http = self._create_http_server()
+        self._services.push_async_callback(self.http.stop, min(CLOSE_HTTP_S, self.config.timeouts.shutdown_s / 10))
         await self._wait_for_durable_incarnation()
         await self.transport.start()
-        self._cleanups.append(self.transport.close)
-        self.metrics.register(UsageMetrics(self.peer, self.history, self.pool.supervisor, self._tls))
-        self._cleanups.append(lambda: self.http.stop(0.0))
         self.peer.on_retired = self._on_retired
         if self.peer.replica.retirement:
             self._on_retired()
         if self.config.tls is not None or self.config.tokens is not None:
             self.http.revocation_sync.start(is_new_peer=recovery.kind in ("fresh", "learner"))
-        await self.pool.supervisor.wait_for_first_start(worker_deadline - loop.time())
+        await self.pool.supervisor.wait_for_first_start(worker_deadline - self._loop.time())
         address = self.me.bind_address(self.me.http)
         await self.http.start(address.host, address.port, self._tls.http_server if self._tls else None)
         self._housekeeper.start()
         self.pool.activity_listener = self._housekeeper.end_idle_period
         for warning in self.config.warnings:
             log.warning("config_warning", problem=str(warning))
-        log.info(
-            "started",
-            peer=self.me.id,
-            raft=str(self.me.raft),
-            http=self.settings.http,
-            **_recovery_log_fields(recovery),
-        )
-        return recovery
-
-    def _open_history(self) -> None:
-        self.history = SqliteHistory(
-            self.me.data, self._loop, self._on_disk_error, has_other_copies=len(self.config.group_of(self.me.id)) > 1
-        )
-        self._cleanups.append(self.history.close)
-
-    def _open_blobs(self) -> None:
-        files = BlobDirectory(self.me.data / blobs.DIRECTORY_NAME, self.settings.free_space_floor_bytes)
-        files.prepare()
-        self._inbox_cleared_at = self._loop.time()
-        self.blobs = ThreadedBlobs(files, self._loop, lambda: self.driver.wake())  # noqa: PLW0108 - created later
-        self._cleanups.append(self.blobs.close)
-
-    def _clear_blob_inbox(self) -> None:
-        running = [task.id for task in self.peer.machine.running_on(self.me.id)]
-        self.blobs.run(partial(self.blobs.files.clear_inbox, blobs.ABANDONED_S, running), lambda _result: None)
-
-    def _open_task_logs(self) -> None:
-        self._task_logs = TaskLogStore(self.pool.settings.task_log_directory, self.config.limits)
-        self._cleanups.append(self._task_logs.close)
-        self._task_logs.open(partial(is_obsolete, self.peer))
-        self._telemetry = TelemetryExchange(self.peer, self._task_logs, self.pool.find_progress)
-        self.peer.on_telemetry = self._telemetry.on_message
-        self.pool.log_size_listener = self._task_logs.record_size
-
-    def _create_transport(self, random: Callable[[], float]) -> Transport:
-        tls = self._tls
-        return Transport(
-            transport_settings(self.config, self.me.id),
-            {peer.id: (peer.raft.host, peer.raft.port) for peer in self.config.group_of(self.me.id)},
-            TransportCallbacks(
-                hello=self._hello,
-                on_hello=self._on_hello,
-                on_rejected=self._on_rejected,
-                on_frames=self._on_frames,
-                on_connected=self._on_connected,
-                on_disconnected=self._on_disconnected,
-            ),
-            PeerTls(tls.raft_server, tls.raft_client, tls.peer_of) if tls is not None else None,
-            random,
-        )
+        found = {"state": recovery.kind, "snapshot_index": recovery.snapshot_index, "last_index": recovery.last_index}
+        repairs = {"repairs": recovery.warning} if recovery.warning else {}
+        log.info("started", peer=self.me.id, raft=str(self.me.raft), http=self.settings.http, **found, **repairs)
 
     def _create_http_server(self) -> HttpServer:
-        config = self.config
-        tokens = ReloadableTokens(config.tokens.file) if config.tokens is not None else {}
-
         tls = None if self._tls is None else self._tls.http_client
-        shards = shard_settings(config, self.me.id, tls, bootstrap=self._bootstrap)
-
-        async def history_list(
-            task_filter: TaskFilter, window: SeqRange, limit: int, floor: RetentionFloor
-        ) -> Sequence[Task]:
-            return await self._loop.run_in_executor(
-                self._list_threads, self.history.list_ended, task_filter, window, limit, floor
-            )
-
-        async def summarize_failures(query: FailureQuery) -> FailureSummary:
-            return await self._loop.run_in_executor(self._list_threads, self.history.summarize_failures, query)
-
+        shards = shard_settings(self.config, self.me.id, tls, bootstrap=self._bootstrap)
+        # Listings must not queue in the default executor, which the transport needs to resolve host names.
+        threads = ThreadPoolExecutor(LIST_READERS, "quorate-history-list")
+        self._services.callback(threads.shutdown, wait=False, cancel_futures=True)
         return create_server(
             self.peer,
-            http_settings(config, self.settings, tokens, self._declarations, shards),
-            history_list,
+            http_settings(self.config, self.settings, self._declarations, shards),
+            lambda *query: self._loop.run_in_executor(threads, self.history.list_ended, *query),
             wake=self.driver.wake,
             registry=self.metrics,
             identify_certificate=lambda presented: None if self._tls is None else self._tls.identify(presented),
             extra_checks=self._readiness_checks,
             telemetry=self._telemetry,
-            failures=summarize_failures,
+            failures=lambda query: self._loop.run_in_executor(threads, self.history.summarize_failures, query),
             host_status=self._host_status,
         )
 
@@ -358,12 +294,7 @@ class Node:
         }
 
     def _check_workers(self) -> ReadinessCheck:
-        problem = self.pool.problem
-        return ReadinessCheck(not problem, problem or "able to run tasks")
-
-    def _startup_status(self) -> PeerStatus:
-        status = self.peer.status()
-        return msgspec.structs.replace(status, checks={**status.checks, "workers": self._check_workers()})
+        return ReadinessCheck(not self.pool.problem, self.pool.problem or "able to run tasks")
 
     async def _wait_for_durable_incarnation(self) -> None:
         """Wait until the peer's incarnation number, which increases on every start, is on disk.
@@ -371,27 +302,24 @@ class Node:
         Other peers must not see the number earlier, because a crash could then cause it to be used twice.
         """
         self.driver.wake()
-        while not self.peer.raft.can_send_hello:
+        while not self.peer.raft.can_send_hello and not self._failure.done():
             self._durable.clear()
-            durable = asyncio.create_task(self._durable.wait())
-            futures: list[asyncio.Future[object]] = [durable, self._failure]  # type: ignore[list-item]  # read only
-            await asyncio.wait(futures, return_when=FIRST_COMPLETED)
-            durable.cancel()
-            if self._failure.done():
-                raise self._failure.result()
+            await self._durable.wait()
+        if self._failure.done():
+            raise self._failure.result()
 
     def _advertise_handlers(self) -> None:
-        manifest, strategies = self.pool.manifest, self.settings.placement.plugins
+        manifest = self.pool.manifest
         if not manifest.traits:
             return  # No worker has started. Advertising no handlers would delete the schedules that they declare.
         self._declarations.clear()
         self._declarations.update({declared.name: declared for declared in manifest.declarations})
         slots = min(self.pool.settings.max_threads, MAX_SLOTS)
-        self.peer.describe(peer_descriptor(self.config, self.me.id, self.host, manifest, slots, strategies))
+        self.peer.describe(peer_descriptor(self.config, self.settings, self.host, manifest, slots))
         self._update_slots()
         self.driver.wake()
 
-    # --- Input callbacks ---
+    # --- Input callbacks. The public ones implement `TransportCallbacks`. ---
 
     def _on_flushed(self, ticket: int) -> None:
         self.peer.on_flushed(ticket)
@@ -401,27 +329,27 @@ class Node:
             self.http.sweeper.end_idle_period()
         self.driver.wake()
 
-    def _hello(self) -> Hello:
+    def hello(self) -> Hello:
         return self.peer.hello()
 
-    def _on_hello(self, hello: Hello, certificate: Certificate | None) -> str | None:
+    def on_hello(self, hello: Hello, certificate: Certificate | None) -> str | None:
         self.driver.wake()
         return self.peer.on_hello(hello, certificate)
 
-    def _on_rejected(self, peer: str, rejection: HandshakeRejection, certificate: Certificate | None) -> None:
+    def on_rejected(self, peer: str, rejection: HandshakeRejection, certificate: Certificate | None) -> None:
         self.peer.on_lineage(peer, rejection.lineage, certificate)
         self.peer.on_rejected(peer, rejection.reason, certificate)
         self.driver.wake()
 
-    def _on_frames(self, peer: str, frames: Sequence[bytes]) -> None:
+    def on_frames(self, peer: str, frames: Sequence[bytes]) -> None:
         self.driver.on_frames(peer, frames)
 
-    def _on_connected(self, peer: str) -> None:
+    def on_connected(self, peer: str) -> None:
         self.peer.on_connected(peer)
         self._telemetry.on_connected(peer)
         self.driver.wake()
 
-    def _on_disconnected(self, peer: str) -> None:
+    def on_disconnected(self, peer: str) -> None:
         self.peer.on_disconnected(peer)
         self.driver.wake()
 
@@ -430,7 +358,7 @@ class Node:
         self.driver.wake()
 
     def _on_effects_rejected(self, task: Task, error: TaskError) -> None:
-        error = msgspec.structs.replace(error, message=expand_message(error.message))
+        error = replace(error, message=expand_message(error.message))
         self.pool.log_failure(LogFailure(task.id, task.handler, task.attempt, error, task.trace))
 
     def _on_handler_request(self, request: RpcRequest, reply: Callable[[RpcResponse], None]) -> None:
@@ -455,83 +383,50 @@ class Node:
         now, usage_interval_s = self._loop.time(), USAGE_INTERVAL_S if self._is_busy() else MAINTENANCE_INTERVAL_S
         self._seen_index = self.peer.machine.index
         self._update_slots()
-        self._update_join_access()
-        self._log_quarantine()
-        self._log_disk_state()
-        self._log_rollback()
-        self._report_replaced_state()
-        self.startup.poll()
+        self._log_faults()
+        self.startup.poll(self._check_workers())
+        age = self.peer.replica.cluster_time.age()
+        if self._tls is not None:  # A joining peer has no certificate yet.
+            self._tls.allow_join_requests(self.peer.machine.accepts_joins(age))
+        if (installed := self.peer.raft.counters.snapshots_installed) > self._snapshots_installed:
+            self._snapshots_installed = installed
+            self.on_state_replaced()
         if now - self._usage_sampled_at >= usage_interval_s:
             self._usage_sampled_at, used = now, measure_usage(self.host)
             self.peer.meter.record_host_usage(used.cpu, used.memory)
         if now - self._inbox_cleared_at >= blobs.ABANDONED_S / 2:
             self._inbox_cleared_at = now
-            self._clear_blob_inbox()
+            running = [task.id for task in self.peer.machine.running_on(self.me.id)]
+            self.blobs.run(partial(self.blobs.files.clear_inbox, blobs.ABANDONED_S, running), lambda _result: None)
         if now - self._pruned_at >= MAINTENANCE_INTERVAL_S:
             self._pruned_at = now
-            self.history.shrink(self.peer.machine.deletion_floor(self.peer.replica.cluster_time.age()))
+            self.history.shrink(self.peer.machine.deletion_floor(age))
 
-    def _catch_up_progress(self) -> CatchUpProgress:
-        raft = self.peer.raft
-        return CatchUpProgress(self.peer.isolated_s if raft.bootstrapped else None, raft.snapshot_download)
-
-    def _report_replaced_state(self) -> None:
-        installed = self.peer.raft.counters.snapshots_installed
-        if installed > self._snapshots_installed:
-            self._snapshots_installed = installed
-            self.on_state_replaced()
-
-    def _log_quarantine(self) -> None:
-        reason = self.peer.replica.divergence.quarantined
-        if reason and not self._quarantine_logged:
-            self._quarantine_logged = True
-            log.error(
-                "state_diverged",
-                reason=reason,
-                hint=(
-                    "this peer is quarantined because its state differs from the majority's; see "
-                    "docs/operations/restarts.md"
-                ),
-            )
-
-    def _log_disk_state(self) -> None:
-        was_hung, self._is_disk_hung = self._is_disk_hung, self.peer.raft.is_disk_hung
-        if self._is_disk_hung and not was_hung:
-            log.error(
-                "disk_hung", hint="this peer is not ready until its writes complete; see docs/operations/restarts.md"
-            )
-        elif was_hung and not self._is_disk_hung:
+    def _log_faults(self) -> None:
+        if reason := self.peer.replica.divergence.quarantined:
+            hint = "this peer is quarantined because its state differs from the majority's"
+            self._log_once("state_diverged", hint, reason=reason)
+        if witness := self.peer.raft.rollback.witness:
+            hint = "this peer has forgotten data that it had flushed, so it will not vote until it has caught up"
+            self._log_once("data_directory_reverted", hint, witness=witness)
+        if self.peer.raft.is_disk_hung:
+            self._log_once("disk_hung", "this peer is not ready until its writes complete")
+        elif "disk_hung" in self._logged_faults:
+            self._logged_faults.remove("disk_hung")
             log.info("disk_recovered")
 
-    def _log_rollback(self) -> None:
-        witness = self.peer.raft.rollback.witness
-        if witness and not self._rollback_logged:
-            self._rollback_logged = True
-            log.error(
-                "data_directory_reverted",
-                witness=witness,
-                hint=(
-                    "this peer has forgotten data that it had flushed, so it will not vote until it has caught up; "
-                    "see docs/operations/restarts.md"
-                ),
-            )
+    def _log_once(self, fault: str, hint: str, **fields: str) -> None:
+        if fault not in self._logged_faults:
+            self._logged_faults.add(fault)
+            log.error(fault, **fields, hint=f"{hint}; see docs/operations/restarts.md")
 
     def _on_retired(self) -> None:
-        if self.peer.replica.superseded:
-            log.error(
-                "cluster_superseded",
-                reason=self.peer.replica.superseded,
-                outbox_waiting=self.peer.outbox.waiting,
-                hint="this peer no longer serves requests; see docs/operations/recovery.md",
-            )
+        if reason := self.peer.replica.superseded:
+            hint = "this peer no longer serves requests; see docs/operations/recovery.md"
+            log.error("cluster_superseded", reason=reason, outbox_waiting=self.peer.outbox.waiting, hint=hint)
         elif reason := self.peer.clones.verdict:
-            log.error("peer_cloned", reason=reason, hint="it serves no requests; see docs/operations/restarts.md")
+            self._log_once("peer_cloned", "it serves no requests", reason=reason)
         self.http.end_waiting_requests()
-
-    def _update_join_access(self) -> None:
-        """While a join token exists, accept HTTPS connections without a certificate, which a joining peer lacks."""
-        if self._tls is not None:
-            self._tls.allow_join_requests(self.peer.machine.accepts_joins(self.peer.replica.cluster_time.age()))
 
     # --- Failure and shutdown ---
 
@@ -545,6 +440,7 @@ class Node:
 
     def _fail(self, error: BaseException) -> None:
         self.driver.stop()
+        self._durable.set()
         if not self._failure.done():
             self._failure.set_result(error)
 
@@ -564,29 +460,19 @@ class Node:
             await self.pool.drain(shutdown_s)
             hooks_s = max(STOP_HOOKS_S, ends_at - self._loop.time())
             await asyncio.gather(self.pool.close(hooks_s), self._close_session(min(CLOSE_SESSION_S, shutdown_s)))
-        await self.http.stop(min(CLOSE_HTTP_S, shutdown_s / 10))
-        self.driver.stop()
-        await self.transport.close()
-        self._list_threads.shutdown(wait=False, cancel_futures=True)
-        self._task_logs.close()
-        self.blobs.close()
+        await self._services.aclose()
         if not self.peer.raft.is_disk_hung:  # Closing would wait for the writes. The directory stays locked until exit.
-            self.history.close()
-            self.disk.close()
+            self._storage.close()
         log.info("stopped", peer=self.me.id)
 
     async def _close_session(self, timeout_s: float) -> None:
         if self.peer.raft.removed or self.peer.replica.retirement:
             return  # Such a peer has no session, and no member would respond.
-        closed = self._loop.create_future()
-
-        def reply(_outcome: Outcome, _index: int) -> None:
-            if not closed.done():
-                closed.set_result(None)
-
-        self.peer.stop(self.peer.now() + timeout_s, reply)
+        closed = asyncio.Event()
+        self.peer.stop(self.peer.now() + timeout_s, lambda _outcome, _index: closed.set())
         self.driver.wake()
-        await asyncio.wait([closed], timeout=timeout_s)
+        with suppress(TimeoutError):
+            await asyncio.wait_for(closed.wait(), timeout_s)
 
 
 def _load_tls(config: ClusterConfig, peer_id: str) -> "ReloadableTls | None":
@@ -611,11 +497,13 @@ def _create_pool(
     in_process: bool,
 ) -> WorkerPool:
     """Create a pool for the cluster file's modules and the handlers and hooks that an application passed."""
-    _add_config_directory_to_path(config)
+    directory = str(Path(config.source.file).absolute().parent)
+    if config.modules and directory not in sys.path:
+        sys.path.insert(0, directory)  # Modules next to the cluster file take precedence.
     sources = HandlerSources(config.modules, (), config.http_allow, config.builtin_shell)
     if not in_process:
         references = tuple(map(find_reference, definitions))
-        return WorkerPool(msgspec.structs.replace(sources, references=references), settings, on_done)
+        return WorkerPool(replace(sources, references=references), settings, on_done)
 
     def find_references(registry: HandlerRegistry) -> tuple[tuple[str, str], ...]:
         """Worker processes run only isolated handlers, but need the hooks as well."""
@@ -633,19 +521,12 @@ def _create_pool(
         return registry
 
     references = find_references(HandlerRegistry(definitions))
-    return WorkerPool(msgspec.structs.replace(sources, references=references), settings, on_done, load)
+    return WorkerPool(replace(sources, references=references), settings, on_done, load)
 
 
 def _is_hook_or_isolated(definition: Definition) -> bool:
     handler = definition.handler if isinstance(definition, HandlerDefinition) else definition
     return not isinstance(handler, Handler) or handler.isolation == "process"
-
-
-def _add_config_directory_to_path(config: ClusterConfig) -> None:
-    """Make modules next to the cluster file importable, ahead of the rest of `sys.path`."""
-    directory = str(Path(config.source.file).absolute().parent)
-    if config.modules and directory not in sys.path:
-        sys.path.insert(0, directory)
 
 
 def check_admitted(rejection_reason: str, *, is_leader: bool) -> ReadinessCheck:
@@ -662,14 +543,3 @@ def _log_missed_occurrences(schedule: str, listed_ms: list[int], count: int) -> 
         log.warning("schedule_occurrence_missed", schedule=schedule, occurrence=format_rfc3339(at_ms))
     if count > len(listed_ms):
         log.warning("schedule_occurrences_missed", schedule=schedule, at_least=count - len(listed_ms))
-
-
-def _recovery_log_fields(recovery: StartupRecovery) -> dict[str, object]:
-    fields: dict[str, object] = {
-        "state": recovery.kind,
-        "snapshot_index": recovery.snapshot_index,
-        "last_index": recovery.last_index,
-    }
-    if recovery.warning:
-        fields["repairs"] = recovery.warning
-    return fields

@@ -5,8 +5,9 @@ Invariant: a component receives whole sections, so a new key needs no change her
 
 import math
 import ssl
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from importlib.metadata import version
+from typing import TYPE_CHECKING
 
 from msgspec.structs import asdict
 
@@ -22,34 +23,46 @@ from quorate.node.handlers.registry import HandlerManifest
 from quorate.node.http import HttpLimits, HttpSettings
 from quorate.node.http.settings import UNSHARDED, ShardSettings
 from quorate.node.security.authorization import PERMISSIONS, Permissions
+from quorate.node.security.tokens import ReloadableTokens
+from quorate.node.system import plugins
 from quorate.node.system.host import HostResources, default_max_threads, detect_resources
 from quorate.node.system.logs import DEFAULT_LOGGING, LogSettings
 from quorate.node.system.open_files import FileBudget
 from quorate.node.task_logs.files import DIRECTORY_NAME
-from quorate.node.transport import TransportSettings
+from quorate.node.transport.settings import TransportSettings
 from quorate.node.workers.ipc import WorkerSettings
 from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.placement.resources import CPU, MEMORY, SCALE, parse_amount
-from quorate.scheduling.placement.strategies import PlacementPolicy, Strategy
-from quorate.scheduling.policy.priority import PriorityPolicy
-from quorate.scheduling.policy.recovery import RecoveryStrategy
+from quorate.scheduling.placement.strategies import BUILT_IN, PlacementPolicy
+
+if TYPE_CHECKING:
+    from quorate.node.security.tls import ReloadableTls
 
 VERSION = version("quorate")
 
 
-def peer_settings(
-    config: ClusterConfig,
-    peer_id: str,
-    placement: PlacementPolicy,
-    policy: PriorityPolicy | None,
-    policies: Mapping[str, PriorityPolicy],
-    recoveries: Mapping[str, RecoveryStrategy],
-) -> PeerSettings:
-    """Build the consensus settings.
+def load_plugins(config: ClusterConfig) -> plugins.Installed:
+    """Load the installed plugins. Raises PluginError, or ConfigError if the cluster file names one that is missing."""
+    installed, problems = plugins.load(), []
+    recoveries = asdict(config.failures.recovery)
+    for key, kind, name in (
+        ("placement.strategy", plugins.STRATEGIES, config.placement.strategy),
+        ("priority_policy", plugins.POLICIES, config.priority_policy),
+        ("storage", plugins.STORAGES, config.storage),
+        *[(f"failures.recovery.{failure}", plugins.RECOVERIES, name) for failure, name in recoveries.items()],
+    ):
+        known = sorted([*installed[kind], *(BUILT_IN if kind is plugins.STRATEGIES else ())])
+        if name and name not in known:
+            message = f"got {name!r}, expected {kind.description} (installed: {', '.join(known) or 'none'})"
+            fix = "install the plugin, or remove the key to use the built-in behavior"
+            problems.append(config.source.problem(key, message, fix))
+    if problems:
+        raise ConfigError(problems)
+    return installed
 
-    `policy` is the configured priority policy, and `policies` are all installed ones.
-    """
-    peer = config.peer(peer_id)
+
+def peer_settings(config: ClusterConfig, peer_id: str, installed: plugins.Installed) -> PeerSettings:
+    peer, recoveries = config.peer(peer_id), asdict(config.failures.recovery)
     return PeerSettings(
         **asdict(config.timeouts),
         me=peer_id,
@@ -58,7 +71,7 @@ def peer_settings(
         cluster=config.cluster,
         shard=config.shard_of(peer_id),
         shard_map=config.shard_map,
-        http=f"{config.http_scheme}://{peer.http}",
+        http=config.url_of(peer),
         region=peer.region,
         capabilities=peer.capabilities,
         version=VERSION,
@@ -67,55 +80,24 @@ def peer_settings(
         replace_voter_after_s=config.voters.replace_after_s,
         limits=config.replicated_limits,
         task_defaults=config.task_defaults,
-        placement=placement,
-        policy=policy,
-        policies=policies,
-        recoveries=recoveries,
+        placement=PlacementPolicy(config.placement.strategy, config.placement.weights, installed[plugins.STRATEGIES]),
+        policy=installed[plugins.POLICIES].get(config.priority_policy or ""),
+        policies=installed[plugins.POLICIES],
+        recoveries={failure: installed[plugins.RECOVERIES][name] for failure, name in recoveries.items() if name},
         free_space_floor_bytes=config.limits.free_disk_bytes,
     )
 
 
-def resolve_recoveries(config: ClusterConfig, installed: Mapping[str, RecoveryStrategy]) -> dict[str, RecoveryStrategy]:
-    """Map failure types to their configured recovery plugins. Raises ConfigError if one is not installed."""
-    return {
-        failure: config.find_plugin(f"failures.recovery.{failure}", name, "recovery plugin", installed)
-        for failure, name in asdict(config.failures.recovery).items()
-        if name
-    }
-
-
-def resolve_policy(config: ClusterConfig, installed: Mapping[str, PriorityPolicy]) -> PriorityPolicy | None:
-    """Return the configured priority policy, if any. Raises ConfigError if it is not installed."""
-    name = config.priority_policy
-    return None if name is None else config.find_plugin("priority_policy", name, "priority policy", installed)
-
-
-def resolve_placement(config: ClusterConfig, plugins: Mapping[str, Strategy]) -> PlacementPolicy:
-    """Build the placement settings. Raises ConfigError if the default strategy is unknown."""
-    strategy = config.placement.strategy
-    placement = PlacementPolicy(strategy, config.placement.weights, dict(plugins))
-    if placement.has_strategy(strategy):
-        return placement
-    message = f"unknown placement strategy: got {strategy!r}, expected one of {', '.join(placement.names)}"
-    fix = "choose one of these strategies or install the plugin"
-    raise ConfigError([config.source.problem("placement.strategy", message, fix)])
-
-
 def peer_descriptor(
-    config: ClusterConfig,
-    peer_id: str,
-    host: HostResources,
-    manifest: HandlerManifest,
-    threads: int,
-    strategies: Iterable[str],
+    config: ClusterConfig, settings: PeerSettings, host: HostResources, manifest: HandlerManifest, threads: int
 ) -> PeerDescriptor:
     """Build the information that the peer advertises. `cpu` and `memory` default to the host's resources."""
-    peer = config.peer(peer_id)
+    peer = config.peer(settings.me)
     resources = {CPU: int(host.cpus * SCALE), MEMORY: host.memory_bytes * SCALE}
     resources |= {name: parse_amount(name, amount) for name, amount in peer.resources.items()}
-    async_slots = min(config.workers_of(peer_id).max_async, MAX_SLOTS - threads) if manifest.has_async else 0
+    async_slots = min(config.workers_of(peer.id).max_async, MAX_SLOTS - threads) if manifest.has_async else 0
     return PeerDescriptor(
-        http=f"{config.http_scheme}://{peer.http}",
+        http=config.url_of(peer),
         slots=threads + async_slots,
         handlers=manifest.names(),
         region=peer.region,
@@ -125,7 +107,7 @@ def peer_descriptor(
         resources=resources,
         labels=peer.labels,
         cost=round(peer.cost * SCALE),
-        strategies=tuple(sorted(strategies)),
+        strategies=tuple(sorted(settings.placement.plugins)),
         threads=threads,
         async_slots=async_slots,
         versions=manifest.versions(),
@@ -133,23 +115,19 @@ def peer_descriptor(
 
 
 def http_settings(
-    config: ClusterConfig,
-    peer: PeerSettings,
-    tokens: Mapping[str, str],
-    handlers: Mapping[str, Declaration],
-    shards: ShardSettings = UNSHARDED,
+    config: ClusterConfig, peer: PeerSettings, handlers: Mapping[str, Declaration], shards: ShardSettings = UNSHARDED
 ) -> HttpSettings:
     return HttpSettings(
         region=peer.region,
         peer_regions={other.id: other.region for other in config.group_of(peer.me)},
-        peer_urls={other.id: f"{config.http_scheme}://{other.http}" for other in config.group_of(peer.me)},
+        peer_urls={other.id: config.url_of(other) for other in config.group_of(peer.me)},
         placement=peer.placement,
         request_timeout_s=config.timeouts.request_s,
         task_defaults=peer.task_defaults,
         handlers=handlers,
         host_names=frozenset([*config.host_names, *(peer.http.host.lower() for peer in config.peers)]),
         requires_auth=config.http_requires_auth,
-        tokens=tokens,
+        tokens={} if config.tokens is None else ReloadableTokens(config.tokens.file),
         principals=principal_permissions(config),
         join_issuer=JoinBundleIssuer(config, peer.me),
         shards=shards,
@@ -161,7 +139,7 @@ def shard_settings(
     config: ClusterConfig, peer_id: str, tls: Callable[[], ssl.SSLContext] | None, *, bootstrap: bool
 ) -> ShardSettings:
     peers = {
-        shard: tuple(ShardPeerInfo(peer.id, f"{config.http_scheme}://{peer.http}") for peer in config.peers_in(shard))
+        shard: tuple(ShardPeerInfo(peer.id, config.url_of(peer)) for peer in config.peers_in(shard))
         for shard in config.shards
     }
     return ShardSettings(
@@ -175,10 +153,10 @@ def file_budget(config: ClusterConfig, peer_id: str) -> FileBudget:
     return FileBudget(len(config.group_of(peer_id)), workers.max_workers)
 
 
-def transport_settings(config: ClusterConfig, peer_id: str) -> TransportSettings:
+def transport_settings(config: ClusterConfig, peer_id: str, tls: "ReloadableTls | None") -> TransportSettings:
     peer = config.peer(peer_id)
-    raft = peer.bind_address(peer.raft)
-    return TransportSettings(me=peer_id, listen=(raft.host, raft.port), handshake_timeout_s=config.limits.pre_auth_s)
+    addresses = {other.id: other.raft for other in config.group_of(peer_id) if other != peer}
+    return TransportSettings(peer.bind_address(peer.raft), addresses, tls, config.limits.pre_auth_s)
 
 
 def worker_settings(config: ClusterConfig, peer_id: str, host: HostResources, logging: LogSettings) -> WorkerSettings:
@@ -199,7 +177,7 @@ def worker_settings(config: ClusterConfig, peer_id: str, host: HostResources, lo
 def local_endpoints(config: ClusterConfig, peer_id: str) -> tuple[str, ...]:
     """Return the URLs of the peers in the cluster file, starting with the given one."""
     peers = sorted(config.peers, key=lambda peer: peer.id != peer_id)
-    return tuple(f"{config.http_scheme}://{peer.http}" for peer in peers)
+    return tuple(config.url_of(peer) for peer in peers)
 
 
 def principal_permissions(config: ClusterConfig) -> dict[str, Permissions]:
@@ -208,9 +186,5 @@ def principal_permissions(config: ClusterConfig) -> dict[str, Permissions]:
 
 
 def _to_permissions(principal: PrincipalConfig) -> Permissions:
-    return Permissions(
-        None if principal.namespaces is None else frozenset(principal.namespaces),
-        PERMISSIONS
-        if principal.permissions is None
-        else frozenset(permission for permission in PERMISSIONS if permission in principal.permissions),
-    )
+    namespaces = None if principal.namespaces is None else frozenset(principal.namespaces)
+    return Permissions(namespaces, PERMISSIONS if principal.permissions is None else frozenset(principal.permissions))

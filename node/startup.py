@@ -3,12 +3,10 @@
 Progress is logged whenever the phase changes and every few seconds, but never after the peer has become ready.
 """
 
-from collections.abc import Callable
-
-import msgspec
 import structlog
 
-from quorate.consensus.status import PeerStatus, ReadinessCheck
+from quorate.consensus.peer import Peer
+from quorate.consensus.status import ReadinessCheck
 
 LOG_INTERVAL_S = 5.0
 MB = 1e6
@@ -18,33 +16,13 @@ ISLAND_AFTER_S = 5.0
 log = structlog.get_logger("quorate.peer")
 
 
-class CatchUpProgress(msgspec.Struct, frozen=True):
-    """How far a starting peer has caught up.
-
-    Attributes:
-        isolated_s: Seconds since the last contact with a quorum, or None if the peer has not joined a cluster yet.
-        snapshot_progress: Received and total bytes of the incoming snapshot, if there is one.
-    """
-
-    isolated_s: float | None
-    snapshot_progress: tuple[int, int] | None
-
-
 class StartupReporter:
     """Logs startup phases. `state` describes what the peer recovered from disk, for example "restarted"."""
 
-    def __init__(
-        self,
-        state: str,
-        status: Callable[[], PeerStatus],
-        progress: Callable[[], CatchUpProgress],
-        now: Callable[[], float],
-    ) -> None:
+    def __init__(self, state: str, peer: Peer) -> None:
         self._state = state
-        self._status = status
-        self._progress = progress
-        self._now = now
-        self._started_at = now()
+        self._peer = peer
+        self._started_at = peer.now()
         self._logged_phase = ""
         self._next_log_at = float("-inf")
         self._startup_s: float | None = None
@@ -53,32 +31,31 @@ class StartupReporter:
     def is_done(self) -> bool:
         return self._startup_s is not None
 
-    def poll(self) -> None:
+    def poll(self, workers: ReadinessCheck) -> None:
         if self.is_done:
             return
-        status, now = self._status(), self._now()
-        if status.ready:
+        status, now = self._peer.status(), self._peer.now()
+        if status.ready and workers.ok:
             self._startup_s = now - self._started_at
             log.info("serving", state=self._state, duration_s=round(self._startup_s, 1))
             return
-        progress = self._progress()
-        phase = self._phase(progress, now)
+        phase = self._phase(now)
         if phase == self._logged_phase and now < self._next_log_at:
             return
         self._logged_phase, self._next_log_at = phase, now + LOG_INTERVAL_S
-        if progress.snapshot_progress is not None:
-            received, total = progress.snapshot_progress
+        if (download := self._peer.raft.snapshot_download) is not None:
+            received, total = download
             waiting_for = f"snapshot ({received / MB:.1f} of {total / MB:.1f} MB received)"
         else:
-            waiting_for = "; ".join(f"{name}: {check.detail}" for name, check in status.checks.items() if not check.ok)
+            checks = {**status.checks, "workers": workers}
+            waiting_for = "; ".join(f"{name}: {check.detail}" for name, check in checks.items() if not check.ok)
         lag = next((member.replication_lag for member in status.members if member.id == status.peer), None)
         log.info(phase, state=phase if phase == "island" else self._state, lag=lag, waiting_for=waiting_for)
 
-    def _phase(self, progress: CatchUpProgress, now: float) -> str:
-        if progress.isolated_s is None and progress.snapshot_progress is None:
-            return "waiting"
-        isolated_s = 0.0 if progress.isolated_s is None else progress.isolated_s
-        return "island" if min(isolated_s, now - self._started_at) >= ISLAND_AFTER_S else "catching_up"
+    def _phase(self, now: float) -> str:
+        if not self._peer.raft.bootstrapped:
+            return "waiting" if self._peer.raft.snapshot_download is None else "catching_up"
+        return "island" if min(self._peer.isolated_s, now - self._started_at) >= ISLAND_AFTER_S else "catching_up"
 
     @property
     def check(self) -> ReadinessCheck:

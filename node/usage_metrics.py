@@ -2,6 +2,7 @@
 
 import os
 from collections.abc import Iterator
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
@@ -19,70 +20,61 @@ if TYPE_CHECKING:
     from quorate.node.security.tls import ReloadableTls
 
 
+@dataclass(eq=False)
 class UsageMetrics(Collector):
-    def __init__(
-        self, peer: Peer, history: SqliteHistory, workers: WorkerSupervisor, tls: "ReloadableTls | None"
-    ) -> None:
-        self._peer = peer
-        self._history = history
-        self._workers = workers
-        self._tls = tls
+    peer: Peer
+    history: SqliteHistory
+    workers: WorkerSupervisor
+    tls: "ReloadableTls | None"
 
     def collect(self) -> Iterator[Metric]:
         yield from self._sizes()
         yield GaugeMetricFamily(
             "quorate_blobs_missing",
             "Large values of which this peer has no copy; a voter fetches them all",
-            value=len(self._peer.machine.blobs.records.keys() - self._peer.blobs.local),
+            value=len(self.peer.machine.blobs.records.keys() - self.peer.blobs.local),
         )
         yield CounterMetricFamily(
             "quorate_blobs_corrupt",
             "Copies of large values that this peer found to be corrupt or missing",
-            value=self._peer.blobs.corrupt_copies,
+            value=self.peer.blobs.corrupt_copies,
         )
         description = "Worker processes that this peer replaced, by reason: crashed, killed, start_failed or recycled"
-        yield build_counter("quorate_worker_restarts", description, "reason", self._workers.restarts)
+        yield build_counter("quorate_worker_restarts", description, "reason", self.workers.restarts)
         yield GaugeMetricFamily(
             "quorate_workers_draining",
             "Shared workers that are replaced after their attempts because a handler was interrupted or is stuck",
-            value=self._workers.draining,
+            value=self.workers.draining,
         )
         yield CounterMetricFamily(
             "quorate_log_lines_dropped",
             "Lines of this peer and its workers that were dropped because the log collector had stalled or gone away",
             value=count_dropped_lines() + embedded_log_queue.dropped_lines,
         )
-        expiry = {name: at.timestamp() for name, at in self._tls.expiry_times().items()} if self._tls else {}
+        expiry = {name: at.timestamp() for name, at in self.tls.expiry_times().items()} if self.tls else {}
         description = "Unix time at which the `peer` certificate in use or its `ca` expires; absent without TLS"
         yield build_gauge("quorate_certificate_expiry_timestamp_seconds", description, ["certificate"], expiry)
 
     def _sizes(self) -> Iterator[Metric]:
-        peer, machine, limits = self._peer, self._peer.machine, self._peer.machine.limits
-        used = GaugeMetricFamily(
-            "quorate_state_bytes",
-            "Bytes that count towards each cluster-wide limit: live, tombstones, kv, checkpoints, history and blobs",
-            labels=["kind"],
-        )
-        allowed = GaugeMetricFamily(
-            "quorate_state_limit_bytes", "The limit for each kind of `quorate_state_bytes`", labels=["kind"]
-        )
-        for kind, size, limit in (
-            ("live", machine.live_bytes, limits.live_bytes),
-            ("tombstones", machine.tombstone_bytes, limits.tombstone_bytes),
-            ("kv", machine.kv_bytes, limits.kv_total_bytes),
-            ("checkpoints", machine.checkpoint_bytes, limits.checkpoint_total_bytes),
-            ("history", machine.history_bytes, limits.history_bytes),
-            ("blobs", machine.blobs.size_bytes, limits.blob_bytes),
-        ):
-            used.add_metric([kind], size)
-            allowed.add_metric([kind], limit)
-        yield from (used, allowed)
+        peer, machine, limits = self.peer, self.peer.machine, self.peer.machine.limits
+        usage = {
+            "live": (machine.live_bytes, limits.live_bytes),
+            "tombstones": (machine.tombstone_bytes, limits.tombstone_bytes),
+            "kv": (machine.kv_bytes, limits.kv_total_bytes),
+            "checkpoints": (machine.checkpoint_bytes, limits.checkpoint_total_bytes),
+            "history": (machine.history_bytes, limits.history_bytes),
+            "blobs": (machine.blobs.size_bytes, limits.blob_bytes),
+        }
+        description = f"Bytes that count towards each cluster-wide limit: {', '.join(usage)}"
+        yield build_gauge("quorate_state_bytes", description, ["kind"], {kind: usage[kind][0] for kind in usage})
+        description = "The limit for each kind of `quorate_state_bytes`"
+        yield build_gauge("quorate_state_limit_bytes", description, ["kind"], {kind: usage[kind][1] for kind in usage})
         resident_bytes = process_memory_bytes(os.getpid())
         for name, description, size in (
             ("resident_memory", "Resident memory of the peer process, without its workers", resident_bytes),
             ("event_buffer", "Large payloads in the buffer of recent events", peer.replica.reactor.buffered_bytes),
-            ("history_backlog", "Finished tasks that are not yet written to disk", self._history.backlog_bytes()),
-            ("history_disk", "Size of the history database and its write-ahead log", self._history.disk_bytes()),
+            ("history_backlog", "Finished tasks that are not yet written to disk", self.history.backlog_bytes()),
+            ("history_disk", "Size of the history database and its write-ahead log", self.history.disk_bytes()),
             ("snapshot", "Size of the newest Raft snapshot", peer.raft.compaction.newest[2]),
             ("disk_free", "Free space on the data disk", peer.ports.disk.free_bytes()),
         ):

@@ -1,12 +1,13 @@
 """A single blocking HTTP request to a peer, used for joining a cluster and by `quorate doctor`."""
 
-import json
 import socket
 import ssl
 import time
 from collections.abc import Mapping
 from contextlib import closing
 from typing import NamedTuple
+
+import msgspec
 
 from quorate.connections import UnreachableError
 from quorate.connections.blocking import Exchange, create_pool
@@ -54,7 +55,7 @@ def send_request(
         UntrustedCertificateError: The server's certificate does not have the peer role.
         OSError: The connection or the TLS handshake failed, the response is invalid, or `timeout_s` has passed.
     """
-    data = b"" if body is None else json.dumps(body).encode()
+    data = b"" if body is None else msgspec.json.encode(body)
     endpoint, received = f"{'http' if tls is None else 'https'}://{address}", b""
     with create_pool(endpoint, tls, 1) as pool, closing(_PeerExchange()) as exchange:
         exchange.deadline = time.monotonic() + timeout_s

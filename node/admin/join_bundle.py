@@ -41,7 +41,7 @@ class JoinBundleIssuer:
     @property
     def url(self) -> str:
         """The URL that joining peers contact."""
-        return f"{self._config.http_scheme}://{self._me.http}"
+        return self._config.url_of(self._me)
 
     def ca_certificates(self) -> bytes:
         """Return the CA certificates in PEM format, or empty bytes without TLS."""
@@ -56,9 +56,7 @@ class JoinBundleIssuer:
 
     @property
     def issues_certificates(self) -> bool:
-        from quorate.node.security import certs
-
-        return self._certs is not None and certs.has_ca_key(self._certs)
+        return self._certs is not None and (self._certs / "ca.key").exists()
 
     def issue(self, peer: str, raft: str, http: str, csr: str, members: Iterable[MemberStatus]) -> JoinBundleInfo:
         """Build the configuration and credentials that a joining peer needs, or raise JoinRejectedError.
@@ -67,25 +65,23 @@ class JoinBundleIssuer:
         """
         new_peer = self._describe_peer(peer, raft, http)
         other_shards = [
-            PeerConfig(
-                other.id, other.raft, other.http, Path("data") / other.id, region=other.region, shard=other.shard
-            )
-            for other in self._config.peers
-            if other not in self._group
+            PeerConfig(each.id, each.raft, each.http, Path("data") / each.id, region=each.region, shard=each.shard)
+            for each in self._config.peers
+            if each not in self._group
         ]
         if any(other.id == peer for other in other_shards):
             message = f"the peer ID {peer!r} is in use in shard {self._config.shard_of(peer)!r}; choose another ID"
             raise JoinRejectedError("id", message)
+        peers, leader = (*self._existing_peers(members, peer), new_peer, *other_shards), self._config.leader
+        regions = tuple(region for region in leader.regions if any(known.region == region for known in peers))
         config = replace(
             self._config,
-            peers=(*self._existing_peers(members, peer), new_peer, *other_shards),
+            peers=peers,
+            leader=replace(leader, regions=regions),
             tls=None if self._config.tls is None else CERTIFICATES,
             tokens=None if self._config.tokens is None else TOKENS,
             source=ConfigSource(),
         )
-        regions = {known.region for known in config.peers}
-        leader = replace(config.leader, regions=tuple(region for region in config.leader.regions if region in regions))
-        config = replace(config, leader=leader)
         problems, _ = check_config(config)
         if problems:
             raise JoinRejectedError("raft", "; ".join(f"{problem.message}: {problem.fix}" for problem in problems))
@@ -110,31 +106,18 @@ class JoinBundleIssuer:
     def _describe_peer(self, peer: str, raft: str, http: str, region: str = "") -> PeerConfig:
         """Return the `peers` entry of a peer in this peer's shard."""
         data = Path("data") / peer
-        return PeerConfig(peer, parse_address(raft), parse_address(http), data, region=region, shard=self._me.shard)
+        return PeerConfig(peer, Address.parse(raft), Address.parse(http), data, region=region, shard=self._me.shard)
 
     def _issue_certificate(self, new_peer: PeerConfig, csr: str) -> str:
         if self._certs is None or not csr:
             return ""
         if not self.issues_certificates:
-            raise JoinRejectedError(
-                "csr",
-                (
-                    f"peer {self._me.id} cannot issue certificates because it has no ca.key next to ca.pem; "
-                    "join through a peer that has the key, or install a certificate on the joining host first"
-                ),
-            )
+            message = f"peer {self._me.id} cannot issue certificates because it has no ca.key next to ca.pem"
+            fix = "join through a peer that has the key, or install a certificate on the joining host first"
+            raise JoinRejectedError("csr", f"{message}; {fix}")
         from quorate.node.security import certs
 
-        config, addresses = self._config, (new_peer.raft, new_peer.http)
         try:
-            return certs.issue(
-                config.cluster, self._certs, new_peer.id, addresses, csr.encode(), config.host_names
-            ).decode()
+            return certs.issue(self._config, self._certs, new_peer, csr.encode()).decode()
         except certs.CertsError as error:
             raise JoinRejectedError("csr", str(error)) from error
-
-
-def parse_address(text: str) -> Address:
-    """Parse a `host:port` string that has already been validated."""
-    host, _, port = text.rpartition(":")
-    return Address(host.strip("[]"), int(port))

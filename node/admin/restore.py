@@ -8,54 +8,49 @@ Invariants:
 import secrets
 import time
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
-
-import msgspec
+from typing import TypeVar
 
 from quorate.consensus.admin import restore as admin_restore
 from quorate.consensus.admin.backup import BackupContents, verify_backup
 from quorate.consensus.fsm.recovery import LATEST_MS
 from quorate.consensus.protocol.messages import BlobChunk
-from quorate.consensus.raft.core.identity import DiskIdentity, read_identity
+from quorate.consensus.raft.core.identity import DiskIdentity
 from quorate.consensus.storage import backup_format
 from quorate.node.config import ClusterConfig
+from quorate.node.config.files import read_disk_identity
 from quorate.node.disk import blobs
-from quorate.node.disk.offline import OfflineDirectory, open_offline
+from quorate.node.disk.directory import LockedDirectory
 from quorate.node.history.database import FILE_NAME, open_for_writing
 from quorate.node.history.writer import HistoryBatch, HistoryWriter
+from quorate.node.system.data_directory import LOCK_NAME
 from quorate.scheduling.model.hlc import EARLIEST_PLAUSIBLE_MS
-from quorate.scheduling.model.task import Task
+
+T = TypeVar("T")
 
 
 class RestoreError(Exception):
     """The recovery or restore is not possible. The data directory is unchanged."""
 
 
-class LastLogEntry(msgspec.Struct, frozen=True):
-    """The position of a peer's last log entry.
+def read_last_entry(config: ClusterConfig, peer_id: str) -> tuple[int, int, tuple[str, ...]]:
+    """Return the term and index of a stopped peer's last log entry, and the voters at that position.
 
-    Recovering the peer with the highest (term, index) loses the least data.
+    Recovering the peer with the highest (term, index) loses the least data. Raises RestoreError, DirectoryInUseError or
+    a storage error.
     """
-
-    term: int
-    index: int
-    voters: tuple[str, ...]
-    """The voters at that position."""
-
-
-def read_last_entry(config: ClusterConfig, peer_id: str) -> LastLogEntry:
-    """Read the last log position of a stopped peer. Raises RestoreError, DirectoryInUseError or a storage error."""
-    with open_offline(config.peer(peer_id).data) as directory:
-        return LastLogEntry(*admin_restore.last_entry(directory, _require_identity(directory, config, peer_id)))
+    with closing(LockedDirectory(config.peer(peer_id).data)) as directory:
+        return admin_restore.last_entry(directory, _require_identity(config, peer_id))
 
 
 def recover(config: ClusterConfig, peer_id: str) -> None:
     """Force a new cluster with this peer as its only voter. Raises the same errors as `read_last_entry`."""
     wall_ms = _plausible_wall_ms()
-    with open_offline(config.peer(peer_id).data) as directory:
-        identity = _require_identity(directory, config, peer_id)
+    with closing(LockedDirectory(config.peer(peer_id).data)) as directory:
+        identity = _require_identity(config, peer_id)
         for batch in admin_restore.force_new_cluster(directory, identity, secrets.token_hex(16), wall_ms):
-            directory.execute(batch)
+            directory.submit(0, batch)
 
 
 def _plausible_wall_ms() -> int:
@@ -68,13 +63,11 @@ def _plausible_wall_ms() -> int:
     return wall_ms
 
 
-def _require_identity(directory: OfflineDirectory, config: ClusterConfig, peer_id: str) -> DiskIdentity:
-    identity = read_identity(directory, config.group_name(peer_id), peer_id) if directory.names() else None
+def _require_identity(config: ClusterConfig, peer_id: str) -> DiskIdentity:
+    identity = read_disk_identity(config, peer_id)
     if identity is None or not identity.bootstrap_id:
-        raise RestoreError(
-            f"{config.peer(peer_id).data} contains no cluster data; run the recovery on a peer that still has "
-            "its data from the old cluster"
-        )
+        fix = "run the recovery on a peer that still has its data from the old cluster"
+        raise RestoreError(f"{config.peer(peer_id).data} contains no cluster data; {fix}")
     return identity
 
 
@@ -93,8 +86,8 @@ def restore(config: ClusterConfig, peer_id: str, file: Path) -> BackupContents:
         backup = verify_backup(stream)
     _require_same_shard(config, peer_id, backup)
     data, wall_ms = config.peer(peer_id).data, _plausible_wall_ms()
-    with open_offline(data) as directory:
-        if names := directory.names():
+    with closing(LockedDirectory(data)) as directory:
+        if names := sorted(path.name for path in data.iterdir() if path.is_file() and path.name != LOCK_NAME):
             raise RestoreError(f"{data} is not empty (found {names[0]}); move it aside or restore to another peer")
         identity = DiskIdentity(
             cluster=config.group_name(peer_id),
@@ -111,12 +104,9 @@ def restore(config: ClusterConfig, peer_id: str, file: Path) -> BackupContents:
         _restore_blobs(data, file)
         _restore_history(data, file, backup)
         peer_ids = [peer.id for peer in config.group_of(peer_id)]
-        with file.open("rb") as stream:
-            state = (part for part in backup_format.read(stream) if isinstance(part, bytes))
-            for batch in admin_restore.restore_from_backup(
-                backup.snapshot, state, identity, peer_ids, secrets.token_hex(16), wall_ms
-            ):
-                directory.execute(batch)
+        state, nonce = _read_parts(file, bytes), secrets.token_hex(16)
+        for batch in admin_restore.restore_from_backup(backup.snapshot, state, identity, peer_ids, nonce, wall_ms):
+            directory.submit(0, batch)
     return backup
 
 
@@ -138,10 +128,8 @@ def _restore_blobs(data: Path, file: Path) -> None:
     """Restore the blobs. A corrupt one is left out, which fails only the tasks that need it."""
     directory = blobs.BlobDirectory(data / blobs.DIRECTORY_NAME)
     directory.prepare()
-    with file.open("rb") as stream:
-        for part in backup_format.read(stream):
-            if isinstance(part, BlobChunk):
-                directory.receive(part.blob, part.offset, part.data)
+    for part in _read_parts(file, BlobChunk):
+        directory.receive(part.blob, part.offset, part.data)
 
 
 def _restore_history(data: Path, file: Path, backup: BackupContents) -> None:
@@ -150,17 +138,13 @@ def _restore_history(data: Path, file: Path, backup: BackupContents) -> None:
     Tasks that finished later are skipped, because the snapshot still contains them as unfinished tasks.
     """
     last_end = backup.machine.end_seq
-    writer = HistoryWriter(open_for_writing(data / FILE_NAME))
-    try:
-        for rows in _read_history_pages(file):
-            finished = [row for row in rows if row.end_seq <= last_end]
-            if finished:
+    with closing(HistoryWriter(open_for_writing(data / FILE_NAME))) as writer:
+        for rows in _read_parts(file, list):
+            if finished := [row for row in rows if row.end_seq <= last_end]:
                 writer.execute(HistoryBatch(finished, [], 0))
         writer.execute(HistoryBatch([], [(1, last_end)] if last_end else [], backup.snapshot.index))
-    finally:
-        writer.close()
 
 
-def _read_history_pages(file: Path) -> Iterator[list[Task]]:
+def _read_parts(file: Path, kind: type[T]) -> Iterator[T]:
     with file.open("rb") as stream:
-        yield from (part for part in backup_format.read(stream) if isinstance(part, list))
+        yield from (part for part in backup_format.read(stream) if isinstance(part, kind))

@@ -7,21 +7,25 @@ certificate can never be used on the Raft port.
 """
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from datetime import UTC, datetime
-from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature
-from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
+from cryptography.hazmat.primitives.serialization import load_pem_private_key
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from quorate.connections.tls_errors import UntrustedCertificateError, format_time
+from quorate.node.config.model import TlsConfig
+from quorate.node.config.source import Finding
 
 MAX_PEM_BYTES = 256 * 1024
+PEER_USAGES = (ExtendedKeyUsageOID.CLIENT_AUTH, ExtendedKeyUsageOID.SERVER_AUTH)
+URI_FORM = "of the form quorate://cluster/peer/id or quorate://cluster/client/name"
 
 
 class CertificateIdentity(NamedTuple):
@@ -34,47 +38,29 @@ def identity_uri(cluster: str, identity: CertificateIdentity) -> str:
     return f"quorate://{cluster}/{identity.role}/{identity.id}"
 
 
-def parse_identity(uris: Sequence[str], cluster: str) -> CertificateIdentity:
-    """Return the identity among a certificate's URI names.
+def parse_identity(uris: Sequence[str], cluster: str | None) -> CertificateIdentity:
+    """Return the identity among a certificate's URI names. `cluster` is None for a peer that has not joined yet.
 
     Raises:
         UntrustedCertificateError: There is not exactly one identity, or it belongs to another cluster.
     """
-    identity, actual_cluster = _parse_uris(uris)
-    if actual_cluster != cluster:
-        raise UntrustedCertificateError(f"the certificate belongs to cluster {actual_cluster!r}, expected {cluster!r}")
-    return identity
-
-
-def parse_role(uris: Sequence[str]) -> str:
-    """Return the certificate's role without checking the cluster name, which a joining peer does not know yet."""
-    return _parse_uris(uris)[0].role
-
-
-def _parse_uris(uris: Sequence[str]) -> tuple[CertificateIdentity, str]:
-    """Return the role and ID that a certificate's URI names contain, and the name of its cluster."""
     matches = [name for name in uris if name.startswith("quorate://")]
     if len(matches) != 1:
-        raise UntrustedCertificateError(
-            "the certificate must contain exactly one URI of the form quorate://cluster/role/id, but it "
-            f"has {len(matches)}"
-        )
+        raise UntrustedCertificateError(f"the certificate has {len(matches)} URIs, expected exactly one {URI_FORM}")
     match = re.fullmatch(r"quorate://([a-z0-9-]+)/(peer|client)/([a-z0-9-]+)", matches[0])
     if match is None:
-        raise UntrustedCertificateError(
-            f"invalid certificate URI {matches[0][:120]!r}, expected quorate://cluster/peer/id or "
-            "quorate://cluster/client/name"
-        )
-    return CertificateIdentity(match[2], match[3]), match[1]
+        raise UntrustedCertificateError(f"invalid certificate URI {matches[0][:120]!r}, expected one {URI_FORM}")
+    if cluster not in (None, match[1]):
+        raise UntrustedCertificateError(f"the certificate belongs to cluster {match[1]!r}, expected {cluster!r}")
+    return CertificateIdentity(match[2], match[3])
 
 
-class CertificateProblem(msgspec.Struct, frozen=True):
-    """A reason why one of a peer's TLS files is unusable."""
+class InvalidTlsFilesError(UntrustedCertificateError):
+    """A peer's TLS files are unusable."""
 
-    field: str
-    """The key in the `tls` section: "ca", "cert" or "key"."""
-    message: str
-    fix: str
+    def __init__(self, findings: list[Finding]) -> None:
+        super().__init__("; ".join(f"{key}: {message}" for key, message, _ in findings))
+        self.findings = findings
 
 
 class CertificateBundle(msgspec.Struct, frozen=True):
@@ -85,6 +71,17 @@ class CertificateBundle(msgspec.Struct, frozen=True):
     """The certificate chain, leaf first."""
     key: PrivateKeyTypes
 
+    @property
+    def roots(self) -> list[x509.Certificate]:
+        """The CAs on which the chain depends. While a CA is replaced, the file also contains another one."""
+        return [ca for ca in self.ca if any(_is_issuer(ca, issued) for issued in self.chain)]
+
+    def expiry_times(self) -> dict[str, datetime]:
+        """Return when the `peer` certificate of a valid bundle expires, and when its chain to a `ca` does."""
+        last_root = max(ca.not_valid_after_utc for ca in self.roots or self.ca)
+        leaf, *intermediates = [each.not_valid_after_utc for each in self.chain]
+        return {"peer": leaf, "ca": min([last_root, *intermediates])}
+
 
 REISSUE_HINT = "run `quorate certs create FILE` (or `certs rotate` if a CA exists) and copy the files to this peer"
 CLOCK_OR_RENEW_HINT = (
@@ -92,42 +89,54 @@ CLOCK_OR_RENEW_HINT = (
 )
 
 
-def read_bundle(ca: Path, cert: Path, key: Path) -> CertificateBundle | list[CertificateProblem]:
-    """Read a peer's TLS files. Return a list of problems instead if any file is unreadable."""
-    problems: list[CertificateProblem] = []
-    authorities = _read_certificates(ca, "ca", problems)
-    chain = _read_certificates(cert, "cert", problems)
-    private = _read_key(key, problems)
-    if problems or private is None:
-        return problems
-    return CertificateBundle(authorities, chain, private)
+def load_bundle(files: TlsConfig, cluster: str, expected: CertificateIdentity) -> CertificateBundle:
+    """Read and validate a peer's TLS files. Raises InvalidTlsFilesError with all problems."""
+    parsed: list[Any] = []
+    findings: list[Finding] = []
+    for key, path in (("tls.ca", files.ca), ("tls.cert", files.cert), ("tls.key", files.key)):
+        is_key = key == "tls.key"
+        try:
+            with path.open("rb") as stream:
+                pem = stream.read(MAX_PEM_BYTES)
+            parsed.append(load_pem_private_key(pem, password=None) if is_key else x509.load_pem_x509_certificates(pem))
+        except FileNotFoundError:
+            findings.append((key, f"{path} does not exist", REISSUE_HINT))
+        except OSError as error:
+            fix = "make it readable for the user that runs the peer"
+            findings.append((key, f"{path} cannot be read: {error.strerror}", fix))
+        except TypeError:
+            message = f"{path} is encrypted, and passphrases are not supported"
+            findings.append((key, message, "store the key unencrypted with mode 0600"))
+        except ValueError:
+            findings.append((key, f"{path} contains no PEM {'private key' if is_key else 'certificate'}", REISSUE_HINT))
+    if findings := findings or list(_check_bundle(CertificateBundle(*parsed), cluster, expected)):
+        raise InvalidTlsFilesError(findings)
+    return CertificateBundle(*parsed)
 
 
-def validate_bundle(
-    bundle: CertificateBundle, cluster: str, expected: CertificateIdentity, now: datetime
-) -> list[CertificateProblem]:
-    """Check the key, issuer, validity period, identity and key usage, and return all problems."""
-    problems: list[CertificateProblem] = []
-    leaf = bundle.chain[0]
-    if _public_bytes(leaf.public_key()) != _public_bytes(bundle.key.public_key()):
-        problems.append(
-            CertificateProblem(
-                "key", "the private key does not match `cert`", "use the key that was issued with the certificate"
-            )
-        )
+def _check_bundle(bundle: CertificateBundle, cluster: str, expected: CertificateIdentity) -> Iterator[Finding]:
+    """Check the key, issuer, validity period, identity and key usage."""
+    leaf, roots, now = bundle.chain[0], bundle.roots, now_utc()
+    if leaf.public_key() != bundle.key.public_key():
+        yield "tls.key", "the private key does not match `cert`", "use the key that was issued with the certificate"
     if not any(_is_issuer(issuer, leaf) for issuer in [*bundle.ca, *bundle.chain[1:]]):
-        problems.append(CertificateProblem("cert", "the certificate was not issued by `ca`", REISSUE_HINT))
-    issuers = [ca for ca in bundle.ca if any(_is_issuer(ca, issued) for issued in bundle.chain)]
+        yield "tls.cert", "the certificate was not issued by `ca`", REISSUE_HINT
     if message := describe_invalid_period(leaf, now):
-        problems.append(CertificateProblem("cert", f"the certificate {message}", CLOCK_OR_RENEW_HINT))
-    elif issuers and all(describe_invalid_period(ca, now) for ca in issuers):
-        message = f"the CA certificate {describe_invalid_period(issuers[0], now)}"
-        problems.append(CertificateProblem("ca", message, "correct the clock if it is wrong; otherwise replace the CA"))
-    problems += _check_identity(leaf, cluster, expected)
-    if expected.role == "peer" and not _allows_server_and_client_auth(leaf):
-        message = "the certificate's extended key usage lacks server or client authentication; a peer needs both"
-        problems.append(CertificateProblem("cert", message, REISSUE_HINT))
-    return problems
+        yield "tls.cert", f"the certificate {message}", CLOCK_OR_RENEW_HINT
+    elif roots and all(describe_invalid_period(ca, now) for ca in roots):
+        message = f"the CA certificate {describe_invalid_period(roots[0], now)}"
+        yield "tls.ca", message, "correct the clock if it is wrong; otherwise replace the CA"
+    try:
+        if (found := parse_identity(uris_of(leaf), cluster)) != expected:
+            message = f"got the certificate of {found.role} {found.id!r}, expected {expected.role} {expected.id!r}"
+            yield "tls.cert", message, "give this peer its own certificate; `{id}` in the path stands for the peer ID"
+    except UntrustedCertificateError as error:
+        yield "tls.cert", str(error), REISSUE_HINT
+    with suppress(x509.ExtensionNotFound):  # Without the extension, all usages are allowed (RFC 5280, 4.2.1.12).
+        usages = leaf.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
+        if expected.role == "peer" and not set(PEER_USAGES) <= set(usages):
+            message = "the certificate's extended key usage lacks server or client authentication; a peer needs both"
+            yield "tls.cert", message, REISSUE_HINT
 
 
 def describe_invalid_period(certificate: x509.Certificate, now: datetime) -> str:
@@ -141,73 +150,8 @@ def describe_invalid_period(certificate: x509.Certificate, now: datetime) -> str
     )
 
 
-def expiry_times(bundle: CertificateBundle) -> dict[str, datetime]:
-    """Return when the `peer` certificate of a valid bundle expires, and when its chain to a `ca` does."""
-    # While a CA is replaced, the file also contains one on which this certificate does not depend.
-    roots = [ca.not_valid_after_utc for ca in bundle.ca if any(_is_issuer(ca, issued) for issued in bundle.chain)]
-    last_root = max(roots or [ca.not_valid_after_utc for ca in bundle.ca])
-    intermediates = [issuer.not_valid_after_utc for issuer in bundle.chain[1:]]
-    return {"peer": bundle.chain[0].not_valid_after_utc, "ca": min([last_root, *intermediates])}
-
-
-def days_left(certificate: x509.Certificate, now: datetime) -> int:
-    return (certificate.not_valid_after_utc - now).days
-
-
 def now_utc() -> datetime:
     return datetime.now(UTC)
-
-
-def _check_identity(leaf: x509.Certificate, cluster: str, expected: CertificateIdentity) -> list[CertificateProblem]:
-    try:
-        found = parse_identity(uris_of(leaf), cluster)
-    except UntrustedCertificateError as error:
-        return [CertificateProblem("cert", str(error), REISSUE_HINT)]
-    if found != expected:
-        message = f"got the certificate of {found.role} {found.id!r}, expected {expected.role} {expected.id!r}"
-        return [
-            CertificateProblem(
-                "cert", message, "give this peer its own certificate; `{id}` in the path is replaced by the peer ID"
-            )
-        ]
-    return []
-
-
-def _read_certificates(path: Path, field: str, problems: list[CertificateProblem]) -> list[x509.Certificate]:
-    raw = _read_file(path, field, problems)
-    if raw is None:
-        return []
-    try:
-        return x509.load_pem_x509_certificates(raw)
-    except ValueError:
-        problems.append(CertificateProblem(field, f"{path} contains no PEM certificate", REISSUE_HINT))
-        return []
-
-
-def _read_key(path: Path, problems: list[CertificateProblem]) -> PrivateKeyTypes | None:
-    raw = _read_file(path, "key", problems)
-    if raw is None:
-        return None
-    try:
-        return serialization.load_pem_private_key(raw, password=None)
-    except TypeError:
-        message = f"{path} is encrypted, and passphrases are not supported"
-        problems.append(CertificateProblem("key", message, "store the key unencrypted with mode 0600"))
-    except ValueError:
-        problems.append(CertificateProblem("key", f"{path} contains no PEM private key", REISSUE_HINT))
-    return None
-
-
-def _read_file(path: Path, field: str, problems: list[CertificateProblem]) -> bytes | None:
-    try:
-        with path.open("rb") as stream:
-            return stream.read(MAX_PEM_BYTES)
-    except FileNotFoundError:
-        problems.append(CertificateProblem(field, f"{path} does not exist", REISSUE_HINT))
-    except OSError as failure:
-        fix = "make it readable for the user that runs the peer"
-        problems.append(CertificateProblem(field, f"{path} cannot be read: {failure.strerror}", fix))
-    return None
 
 
 def uris_of(certificate: x509.Certificate) -> list[str]:
@@ -218,24 +162,9 @@ def uris_of(certificate: x509.Certificate) -> list[str]:
     return names.get_values_for_type(x509.UniformResourceIdentifier)
 
 
-def _allows_server_and_client_auth(certificate: x509.Certificate) -> bool:
-    try:
-        usage = certificate.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
-    except x509.ExtensionNotFound:
-        return True  # Without the extension, all usages are allowed (RFC 5280, 4.2.1.12).
-    return {ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH} <= set(usage)
-
-
 def _is_issuer(issuer: x509.Certificate, leaf: x509.Certificate) -> bool:
     try:
         leaf.verify_directly_issued_by(issuer)
     except (ValueError, TypeError, InvalidSignature):
         return False
     return True
-
-
-def _public_bytes(key: object) -> bytes:
-    encoded: bytes = key.public_bytes(  # type: ignore[attr-defined]  # All public key types have it.
-        serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
-    )
-    return encoded

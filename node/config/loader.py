@@ -7,6 +7,7 @@ Invariants:
 
 import os
 import re
+from contextlib import suppress
 from pathlib import Path
 
 import yaml
@@ -19,6 +20,8 @@ from quorate.node.config.source import ConfigError, ConfigProblem, ConfigSource,
 
 INTERNAL_FIELDS = frozenset({"source", "warnings"})
 """Fields of `ClusterConfig` that the loader sets. They are not keys of the file."""
+_ADDRESS = re.compile(r"(\[[0-9a-fA-F:.]+\]|[A-Za-z0-9._-]+):[0-9]{1,5}")
+_PEER_KEY = re.compile(r"^peers\[(\d{1,9})\]")
 
 
 def load(path: Path | str, peer_id: str | None = None) -> ClusterConfig:
@@ -37,8 +40,8 @@ def load(path: Path | str, peer_id: str | None = None) -> ClusterConfig:
     converter = _Converter(path.parent)
     config = converter.convert_struct(ClusterConfig, data, "")
     if converter.problems or not isinstance(config, ClusterConfig):
-        problems = [source.problem(*problem) for problem in converter.problems]
-        raise ConfigError(_sort_by_line([*problems, *_check_valid_sections(config, converter, source)]))
+        problems = source.locate(converter.problems) + _check_valid_sections(config, converter, source)
+        raise ConfigError(_sort_by_line(problems))
     return validate(structs.replace(config, source=source), peer_id)
 
 
@@ -68,29 +71,20 @@ def _check_valid_sections(config: object, converter: "_Converter", source: Confi
     if invalid_sections & {"peers", "shards", "default_shard"}:
         invalid_sections |= {"shards", "default_shard"}  # These sections refer to each other.
     problems, _ = validation.check_config(structs.replace(config, source=_renumber_peers(source, valid_peers)))
-    relevant = [
-        problem
+    return [
+        structs.replace(problem, key=_PEER_KEY.sub(lambda match: f"peers[{valid_peers[int(match[1])]}]", problem.key))
         for problem in problems
         if _section(problem.key) not in invalid_sections - {"peers"} and problem.key != "peers"
     ]
-    return [structs.replace(problem, key=_restore_peer_index(problem.key, valid_peers)) for problem in relevant]
 
 
 def _renumber_peers(source: ConfigSource, valid_peers: list[int]) -> ConfigSource:
     """Adjust the line numbers of the `peers[n]` keys after invalid entries have been dropped from the peer list."""
-    lines = {key: line for key, line in source.lines.items() if not key.startswith("peers[")}
-    for new, old in enumerate(valid_peers):
-        prefix = f"peers[{old}]"
-        lines |= {
-            f"peers[{new}]{key.removeprefix(prefix)}": line
-            for key, line in source.lines.items()
-            if key.startswith(prefix)
-        }
+    lines = {key: line for key, line in source.lines.items() if not _PEER_KEY.match(key)}
+    for key, line in source.lines.items():
+        if (match := _PEER_KEY.match(key)) and int(match[1]) in valid_peers:
+            lines[f"peers[{valid_peers.index(int(match[1]))}]{key[match.end() :]}"] = line
     return ConfigSource(source.file, lines)
-
-
-def _restore_peer_index(key: str, valid_peers: list[int]) -> str:
-    return re.sub(r"^peers\[(\d+)\]", lambda match: f"peers[{valid_peers[int(match[1])]}]", key)
 
 
 def _section(key: str) -> str:
@@ -114,20 +108,15 @@ class _Converter(SettingsConverter):
         return self._convert_path(data, key) if kind is Path else super()._convert(kind, data, key)
 
     def _convert_address(self, data: object, key: str) -> object:
-        match = (
-            re.fullmatch(r"(\[[0-9a-fA-F:.]+\]|[A-Za-z0-9._-]+):([0-9]{1,5})", data) if isinstance(data, str) else None
-        )
-        if match is None or not 1 <= int(match[2]) <= 65535:
+        if not isinstance(data, str) or not _ADDRESS.fullmatch(data) or not 1 <= Address.parse(data).port <= 65535:
             fix = "write a host and a port from 1 to 65535, such as 127.0.0.1:7101"
             return self._report(key, f"got {format_value(data)}, expected host:port", fix)
-        return Address(match[1].strip("[]"), int(match[2]))
+        return Address.parse(data)
 
     def _convert_path(self, data: object, key: str) -> object:
-        try:
+        with suppress(RuntimeError, UnicodeEncodeError):  # An unknown `~user` or a lone surrogate.
             if isinstance(data, str) and data and b"\0" not in os.fsencode(data):
                 return self._directory / Path(data).expanduser()
-        except (RuntimeError, UnicodeEncodeError):
-            pass  # An unknown `~user` or a lone surrogate.
         fix = "write a path, either absolute or relative to this file"
         return self._report(key, f"got {format_value(data)}, expected a path", fix)
 
@@ -137,15 +126,9 @@ _UNQUOTED = re.compile(r"[A-Za-z/][A-Za-z0-9/._-]*")
 
 
 class _Dumper(yaml.SafeDumper):
-    pass
-
-
-def _represent_string(dumper: yaml.SafeDumper, text: str) -> yaml.ScalarNode:
-    style = None if _UNQUOTED.fullmatch(text) else '"'
-    return dumper.represent_scalar("tag:yaml.org,2002:str", text, style=style)
-
-
-_Dumper.add_representer(str, _represent_string)
+    def represent_scalar(self, tag: str, value: str, style: str | None = None) -> yaml.ScalarNode:
+        needs_quotes = tag == "tag:yaml.org,2002:str" and not _UNQUOTED.fullmatch(value)
+        return super().represent_scalar(tag, value, '"' if needs_quotes else style)
 
 
 def dump_config(config: ClusterConfig) -> str:

@@ -8,17 +8,17 @@ Invariants:
 - Key names end in their unit. Paths are absolute after loading.
 """
 
-from collections.abc import Mapping
 from ipaddress import ip_address
 from pathlib import Path
-from typing import Annotated, Literal, TypeVar
+from typing import Annotated, Literal
 
 import msgspec
 from msgspec import Meta
 
+from quorate.api.endpoint import Permission
 from quorate.consensus.protocol import commands
 from quorate.consensus.protocol.config import Identifier, LeaderConfig, LimitsConfig, TimeoutsConfig
-from quorate.node.config.source import ConfigError, ConfigProblem, ConfigSource
+from quorate.node.config.source import ConfigProblem, ConfigSource
 from quorate.node.system.host import WorkersConfig
 from quorate.scheduling.model.breaker import DEFAULT_PEER_RULE, BreakerRule, Failures, Percent, Probes
 from quorate.scheduling.model.declaration import ClusterDefaults
@@ -27,8 +27,6 @@ from quorate.scheduling.model.shards import ShardMap
 from quorate.scheduling.model.task import Retry
 from quorate.scheduling.placement import resources
 from quorate.scheduling.placement.score import Weights
-
-T = TypeVar("T")
 
 Name = Annotated[
     str,
@@ -55,10 +53,7 @@ Principal = Annotated[
         description="a token name, `client/NAME`, `peer/ID`, `anonymous` or `*`",
     ),
 ]
-PermissionName = Annotated[
-    str,
-    Meta(pattern=r"^(submit|read|operate|admin|metrics)\Z", description="one of submit, read, operate, admin, metrics"),
-]
+PermissionName = Annotated[Permission, Meta(description="one of submit, read, operate, admin, metrics")]
 
 
 ResourceName = Annotated[
@@ -69,20 +64,15 @@ LabelText = Annotated[
     str, Meta(max_length=256, description="a string of at most 256 characters (numbers must be quoted)")
 ]
 Cost = Annotated[float, Meta(ge=0, le=1_000_000_000, description="a number from 0 to 1,000,000,000")]
-PluginName = Annotated[str, Meta(pattern=r"^[a-z0-9][a-z0-9._-]{0,62}\Z", description="the name of a plugin")]
+PLUGIN_NAME = r"^[a-z0-9][a-z0-9._-]{0,62}\Z"
+PluginName = Annotated[str, Meta(pattern=PLUGIN_NAME, description="the name of a plugin")]
 StrategyName = Annotated[
-    str,
-    Meta(
-        pattern=r"^[a-z0-9][a-z0-9._-]{0,62}\Z",
-        description="spread, round-robin, load, capability, geographic, cost, or the name of a plugin",
-    ),
+    str, Meta(pattern=PLUGIN_NAME, description="spread, round-robin, load, capability, geographic, cost, or a plugin")
 ]
 
 
 BreakerSeconds = Annotated[float, Meta(ge=0.1, le=86_400, description="seconds, from 0.1 to 86,400")]
-RecoveryName = Annotated[
-    str, Meta(pattern=r"^([a-z0-9][a-z0-9._-]{0,62})?\Z", description="a plugin name or an empty string")
-]
+RecoveryName = Annotated[str, Meta(pattern=rf"^\Z|{PLUGIN_NAME}", description="a plugin name or an empty string")]
 
 
 HostName = Annotated[
@@ -104,18 +94,22 @@ class Address(msgspec.Struct, frozen=True):
     host: str
     port: int
 
+    @classmethod
+    def parse(cls, text: str) -> "Address":
+        """Split `host:port` without checking either part. Raises ValueError if the port is not a number."""
+        host, _, port = text.rpartition(":")
+        return cls(host.strip("[]"), int(port))
+
     def __str__(self) -> str:
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
     @property
     def is_loopback(self) -> bool:
         """Whether the host is `localhost` or a loopback IP address. Other names are not resolved."""
-        if self.host == "localhost":
-            return True
         try:
             return ip_address(self.host).is_loopback
         except ValueError:
-            return False
+            return self.host == "localhost"
 
 
 class PeerConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -191,7 +185,7 @@ class TlsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     def for_peer(self, peer_id: str) -> "TlsConfig":
         """Return a copy with `{id}` replaced by the peer ID."""
-        return TlsConfig(self.ca, _substitute_id(self.cert, peer_id), _substitute_id(self.key, peer_id))
+        return TlsConfig(self.ca, *(Path(str(path).replace("{id}", peer_id)) for path in (self.cert, self.key)))
 
 
 class TokensConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -361,18 +355,13 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
 
     def peer(self, peer_id: str) -> PeerConfig:
         """Return a peer's entry. Raises KeyError if the ID is not listed."""
-        for peer in self.peers:
-            if peer.id == peer_id:
-                return peer
-        raise KeyError(peer_id)
+        return {peer.id: peer for peer in self.peers}[peer_id]
 
     @property
     def shard_map(self) -> ShardMap | None:
         """The assignment of namespaces to shards, or None if the cluster is not sharded."""
-        if self.default_shard is None:
-            return None
         namespaces = {namespace: name for name, shard in self.shards.items() for namespace in shard.namespaces}
-        return ShardMap(self.default_shard, tuple(self.shards), namespaces)
+        return None if self.default_shard is None else ShardMap(self.default_shard, tuple(self.shards), namespaces)
 
     def shard_of(self, peer_id: str) -> str:
         """Return a peer's shard, or "" if the cluster is not sharded. Raises KeyError if the ID is not listed."""
@@ -396,6 +385,10 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
 
     def workers_of(self, peer_id: str) -> WorkersConfig:
         return self.peer(peer_id).workers or self.workers
+
+    def url_of(self, peer: PeerConfig) -> str:
+        """Return the base URL of a peer's HTTP API."""
+        return f"{self.http_scheme}://{peer.http}"
 
     @property
     def http_scheme(self) -> str:
@@ -428,15 +421,3 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
     def task_defaults(self) -> ClusterDefaults:
         retry = self.failures.retry if self.failures.retry.max else None
         return ClusterDefaults(round(self.timeouts.attempt_s * 1000), retry, self.queues)
-
-    def find_plugin(self, key: str, name: str, kind: str, installed: Mapping[str, T]) -> T:
-        """Return the plugin that a key names. Raises ConfigError if it is not installed."""
-        if name in installed:
-            return installed[name]
-        message = f"unknown {kind} {name!r} (installed: {', '.join(installed) or 'none'})"
-        fix = "install the plugin, or remove the key to use the built-in behavior"
-        raise ConfigError([self.source.problem(key, message, fix)])
-
-
-def _substitute_id(path: Path, peer_id: str) -> Path:
-    return Path(str(path).replace("{id}", peer_id))

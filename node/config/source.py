@@ -4,12 +4,16 @@ Each problem gives the file, line, key, offending value and a suggested fix. All
 together.
 """
 
+from collections.abc import Iterable
 from pathlib import Path
 
 import msgspec
 
 from quorate.conversion.strict_yaml import StrictYamlError, YamlValue, find_line, parse, read_text
 from quorate.errors import QuorateError
+
+Finding = tuple[str, str, str]
+"""The key, message and fix of a `ConfigProblem`."""
 
 
 class ConfigProblem(msgspec.Struct, frozen=True):
@@ -23,9 +27,12 @@ class ConfigProblem(msgspec.Struct, frozen=True):
     """Description of the problem, usually with the actual and the expected value."""
     fix: str
 
+    @property
+    def location(self) -> str:
+        return f"{self.file}:{self.line}" if self.line else self.file
+
     def __str__(self) -> str:
-        location = f"{self.file}:{self.line}" if self.line else self.file
-        subject = f"{location}: {self.key}" if self.key else location
+        subject = f"{self.location}: {self.key}" if self.key else self.location
         return f"{subject}: {self.message}. Fix: {self.fix}."
 
 
@@ -51,6 +58,9 @@ class ConfigSource(msgspec.Struct, frozen=True):
         """Create a problem that points to the line of `key`."""
         return ConfigProblem(self.file, self.line_of(key), key, message, fix)
 
+    def locate(self, findings: Iterable[Finding]) -> list[ConfigProblem]:
+        return [self.problem(*finding) for finding in findings]
+
     def line_of(self, key: str) -> int:
         """Return the line of a key path or of its nearest ancestor, or 0 if neither is known."""
         return find_line(self.lines, key)
@@ -68,10 +78,8 @@ def read(path: Path, *, optional: bool = False) -> tuple[dict[str, YamlValue], C
     except OSError as error:
         if optional and isinstance(error, FileNotFoundError | NotADirectoryError):
             return {}, ConfigSource(name)
-        problem = ConfigProblem(
-            name, 0, "", f"the file cannot be read: {error.strerror}", "check the path and its permissions"
-        )
-        raise ConfigError([problem]) from error
+        message = f"the file cannot be read: {error.strerror}"
+        raise ConfigError([ConfigProblem(name, 0, "", message, "check the path and its permissions")]) from error
     except StrictYamlError as error:
         raise ConfigError([ConfigProblem(name, *problem) for problem in error.problems]) from error
     return data, ConfigSource(name, lines)

@@ -6,37 +6,34 @@ Invariants:
 """
 
 import re
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 
 from quorate.conversion.strict_yaml import YamlValue
-from quorate.node.config.source import ConfigError, ConfigProblem, ConfigSource, read
+from quorate.node.config.source import ConfigError, Finding, read
 
 NAME_PATTERN = re.compile(r"[a-z0-9][a-z0-9-]{0,30}")
+NAME_DESCRIPTION = "1 to 31 lowercase letters, digits or `-`"
 _HASH = re.compile(r"[0-9a-f]{64}")
 
 
 def load(file: Path) -> dict[str, str]:
     """Return a mapping from lowercase hex digest to token name. Raises ConfigError if the file is invalid."""
     entries, source = read(file, optional=True)
-    problems = [problem for name, value in entries.items() if (problem := _check_entry(name, value, source))]
-    tokens = {str(value): name for name, value in entries.items()}
-    if not problems and len(tokens) < len(entries):
-        fix = "remove one of the two lines"
-        problems.append(source.problem("", "two names have the same token hash", fix))
-    if problems:
+    if problems := source.locate(_check_entries(entries)):
         raise ConfigError(problems)
-    return tokens
+    return {str(digest): name for name, digest in entries.items()}
 
 
-def _check_entry(name: str, value: YamlValue, source: ConfigSource) -> ConfigProblem | None:
-    if not NAME_PATTERN.fullmatch(name):
-        fix = "choose another name"
-        return source.problem(
-            name, f"invalid token name {name!r}, expected 1 to 31 lowercase letters, digits or `-`", fix
-        )
-    if not isinstance(value, str) or not _HASH.fullmatch(value):
-        # The value may be a plaintext token, so keep it out of the message.
-        message = "the value is not a SHA-256 hash (64 lowercase hex digits)"
-        fix = "create the token with `quorate tokens create CLUSTER_FILE NAME`; quote a hash that has only digits"
-        return source.problem(name, message, fix)
-    return None
+def _check_entries(entries: Mapping[str, YamlValue]) -> Iterator[Finding]:
+    digests = set[str]()
+    for name, digest in entries.items():
+        if not NAME_PATTERN.fullmatch(name):
+            yield name, f"invalid token name {name!r}, expected {NAME_DESCRIPTION}", "choose another name"
+        elif not isinstance(digest, str) or not _HASH.fullmatch(digest):
+            # The value may be a plaintext token, so keep it out of the message.
+            fix = "create the token with `quorate tokens create CLUSTER_FILE NAME`; quote a hash that has only digits"
+            yield name, "the value is not a SHA-256 hash (64 lowercase hex digits)", fix
+        elif digest in digests:
+            yield name, "two names have the same token hash", "remove one of the two lines"
+        digests.add(str(digest))

@@ -17,21 +17,19 @@ import contextlib
 import errno
 import os
 import queue
+import shutil
 import threading
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Protocol
 
-from quorate.consensus.protocol.ports import DiskOp, NoDescriptorError, Rename, Write
+from quorate.consensus.protocol.ports import DiskOp, Rename, Write
 from quorate.errors import QuorateError
 from quorate.node.disk.aio_fsync import AioFsync
-from quorate.node.disk.writer import DirectoryWriter, FileSystem, OsFileSystem
-from quorate.node.system.open_files import EXHAUSTED_ERRNOS
+from quorate.node.disk.writer import DirectoryWriter
+from quorate.node.system.data_directory import LOCK_NAME, DirectoryReader, validate_name
 from quorate.node.system.private_files import open_private, prepare_data_directory
-from quorate.platforms import register_at_fork
-
-LOCK_NAME = "lock"
+from quorate.platforms import register_at_fork, require_posix
 
 _held: set[int] = set()
 
@@ -64,9 +62,8 @@ class DirectoryLock:
             holder = os.pread(self._descriptor, 32, 0).decode("ascii", "replace").strip()
             os.close(self._descriptor)
             owner = f"process {holder}" if holder else "another process"
-            raise DirectoryInUseError(
-                f"data directory {directory} is in use by {owner}; stop that process or use a different directory"
-            ) from None
+            fix = "stop that process or use a different directory"
+            raise DirectoryInUseError(f"data directory {directory} is in use by {owner}; {fix}") from None
         except OSError:
             os.close(self._descriptor)
             raise
@@ -85,37 +82,42 @@ MAX_LOOP_WRITE_BYTES = 512 * 1024
 """Largest write that the event loop copies into the page cache itself, which takes about 0.1 ms."""
 FREE_SPACE_CACHE_S = 1.0
 
-_RESERVED_NAMES = (LOCK_NAME, "history.sqlite")  # Files that other components own.
+
+class LockedDirectory(DirectoryReader):
+    """An exclusively locked data directory with blocking writes, as recovery and restore commands use it."""
+
+    def __init__(self, directory: Path) -> None:
+        """Create and lock the directory. Raises DirectoryInUseError or OSError."""
+        require_posix("Using a data directory")
+        super().__init__(directory)
+        prepare_data_directory(directory)
+        self._lock = DirectoryLock(directory)
+        self._writer = DirectoryWriter(directory, set(self.names()))
+        self._free_bytes = 0
+        self._free_cached_until = 0.0
+
+    def submit(self, ticket: int, ops: Sequence[DiskOp]) -> None:  # noqa: ARG002 - the ticket is never reported
+        """Execute a batch, and return when it is durable. Raises OSError."""
+        self._writer.execute(ops)
+
+    def free_bytes(self) -> int:
+        if (now := time.monotonic()) >= self._free_cached_until:
+            self._free_bytes = shutil.disk_usage(self._directory).free
+            self._free_cached_until = now + FREE_SPACE_CACHE_S
+        return self._free_bytes
+
+    def close(self) -> None:
+        self._writer.close()
+        self._lock.release()
 
 
-class AsyncFlush(Protocol):
-    """The interface of `AioFsync`, which tests replace."""
-
-    eventfd: int
-
-    def start(self, descriptor: int, /) -> bool: ...
-    def result(self) -> int: ...
-    def wait(self) -> int: ...
-    def close(self) -> None: ...
-
-
-def open_disk(
-    directory: Path,
-    loop: asyncio.AbstractEventLoop,
-    on_flushed: Callable[[int], None],
-    on_failed: Callable[[OSError], None],
-) -> "DirectoryDisk":
-    """Open the data directory with the fastest available flush method. Raises DirectoryInUseError or OSError."""
-    return DirectoryDisk(directory, loop, on_flushed, on_failed, OsFileSystem(), AioFsync.open())
-
-
-class DirectoryDisk:
+class DirectoryDisk(LockedDirectory):
     """A `ports.Disk` backed by an exclusively locked directory.
 
     `on_flushed` receives the ticket of a batch once it is durable. `on_failed` is called at most once, and no flush is
     reported after it. Both callbacks run on the event loop, never inside `submit`.
 
-    `kernel` performs flushes through Linux AIO. If it is None, a background thread performs all of them.
+    Where Linux AIO is unavailable, the flusher thread performs all flushes.
     """
 
     def __init__(
@@ -124,13 +126,8 @@ class DirectoryDisk:
         loop: asyncio.AbstractEventLoop,
         on_flushed: Callable[[int], None],
         on_failed: Callable[[OSError], None],
-        files: FileSystem,
-        kernel: AsyncFlush | None,
     ) -> None:
-        """Create and lock the directory. Raises DirectoryInUseError or OSError."""
-        prepare_data_directory(directory)
-        self._lock = DirectoryLock(directory)
-        self._directory = directory
+        super().__init__(directory)
         self._loop = loop
         self._on_flushed = on_flushed
         self._on_failed = on_failed
@@ -140,37 +137,14 @@ class DirectoryDisk:
         """The file that the kernel is flushing, if any."""
         self._failure: OSError | None = None
         self._closed = False
-        self._free_bytes = 0
-        self._free_cached_until = 0.0
-        self._writer = DirectoryWriter(directory, files, set(self.names()))
-        self._kernel = kernel
-        if kernel is not None:
-            loop.add_reader(kernel.eventfd, self._on_eventfd)
+        self._kernel = AioFsync.open()
+        if self._kernel is not None:
+            loop.add_reader(self._kernel.eventfd, self._on_eventfd)
         self._work: queue.SimpleQueue[Sequence[DiskOp] | None] = queue.SimpleQueue()
         self._thread = threading.Thread(target=self._run, name="quorate-flusher", daemon=True)
         self._thread.start()
 
     # --- ports.Disk (event-loop thread) ---
-
-    def names(self) -> list[str]:
-        """Return the sorted file names, excluding the lock file and the history database."""
-        with os.scandir(self._directory) as entries:
-            return sorted(e.name for e in entries if e.is_file() and not e.name.startswith(_RESERVED_NAMES))
-
-    def read(self, name: str) -> bytes:
-        return (self._directory / _validate_name(name)).read_bytes()
-
-    def read_at(self, name: str, offset: int, size: int) -> bytes:
-        try:
-            descriptor = os.open(self._directory / _validate_name(name), os.O_RDONLY | os.O_CLOEXEC)
-        except OSError as error:
-            if error.errno in EXHAUSTED_ERRNOS:
-                raise NoDescriptorError(error.errno, error.strerror, error.filename) from None
-            raise
-        try:
-            return os.pread(descriptor, size, offset)
-        finally:
-            os.close(descriptor)
 
     def submit(self, ticket: int, ops: Sequence[DiskOp]) -> None:
         """Start a batch without blocking. Raises ValueError for an invalid file name."""
@@ -180,17 +154,9 @@ class DirectoryDisk:
         if len(ops) != 1 or type(ops[0]) is not Write or not self._start_in_kernel(ops[0]):
             for op in ops:
                 for name in (op.old, op.new) if isinstance(op, Rename) else (op.name,):
-                    _validate_name(name)
+                    validate_name(name)
             self._work.put(ops)
         self._ticket = ticket
-
-    def free_bytes(self) -> int:
-        now = time.monotonic()
-        if now >= self._free_cached_until:
-            state = os.statvfs(self._directory)
-            self._free_bytes = state.f_bavail * state.f_frsize
-            self._free_cached_until = now + FREE_SPACE_CACHE_S
-        return self._free_bytes
 
     def close(self) -> None:
         """Finish the batch in flight, stop the flusher and unlock the directory. No callback runs afterwards."""
@@ -205,8 +171,7 @@ class DirectoryDisk:
         self._work.put(None)
         self._writer.stop_waiting()
         self._thread.join()
-        self._writer.close()
-        self._lock.release()
+        super().close()
 
     # --- Flushing (event-loop thread) ---
 
@@ -245,25 +210,16 @@ class DirectoryDisk:
     # --- Flusher thread ---
 
     def _run(self) -> None:
-        while (ops := self._work.get()) is not None:
-            try:
+        try:
+            while (ops := self._work.get()) is not None:
                 self._writer.execute(ops)
-            except OSError as error:
-                self._call_on_loop(self._fail, error)
-                return
-            except Exception as error:  # noqa: BLE001 - otherwise the peer would wait forever for the flush
-                self._call_on_loop(
-                    self._fail, OSError(errno.EIO, f"the flusher thread failed: {error!r}", str(self._directory))
-                )
-                return
-            self._call_on_loop(self._complete_flush)
+                self._call_on_loop(self._complete_flush)
+        except OSError as error:
+            self._call_on_loop(self._fail, error)
+        except Exception as error:  # noqa: BLE001 - otherwise the peer would wait forever for the flush
+            failure = OSError(errno.EIO, f"the flusher thread failed: {error!r}", str(self._directory))
+            self._call_on_loop(self._fail, failure)
 
     def _call_on_loop(self, callback: Callable[..., None], *values: object) -> None:
         with contextlib.suppress(RuntimeError):  # The event loop is already closed.
             self._loop.call_soon_threadsafe(callback, *values)
-
-
-def _validate_name(name: str) -> str:
-    if not name or "/" in name or "\0" in name or name in (".", "..") or name.startswith(_RESERVED_NAMES):
-        raise ValueError(f"{name!r} is reserved or is not a plain file name")
-    return name

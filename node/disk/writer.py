@@ -8,9 +8,9 @@ import errno
 import os
 import threading
 from collections import OrderedDict
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Protocol
 
 import structlog
 
@@ -28,54 +28,17 @@ log = structlog.get_logger(__name__)
 _ZEROS = bytes(1024 * 1024)
 
 
-class FileSystem(Protocol):
-    """The system calls that the writer uses. Tests replace them to inject errors."""
-
-    def open(self, path: str, flags: int, mode: int, /) -> int: ...
-    def close(self, fd: int, /) -> None: ...
-    def pwrite(self, fd: int, data: bytes, offset: int, /) -> int: ...
-    def fdatasync(self, fd: int, /) -> None: ...
-    def fsync(self, fd: int, /) -> None: ...
-    def rename(self, old: str, new: str, /) -> None: ...
-    def unlink(self, path: str, /) -> None: ...
-
-
-class OsFileSystem:
-    """The `FileSystem` implementation that calls `os`."""
-
-    def open(self, path: str, flags: int, mode: int, /) -> int:
-        return open_private(path, flags) if flags & os.O_CREAT else os.open(path, flags, mode)
-
-    def rename(self, old: str, new: str, /) -> None:
-        os.rename(old, new)
-
-    def unlink(self, path: str, /) -> None:
-        os.unlink(path)
-
-    def pwrite(self, fd: int, data: bytes, offset: int, /) -> int:
-        return os.pwrite(fd, data, offset)
-
-    def fdatasync(self, fd: int, /) -> None:
-        flush_file(fd, data_only=True)
-
-    def fsync(self, fd: int, /) -> None:
-        flush_file(fd)
-
-    close = staticmethod(os.close)
-
-
 class DirectoryWriter:
     """Executes batches in a directory and syncs them. This class is not thread-safe."""
 
-    def __init__(self, directory: Path, files: FileSystem, known: set[str]) -> None:
+    def __init__(self, directory: Path, known: set[str]) -> None:
         self._directory = directory
-        self._files = files
         self._known = known
         """Names of the existing files. Opening any other name creates a file, so the directory then needs an fsync."""
         self._open: OrderedDict[str, int] = OrderedDict()
         self._dirty: dict[str, None] = {}
         self._directory_dirty = False
-        self._directory_descriptor = files.open(str(directory), os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC, 0)
+        self._directory_descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
         self._stopping = threading.Event()
 
     def execute(self, ops: Sequence[DiskOp]) -> None:
@@ -84,10 +47,9 @@ class DirectoryWriter:
             self._execute_op(op)
         for name in list(self._dirty):
             self._sync(name)
-        if self._directory_dirty:
-            self._sync_directory()
+        self._sync_directory()
         while len(self._open) > MAX_OPEN_FILES:
-            self._files.close(self._open.popitem(last=False)[1])
+            os.close(self._open.popitem(last=False)[1])
 
     def stop_waiting(self) -> None:
         """Make `execute` fail instead of waiting for a file descriptor. Any thread may call this."""
@@ -95,7 +57,7 @@ class DirectoryWriter:
 
     def close(self) -> None:
         for descriptor in (*self._open.values(), self._directory_descriptor):
-            self._files.close(descriptor)
+            os.close(descriptor)
         self._open.clear()
 
     def write_if_open(self, write: Write) -> int | None:
@@ -111,10 +73,8 @@ class DirectoryWriter:
             case Write(name, offset, data):
                 self._write(name, offset, data)
             case Sync(name):
-                if name in self._dirty:
-                    self._sync(name)
-                if self._directory_dirty:
-                    self._sync_directory()
+                self._sync(name)
+                self._sync_directory()
             case Create(name, size):
                 self._create(name, size)
             case Rename(old, new):
@@ -127,7 +87,7 @@ class DirectoryWriter:
         self._dirty[name] = None
         try:
             while data:
-                written = self._files.pwrite(descriptor, data, offset)
+                written = os.pwrite(descriptor, data, offset)
                 if written == 0:
                     raise OSError(errno.EIO, "the write system call made no progress: no bytes were written")
                 offset += written
@@ -139,51 +99,42 @@ class DirectoryWriter:
         """Preallocate a file by writing zeros, so that later flushes need no metadata update."""
         self._close_file(name)
         self._open_file(name, os.O_TRUNC)
-        offset = 0
-        while offset < size:
-            chunk = _ZEROS[: size - offset]
-            self._write(name, offset, chunk)
-            offset += len(chunk)
+        for offset in range(0, size, len(_ZEROS)):
+            self._write(name, offset, _ZEROS[: size - offset])
         self._dirty[name] = None
 
     def _rename(self, old: str, new: str) -> None:
-        if old in self._dirty:  # The data must be durable before the new name refers to it.
-            self._sync(old)
-        try:
-            self._files.rename(str(self._directory / old), str(self._directory / new))
-        except OSError as error:
-            raise self.wrap_error(error, f"renaming to {new}", old) from error
+        self._sync(old)  # The data must be durable before the new name refers to it.
+        with self._explain_errors(f"renaming to {new}", old):
+            os.rename(self._directory / old, self._directory / new)
         self._close_file(new)
         if old in self._open:
             self._open[new] = self._open.pop(old)
         self._known.discard(old)
         self._known.add(new)
+        self._directory_dirty = True
         self._sync_directory()
 
     def _remove(self, name: str) -> None:
         self._close_file(name)
         self._known.discard(name)
-        try:
-            self._files.unlink(str(self._directory / name))
-        except FileNotFoundError:
-            return
-        except OSError as error:
-            raise self.wrap_error(error, "removing", name) from error
-        self._directory_dirty = True
+        with self._explain_errors("removing", name), suppress(FileNotFoundError):
+            os.unlink(self._directory / name)
+            self._directory_dirty = True
 
     def _sync(self, name: str) -> None:
-        try:
-            self._files.fdatasync(self._descriptor(name))
-        except OSError as error:
-            raise self.wrap_error(error, "flushing", name) from error
-        del self._dirty[name]
+        if name in self._dirty:
+            try:
+                flush_file(self._descriptor(name), data_only=True)
+            except OSError as error:
+                raise self.wrap_error(error, "flushing", name) from error
+            del self._dirty[name]
 
     def _sync_directory(self) -> None:
-        try:
-            self._files.fsync(self._directory_descriptor)
-        except OSError as error:
-            raise self.wrap_error(error, "flushing", ".") from error
-        self._directory_dirty = False
+        if self._directory_dirty:
+            with self._explain_errors("flushing", "."):
+                flush_file(self._directory_descriptor)
+            self._directory_dirty = False
 
     def _descriptor(self, name: str) -> int:
         descriptor = self._open.get(name)
@@ -193,7 +144,7 @@ class DirectoryWriter:
         return descriptor
 
     def _open_file(self, name: str, flags: int) -> int:
-        descriptor = self._open[name] = self._wait_for_open(name, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | flags)
+        descriptor = self._open[name] = self._wait_for_open(name, os.O_RDWR | flags)
         if name not in self._known:
             self._known.add(name)
             self._directory_dirty = True
@@ -204,7 +155,7 @@ class DirectoryWriter:
         is_reported = False
         while True:
             try:
-                return self._files.open(str(self._directory / name), flags, 0o600)
+                return open_private(self._directory / name, flags)
             except OSError as error:
                 if error.errno not in EXHAUSTED_ERRNOS:
                     raise self.wrap_error(error, "opening", name) from error
@@ -220,18 +171,23 @@ class DirectoryWriter:
         """Close the least recently used file whose descriptor could be reused. Return False if there is none."""
         limit = open_file_limit()
         oldest = next((name for name, descriptor in self._open.items() if descriptor < limit), None)
-        if oldest is None:
-            return False
-        if oldest in self._dirty:
+        if oldest is not None:
             self._sync(oldest)
-        self._close_file(oldest)
-        return True
+            self._close_file(oldest)
+        return oldest is not None
 
     def _close_file(self, name: str) -> None:
         self._dirty.pop(name, None)
         descriptor = self._open.pop(name, None)
         if descriptor is not None:
-            self._files.close(descriptor)
+            os.close(descriptor)
+
+    @contextmanager
+    def _explain_errors(self, action: str, name: str) -> Iterator[None]:
+        try:
+            yield
+        except OSError as error:
+            raise self.wrap_error(error, action, name) from error
 
     def wrap_error(self, error: OSError, action: str, name: str) -> OSError:
         reason = error.strerror or str(error)

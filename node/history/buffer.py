@@ -9,7 +9,7 @@ Invariants:
 - The ranges are sorted, non-empty and not adjacent.
 """
 
-from bisect import bisect_right
+from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
 
@@ -17,54 +17,28 @@ from quorate.scheduling.model.task import Task, TaskId
 
 
 class Spans:
-    def __init__(self, spans: list[tuple[int, int]]) -> None:
-        self._spans = sorted(spans)
+    """A set of integers, stored as inclusive `ranges`."""
+
+    def __init__(self, spans: Iterable[tuple[int, int]] = ()) -> None:
+        self.ranges: list[tuple[int, int]] = []
+        self.add(spans)
 
     def __contains__(self, number: int) -> bool:
-        at = bisect_right(self._spans, (number, number)) - 1
-        candidates = self._spans[max(at, 0) : at + 2]
-        return any(first <= number <= last for first, last in candidates)
+        at = bisect_left(self.ranges, (number + 1,))
+        return at > 0 and number <= self.ranges[at - 1][1]
 
-    def add(self, first: int, last: int) -> None:
-        """Add the inclusive range from `first` to `last`."""
-        if not self._spans or first > self._spans[-1][1] + 1:
-            self._spans.append((first, last))
-            return
-        disjoint: list[tuple[int, int]] = []
-        for span in self._spans:
-            if span[1] + 1 < first or span[0] > last + 1:
-                disjoint.append(span)
-            else:
-                first, last = min(first, span[0]), max(last, span[1])
-        self._spans = sorted([*disjoint, (first, last)])
-
-    def add_all(self, spans: Sequence[tuple[int, int]]) -> None:
-        """Add several ranges in one pass."""
+    def add(self, spans: Iterable[tuple[int, int]]) -> None:
         merged: list[tuple[int, int]] = []
-        for first, last in sorted([*self._spans, *spans]):
+        for first, last in sorted([*self.ranges, *spans]):
             if merged and first <= merged[-1][1] + 1:
                 merged[-1] = merged[-1][0], max(merged[-1][1], last)
             else:
                 merged.append((first, last))
-        self._spans = merged
+        self.ranges = merged
 
     def complete_to(self) -> int:
         """Return the largest n such that the set contains all of 1 to n."""
-        return self._spans[0][1] if self._spans and self._spans[0][0] <= 1 else 0
-
-    def highest(self) -> int:
-        """Return the largest number in the set, or 0."""
-        return self._spans[-1][1] if self._spans else 0
-
-    def as_list(self) -> list[tuple[int, int]]:
-        return list(self._spans)
-
-
-def merge_spans(sets: Sequence[Spans]) -> Spans:
-    """Return the union of the sets."""
-    union = Spans([])
-    union.add_all([span for spans in sets for span in spans.as_list()])
-    return union
+        return self.ranges[0][1] if self.ranges and self.ranges[0][0] <= 1 else 0
 
 
 def chunk_spans(spans: Sequence[tuple[int, int]], size: int) -> Iterator[list[tuple[int, int]]]:
@@ -90,8 +64,8 @@ class WriteBuffer:
 
     def __init__(self) -> None:
         self._by_end: dict[int, Task] = {}
-        self._by_id: dict[TaskId, Task] = {}
-        self._by_key: dict[tuple[str, str], Task] = {}
+        self.by_id: dict[TaskId, Task] = {}
+        self.by_key: dict[tuple[str, str], Task] = {}
 
     def __len__(self) -> int:
         return len(self._by_end)
@@ -99,43 +73,28 @@ class WriteBuffer:
     def add(self, rows: Sequence[Task]) -> None:
         for row in rows:
             self._by_end[row.end_seq] = row
-            self._index_if_newer(row)
+            if row.id not in self.by_id or row.end_seq > self.by_id[row.id].end_seq:
+                self.by_id[row.id] = row
+            same_key = self.by_key.setdefault((row.namespace, row.key), row) if row.key else row
+            if (row.seq, row.end_seq) > (same_key.seq, same_key.end_seq):
+                self.by_key[row.namespace, row.key] = row
 
     def remove(self, rows: Sequence[Task]) -> None:
         for row in rows:
             self._by_end.pop(row.end_seq, None)
-            if self._by_id.get(row.id) is row:
-                del self._by_id[row.id]
-            if row.key and self._by_key.get((row.namespace, row.key)) is row:
-                del self._by_key[(row.namespace, row.key)]
+            if self.by_id.get(row.id) is row:
+                del self.by_id[row.id]
+            if row.key and self.by_key.get((row.namespace, row.key)) is row:
+                del self.by_key[(row.namespace, row.key)]
 
     def purge(self, spans: Sequence[tuple[int, int]]) -> None:
         """Drop the buffered tasks whose completion sequence number (`end_seq`) is in one of the given ranges."""
         end_seqs: Iterable[int] = chain.from_iterable(range(first, last + 1) for first, last in spans)
         if sum(last - first + 1 for first, last in spans) > len(self._by_end):
-            purged = Spans(list(spans))
+            purged = Spans(spans)
             end_seqs = [end for end in self._by_end if end in purged]
         self.remove([self._by_end[end] for end in end_seqs if end in self._by_end])
 
-    def find(self, task: TaskId) -> Task | None:
-        return self._by_id.get(task)
-
-    def find_key(self, namespace: str, key: str) -> Task | None:
-        return self._by_key.get((namespace, key))
-
-    def used_keys(self, namespace: str, keys: Sequence[str]) -> set[str]:
-        return {key for key in keys if (namespace, key) in self._by_key}
-
     def rows(self) -> list[Task]:
         """Return the buffered tasks. For a task that finished more than once, only the latest record is returned."""
-        return list(self._by_id.values())  # The copy is atomic under the GIL.
-
-    def _index_if_newer(self, row: Task) -> None:
-        same_id = self._by_id.get(row.id)
-        if same_id is None or row.end_seq > same_id.end_seq:
-            self._by_id[row.id] = row
-        if not row.key:
-            return
-        same_key = self._by_key.get((row.namespace, row.key))
-        if same_key is None or (row.seq, row.end_seq) > (same_key.seq, same_key.end_seq):
-            self._by_key[(row.namespace, row.key)] = row
+        return list(self.by_id.values())  # The copy is atomic under the GIL.

@@ -9,6 +9,7 @@ Invariants:
 import contextlib
 import os
 import sqlite3
+from collections.abc import Iterator
 from pathlib import Path
 
 from xxhash import xxh3_64_intdigest
@@ -18,7 +19,7 @@ from quorate.scheduling.model.lifecycle import DEPENDENCY_FAILED
 
 FILE_NAME = "history.sqlite"
 FORMAT = 7
-BUSY_TIMEOUT_MS = 5_000
+BUSY_TIMEOUT_S = 5
 WAL_BYTES = 20 * 1024 * 1024
 """The size to which SQLite's write-ahead log shrinks after a long read or a large transaction has made it grow."""
 
@@ -26,6 +27,12 @@ _APPLICATION_ID = 0x51554F52  # "QUOR", stored in the database header.
 _MIN_SQLITE = (3, 35, 0)  # Required for multiple ON CONFLICT clauses.
 
 _ENVIRONMENT_ERRORS = ("disk I/O", "locked", "readonly", "unable to open", "interrupted", "out of memory")
+
+RetentionFloor = tuple[int, int]
+"""The cutoff for expiring finished tasks, as (`Task.end_seq`, `Task.ended_age`).
+
+A task at or below either value has expired. The cutoff comes from replicated state, so it is the same on every peer.
+"""
 
 IS_FAILURE = f"state = 'failed' AND reason NOT GLOB '{DEPENDENCY_FAILED}*'"
 """The condition that a task has failed and was not merely skipped."""
@@ -96,11 +103,12 @@ def checksum_of(record: bytes) -> int:
 
 
 def corruption_error(path: Path, detail: object) -> CorruptHistoryError:
-    return CorruptHistoryError(
-        f"{path} is corrupt ({detail}); stop the peer, delete {path.name}, {path.name}-wal and "
-        f"{path.name}-shm, and restart it so that it fetches the history from another peer",
-        detail,
-    )
+    fix = f"stop the peer, {_describe_deletion(path)}, and restart it so that it fetches the history from another peer"
+    return CorruptHistoryError(f"{path} is corrupt ({detail}); {fix}", detail)
+
+
+def _describe_deletion(path: Path) -> str:
+    return f"delete {path.name}, {path.name}-wal and {path.name}-shm"
 
 
 def translate_error(path: Path, error: sqlite3.Error) -> HistoryError:
@@ -112,15 +120,19 @@ def translate_error(path: Path, error: sqlite3.Error) -> HistoryError:
     return corruption_error(path, error)
 
 
+@contextlib.contextmanager
+def translate_errors(path: Path) -> Iterator[None]:
+    try:
+        yield
+    except sqlite3.Error as error:
+        raise translate_error(path, error) from error
+
+
 def open_for_writing(path: Path) -> sqlite3.Connection:
     """Open the database, creating it if necessary. Raises HistoryError."""
     if sqlite3.sqlite_version_info < _MIN_SQLITE:
-        raise HistoryError(
-            f"SQLite {sqlite3.sqlite_version} is too old, Quorate needs 3.35 or newer: update Python's sqlite3"
-        )
-    _make_private(path)
-    connection = _connect(path)
-    try:
+        raise HistoryError(f"SQLite {sqlite3.sqlite_version} is too old; update Python's sqlite3 to 3.35 or newer")
+    with _connect(path) as connection:
         if _query_int(connection, "PRAGMA page_count") == 0:
             connection.execute("PRAGMA auto_vacuum = INCREMENTAL")  # This must precede the first write.
         connection.execute("PRAGMA journal_mode = WAL")
@@ -131,73 +143,58 @@ def open_for_writing(path: Path) -> sqlite3.Connection:
         connection.execute("PRAGMA fullfsync = ON")  # On macOS, a plain fsync leaves the data in the drive's cache.
         connection.execute("PRAGMA wal_autocheckpoint = 4000")  # In pages. Fewer, larger checkpoints are cheaper.
         if _query_int(connection, "PRAGMA schema_version") == 0:
-            connection.executescript(
-                f"BEGIN; {_SCHEMA} PRAGMA application_id = {_APPLICATION_ID}; PRAGMA user_version = {FORMAT}; COMMIT;"
-            )
+            header = f"PRAGMA application_id = {_APPLICATION_ID}; PRAGMA user_version = {FORMAT};"
+            connection.executescript(f"BEGIN; {_SCHEMA} {header} COMMIT;")
         _check_format(connection, path)
-    except sqlite3.Error as error:
-        connection.close()
-        raise translate_error(path, error) from error
-    except HistoryError:
-        connection.close()
-        raise
     return connection
 
 
 def disk_bytes(path: Path) -> int:
     """Return the total size of the database and its companion files."""
     total = 0
-    for suffix in ("", "-wal", "-shm"):
+    for file in _list_files(path):
         with contextlib.suppress(FileNotFoundError):
-            total += path.with_name(path.name + suffix).stat().st_size
+            total += file.stat().st_size
     return total
 
 
 def open_for_reading(path: Path) -> sqlite3.Connection:
     """Open a read-only connection to an existing database. Only one thread may use it at a time."""
-    connection = _connect(path)
-    try:
+    with _connect(path) as connection:
         connection.execute("PRAGMA query_only = ON")
         _query_int(connection, "PRAGMA schema_version")  # SQLite opens its write-ahead log on the first read.
-    except sqlite3.Error as error:
-        connection.close()
-        raise translate_error(path, error) from error
     return connection
 
 
-def _make_private(path: Path) -> None:
-    """Create the database file before SQLite does. SQLite gives its new side files the same mode."""
+def _list_files(path: Path) -> list[Path]:
+    return [path.with_name(path.name + suffix) for suffix in ("", "-wal", "-shm")]
+
+
+@contextlib.contextmanager
+def _connect(path: Path) -> Iterator[sqlite3.Connection]:
+    """Yield a new connection for its setup, and close it if that fails."""
     try:
-        if not path.exists():
+        if not path.exists():  # Create the file before SQLite does. SQLite gives its new side files the same mode.
             os.close(open_private(path, os.O_WRONLY))
-        for suffix in ("", "-wal", "-shm"):
-            restrict_file(path.with_name(path.name + suffix))
-    except OSError as error:
+        for file in _list_files(path):
+            restrict_file(file)
+        connection = sqlite3.connect(path, timeout=BUSY_TIMEOUT_S, isolation_level=None, check_same_thread=False)
+    except (OSError, sqlite3.Error) as error:
         raise HistoryError(f"{path} cannot be opened: {error}; check the directory and its permissions") from error
-
-
-def _connect(path: Path) -> sqlite3.Connection:
-    try:
-        connection = sqlite3.connect(
-            path, timeout=BUSY_TIMEOUT_MS / 1000, isolation_level=None, check_same_thread=False
-        )
+    with contextlib.ExitStack() as on_failure, translate_errors(path):
+        on_failure.callback(connection.close)
         # Keep large batches from spilling task data into the system's temporary directory.
         connection.execute("PRAGMA temp_store = MEMORY")
-        return connection
-    except sqlite3.Error as error:
-        raise HistoryError(f"{path} cannot be opened: {error}; check the directory and its permissions") from error
+        yield connection
+        on_failure.pop_all()
 
 
 def _check_format(connection: sqlite3.Connection, path: Path) -> None:
     if _query_int(connection, "PRAGMA application_id") != _APPLICATION_ID:
         raise HistoryError(f"{path} is an SQLite database of another program; move it out of the data directory")
-    version = _query_int(connection, "PRAGMA user_version")
-    if version != FORMAT:
-        raise HistoryError(
-            f"{path} has unsupported format {version} (expected {FORMAT}); run the Quorate version that "
-            f"wrote it, or delete {path.name}, {path.name}-wal and {path.name}-shm to fetch the history "
-            "from another peer"
-        )
+    if (version := _query_int(connection, "PRAGMA user_version")) != FORMAT:
+        fix = f"run the Quorate version that wrote it, or {_describe_deletion(path)} to fetch it from another peer"
+        raise HistoryError(f"{path} has unsupported format {version} (expected {FORMAT}); {fix}")
 
 
 def _query_int(connection: sqlite3.Connection, sql: str) -> int:

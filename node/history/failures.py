@@ -45,12 +45,8 @@ def build_failure_query(query: FailureQuery) -> tuple[str, tuple[str | int, ...]
         ORDER BY ended_ms DESC LIMIT ?
     ) GROUP BY namespace, handler, error ORDER BY 2 DESC
     """  # noqa: S608
-    return sql, (
-        *(() if query.namespace is None else (query.namespace,)),
-        *query.floor,
-        query.after_ms,
-        query.max_tasks,
-    )
+    scoped = () if query.namespace is None else (query.namespace,)
+    return sql, (*scoped, *query.floor, query.after_ms, query.max_tasks)
 
 
 def group_failures(tasks: Iterable[Task], max_groups: int) -> FailureSummary:

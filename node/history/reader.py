@@ -8,7 +8,7 @@ Invariants:
 """
 
 import sqlite3
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from itertools import islice
 from pathlib import Path
@@ -18,21 +18,22 @@ import msgspec
 from quorate.consensus.fsm import SeqRange, TaskFilter, payload_bytes
 from quorate.node.history.database import (
     CorruptHistoryError,
+    RetentionFloor,
     checksum_of,
     corruption_error,
     open_for_reading,
     translate_error,
+    translate_errors,
 )
 from quorate.node.history.failures import FailureGroup, FailureQuery, FailureSummary, build_failure_query
 from quorate.scheduling.model.task import State, Task, TaskId
 
 SqlValue = str | int | bytes
-_ORDERS = {"newest": "DESC", "oldest": "ASC"}
 _HAS_LABEL = "EXISTS (SELECT 1 FROM label WHERE name = ? AND value = ? AND label.seq = ended.seq)"
 
 
 def build_list_query(
-    task_filter: TaskFilter, window: SeqRange, floor: tuple[int, int]
+    task_filter: TaskFilter, window: SeqRange, floor: RetentionFloor
 ) -> tuple[str, tuple[SqlValue, ...]]:
     """Return the SQL and parameters that select `(checksum, record)` for the matching tasks, in index order.
 
@@ -48,7 +49,7 @@ def build_list_query(
     conditions += [(_HAS_LABEL, label) for label in labels]
     where = " AND ".join([condition for condition, _ in conditions])
     values = [value for _, part in conditions for value in part]
-    order = _ORDERS[window.order]
+    order = "DESC" if window.order == "newest" else "ASC"
     # Only constants from this module are interpolated.
     sql = f"SELECT checksum, record FROM {source} WHERE {where} ORDER BY seq {order}"  # noqa: S608
     return sql, tuple(values)
@@ -71,7 +72,7 @@ def _choose_index(task_filter: TaskFilter) -> str:
 
 
 def _conditions(
-    task_filter: TaskFilter, window: SeqRange, floor: tuple[int, int]
+    task_filter: TaskFilter, window: SeqRange, floor: RetentionFloor
 ) -> Iterator[tuple[str, tuple[SqlValue, ...]]]:
     yield "seq > ? AND seq < ?", (window.above, window.below)
     yield "end_seq > ? AND ended_age > ?", floor
@@ -168,13 +169,13 @@ class HistoryReader:
 
     def find(self, task: TaskId, *, scan: bool = False) -> Task | None:
         """Look up a task by ID. With `scan`, this and the next two methods read the table instead of an index."""
-        found = next(iter(self._fetch_tasks(_BY_ID.format(_SCAN if scan else ""), (task,))), None)
+        found = self._fetch_task(_BY_ID.format(_SCAN if scan else ""), (task,))
         if not scan and (self._execute(_CHECK_ID, (task,)) if found is None else found.id != task):
             raise self._index_error("ended_by_id")
         return found
 
     def find_key(self, namespace: str, key: str, *, scan: bool = False) -> Task | None:
-        found = next(iter(self._fetch_tasks(_BY_KEY.format(_SCAN if scan else ""), (namespace, key))), None)
+        found = self._fetch_task(_BY_KEY.format(_SCAN if scan else ""), (namespace, key))
         if not scan:
             self._check_keys(namespace, [key])
             if found is not None and (found.namespace, found.key) != (namespace, key):
@@ -228,20 +229,16 @@ class HistoryReader:
             yield rows
             after_end = scanned_to
 
-    def query(self, task_filter: TaskFilter, window: SeqRange, limit: int, floor: tuple[int, int]) -> list[Task]:
+    def query(self, task_filter: TaskFilter, window: SeqRange, limit: int, floor: RetentionFloor) -> list[Task]:
         """Return up to `limit` matching tasks that have not expired, in the sort order that `window` specifies."""
         with self._cursor(*build_list_query(task_filter, window, floor)) as cursor:
             rows = (self._decode_record(checksum, record) for checksum, record in cursor)
             return take_bytes(islice(filter(task_filter.matches, rows), limit), LIST_BYTES)
 
     def summarize_failures(self, query: FailureQuery) -> FailureSummary:
-        with self._cursor(*build_failure_query(query)) as cursor:
-            rows = cursor.fetchall()
-        groups = [
-            FailureGroup(size, latest)
-            for size, end_seq in rows[: query.max_groups]
-            for latest in self._fetch_tasks(_BY_END, (end_seq,))
-        ]
+        rows = self._execute(*build_failure_query(query))
+        latest = [(size, self._fetch_task(_BY_END, (end_seq,))) for size, end_seq in rows[: query.max_groups]]
+        groups = [FailureGroup(size, task) for size, task in latest if task is not None]
         return FailureSummary(sum(size for size, _ in rows), groups)
 
     def count_entries(self, index: str) -> int:
@@ -265,10 +262,10 @@ class HistoryReader:
     def close(self) -> None:
         self._connection.close()
 
-    def _fetch_tasks(self, sql: str, values: tuple[object, ...] | Mapping[str, object]) -> list[Task]:
-        return [self._decode_record(checksum, record) for checksum, record in self._execute(sql, values)]
+    def _fetch_task(self, sql: str, values: tuple[object, ...]) -> Task | None:
+        return self._decode_record(*rows[0]) if (rows := self._execute(sql, values)) else None
 
-    def _execute(self, sql: str, values: tuple[object, ...] | Mapping[str, object]) -> list[tuple[int, bytes]]:
+    def _execute(self, sql: str, values: tuple[object, ...]) -> list[tuple[int, bytes]]:
         try:
             return self._connection.execute(sql, values).fetchall()
         except sqlite3.Error as error:
@@ -277,11 +274,8 @@ class HistoryReader:
     @contextmanager
     def _cursor(self, sql: str, values: tuple[object, ...]) -> Iterator[sqlite3.Cursor]:
         """Run a query whose rows are read one at a time, so that the caller can stop early."""
-        try:
-            with closing(self._connection.execute(sql, values)) as cursor:
-                yield cursor
-        except sqlite3.Error as error:
-            raise translate_error(self._path, error) from error
+        with translate_errors(self._path), closing(self._connection.execute(sql, values)) as cursor:
+            yield cursor
 
     def _decode_record(self, checksum: int, record: bytes) -> Task:
         if checksum_of(record) != checksum:

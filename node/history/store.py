@@ -19,7 +19,6 @@ Invariants:
 import asyncio
 import contextlib
 import queue
-import sqlite3
 import threading
 import time
 from collections import deque
@@ -29,19 +28,19 @@ from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
-import msgspec
 import structlog
 
 from quorate.consensus.fsm import SeqRange, TaskFilter, payload_bytes
-from quorate.node.history.buffer import Spans, WriteBuffer, chunk_spans, merge_spans
+from quorate.node.history.buffer import Spans, WriteBuffer, chunk_spans
 from quorate.node.history.database import (
     FILE_NAME,
     CorruptHistoryError,
     HistoryError,
+    RetentionFloor,
     corruption_error,
     disk_bytes,
     open_for_writing,
-    translate_error,
+    translate_errors,
 )
 from quorate.node.history.failures import FailureQuery, FailureSummary
 from quorate.node.history.reader import LIST_BYTES, HistoryReader, take_bytes
@@ -71,22 +70,6 @@ CHECK_INTERVAL_S = 24 * 3600.0
 T = TypeVar("T")
 log = structlog.get_logger("quorate.history")
 
-RetentionFloor = tuple[int, int]
-"""The cutoff for expiring finished tasks, as (`Task.end_seq`, `Task.ended_age`).
-
-A task at or below either value has expired. The cutoff comes from replicated state, so it is the same on every peer.
-"""
-
-
-class _PendingChange(msgspec.Struct):
-    """A queued database write: either finished tasks to insert, or ranges of sequence numbers to delete."""
-
-    rows: Sequence[Task] = ()
-    span: tuple[int, int] | None = None
-    purge: Sequence[tuple[int, int]] = ()
-    readable_index: int = 0
-    size_bytes: int = 0
-
 
 class SqliteHistory:
     """Stores finished tasks. Call all methods except `list_ended` on the event-loop thread.
@@ -111,9 +94,9 @@ class SqliteHistory:
         self._on_failed = on_failed
         self._failure: HistoryError | None = None
         self._buffer = WriteBuffer()
-        self._pending: deque[_PendingChange] = deque()
-        self._pending_rows = 0
-        self._pending_bytes = 0
+        self._pending: deque[HistoryBatch] = deque()
+        """The batches that wait for the writer. Only the last one can have room for more changes."""
+        self._backlog_bytes = 0
         self._pending_purges: deque[Spans] = deque()
         """Sequence number ranges of purged tasks that still have to be deleted from the database, oldest first."""
         self._in_flight: HistoryBatch | None = None
@@ -133,13 +116,12 @@ class SqliteHistory:
         self._closing = threading.Event()
         self._opened_at = time.monotonic()
         self._work: queue.SimpleQueue[HistoryBatch | CorruptHistoryError | None] = queue.SimpleQueue()
-        remove_scratch_files(self._path)
-        try:
+        self._scratch = directory / f"{FILE_NAME}.rebuilt"
+        self._remove_scratch_files()
+        with translate_errors(self._path):
             self._writer = HistoryWriter(open_for_writing(self._path))
-            self._spans = Spans(self._writer.stored_spans())
             self._readable_index = self._writer.stored_index()
-        except sqlite3.Error as error:
-            raise translate_error(self._path, error) from error
+        self._spans = Spans(self._writer.spans.ranges)
         self._loop_reader = HistoryReader(self._path)
         self._integrity_reader = HistoryReader(self._path)
         self._idle_readers: queue.SimpleQueue[HistoryReader] = queue.SimpleQueue()
@@ -161,7 +143,7 @@ class SqliteHistory:
         Raises:
             HistoryError: The replay shows that the database belongs to another cluster's log.
         """
-        last_end = self._spans.highest()
+        last_end = self._spans.ranges[-1][1] if self._spans.ranges else 0
         new = [row for row in rows if row.end_seq > last_end or row.end_seq not in self._spans]
         if len(new) < len(rows) and not self._replay_checked:
             self._check_replay(rows[0])
@@ -183,7 +165,7 @@ class SqliteHistory:
         return len(self._buffer)
 
     def backlog_bytes(self) -> int:
-        return self._pending_bytes + (0 if self._in_flight is None else self._in_flight.size_bytes)
+        return self._backlog_bytes
 
     def prune(self, floor: RetentionFloor) -> None:
         """Delete some expired rows with each of the following writes."""
@@ -198,10 +180,10 @@ class SqliteHistory:
         return "the task history is being checked"
 
     def find(self, task: TaskId) -> Task | None:
-        return self._unless_purged(self._buffer.find(task) or self._look_up(partial(self._loop_reader.find, task)))
+        return self._unless_purged(self._buffer.by_id.get(task) or self._look_up(partial(self._loop_reader.find, task)))
 
     def find_key(self, namespace: str, key: str) -> Task | None:
-        buffered = self._unless_purged(self._buffer.find_key(namespace, key))
+        buffered = self._unless_purged(self._buffer.by_key.get((namespace, key)))
         durable = self._unless_purged(self._look_up(partial(self._loop_reader.find_key, namespace, key)))
         if buffered is None or durable is None:
             return buffered or durable
@@ -209,7 +191,7 @@ class SqliteHistory:
 
     def used_keys(self, namespace: str, keys: Sequence[str]) -> set[str]:
         query = partial(self._loop_reader.used_keys, namespace, keys, verify=not self._verified.is_set())
-        return self._buffer.used_keys(namespace, keys) | self._look_up(query)
+        return {key for key in keys if (namespace, key) in self._buffer.by_key} | self._look_up(query)
 
     def _look_up(self, query: Callable[..., T]) -> T:
         """Run a lookup, and repeat it without the index if that is damaged, because its caller cannot wait."""
@@ -242,11 +224,13 @@ class SqliteHistory:
 
         Any of them that this peer is missing will no longer be fetched from other peers.
         """
-        self._spans.add_all(spans)
+        self._spans.add(spans)
         for part in chunk_spans(spans, PURGE_BATCH_ROWS):
             self._pending_purges.append(Spans(part))
-            self._pending.append(_PendingChange(purge=part))
-            self._pending_rows += len(part)
+            batch = self._open_batch()
+            batch.purge += part
+            batch.spans += part
+            batch.purge_chunks += 1
         self._buffer.purge(spans)
         self._schedule_write(BATCH_WAIT_S)
 
@@ -266,10 +250,10 @@ class SqliteHistory:
         self._verified.wait(max(0.0, self._opened_at + COUNT_WAIT_S - time.monotonic()))
         # Read the pending state before the database. A row that commits in between is then seen at least once, and a
         # purged row is never seen, because its purge stays pending until the deletion has committed.
-        purged = merge_spans(list(self._pending_purges))
+        purged = Spans(span for spans in list(self._pending_purges) for span in spans.ranges)
         buffered = [row for row in self._buffer.rows() if row_matches(row, task_filter, window, floor)]
         durable: list[Task] = []
-        with self._report_errors(), self._borrow_reader() as reader:
+        with self._borrow_reader() as reader:
             rest = window
             while len(durable) < limit and sum(map(payload_bytes, durable)) <= LIST_BYTES:
                 page = reader.query(task_filter, rest, limit, floor)
@@ -286,7 +270,7 @@ class SqliteHistory:
 
         Unlike the other reads, this one ignores pending writes, so it lags by about `BATCH_WAIT_S`.
         """
-        with self._report_errors(), self._borrow_reader() as reader:
+        with self._borrow_reader() as reader:
             return reader.summarize_failures(query)
 
     def shrink(self, floor: RetentionFloor) -> None:
@@ -307,7 +291,7 @@ class SqliteHistory:
         if self._timer is not None:
             self._timer.cancel()
         while self._pending:
-            self._work.put(self._take_batch())
+            self._work.put(self._pending.popleft())
         self._work.put(None)
         writer, checker = self._threads
         writer.join()
@@ -324,33 +308,33 @@ class SqliteHistory:
 
     def _enqueue_rows(self, rows: Sequence[Task], first_end: int) -> None:
         """Queue rows that cover the completion sequence numbers from `first_end`, in parts that fit in a batch."""
-        start = size = 0
-        for stop, row in enumerate(rows, start=1):
-            size += payload_bytes(row)
-            if size >= BATCH_BYTES or stop == len(rows):
-                last_end = max(first_end, row.end_seq)
-                self._enqueue(_PendingChange(rows[start:stop], (first_end, last_end), size_bytes=size))
-                start, size = stop, 0
-
-    def _enqueue(self, change: _PendingChange) -> None:
-        if len(self._buffer) + len(change.rows) > MAX_BACKLOG_ROWS:
-            self._fail(
-                HistoryError(f"{self._path}: the disk is too slow; {len(self._buffer)} rows are not yet written")
-            )
+        if len(self._buffer) + len(rows) > MAX_BACKLOG_ROWS:
+            self._fail(HistoryError(f"{self._path}: the disk is too slow; {len(self._buffer)} rows are unwritten"))
         if self._failure is not None:
             return
-        if change.span is not None:
-            self._spans.add(*change.span)
-        self._buffer.add(change.rows)
-        self._pending.append(change)
-        self._pending_rows += len(change.rows)
-        self._pending_bytes += change.size_bytes
+        self._spans.add([(first_end, max(first_end, rows[-1].end_seq))])
+        self._buffer.add(rows)
+        start = size_bytes = 0
+        for stop, row in enumerate(rows, start=1):
+            size_bytes += payload_bytes(row)
+            if size_bytes >= BATCH_BYTES or stop == len(rows):
+                batch = self._open_batch()
+                batch.rows += rows[start:stop]
+                batch.spans.append((first_end, max(first_end, row.end_seq)))
+                batch.size_bytes += size_bytes
+                self._backlog_bytes += size_bytes
+                start, size_bytes = stop, 0
         self._schedule_write(BATCH_WAIT_S)
+
+    def _open_batch(self) -> HistoryBatch:
+        if not self._pending or _is_full(self._pending[-1]):
+            self._pending.append(HistoryBatch([], [], 0))
+        return self._pending[-1]
 
     def _schedule_write(self, wait_s: float) -> None:
         if self._in_flight is not None or self._failure is not None or self._closed:
             return
-        if self._pending_rows >= BATCH_ROWS or self._pending_bytes >= BATCH_BYTES:
+        if self._pending and _is_full(self._pending[0]):
             self._submit_batch()
         elif self._timer is None:
             self._timer = self._loop.call_later(wait_s, self._submit_batch)
@@ -359,40 +343,22 @@ class SqliteHistory:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        if self._pending:
-            self._in_flight = self._take_batch()
-        elif self._is_prune_due:
-            self._in_flight = HistoryBatch([], [], 0, prune=self._floor, is_idle=True)
-        else:
-            return
-        self._work.put(self._in_flight)
-
-    def _take_batch(self) -> HistoryBatch:
-        batch = HistoryBatch([], [], 0, prune=self._floor)
-        while self._pending and len(batch.rows) + len(batch.purge) < BATCH_ROWS and batch.size_bytes < BATCH_BYTES:
-            change = self._pending.popleft()
-            batch.rows.extend(change.rows)
-            batch.size_bytes += change.size_bytes
-            batch.purge.extend(change.purge)
-            batch.spans.extend(change.purge if change.span is None else [change.span])
-            batch.purge_chunks += change.span is None
-            batch.readable_index = max(batch.readable_index, change.readable_index)
-        self._pending_rows -= len(batch.rows) + len(batch.purge)
-        self._pending_bytes -= batch.size_bytes
-        return batch
+        if self._pending or self._is_prune_due:
+            self._in_flight = self._pending.popleft() if self._pending else HistoryBatch([], [], 0, is_idle=True)
+            self._in_flight.prune = self._floor
+            self._work.put(self._in_flight)
 
     def _on_written(self, batch: HistoryBatch) -> None:
         self._in_flight = None
         self._buffer.remove(batch.rows)
+        self._backlog_bytes -= batch.size_bytes
         for _ in range(batch.purge_chunks):
             self._pending_purges.popleft()
         self._readable_index = max(self._readable_index, batch.readable_index)
         if batch.is_pruned and batch.prune == self._floor:
             self._is_prune_due = False
-        if self._pending:
-            self._schedule_write(BATCH_WAIT_S)
-        elif self._is_prune_due:
-            self._schedule_write(PRUNE_PAUSE_S)
+        if self._pending or self._is_prune_due:
+            self._schedule_write(BATCH_WAIT_S if self._pending else PRUNE_PAUSE_S)
 
     def _fail(self, error: HistoryError) -> None:
         if self._failure is None and not self._closed:
@@ -412,61 +378,82 @@ class SqliteHistory:
             return
         self._replay_checked = True
         if stored_id is not None and stored_id != row.id:
-            raise corruption_error(
-                self._path,
-                (
-                    f"the task history does not match this peer's Raft log: row {row.end_seq} is task "
-                    f"{stored_id}, expected {row.id}"
-                ),
-            )
+            mismatch = f"row {row.end_seq} is task {stored_id}, expected {row.id}"
+            raise corruption_error(self._path, f"the task history does not match this peer's Raft log: {mismatch}")
 
     # --- Background threads ---
 
     def _run_writer(self) -> None:
-        while (work := self._work.get()) is not None:
-            try:
-                if isinstance(work, HistoryBatch):
-                    self._write(work)
-                    self._call_on_loop(self._on_written, work)
-                elif work is self._damage:
-                    self._repair(work)
-            except HistoryError as error:
-                self._call_on_loop(self._fail, error)
-                return
-            except sqlite3.Error as error:
-                self._call_on_loop(self._fail, translate_error(self._path, error))
-                return
-            except Exception as error:  # noqa: BLE001 - otherwise the backlog would grow without limit
-                self._call_on_loop(self._fail, HistoryError(f"{self._path}: the writer failed: {error!r}"))
-                return
+        try:
+            with translate_errors(self._path):
+                while (work := self._work.get()) is not None:
+                    if isinstance(work, HistoryBatch):
+                        self._write(work)
+                    elif work is self._damage:
+                        self._repair(work)
+        except HistoryError as error:
+            self._call_on_loop(self._fail, error)
+        except Exception as error:  # noqa: BLE001 - otherwise the backlog would grow without limit
+            self._call_on_loop(self._fail, HistoryError(f"{self._path}: the writer failed: {error!r}"))
 
     def _write(self, batch: HistoryBatch) -> None:
         try:
-            self._writer.execute(batch)
-        except sqlite3.Error as error:
-            if not isinstance(damage := translate_error(self._path, error), CorruptHistoryError):
-                raise
-            self._writer.abort()
+            with translate_errors(self._path):
+                self._writer.execute(batch)
+        except CorruptHistoryError as damage:
             self._damage = damage
             self._repair(damage)
             self._writer.execute(batch)
+        self._call_on_loop(self._on_written, batch)
 
     def _repair(self, damage: CorruptHistoryError) -> None:
+        """Rebuild the database. Raise `damage` instead after `close`, or if the only copy of a row is lost."""
         log.error("history_corrupt", file=str(self._path), problem=damage.detail, hint="this peer is repairing it")
         self._integrity_reader.interrupt()
-        may_lose_rows = self._has_other_copies
-        is_complete = rebuild(self._path, self._writer, may_lose_rows=may_lose_rows, is_cancelled=self._closing.is_set)
-        if is_complete is None:
-            raise damage
+        try:
+            with closing(open_for_writing(self._scratch)) as scratch:
+                scratch.execute("PRAGMA synchronous = OFF")
+                copy = HistoryWriter(scratch)
+                with closing(HistoryReader(self._path)) as reader:
+                    is_complete = self._copy_records(reader, copy)
+                if self._closed or not (is_complete or self._has_other_copies):
+                    raise damage
+                spans = self._writer.spans.ranges if is_complete else []
+                copy.execute(HistoryBatch([], spans, self._writer.stored_index()))
+                self._writer.replace_contents(scratch)
+        finally:
+            self._remove_scratch_files()
         self._verified.set()
         self._call_on_loop(partial(self._on_rebuilt, is_complete=is_complete), damage)
+
+    def _copy_records(self, reader: HistoryReader, copy: HistoryWriter) -> bool:
+        """Copy the records up to the first damaged one, and return whether that was all of them."""
+        copied = 0
+        try:
+            for rows in reader.scan():
+                if self._closed:
+                    return False
+                copy.execute(HistoryBatch(rows, [], 0))
+                copied += len(rows)
+        except CorruptHistoryError:
+            return False
+        # A row can also vanish from the table without an error, in which case no index agrees with the count.
+        for index in ("ended_by_seq", "ended_by_handler"):
+            with contextlib.suppress(CorruptHistoryError):
+                if reader.count_entries(index) == copied:
+                    return True
+        return False
+
+    def _remove_scratch_files(self) -> None:
+        for file in self._scratch.parent.glob(f"{self._scratch.name}*"):
+            file.unlink()
 
     def _on_rebuilt(self, damage: CorruptHistoryError, *, is_complete: bool) -> None:
         if self._closed:
             return
         log.info("history_repaired", fetching_from_peers=not is_complete)
         if not is_complete:
-            self._spans = Spans([])
+            self._spans = Spans()
         if self._damage is damage:
             self._damage = None
         self.on_repaired()
@@ -511,7 +498,8 @@ class SqliteHistory:
     def _borrow_reader(self) -> Iterator[HistoryReader]:
         reader = self._idle_readers.get()
         try:
-            yield reader
+            with self._report_errors():
+                yield reader
         finally:
             self._idle_readers.put(reader)
 
@@ -527,52 +515,5 @@ def row_matches(row: Task, task_filter: TaskFilter, window: SeqRange, floor: Ret
     )
 
 
-def remove_scratch_files(path: Path) -> None:
-    """Delete what an interrupted rebuild of the database at `path` has left."""
-    for file in path.parent.glob(f"{_scratch_path(path).name}*"):
-        file.unlink()
-
-
-def rebuild(path: Path, writer: HistoryWriter, *, may_lose_rows: bool, is_cancelled: Callable[[], bool]) -> bool | None:
-    """Replace the contents of the database through its `writer`. Raises HistoryError, OSError or sqlite3.Error.
-
-    Returns:
-        Whether all rows were kept, or None if the database was left alone. It is left alone after a cancellation, and
-        if rows would be lost but must not be.
-    """
-    try:
-        with closing(open_for_writing(_scratch_path(path))) as scratch:
-            scratch.execute("PRAGMA synchronous = OFF")
-            copy = HistoryWriter(scratch)
-            with closing(HistoryReader(path)) as reader:
-                is_complete = _copy_records(reader, copy, is_cancelled)
-            if is_cancelled() or not (is_complete or may_lose_rows):
-                return None
-            copy.execute(HistoryBatch([], writer.spans if is_complete else [], writer.stored_index()))
-            writer.replace_contents(scratch)
-            return is_complete
-    finally:
-        remove_scratch_files(path)
-
-
-def _copy_records(reader: HistoryReader, copy: HistoryWriter, is_cancelled: Callable[[], bool]) -> bool:
-    """Copy the records up to the first damaged one, and return whether that was all of them."""
-    copied = 0
-    try:
-        for rows in reader.scan():
-            if is_cancelled():
-                return False
-            copy.execute(HistoryBatch(rows, [], 0))
-            copied += len(rows)
-    except CorruptHistoryError:
-        return False
-    # A row can also vanish from the table without an error, in which case no index agrees with the count.
-    for index in ("ended_by_seq", "ended_by_handler"):
-        with contextlib.suppress(CorruptHistoryError):
-            if reader.count_entries(index) == copied:
-                return True
-    return False
-
-
-def _scratch_path(path: Path) -> Path:
-    return path.with_name(f"{path.name}.rebuilt")
+def _is_full(batch: HistoryBatch) -> bool:
+    return len(batch.rows) + len(batch.purge) >= BATCH_ROWS or batch.size_bytes >= BATCH_BYTES

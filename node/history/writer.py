@@ -10,12 +10,11 @@ Invariants:
 """
 
 import sqlite3
-from collections.abc import Sequence
 
 import msgspec
 
 from quorate.node.history.buffer import Spans
-from quorate.node.history.database import BUSY_TIMEOUT_MS, checksum_of
+from quorate.node.history.database import BUSY_TIMEOUT_S, checksum_of
 from quorate.scheduling.model.task import Task
 
 PRUNE_BATCH_ROWS = 500
@@ -27,15 +26,11 @@ SPARE_PAGES = 64
 SPARE_DIVISOR = 32
 """Free pages are retained for reuse until they exceed both `SPARE_PAGES` and 1/32 of the file."""
 
-_COLUMNS = 19
 _ROWS_PER_CALL = (512, 64, 8, 1)
+_COLUMNS = 19
 _ROW = f"({', '.join('?' * _COLUMNS)})"
 _INSERT = """
-INSERT INTO ended (
-    end_seq, id, seq, namespace, queue, handler, state, key, ended_ms, ended_age, submitted_ms, schedule,
-    parent, root, error, reason, labelled, checksum, record
-) VALUES """
-_NEWER_WINS = """
+INSERT INTO ended VALUES {}
 ON CONFLICT (end_seq) DO NOTHING
 ON CONFLICT (id) DO UPDATE SET
     end_seq = excluded.end_seq, seq = excluded.seq, namespace = excluded.namespace, queue = excluded.queue,
@@ -44,7 +39,9 @@ ON CONFLICT (id) DO UPDATE SET
     record = excluded.record
 WHERE excluded.end_seq > ended.end_seq
 """
-_STATEMENTS = {count: _INSERT + ", ".join([_ROW] * count) + _NEWER_WINS for count in _ROWS_PER_CALL}
+_STATEMENTS = {count: _INSERT.format(", ".join([_ROW] * count)) for count in _ROWS_PER_CALL}
+_SPANS = "SELECT first, last FROM span"
+_PROGRESS = "INSERT OR REPLACE INTO progress VALUES ('readable_index', ?)"
 _LABEL = "INSERT OR IGNORE INTO label (name, value, seq) VALUES (?, ?, ?)"
 _PURGE = "DELETE FROM ended WHERE end_seq BETWEEN ? AND ?"
 _HAS_EXPIRED = "SELECT end_seq <= ? OR ended_age <= ? FROM ended ORDER BY end_seq LIMIT 1"
@@ -57,8 +54,6 @@ DELETE FROM ended WHERE (end_seq <= ? OR ended_age <= ?) AND end_seq IN (
 )
 """
 _encode = msgspec.msgpack.Encoder().encode
-
-ColumnValue = int | str | bytes
 
 
 class HistoryBatch(msgspec.Struct):
@@ -86,12 +81,9 @@ class HistoryWriter:
 
     def __init__(self, connection: sqlite3.Connection) -> None:
         self._connection = connection
-        self._spans = Spans(self.stored_spans())
+        self.spans = Spans(self._connection.execute(_SPANS))
         self._has_deleted = False
         """Whether rows were deleted since SQLite's write-ahead log was emptied. If not, it is left alone."""
-
-    def stored_spans(self) -> list[tuple[int, int]]:
-        return [(int(first), int(last)) for first, last in self._connection.execute("SELECT first, last FROM span")]
 
     def stored_index(self) -> int:
         found = self._connection.execute("SELECT value FROM progress WHERE name = 'readable_index'").fetchall()
@@ -99,11 +91,12 @@ class HistoryWriter:
 
     def execute(self, batch: HistoryBatch) -> None:
         """Commit a batch durably. Raises sqlite3.Error on failure."""
-        self._connection.execute("BEGIN IMMEDIATE")
-        # Prune first, so that the new rows reuse the freed pages.
-        has_pruned = batch.prune is not None and self._prune(batch.prune, batch)
-        self._write(batch)
-        self._connection.execute("COMMIT")
+        with self._connection:  # An error rolls the transaction back.
+            self._connection.execute("BEGIN IMMEDIATE")
+            # Prune first, so that the new rows reuse the freed pages.
+            has_pruned = batch.prune is not None and self._prune(batch.prune, batch)
+            self._write(batch)
+            self._connection.execute("COMMIT")
         if batch.is_idle:
             batch.is_pruned = not has_pruned and not self._vacuum()
         if has_pruned or batch.purge or (batch.is_idle and not batch.is_pruned):
@@ -111,19 +104,11 @@ class HistoryWriter:
         if batch.is_pruned and self._has_deleted:
             self._truncate_wal()
 
-    @property
-    def spans(self) -> list[tuple[int, int]]:
-        return self._spans.as_list()
-
     def replace_contents(self, source: sqlite3.Connection) -> None:
         """Overwrite the database with another one in one transaction. Open readers then see the new contents."""
         source.backup(self._connection)
-        self._spans = Spans(self.stored_spans())
+        self.spans = Spans(self._connection.execute(_SPANS))
         self._truncate_wal()
-
-    def abort(self) -> None:
-        """Roll back the transaction of a batch that has failed."""
-        self._connection.rollback()
 
     def close(self) -> None:
         self._connection.close()
@@ -153,34 +138,29 @@ class HistoryWriter:
         """Empty SQLite's write-ahead log, unless a reader is using it."""
         self._connection.execute("PRAGMA busy_timeout = 0")
         [(is_busy, _, _)] = self._connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
-        self._connection.execute(f"PRAGMA busy_timeout = {BUSY_TIMEOUT_MS}")
+        self._connection.execute(f"PRAGMA busy_timeout = {BUSY_TIMEOUT_S * 1000}")
         self._has_deleted = bool(is_busy)
 
     def _write(self, batch: HistoryBatch) -> None:
-        self._insert([cell for row in batch.rows for cell in _to_columns(row)])
-        labels = [(*label, row.seq) for row in batch.rows if row.labels for label in row.labels.items()]
-        if labels:
+        offset = 0
+        for count in _ROWS_PER_CALL:
+            while len(rows := batch.rows[offset : offset + count]) == count:
+                self._connection.execute(_STATEMENTS[count], [cell for row in rows for cell in _to_columns(row)])
+                offset += count
+        if labels := [(*label, row.seq) for row in batch.rows if row.labels for label in row.labels.items()]:
             self._connection.executemany(_LABEL, labels)
         if batch.purge:
             self._connection.executemany(_PURGE, batch.purge)
         if batch.spans:
-            self._spans.add_all(batch.spans)
+            self.spans.add(batch.spans)
             self._connection.execute("DELETE FROM span")
-            self._connection.executemany("INSERT INTO span VALUES (?, ?)", self._spans.as_list())
+            self._connection.executemany("INSERT INTO span VALUES (?, ?)", self.spans.ranges)
         if batch.readable_index:
-            self._connection.execute(
-                "INSERT OR REPLACE INTO progress VALUES ('readable_index', ?)", (batch.readable_index,)
-            )
-
-    def _insert(self, cells: Sequence[ColumnValue]) -> None:
-        offset = 0
-        for count in _ROWS_PER_CALL:
-            while offset + count * _COLUMNS <= len(cells):
-                self._connection.execute(_STATEMENTS[count], cells[offset : offset + count * _COLUMNS])
-                offset += count * _COLUMNS
+            self._connection.execute(_PROGRESS, (batch.readable_index,))
 
 
-def _to_columns(row: Task) -> tuple[ColumnValue, ...]:
+def _to_columns(row: Task) -> tuple[int | str | bytes, ...]:
+    """Return the values of a row, in the order of the table's columns."""
     record = _encode(row)
     options, lineage = row.options, row.lineage
     return (

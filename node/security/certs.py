@@ -16,16 +16,19 @@ from contextlib import suppress
 from datetime import datetime, timedelta
 from ipaddress import ip_address
 from pathlib import Path
+from typing import NamedTuple
 
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from quorate.connections.tls_errors import UntrustedCertificateError, format_time
-from quorate.node.config import ClusterConfig, ConfigError, TlsConfig
+from quorate.node.config import ClusterConfig, ConfigError, PeerConfig, TlsConfig
 from quorate.node.config.certificate import (
+    PEER_USAGES,
     CertificateIdentity,
     describe_invalid_period,
     identity_uri,
@@ -33,7 +36,6 @@ from quorate.node.config.certificate import (
     parse_identity,
     uris_of,
 )
-from quorate.node.config.model import Address
 from quorate.node.system.private_files import PRIVATE_MODE, PUBLIC_MODE, write_file
 
 CA_DAYS = 7_300
@@ -48,6 +50,13 @@ ADMIN = "admin"
 
 class CertsError(Exception):
     """Certificates could not be issued. No files were written."""
+
+
+class Authority(NamedTuple):
+    """A CA's certificate and private key."""
+
+    certificate: x509.Certificate
+    key: ec.EllipticCurvePrivateKey
 
 
 def certificate_directory(config: ClusterConfig) -> Path:
@@ -74,19 +83,16 @@ def create(config: ClusterConfig, directory: Path, days: int | None = None, ca_d
     Raises:
         CertsError: One of the files already exists, or `days` exceeds `ca_days`.
     """
-    _check_names(config)
-    ca_key = ec.generate_private_key(ec.SECP256R1())
-    ca = _create_ca(config.cluster, ca_key, ca_days or max(CA_DAYS, days or 0))
-    files = {directory / "ca.pem": _pem(ca), directory / "ca.key": _key_pem(ca_key)}
-    files |= _issue_all(config, directory, ca, ca_key, _choose_expiry(ca, days, LEAF_DAYS))
+    ca = _create_ca(config.cluster, ca_days or max(CA_DAYS, days or 0))
+    files = {directory / "ca.pem": ca.certificate.public_bytes(Encoding.PEM), directory / "ca.key": _key_pem(ca.key)}
+    files |= _issue_all(config, directory, ca, _choose_expiry(ca, days, LEAF_DAYS))
     existing = [path.name for path in files if os.path.lexists(path)]
     if existing:
         raise CertsError(
             f"{directory} already contains {', '.join(existing)}; use `quorate certs rotate` to renew the "
             "certificates or `quorate certs add` to issue those of new peers, or choose a different directory"
         )
-    _write_files(files)
-    return list(files)
+    return _write_files(files)
 
 
 def rotate(config: ClusterConfig, directory: Path, days: int | None = None) -> list[Path]:
@@ -98,9 +104,7 @@ def rotate(config: ClusterConfig, directory: Path, days: int | None = None) -> l
     Raises:
         CertsError: The CA is missing, belongs to another cluster or expires before `days` have passed.
     """
-    files = _reissue_all(config, directory, days)
-    _write_files(files)
-    return list(files)
+    return _write_files(_reissue_all(config, directory, days))
 
 
 def add(config: ClusterConfig, directory: Path, days: int | None = None) -> list[Path]:
@@ -110,27 +114,25 @@ def add(config: ClusterConfig, directory: Path, days: int | None = None) -> list
     """
     issued = _reissue_all(config, directory, days)
     existing = {path.stem for path in issued if os.path.lexists(path)}
-    files = {path: content for path, content in issued.items() if path.stem not in {*existing, ADMIN}}
-    _write_files(files)
-    return list(files)
+    return _write_files({path: content for path, content in issued.items() if path.stem not in {*existing, ADMIN}})
 
 
 def _reissue_all(config: ClusterConfig, directory: Path, days: int | None) -> dict[Path, bytes]:
-    _check_names(config)
-    ca, ca_key = _read_ca(directory)
-    if ca.subject != _ca_name(config.cluster):
+    ca = _read_ca(directory)
+    if ca.certificate.subject != _name(ca_common_name(config.cluster)):
         raise CertsError(
-            f"the CA in {directory} ({ca.subject.rfc4514_string()}) does not belong to cluster "
+            f"the CA in {directory} ({ca.certificate.subject.rfc4514_string()}) does not belong to cluster "
             f"{config.cluster!r}; use the directory with this cluster's certificates"
         )
-    return _issue_all(config, directory, ca, ca_key, _choose_expiry(ca, days, _installed_days(directory)))
+    return _issue_all(config, directory, ca, _choose_expiry(ca, days, _installed_days(directory)))
 
 
-def _choose_expiry(ca: x509.Certificate, days: int | None, default_days: int) -> datetime:
+def _choose_expiry(ca: Authority, days: int | None, default_days: int) -> datetime:
     """Return the end of a new certificate's validity. Only a default lifetime is shortened to that of the CA."""
-    now, ca_end = now_utc(), ca.not_valid_after_utc
+    now, ca_end = now_utc(), ca.certificate.not_valid_after_utc
     if now >= ca_end:
-        raise CertsError(f"the CA certificate {describe_invalid_period(ca, now)}; correct the clock or create a new CA")
+        problem = describe_invalid_period(ca.certificate, now)
+        raise CertsError(f"the CA certificate {problem}; correct the clock or create a new CA")
     if days is not None and now + timedelta(days=days) > ca_end + BACKDATED:
         raise CertsError(
             f"a certificate that is valid for {days:,} days would outlive its CA, which expires on "
@@ -157,14 +159,7 @@ def describe_lifetime(path: Path) -> str:
     return f"The certificates are valid from {format_time(start)} until {format_time(end)}{limit}."
 
 
-def issue(
-    cluster: str,
-    directory: Path,
-    peer_id: str,
-    addresses: Iterable[Address],
-    request: bytes,
-    host_names: Iterable[str] = (),
-) -> bytes:
+def issue(config: ClusterConfig, directory: Path, peer: PeerConfig, request: bytes) -> bytes:
     """Issue a peer certificate for a PEM signing request. Only the request's public key is used.
 
     It has the lifetime of the certificates in `directory`.
@@ -172,7 +167,7 @@ def issue(
     Raises:
         CertsError: The request or the CA is invalid.
     """
-    ca, ca_key = _read_ca(directory)
+    ca = _read_ca(directory)
     try:
         csr = x509.load_pem_x509_csr(request)
         is_signed = csr.is_signature_valid
@@ -181,9 +176,7 @@ def issue(
         raise CertsError("the certificate signing request is not valid PEM") from error
     if not is_signed or not isinstance(key, ec.EllipticCurvePublicKey) or not isinstance(key.curve, ec.SECP256R1):
         raise CertsError("the certificate signing request must be signed with a P-256 key")
-    hosts = subject_alt_names(addresses, host_names)
-    expires_at = _choose_expiry(ca, None, _installed_days(directory))
-    return _pem(_create_leaf(cluster, CertificateIdentity("peer", peer_id), hosts, key, ca, ca_key, expires_at))
+    return _create_leaf(config, peer, key, ca, _choose_expiry(ca, None, _installed_days(directory)))
 
 
 def installed_serials(config: ClusterConfig, directory: Path) -> dict[str, str]:
@@ -212,64 +205,35 @@ def describe(pem: bytes, cluster: str) -> tuple[str, str]:
     return f"{certificate.serial_number:x}", f"{identity.role}/{identity.id}"
 
 
-def has_ca_key(directory: Path) -> bool:
-    return (directory / "ca.key").exists()
-
-
 def create_signing_request() -> tuple[bytes, bytes]:
     """Generate a private key and a signing request for it, both PEM-encoded."""
     key = ec.generate_private_key(ec.SECP256R1())
     csr = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([])).sign(key, hashes.SHA256())
-    return _key_pem(key), csr.public_bytes(serialization.Encoding.PEM)
+    return _key_pem(key), csr.public_bytes(Encoding.PEM)
 
 
 def fingerprint(authorities: bytes) -> str:
     """Return the base64url SHA-256 digest (43 characters) of a PEM CA bundle. Raises ValueError if it is empty."""
-    encoded = b"".join(_der(certificate) for certificate in x509.load_pem_x509_certificates(authorities))
+    encoded = b"".join(each.public_bytes(Encoding.DER) for each in x509.load_pem_x509_certificates(authorities))
     return urlsafe_b64encode(hashlib.sha256(encoded).digest()).decode().rstrip("=")
 
 
-def _der(certificate: x509.Certificate) -> bytes:
-    return certificate.public_bytes(serialization.Encoding.DER)
-
-
-def _check_names(config: ClusterConfig) -> None:
-    for peer in config.peers:
-        if peer.id in ("ca", ADMIN):
-            raise CertsError(
-                f"peer ID {peer.id!r} conflicts with a generated file name; rename the peer or issue the "
-                "certificates yourself"
-            )
-
-
-def _issue_all(
-    config: ClusterConfig,
-    directory: Path,
-    ca: x509.Certificate,
-    ca_key: ec.EllipticCurvePrivateKey,
-    expires_at: datetime,
-) -> dict[Path, bytes]:
-    subjects = [
-        (CertificateIdentity("peer", peer.id), subject_alt_names((peer.raft, peer.http), config.host_names))
-        for peer in config.peers
-    ]
-    subjects.append((CertificateIdentity("client", ADMIN), []))
+def _issue_all(config: ClusterConfig, directory: Path, ca: Authority, expires_at: datetime) -> dict[Path, bytes]:
     files: dict[Path, bytes] = {}
-    for identity, hosts in subjects:
-        key = ec.generate_private_key(ec.SECP256R1())
-        certificate = _create_leaf(config.cluster, identity, hosts, key.public_key(), ca, ca_key, expires_at)
-        files[directory / f"{identity.id}.key"] = _key_pem(key)
-        files[directory / f"{identity.id}.pem"] = _pem(certificate)
+    for peer in (*config.peers, None):
+        name, key = peer.id if peer else ADMIN, ec.generate_private_key(ec.SECP256R1())
+        if peer and name in ("ca", ADMIN):
+            fix = "rename the peer or issue the certificates yourself"
+            raise CertsError(f"peer ID {name!r} conflicts with a generated file name; {fix}")
+        files[directory / f"{name}.key"] = _key_pem(key)
+        files[directory / f"{name}.pem"] = _create_leaf(config, peer, key.public_key(), ca, expires_at)
     return files
 
 
-def subject_alt_names(advertised: Iterable[Address], host_names: Iterable[str] = ()) -> list[x509.GeneralName]:
+def _list_hosts(peer: PeerConfig, host_names: Iterable[str]) -> list[x509.GeneralName]:
     """Return the host names for a peer's certificate. A peer with a loopback address gets all loopback names."""
-    addresses = tuple(advertised)
-    hosts = dict.fromkeys([*(address.host for address in addresses), *host_names])
-    if any(address.is_loopback for address in addresses):
-        hosts |= {"localhost": None, "127.0.0.1": None, "::1": None}
-    return [_to_alt_name(host) for host in hosts]
+    loopback = ("localhost", "127.0.0.1", "::1") if peer.raft.is_loopback or peer.http.is_loopback else ()
+    return [_to_alt_name(host) for host in dict.fromkeys([peer.raft.host, peer.http.host, *host_names, *loopback])]
 
 
 def _to_alt_name(host: str) -> x509.GeneralName:
@@ -283,13 +247,18 @@ def ca_common_name(cluster: str) -> str:
     return f"quorate cluster {cluster} CA"
 
 
-def _ca_name(cluster: str) -> x509.Name:
-    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, ca_common_name(cluster))])
+def _name(common_name: str) -> x509.Name:
+    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name)])
 
 
-def _create_ca(cluster: str, key: ec.EllipticCurvePrivateKey, days: int) -> x509.Certificate:
-    name = _ca_name(cluster)
-    now = now_utc()
+def _prepare(subject: x509.Name, key: ec.EllipticCurvePublicKey, expires_at: datetime) -> x509.CertificateBuilder:
+    builder = x509.CertificateBuilder(subject_name=subject, public_key=key, serial_number=x509.random_serial_number())
+    builder = builder.not_valid_before(now_utc() - BACKDATED).not_valid_after(expires_at)
+    return builder.add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)
+
+
+def _create_ca(cluster: str, days: int) -> Authority:
+    name, key = _name(ca_common_name(cluster)), ec.generate_private_key(ec.SECP256R1())
     usage = x509.KeyUsage(
         digital_signature=False,
         content_commitment=False,
@@ -301,78 +270,53 @@ def _create_ca(cluster: str, key: ec.EllipticCurvePrivateKey, days: int) -> x509
         encipher_only=False,
         decipher_only=False,
     )
-    return (
-        x509.CertificateBuilder()
-        .subject_name(name)
+    builder = (
+        _prepare(name, key.public_key(), now_utc() + timedelta(days=days))
         .issuer_name(name)
-        .public_key(key.public_key())
-        .serial_number(x509.random_serial_number())
-        .not_valid_before(now - BACKDATED)
-        .not_valid_after(now + timedelta(days=days))
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         .add_extension(usage, critical=True)
-        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
-        .sign(key, hashes.SHA256())
     )
+    return Authority(builder.sign(key, hashes.SHA256()), key)
 
 
 def _create_leaf(
-    cluster: str,
-    identity: CertificateIdentity,
-    hosts: list[x509.GeneralName],
-    key: ec.EllipticCurvePublicKey,
-    ca: x509.Certificate,
-    ca_key: ec.EllipticCurvePrivateKey,
-    expires_at: datetime,
-) -> x509.Certificate:
-    now = now_utc()
-    names: list[x509.GeneralName] = [x509.UniformResourceIdentifier(identity_uri(cluster, identity)), *hosts]
-    usages = [ExtendedKeyUsageOID.CLIENT_AUTH]
-    if identity.role == "peer":
-        usages.append(ExtendedKeyUsageOID.SERVER_AUTH)
-    common_name = f"{identity.role} {identity.id}"
-    return (
-        x509.CertificateBuilder()
-        .subject_name(x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name)]))
-        .issuer_name(ca.subject)
-        .public_key(key)
-        .serial_number(x509.random_serial_number())
-        .not_valid_before(now - BACKDATED)
-        .not_valid_after(expires_at)
+    config: ClusterConfig, peer: PeerConfig | None, key: ec.EllipticCurvePublicKey, ca: Authority, expires_at: datetime
+) -> bytes:
+    """Return the PEM certificate of a peer or, if `peer` is None, of the admin client."""
+    identity = CertificateIdentity("peer", peer.id) if peer else CertificateIdentity("client", ADMIN)
+    hosts = _list_hosts(peer, config.host_names) if peer else []
+    names = [x509.UniformResourceIdentifier(identity_uri(config.cluster, identity)), *hosts]
+    usages = PEER_USAGES if peer else [ExtendedKeyUsageOID.CLIENT_AUTH]
+    builder = (
+        _prepare(_name(f"{identity.role} {identity.id}"), key, expires_at)
+        .issuer_name(ca.certificate.subject)
         .add_extension(x509.SubjectAlternativeName(names), critical=False)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
-        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)
-        .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(ca_key.public_key()), critical=False)
-        .sign(ca_key, hashes.SHA256())
+        .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(ca.key.public_key()), critical=False)
     )
+    return builder.sign(ca.key, hashes.SHA256()).public_bytes(Encoding.PEM)
 
 
-def _read_ca(directory: Path) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
+def _read_ca(directory: Path) -> Authority:
     try:
         ca = x509.load_pem_x509_certificate((directory / "ca.pem").read_bytes())
         key = serialization.load_pem_private_key((directory / "ca.key").read_bytes(), password=None)
     except OSError as failure:
-        raise CertsError(
-            f"{failure.filename} cannot be read: {failure.strerror}; use the directory that `certs create` wrote"
-        ) from failure
+        fix = "use the directory that `certs create` wrote"
+        raise CertsError(f"{failure.filename} cannot be read: {failure.strerror}; {fix}") from failure
     except (ValueError, TypeError) as error:
         raise CertsError(f"ca.pem or ca.key in {directory} is corrupt; restore both from a backup") from error
     if not isinstance(key, ec.EllipticCurvePrivateKey) or ca.public_key() != key.public_key():
         raise CertsError(f"ca.key in {directory} does not belong to ca.pem; restore both from a backup")
-    return ca, key
-
-
-def _pem(certificate: x509.Certificate) -> bytes:
-    return certificate.public_bytes(serialization.Encoding.PEM)
+    return Authority(ca, key)
 
 
 def _key_pem(key: ec.EllipticCurvePrivateKey) -> bytes:
-    return key.private_bytes(
-        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
-    )
+    return key.private_bytes(Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
 
 
-def _write_files(files: dict[Path, bytes]) -> None:
+def _write_files(files: dict[Path, bytes]) -> list[Path]:
     for path, content in files.items():
         write_file(path, content, PUBLIC_MODE if path.suffix == ".pem" else PRIVATE_MODE)
+    return list(files)

@@ -11,20 +11,16 @@ import os
 import secrets
 import time
 from collections.abc import Callable, Iterator, Mapping
+from functools import partial
 from pathlib import Path
 
-import structlog
-
-from quorate.node.config.source import ConfigError
-from quorate.node.config.tokens_file import NAME_PATTERN, load
+from quorate.node.config.tokens_file import NAME_DESCRIPTION, NAME_PATTERN, load
+from quorate.node.security.watched_files import WatchedFiles
 from quorate.node.system.private_files import create_private_directory, open_private
 from quorate.platforms import flush_file
 
-RELOAD_INTERVAL_S = 1.0
 PREFIX = "quorate_"
 """Prefix of every bearer token, which lets people and secret scanners recognize one."""
-
-log = structlog.get_logger(__name__)
 
 
 class TokensError(Exception):
@@ -39,7 +35,7 @@ def create(file: Path, name: str) -> str:
         ConfigError: The existing file is invalid.
     """
     if not NAME_PATTERN.fullmatch(name):
-        raise TokensError(f"invalid token name {name!r}, expected 1 to 31 lowercase letters, digits or `-`")
+        raise TokensError(f"invalid token name {name!r}, expected {NAME_DESCRIPTION}")
     # The temporary file also acts as a lock against concurrent writers.
     temporary = file.with_name(file.name + ".new")
     create_private_directory(file.parent)
@@ -72,12 +68,7 @@ class ReloadableTokens(Mapping[str, str]):
 
     def __init__(self, file: Path, monotonic: Callable[[], float] = time.monotonic) -> None:
         """Load the token file. Raises ConfigError if it is unreadable or invalid."""
-        self._file = file
-        self._monotonic = monotonic
-        self._checked_at = monotonic()
-        self._file_version = _stat_file(file)
-        self._failed_version = self._file_version
-        self._tokens = load(file)
+        self._current = WatchedFiles("tokens", [file], partial(load, file), monotonic).current
 
     def __getitem__(self, digest: str) -> str:
         return self._current()[digest]
@@ -87,33 +78,3 @@ class ReloadableTokens(Mapping[str, str]):
 
     def __len__(self) -> int:
         return len(self._current())
-
-    def _current(self) -> dict[str, str]:
-        now = self._monotonic()
-        if now - self._checked_at >= RELOAD_INTERVAL_S:
-            self._checked_at = now
-            self._reload_if_changed()
-        return self._tokens
-
-    def _reload_if_changed(self) -> None:
-        version = _stat_file(self._file)
-        if version == self._file_version:
-            return
-        try:
-            self._tokens = load(self._file)
-        except ConfigError as error:
-            # The next check tries again, because the cause may be temporary, such as a lack of file descriptors.
-            if version != self._failed_version:
-                log.warning("tokens.reload_failed", file=str(self._file), reason=str(error))
-            self._failed_version = version
-        else:
-            self._file_version = version
-            log.info("tokens.reloaded", file=str(self._file), tokens=len(self._tokens))
-
-
-def _stat_file(file: Path) -> tuple[int, int, int]:
-    try:
-        state = file.stat()
-    except OSError:
-        return (0, 0, 0)
-    return (state.st_ino, state.st_mtime_ns, state.st_size)

@@ -247,14 +247,12 @@ def configure_embedded_logging() -> None:
         is_peer = args and args[0].startswith("quorate.") and args[0] != "quorate.handler"
         return _QueuedLogger(args[0]) if is_peer else standard(*args)
 
-    text = structlog.dev.ConsoleRenderer(
-        colors=False, exception_formatter=structlog.dev.plain_traceback, pad_event_to=0
-    )
+    plain = structlog.dev.plain_traceback
+    text = structlog.dev.ConsoleRenderer(colors=False, exception_formatter=plain, pad_event_to=0)
     structlog.configure(
         processors=[structlog.stdlib.filter_by_level, structlog.contextvars.merge_contextvars, text],
         wrapper_class=structlog.stdlib.BoundLogger,
         logger_factory=create_logger,
-        cache_logger_on_first_use=False,
     )
 
 
@@ -275,7 +273,6 @@ def _configure_structlog(settings: LogSettings) -> None:
         processors=[*_shared_processors(), _notify_listeners, *_renderers(settings.format)],
         wrapper_class=structlog.make_filtering_bound_logger(_level(settings)),
         logger_factory=structlog.WriteLoggerFactory(cast("TextIO", _SafeStderr())),
-        cache_logger_on_first_use=False,
     )
 
 

@@ -11,7 +11,8 @@ Invariants:
 
 import re
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from functools import lru_cache
 from importlib.metadata import EntryPoint, entry_points
 from typing import Any, Final, NamedTuple
@@ -73,17 +74,14 @@ RECOVERIES: Final = PluginKind(
 STORAGES: Final = PluginKind(
     group="quorate.storages",
     description="a storage backend",
-    parameters=(
-        "directory",
-        "loop",
-        "on_flushed",
-        "on_failed",
-    ),
+    parameters=("directory", "loop", "on_flushed", "on_failed"),
     reserved_names=frozenset({"directory"}),
 )
 
 
 KINDS: Final = (STRATEGIES, POLICIES, RECOVERIES, STORAGES)
+Installed = Mapping[PluginKind, dict[str, Any]]
+"""The plugins of each kind, by name."""
 
 
 def any_installed() -> bool:
@@ -97,43 +95,32 @@ def _find_installed(_search_path: tuple[str, ...]) -> list[EntryPoint]:
     return [entry_point for kind in KINDS for entry_point in found.select(group=kind.group)]
 
 
-def load(kind: PluginKind) -> dict[str, Any]:
-    """Load the installed plugins of one kind, sorted by name. Raises PluginError."""
-    return load_entry_points(kind, [each for each in _find_installed(tuple(sys.path)) if each.group == kind.group])
+def load() -> Installed:
+    """Load the installed plugins, sorted by name. Raises PluginError."""
+    found = _find_installed(tuple(sys.path))
+    return {kind: load_entry_points(kind, [each for each in found if each.group == kind.group]) for kind in KINDS}
 
 
 def load_entry_points(kind: PluginKind, candidates: Iterable[EntryPoint]) -> dict[str, Any]:
     """Validate and load the given entry points. Raises PluginError."""
     by_name: dict[str, EntryPoint] = {}
     for entry_point in candidates:
-        _check_name(kind, entry_point)
         first = by_name.setdefault(entry_point.name, entry_point)
-        if first is not entry_point and first.value != entry_point.value:
+        if first.value != entry_point.value:
             raise PluginError(
-                f"{kind.group} {entry_point.name!r} is registered by both {_package_name(first)} "
-                f"({first.value}) and {_package_name(entry_point)} ({entry_point.value}); uninstall one "
-                "of them"
+                f"{_describe(kind, entry_point)} conflicts with {_describe(kind, first)}; uninstall one of them"
             )
     if len(by_name) > MAX_PLUGINS:
         raise PluginError(f"{kind.group}: got {len(by_name)} plugins, expected at most {MAX_PLUGINS}; uninstall some")
     return {name: _load_plugin(kind, by_name[name]) for name in sorted(by_name)}
 
 
-def _check_name(kind: PluginKind, entry_point: EntryPoint) -> None:
-    if not NAME_PATTERN.fullmatch(entry_point.name):
-        raise PluginError(
-            f"{kind.group}: {_package_name(entry_point)} registers the invalid name {entry_point.name!r}; "
-            f"use {NAME_DESCRIPTION}"
-        )
-    if entry_point.name in kind.reserved_names:
-        raise PluginError(
-            f"{kind.group}: {_package_name(entry_point)} registers {entry_point.name!r}, which is built "
-            "in; rename the plugin"
-        )
-
-
 def _load_plugin(kind: PluginKind, entry_point: EntryPoint) -> Any:
-    label = f"{kind.group} {entry_point.name!r} of {_package_name(entry_point)} ({entry_point.value})"
+    label = _describe(kind, entry_point)
+    if not NAME_PATTERN.fullmatch(entry_point.name):
+        raise PluginError(f"{label} has an invalid name; use {NAME_DESCRIPTION}")
+    if entry_point.name in kind.reserved_names:
+        raise PluginError(f"{label} has a name which is built in; rename the plugin")
     try:
         plugin = entry_point.load()
     except Exception as error:
@@ -142,24 +129,16 @@ def _load_plugin(kind: PluginKind, entry_point: EntryPoint) -> Any:
     if not callable(function):
         expected = f"an object with the method {kind.method!r}" if kind.method else "a function"
         raise PluginError(f"{label} has type {type(plugin).__name__}; {kind.description} must be {expected}")
-    if not _accepts_arguments(function, len(kind.parameters)):
-        raise PluginError(
-            f"{label} cannot be called with {len(kind.parameters)} arguments: {', '.join(kind.parameters)}"
-        )
+    with suppress(TypeError, ValueError):  # C functions may not expose a signature.
+        signature = signature_of(function)
+        try:
+            signature.bind(*kind.parameters)
+        except TypeError:
+            arguments = ", ".join(kind.parameters)
+            raise PluginError(f"{label} cannot be called with {len(kind.parameters)} arguments: {arguments}") from None
     return plugin
 
 
-def _accepts_arguments(function: Any, count: int) -> bool:
-    try:
-        signature = signature_of(function)
-    except (TypeError, ValueError):
-        return True  # C functions may not expose a signature.
-    try:
-        signature.bind(*[None] * count)
-    except TypeError:
-        return False
-    return True
-
-
-def _package_name(entry_point: EntryPoint) -> str:
-    return entry_point.dist.name if entry_point.dist is not None else "an unnamed package"
+def _describe(kind: PluginKind, entry_point: EntryPoint) -> str:
+    package = entry_point.dist.name if entry_point.dist is not None else "an unnamed package"
+    return f"{kind.group} {entry_point.name!r} of {package} ({entry_point.value})"

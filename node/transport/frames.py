@@ -30,19 +30,18 @@ class WireError(Exception):
         self.code = code
 
 
-def append_frame(chunks: list[bytes], frame: bytes, compress_above_bytes: int) -> int:
-    """Append an encoded frame to `chunks` and return its size. Raises ValueError above MAX_FRAME_BYTES."""
+def encode_frame(frame: bytes, compress_above_bytes: int) -> bytes:
+    """Return a frame with its header. Raises ValueError above MAX_FRAME_BYTES."""
     size = len(frame)
     if size > MAX_FRAME_BYTES:
         raise ValueError(f"frame too large: {size} bytes, expected at most {MAX_FRAME_BYTES}")
-    flag = _PLAIN
     if size > compress_above_bytes:
-        compressed = _compress(frame)
-        if compressed is not None:
-            frame, size, flag = compressed, len(compressed), _ZSTD
-    chunks.append(HEADER.pack(size, flag))
-    chunks.append(frame)
-    return HEADER.size + size
+        # Contexts are not shared, because several embedded peers may run in different threads.
+        compressed = zstandard.ZstdCompressor(_LEVEL, write_checksum=True).compress(frame)
+        padded = compressed.rjust(size // MAX_EXPANSION + 1, b"\0")
+        if len(padded) <= _MAX_COMPRESSED_RATIO * size:
+            return HEADER.pack(len(padded), _ZSTD) + padded
+    return HEADER.pack(size, _PLAIN) + frame
 
 
 class FrameReader:
@@ -50,47 +49,23 @@ class FrameReader:
 
     def __init__(self) -> None:
         self._buffer = bytearray()
-        self._needed_bytes = HEADER.size
-        """Bytes required before parsing can make progress."""
 
     def feed(self, data: bytes) -> list[bytes]:
         """Return the frames that `data` completes. After a WireError, the caller must close the connection."""
-        if not self._buffer:
-            frames, used = self._parse(data)
-            self._buffer += data[used:]
-            return frames
-        self._buffer += data
-        if len(self._buffer) < self._needed_bytes:
-            return []
-        frames, used = self._parse(self._buffer)
-        del self._buffer[:used]
-        return frames
-
-    def _parse(self, data: bytes | bytearray) -> tuple[list[bytes], int]:
-        frames: list[bytes] = []
-        start, end = 0, len(data)
-        self._needed_bytes = HEADER.size
-        with memoryview(data) as view:
-            while end - start >= HEADER.size:
+        buffer, frames, start = self._buffer, [], 0
+        buffer += data
+        with memoryview(buffer) as view:
+            while len(view) - start >= HEADER.size:
                 size, flag = HEADER.unpack_from(view, start)
                 if size > MAX_FRAME_BYTES or flag > _ZSTD:
                     raise WireError("bad_frame", f"invalid frame header: size {size}, flag {flag}")
-                body = start + HEADER.size
-                if body + size > end:
-                    self._needed_bytes = HEADER.size + size
+                if (end := start + HEADER.size + size) > len(view):
                     break
-                payload = bytes(view[body : body + size])
+                payload = bytes(view[start + HEADER.size : end])
                 frames.append(_decompress(payload) if flag == _ZSTD else payload)
-                start = body + size
-        return frames, start
-
-
-def _compress(frame: bytes) -> bytes | None:
-    """Compress a payload, or return None if that saves too little space."""
-    # Contexts are not shared, because several embedded peers may run in different threads.
-    compressed = zstandard.ZstdCompressor(_LEVEL, write_checksum=True).compress(frame)
-    padded = compressed.rjust(len(frame) // MAX_EXPANSION + 1, b"\0")
-    return padded if len(padded) <= _MAX_COMPRESSED_RATIO * len(frame) else None
+                start = end
+        del buffer[:start]
+        return frames
 
 
 def _decompress(payload: bytes) -> bytes:

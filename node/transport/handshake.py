@@ -14,6 +14,7 @@ from quorate.consensus.protocol.codec import DECODE_ERRORS
 from quorate.consensus.protocol.lineage import Lineage
 from quorate.consensus.protocol.messages import Hello
 from quorate.consensus.protocol.ports import PeerId
+from quorate.consensus.protocol.revocations import Certificate
 from quorate.node.transport.frames import WireError
 
 MAGIC = b"QUORATE\x01"
@@ -46,16 +47,11 @@ _HTTP_METHODS = (b"GET ", b"POST", b"HEAD", b"PUT ", b"DELE", b"OPTI", b"PATC", 
 _TLS_HANDSHAKE = b"\x16\x03"
 
 
-def encode_hello(hello: Hello) -> bytes:
+def encode_hello(hello: Hello | HandshakeRejection) -> bytes:
     """Encode a handshake. Raises ValueError if it exceeds MAX_HELLO_BYTES."""
     encoded = _encode(hello)
     if len(encoded) > MAX_HELLO_BYTES:
         raise ValueError(f"handshake too large: {len(encoded)} bytes, expected at most {MAX_HELLO_BYTES}")
-    return MAGIC + _LENGTH.pack(len(encoded)) + encoded
-
-
-def encode_rejection(reason: str, lineage: Lineage) -> bytes:
-    encoded = _encode(HandshakeRejection(reason[:MAX_REASON_LENGTH], lineage))
     return MAGIC + _LENGTH.pack(len(encoded)) + encoded
 
 
@@ -68,9 +64,8 @@ class HandshakeReader:
     def feed(self, data: bytes) -> tuple[Hello, bytes] | None:
         """Return the `Hello` and the bytes after it, or None if it is incomplete. Raises WireError."""
         self._buffer += data
-        prefix = bytes(self._buffer[: len(MAGIC)])
-        if prefix != MAGIC[: len(prefix)]:
-            raise _wrong_protocol_error(bytes(self._buffer[:8]))
+        if not MAGIC.startswith(prefix := bytes(self._buffer[: len(MAGIC)])):
+            raise _wrong_protocol_error(prefix)
         if len(self._buffer) < _HEADER_BYTES:
             return None
         (size,) = _LENGTH.unpack_from(self._buffer, len(MAGIC))
@@ -88,29 +83,26 @@ class HandshakeReader:
         return hello, bytes(self._buffer[end:])
 
 
-def validate_hello(remote: Hello, local: Hello, expected_peer: PeerId | None, certificate_peer: PeerId | None) -> None:
+def validate_hello(remote: Hello, local: Hello, expected_peer: PeerId | None, certificate: Certificate | None) -> None:
     """Raise WireError unless the remote side is a compatible peer of this cluster.
 
     Args:
         remote: The received handshake.
         local: This peer's handshake.
         expected_peer: The peer that was dialled, or None for inbound connections. The caller checks membership.
-        certificate_peer: The ID in the remote certificate, or None without TLS.
+        certificate: The remote certificate, or None without TLS.
     """
     if remote.cluster != local.cluster:
         raise WireError("wrong_cluster", f"remote peer is in cluster {remote.cluster!r}, expected {local.cluster!r}")
     if remote.version != local.version:
-        raise WireError(
-            "wrong_version", f"remote peer uses protocol version {remote.version}, expected {local.version}"
-        )
+        raise WireError("wrong_version", f"remote peer has protocol version {remote.version}, expected {local.version}")
     if remote.peer == local.peer:
         raise WireError("own_id", f"remote peer uses this peer's ID {remote.peer!r}; check the peer addresses")
     if expected_peer not in (None, remote.peer):
         raise WireError("unknown_peer", f"remote peer identifies as {remote.peer!r}, expected {expected_peer!r}")
-    if certificate_peer is not None and certificate_peer != remote.peer:
-        raise WireError(
-            "wrong_certificate", f"remote peer claims ID {remote.peer!r} but has a certificate for {certificate_peer!r}"
-        )
+    if certificate is not None and certificate.name != remote.peer:
+        message = f"remote peer claims ID {remote.peer!r} but has a certificate for {certificate.name!r}"
+        raise WireError("wrong_certificate", message)
 
 
 def _wrong_protocol_error(prefix: bytes) -> WireError:

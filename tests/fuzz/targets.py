@@ -28,7 +28,7 @@ from quorate.consensus.storage import backup_format, wal_format
 from quorate.consensus.storage.snapshot import InvalidSnapshotError, SnapshotHeader, SnapshotParser
 from quorate.consensus.storage.wal import EMPTY, WriteAheadLog, segment_number
 from quorate.consensus.storage.wal_recovery import CorruptWalError, ForeignWalError
-from quorate.node.transport.frames import FrameReader, WireError, append_frame
+from quorate.node.transport.frames import FrameReader, WireError, encode_frame
 from quorate.scheduling.model.task import Task
 from tests.consensus.fsm.harness import LogHarness, copy_of
 from tests.consensus.fsm.traffic.generator import Traffic
@@ -110,7 +110,7 @@ def _send_message(cluster: ForgedCluster, choices: Choices, kinds: Sequence[type
         cluster.handshake(choices.corrupt(encode(tree)))
         return
     chunks: list[bytes] = []
-    append_frame(chunks, choices.corrupt(encode(tree)), choices.pick((1 << 30, 0)))
+    chunks.append(encode_frame(choices.corrupt(encode(tree)), choices.pick((1 << 30, 0))))
     try:
         frames = FrameReader().feed(choices.corrupt(b"".join(chunks)))
     except WireError:

@@ -47,6 +47,15 @@ def sites(tmp_path: Path) -> Iterator[Sites]:
     cluster.stop()
 
 
+def test_peer_can_be_entered_again_after_a_failed_start(tmp_path: Path) -> None:
+    cluster = LiveCluster(tmp_path, "a")
+    peer = quorate.Peer(cluster.file, "a")
+    with socket.create_server(("127.0.0.1", cluster.raft_port["a"])), pytest.raises(OSError, match="listen"), peer:
+        pass
+    with peer:
+        assert peer.is_host
+
+
 def test_embedded_cluster_survives_kill_restart_and_graceful_stop(sites: Sites) -> None:
     for peer in "abc":
         sites.start(peer)

@@ -9,7 +9,7 @@ import pytest
 from quorate.consensus.protocol import codec
 from quorate.consensus.protocol.levels import NEWEST, OLDEST
 from quorate.consensus.protocol.messages import AppendEntries, Hello
-from quorate.node.transport.frames import append_frame
+from quorate.node.transport.frames import encode_frame
 from quorate.node.transport.handshake import MAGIC, encode_hello
 from tests.live.test_tls import TLS, TlsCluster, quorate
 from tests.polling import eventually
@@ -31,9 +31,7 @@ def secured(tmp_path: Path) -> Iterator[TlsCluster]:
 def send_terms_as_c(cluster: TlsCluster, target: str) -> None:
     tls = cluster.context("c")
     tls.check_hostname = False
-    chunks: list[bytes] = []
-    for term in TERMS:
-        append_frame(chunks, codec.encode_message(AppendEntries(term, 1, 0, 0, 0, 0, [])), 4096)
+    chunks = [encode_frame(codec.encode_message(AppendEntries(term, 1, 0, 0, 0, 0, [])), 4096) for term in TERMS]
     with (
         socket.create_connection(("127.0.0.1", cluster.raft_port[target]), timeout=10) as plain,
         tls.wrap_socket(plain) as connection,

@@ -39,36 +39,34 @@ BREAKABLE_DISK = """
 # Make every flush fail with EIO once the `disk.fail` task has run.
 import errno, os
 from quorate.node.disk.directory import AioFsync
-from quorate.node.disk.writer import OsFileSystem
+from quorate.node.disk import writer
 
 def breakable(function):
-    def call(*args):
+    def call(*args, **options):
         if os.path.exists(os.environ["BROKEN_FLAG"]):
             raise OSError(errno.EIO, os.strerror(errno.EIO))
-        return function(*args)
+        return function(*args, **options)
     return call
 
 AioFsync.open = classmethod(lambda cls: None)
-for name in ("fdatasync", "fsync"):
-    setattr(OsFileSystem, name, breakable(getattr(OsFileSystem, name)))
+writer.flush_file = breakable(writer.flush_file)
 """
 
 HANGING_DISK = """
 # Block every flush while the file HUNG_FLAG exists.
 import os, time
 from quorate.node.disk.directory import AioFsync
-from quorate.node.disk.writer import OsFileSystem
+from quorate.node.disk import writer
 
 def hanging(function):
-    def call(*args):
+    def call(*args, **options):
         while os.path.exists(os.environ["HUNG_FLAG"]):
             time.sleep(0.02)
-        return function(*args)
+        return function(*args, **options)
     return call
 
 AioFsync.open = classmethod(lambda cls: None)
-for name in ("fdatasync", "fsync"):
-    setattr(OsFileSystem, name, hanging(getattr(OsFileSystem, name)))
+writer.flush_file = hanging(writer.flush_file)
 """
 
 SHORT_LIVED_TOMBSTONES = """

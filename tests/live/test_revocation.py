@@ -20,9 +20,9 @@ from quorate.consensus.protocol.levels import NEWEST, OLDEST
 from quorate.consensus.protocol.messages import AppendEntries, Hello
 from quorate.consensus.raft.core.identity import read_identity
 from quorate.node.config import load
-from quorate.node.disk.offline import open_offline
+from quorate.node.disk.directory import LockedDirectory
 from quorate.node.security import certs, tokens
-from quorate.node.transport.frames import WireError, append_frame
+from quorate.node.transport.frames import WireError, encode_frame
 from quorate.node.transport.handshake import HandshakeReader, encode_hello
 from tests.live.processes import START_TIMEOUT_S
 from tests.live.test_tls import TLS, TlsCluster, context
@@ -131,7 +131,7 @@ def test_revoked_credentials_stay_rejected_after_restart_join_recovery_and_resto
 def forge_leader(cluster: TlsCluster, hello: Hello, holder: str) -> str:
     """Connect to peer `a` and claim to be the leader. Return the reason for the rejection, or "" if there is none."""
     chunks = [encode_hello(hello)]
-    append_frame(chunks, codec.encode_message(AppendEntries(1_000, 0, 0, 0, 0, 0, [])), 4_096)
+    chunks.append(encode_frame(codec.encode_message(AppendEntries(1_000, 0, 0, 0, 0, 0, [])), 4_096))
     with (
         socket.create_connection(("127.0.0.1", cluster.raft_port["a"]), timeout=10) as plain,
         leaked_context(cluster, holder).wrap_socket(plain, server_hostname="127.0.0.1") as connection,
@@ -148,7 +148,7 @@ def forge_leader(cluster: TlsCluster, hello: Hello, holder: str) -> str:
 def test_removed_peers_key_is_rejected_on_both_ports_even_after_its_id_is_reused(cluster: TlsCluster) -> None:
     cli(cluster, "member", "remove", "c")
     cluster.kill("c")
-    with open_offline(cluster.directory / "data" / "c") as directory:
+    with closing(LockedDirectory(cluster.directory / "data" / "c")) as directory:
         old = read_identity(directory, "live", "c")
     assert old is not None
     hello = Hello(1, "live", old.bootstrap_id, "c", old.disk, old.incarnation + 1, old.disks, 0)

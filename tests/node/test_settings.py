@@ -20,12 +20,12 @@ from quorate.node.config import (
 from quorate.node.handlers.registry import HandlerManifest, HandlerRegistry
 from quorate.node.settings import (
     http_settings,
+    load_plugins,
     peer_descriptor,
     peer_settings,
-    resolve_placement,
-    resolve_policy,
     worker_settings,
 )
+from quorate.node.system import plugins
 from quorate.node.system.host import HostResources
 from quorate.node.system.logs import DEFAULT_LOGGING
 from quorate.scheduling.model.handler import Handler
@@ -34,13 +34,14 @@ from quorate.scheduling.policy.priority import PriorityInputs
 
 PEER = PeerConfig("a", Address("127.0.0.1", 7101), Address("127.0.0.1", 8101), Path("data"))
 CONFIG = ClusterConfig(cluster="parts", peers=(PEER,))
+NO_PLUGINS: plugins.Installed = {kind: {} for kind in plugins.KINDS}
 
 
 def test_sections_reach_consensus_the_http_server_and_workers() -> None:
     limits, timeouts = LimitsConfig(args_bytes=2_048, kv_keys=7), TimeoutsConfig(heartbeat_ms=50, attempt_s=7.5)
     config = structs.replace(CONFIG, limits=limits, timeouts=timeouts, workers=WorkersConfig(min=90, max_async=3))
-    peer = peer_settings(config, "a", resolve_placement(config, {}), None, {}, {})
-    http = http_settings(config, peer, {}, {})
+    peer = peer_settings(config, "a", NO_PLUGINS)
+    http = http_settings(config, peer, {})
     workers = worker_settings(config, "a", HostResources(cpus=1.0, memory_bytes=2**30), DEFAULT_LOGGING)
     assert (peer.heartbeat_s, peer.limits.kv_keys, peer.task_defaults.timeout_ms) == (0.05, 7, 7_500)
     assert (http.limits.args_bytes, http.task_defaults) == (2_048, peer.task_defaults)
@@ -55,7 +56,8 @@ def by_name(_request: PlacementRequest, candidates: Sequence[Candidate], _weight
 def test_configured_resources_override_detected_ones() -> None:
     peer = structs.replace(PEER, resources={"cpu": 1.5, "licences": 3.0}, labels={"zone": "1"}, cost=2.5)
     config = structs.replace(CONFIG, peers=(peer,))
-    info = peer_descriptor(config, "a", HostResources(cpus=8.0, memory_bytes=2**30), HandlerManifest(), 4, ("by-name",))
+    settings = peer_settings(config, "a", {**NO_PLUGINS, plugins.STRATEGIES: {"by-name": by_name}})
+    info = peer_descriptor(config, settings, HostResources(cpus=8.0, memory_bytes=2**30), HandlerManifest(), 4)
     assert info.resources == {"cpu": 1_500, "memory": 2**30 * 1_000, "licences": 3_000}
     assert (info.labels, info.cost, info.strategies) == ({"zone": "1"}, 2_500, ("by-name",))
 
@@ -63,13 +65,14 @@ def test_configured_resources_override_detected_ones() -> None:
 def test_peer_advertises_its_own_async_limit() -> None:
     config = structs.replace(CONFIG, peers=(structs.replace(PEER, workers=WorkersConfig(max_async=10)),))
     registry = HandlerRegistry([Handler("wait", asyncio.sleep)])
-    info = peer_descriptor(config, "a", HostResources(cpus=8.0, memory_bytes=2**30), registry.manifest(), 4, ())
+    settings = peer_settings(config, "a", NO_PLUGINS)
+    info = peer_descriptor(config, settings, HostResources(cpus=8.0, memory_bytes=2**30), registry.manifest(), 4)
     assert (info.slots, info.async_slots) == (14, 10)
 
 
 def test_placement_config_is_passed_to_task_assignment_planner() -> None:
     config = structs.replace(CONFIG, placement=PlacementConfig("by-name", Weights(1, 2, 3)))
-    placement = peer_settings(config, "a", resolve_placement(config, {"by-name": by_name}), None, {}, {}).placement
+    placement = peer_settings(config, "a", {**NO_PLUGINS, plugins.STRATEGIES: {"by-name": by_name}}).placement
     assert (placement.default, placement.weights, placement.plugins) == (
         "by-name",
         Weights(1, 2, 3),
@@ -81,9 +84,9 @@ def test_unknown_placement_strategy_is_rejected() -> None:
     config = structs.replace(CONFIG, placement=PlacementConfig("by-name"))
     with pytest.raises(
         ConfigError,
-        match=r"placement.strategy: unknown placement strategy: got 'by-name', expected one of capability, cost",
+        match=r"placement.strategy: got 'by-name', expected a placement strategy \(installed: capability, cost",
     ):
-        resolve_placement(config, {})
+        load_plugins(config)
 
 
 class LastFirst:
@@ -92,9 +95,10 @@ class LastFirst:
 
 
 def test_priority_policy_is_resolved_by_name() -> None:
-    installed = {"last-first": LastFirst()}
-    assert resolve_policy(CONFIG, installed) is None
+    policy = LastFirst()
+    installed = {**NO_PLUGINS, plugins.POLICIES: {"last-first": policy}}
+    assert peer_settings(CONFIG, "a", installed).policy is None
     configured = structs.replace(CONFIG, priority_policy="last-first")
-    assert resolve_policy(configured, installed) is installed["last-first"]
-    with pytest.raises(ConfigError, match=r"policy: unknown priority policy 'last-first' \(installed: none\)"):
-        resolve_policy(configured, {})
+    assert peer_settings(configured, "a", installed).policy is policy
+    with pytest.raises(ConfigError, match=r"policy: got 'last-first', expected a priority policy \(installed: none\)"):
+        load_plugins(configured)

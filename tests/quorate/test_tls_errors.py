@@ -54,9 +54,11 @@ async def test_clients_shards_and_probes_explain_a_rejected_server(config: Clust
         with quorate.Client([url], ca=ca, timeout=2) as client, pytest.raises(ConnectError, match=EXPLANATION):
             await asyncio.to_thread(client.cluster)
         peer = replace(config.peer("a"), raft=Address("127.0.0.1", port), http=Address("127.0.0.1", port))
-        for probe in (reachability.probe_raft, reachability.probe_http):
+        prober = reachability.Prober(replace(config, tls=None), None)
+        prober.raft_tls = prober.http_tls = context
+        for probe in (prober.probe_raft, prober.probe_http):
             with pytest.raises(reachability.ProbeError, match=EXPLANATION):
-                await asyncio.to_thread(probe, config, peer, reachability.ProbeCredentials(context, context))
+                await asyncio.to_thread(probe, peer)
 
 
 @pytest.mark.slow

@@ -69,7 +69,8 @@ async def get_readyz(service: HttpService, request: HttpRequest, query: HealthCh
     if service.shards.enabled:
         check = service.shards.ownership.check_ready()
         is_open = not service.settings.requires_auth and not service.settings.principals
-        if request.caller.is_namespace_scoped and not is_open and service.shards.problems():  # They name namespaces.
+        # The problems name namespaces.
+        if request.caller.is_namespace_scoped and not is_open and service.shards.ownership.problems():
             check = ReadinessCheck(check.ok, "namespace ownership is pending or in conflict; see `quorate status`")
         checks["shard"] = check
     return _health_response(service, checks, query)

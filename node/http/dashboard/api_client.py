@@ -50,9 +50,13 @@ class ApiClient:
 
     async def get(self, endpoint: Endpoint[T], parameter: str | int = "", /, **query: QueryValue) -> T:
         """Read from this peer's replica, which also works without a quorum."""
+        return await self.get_as(endpoint, endpoint.response, parameter, **query)
+
+    async def get_as(self, endpoint: Endpoint[Any], kind: type[T], path: str | int = "", /, **query: QueryValue) -> T:
+        """Like `get`, but decode the response as `kind`, which can skip large fields."""
         if endpoint.has_parameter("consistency"):
             query.setdefault("consistency", "stale")
-        return endpoint.decode(await self.call(endpoint, parameter, query=query))
+        return endpoint.decode_as(await self.call(endpoint, path, query=query), kind)
 
     async def send(
         self, endpoint: Endpoint[T], parameter: PathParameter = "", /, body: object = None, **query: QueryValue

@@ -17,7 +17,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from datetime import UTC, datetime
 from importlib.resources import files
-from typing import Final, NamedTuple, cast
+from typing import Any, Final, NamedTuple, cast
 from urllib.parse import parse_qsl, quote, unquote, urlencode
 
 from aiohttp import web
@@ -35,6 +35,9 @@ from quorate.node.http.service import HttpService
 from quorate.node.http.shards.status import fetch_status
 from quorate.node.security.authorization import identify
 from quorate.scheduling.model.shards import ShardMap
+
+Frame = dict[str, Any]
+"""The template variables that all pages share."""
 
 SESSION_S: Final = 12 * 3600
 MAX_SESSIONS_PER_PRINCIPAL: Final = 50
@@ -76,44 +79,6 @@ MERGED_PAGES: Final = frozenset({"tasks", "queues", "schedules"})
 _SHARD_TABLE_PAGES: Final = frozenset({"overview", "cluster"})
 _BULK_ACTIONS: Final = frozenset({"confirm-tasks", "change-tasks"})
 _ROUTED_BY_ID: Final = frozenset({"task", "change-task"})
-
-
-class ShardPages:
-    """Selects the shard of a page, and adds the other shards to the variables that all pages share."""
-
-    def __init__(self, service: HttpService) -> None:
-        self._service = service
-        # Only the default shard knows its unassigned namespaces. Remembering them saves a request on most pages.
-        self._seen_namespaces: set[str] = set()
-
-    async def run(self, method: str, name: str, request: PageRequest, frame: dict[str, object]) -> View | Redirect:
-        shard_map, is_scoped = self._service.shards.map, request.caller.is_namespace_scoped
-        request = replace(request, shard=_select_shard(name, request, shard_map))
-        try:
-            if name not in _SHARD_TABLE_PAGES and (request.shard or name not in MERGED_PAGES):
-                return await self._run_handler(method, name, request, frame)
-            result, status = await asyncio.gather(
-                self._run_handler(method, name, request, frame), request.api.get(cluster.STATUS)
-            )
-            frame["shards"] = status.shards
-            if not is_scoped:
-                self._seen_namespaces = {namespace for shard in status.shards for namespace in shard.namespaces}
-            return result
-        finally:
-            if not is_scoped:
-                local = cast(list[str], frame["namespaces"])
-                frame["namespaces"] = sorted({*local, *shard_map.namespaces, *self._seen_namespaces})
-
-    async def _run_handler(
-        self, method: str, name: str, request: PageRequest, frame: dict[str, object]
-    ) -> View | Redirect:
-        frame["request"] = request = replace(request, api=request.api.for_shard(request.shard))
-        if request.shard not in ("", request.cluster.shard):
-            if (await fetch_status(self._service, request.shard)).state == "unreachable":
-                notice = f"Shard {request.shard} is unreachable. Nothing was changed."
-                return View("unreachable.html") if method == "GET" else Redirect(request.back, notice, failed=True)
-            frame["request"] = request = replace(request, cluster=await request.api.get(cluster.STATUS))
-        return await HANDLERS[method, name](request)
 
 
 def _select_shard(name: str, request: PageRequest, shard_map: ShardMap) -> str:
@@ -166,7 +131,8 @@ class Dashboard:
         self._authenticator = authenticator
         self._dispatch = dispatch
         self._sessions = LoginSessions()
-        self._shard_pages = ShardPages(service)
+        # Only the default shard knows its unassigned namespaces. Remembering them saves a request on most pages.
+        self._seen_namespaces: set[str] = set()
         # Browsers do not separate cookies by port, and several peers can share a host.
         self._session_cookie = f"quorate_session_{service.peer.id}"
         self._static = {file.name: file.read_bytes() for file in (files(__package__) / "static").iterdir()}
@@ -192,7 +158,7 @@ class Dashboard:
             headers = {**HEADERS, "Cache-Control": "max-age=86400"}
             content_type = STATIC_TYPES[name.rpartition(".")[2]] + "; charset=utf-8"
             return self._service.responses.build(self._static[name], content_type, headers=headers)
-        frame: dict[str, object] = {"page": name if ("GET", name) in HANDLERS else "", "request": None, "shards": ()}
+        frame: Frame = {"page": name if ("GET", name) in HANDLERS else "", "request": None, "shards": ()}
         frame["root"] = "../" * name.count("/")  # Lets the error page of a nested path use relative URLs.
         try:
             result = await self._route(raw, name, frame)
@@ -202,9 +168,7 @@ class Dashboard:
             return result
         return self._redirect(raw, result) if isinstance(result, Redirect) else await self._render(raw, result, frame)
 
-    async def _route(
-        self, raw: BaseRequest, name: str, frame: dict[str, object]
-    ) -> View | Redirect | web.StreamResponse:
+    async def _route(self, raw: BaseRequest, name: str, frame: Frame) -> View | Redirect | web.StreamResponse:
         """Run the page's handler. Add the variables that all pages share to `frame` as they become known."""
         method = "GET" if raw.method == "HEAD" else raw.method
         if "/" in name:
@@ -237,15 +201,40 @@ class Dashboard:
         status = await local_api.get(cluster.STATUS)
         request = PageRequest(api, caller, local_api, status.peer, status, query, form, self._now(), shard_map)
         frame.update(request=request, namespaces=await _list_namespaces(request))
-        handler = HANDLERS.get((method, name))
-        if handler is None:
+        if (method, name) not in HANDLERS:
             raise _no_such_page(name)
         try:
-            return await (self._shard_pages.run(method, name, request, frame) if shard_map else handler(request))
+            return await (self._run_sharded if shard_map else self._run_handler)(method, name, request, frame)
         except ProblemError as problem:
             if method == "GET":
                 raise
             return Redirect(request.back, f"{problem.to_info().title}: {problem.detail}", failed=True)
+
+    async def _run_sharded(self, method: str, name: str, request: PageRequest, frame: Frame) -> View | Redirect:
+        """Select the shard of a page, and add the other shards to the variables that all pages share."""
+        shard_map, is_scoped = self._service.shards.map, request.caller.is_namespace_scoped
+        request = replace(request, shard=_select_shard(name, request, shard_map))
+        running = self._run_handler(method, name, request, frame)
+        try:
+            if name not in _SHARD_TABLE_PAGES and (request.shard or name not in MERGED_PAGES):
+                return await running
+            result, status = await asyncio.gather(running, request.api.get(cluster.STATUS))
+            frame["shards"] = status.shards
+            if not is_scoped:
+                self._seen_namespaces = {namespace for shard in status.shards for namespace in shard.namespaces}
+            return result
+        finally:
+            if not is_scoped:
+                frame["namespaces"] = sorted({*frame["namespaces"], *shard_map.namespaces, *self._seen_namespaces})
+
+    async def _run_handler(self, method: str, name: str, request: PageRequest, frame: Frame) -> View | Redirect:
+        frame["request"] = request = replace(request, api=request.api.for_shard(request.shard))
+        if request.shard not in ("", request.cluster.shard):
+            if (await fetch_status(self._service, request.shard)).state == "unreachable":
+                notice = f"Shard {request.shard} is unreachable. Nothing was changed."
+                return View("unreachable.html") if method == "GET" else Redirect(request.back, notice, failed=True)
+            frame["request"] = request = replace(request, cluster=await request.api.get(cluster.STATUS))
+        return await HANDLERS[method, name](request)
 
     async def _log_in(self, raw: BaseRequest, query: Mapping[str, str]) -> View | Redirect:
         destination = safe_page_url(query.get("next"))
@@ -288,7 +277,7 @@ class Dashboard:
             _set_cookie(raw, response, NOTICE_COOKIE, quote(notice, safe="", errors="replace"))
         return response
 
-    async def _render(self, raw: BaseRequest, view: View, frame: Mapping[str, object]) -> web.Response:
+    async def _render(self, raw: BaseRequest, view: View, frame: Frame) -> web.Response:
         is_authenticated = "logged_in" in frame
         if self._waiting_pages >= (MAX_WAITING_PAGES if is_authenticated else MAX_WAITING_LOGIN_PAGES):
             raise ProblemError(429, "too_many", "this peer is rendering too many dashboard pages; retry shortly")

@@ -19,7 +19,7 @@ from quorate.api.parameters import RecordNumber
 from quorate.api.tasks import ErrorInfo, TaskInfo
 from quorate.api.types import MAX_PAGE_SIZE
 from quorate.api.workflows import JournalEntryInfo
-from quorate.node.http.dashboard.api_client import ApiClient, QueryValue
+from quorate.node.http.dashboard.api_client import ApiClient
 from quorate.node.http.dashboard.page import PageRequest
 from quorate.node.http.parameters import parse_parameter
 
@@ -91,11 +91,10 @@ async def _read_entries(api: ApiClient, task_id: str, length: int, before: int) 
         start = max(0, end - min(4 * ROWS + len(entries), MAX_PAGE_SIZE))
         chunk: list[_Entry] = []
         while (cursor := start + len(chunk)) < end:  # A page is also limited in bytes.
-            query: dict[str, QueryValue] = {"cursor": cursor, "limit": end - cursor, "consistency": "stale"}
-            body = await api.call(workflows.JOURNAL, task_id, query=query)
-            if not (page := workflows.JOURNAL.decode_as(body, _Page).entries):
+            page = await api.get_as(workflows.JOURNAL, _Page, task_id, cursor=cursor, limit=end - cursor)
+            if not page.entries:
                 return []  # The workflow has just restarted, or its journal was removed.
-            chunk += page
+            chunk += page.entries
             await asyncio.sleep(0)  # A local request never yields to the peer's other work.
         entries[:0], end = chunk, start
         rows += sum(entry.event in _ROW_EVENTS and entry.number < before for entry in chunk)

@@ -45,8 +45,9 @@ Finding = tuple[str, str]
 def find_problems(service: HttpService, caller: Caller, namespace: str | None) -> list[HealthProblemInfo]:
     """Return the problems of a namespace, or of all if it is None, and those of the cluster that the caller may see."""
     status, machine = service.peer.status(), service.peer.machine
+    no_quorum = "no_quorum", f"Peer {status.peer} has no contact with a leader, so it cannot commit any changes."
     findings = [
-        *_check_quorum(status),
+        *(() if status.checks["quorum"].ok else [no_quorum]),
         *(() if caller.is_namespace_scoped else _check_cluster(status, machine)),
         *(() if caller.is_namespace_scoped else _check_host(service, status)),
         *_check_pauses(machine, caller, namespace),
@@ -62,11 +63,6 @@ def find_problems(service: HttpService, caller: Caller, namespace: str | None) -
     return problems
 
 
-def _check_quorum(status: PeerStatus) -> Iterator[Finding]:
-    if not status.checks["quorum"].ok:
-        yield "no_quorum", f"Peer {status.peer} has no contact with a leader, so it cannot commit any changes."
-
-
 def _check_cluster(status: PeerStatus, machine: StateMachine) -> Iterator[Finding]:
     if unreachable := [member.id for member in status.members if not member.connected]:
         yield "peer_unreachable", f"Peer {status.peer} cannot reach {_join(unreachable)}."
@@ -79,12 +75,8 @@ def _check_cluster(status: PeerStatus, machine: StateMachine) -> Iterator[Findin
             yield "peer_lagging", f"Peer {member.id} is {member.replication_lag:,} log entries behind the leader."
     if waiting := [s.full_name for s in machine.schedules.records.values() if machine.schedules.repeats_until_ms(s)]:
         yield "clock_implausible", f"The clocks were set back, so the next runs of {_join(waiting)} have already fired."
-    tripped = [
-        f"{breaker.kind} {breaker.name}"
-        for breaker in machine.breakers.values()
-        if breaker.state != "closed" and breaker.kind != "peers"
-    ]
-    if tripped:
+    breakers = [breaker for breaker in machine.breakers.values() if breaker.kind != "peers"]
+    if tripped := [f"{breaker.kind} {breaker.name}" for breaker in breakers if breaker.state != "closed"]:
         yield "breaker_open", f"Attempts are suspended for {_join(tripped)}."
 
 
@@ -119,12 +111,10 @@ def _check_host(service: HttpService, status: PeerStatus) -> Iterator[Finding]:
 def _check_pauses(machine: StateMachine, caller: Caller, namespace: str | None) -> Iterator[Finding]:
     targets = []
     for kind, name in machine.pauses:
+        is_selected = namespace in (None, name.partition("/")[0])
         if kind == "cluster":
             targets.append("the cluster")
-        elif kind in ("namespace", "queue"):
-            if namespace in (None, name.partition("/")[0]):
-                targets.append(f"{kind} {name}")
-        elif not caller.is_namespace_scoped:
+        elif is_selected if kind in ("namespace", "queue") else not caller.is_namespace_scoped:
             targets.append(f"{kind} {name}")
     if targets:
         yield "paused", f"No attempts start for {_join(targets)}."
@@ -146,10 +136,8 @@ def _check_interventions(machine: StateMachine, namespace: str | None) -> Iterat
     if diverged := reasons.pop(DIVERGED, 0):
         yield "workflows_diverged", f"The code of {_count(diverged, 'workflow')} no longer matches the journal."
     if parked := reasons.total():
-        yield (
-            "needs_intervention",
-            f"The cluster is holding {_count(parked, 'task')} after errors, peer failures or a full journal.",
-        )
+        causes = "errors, peer failures or a full journal"
+        yield "needs_intervention", f"The cluster is holding {_count(parked, 'task')} after {causes}."
     if conflicts := sum(namespace in (None, item.namespace) for item in machine.reconciliation.open_conflicts()):
         yield "conflicts_open", f"Network partitions have left {_count(conflicts, 'conflict')} between task results."
 

@@ -1,6 +1,5 @@
 """`/v1/statistics`, `/v1/health` and `/v1/failures`. The first two report this peer's view and need no quorum."""
 
-from collections.abc import Mapping
 from typing import Final
 
 from quorate.api import overview as api
@@ -78,9 +77,8 @@ def _render_group(group: FailureGroup) -> FailureGroupInfo:
 
 @route(api.PEER_FAILURES)
 async def list_failures(service: HttpService, _request: HttpRequest) -> PeerFailureListInfo:
-    records: Mapping[int, PeerFailure] = service.peer.machine.failures
-    info = [render_failure(records[number]) for number in sorted(records, reverse=True)]
-    return PeerFailureListInfo(info)
+    records = service.peer.machine.failures
+    return PeerFailureListInfo([render_failure(records[number]) for number in sorted(records, reverse=True)])
 
 
 def render_failure(failure: PeerFailure) -> PeerFailureInfo:

@@ -17,6 +17,14 @@ class Runbook(NamedTuple):
     steps: list[Step]
 
 
+def _critical(title: str, document: str, *steps: Step) -> Runbook:
+    return Runbook(title, "critical", document, list(steps))
+
+
+def _warning(title: str, document: str, *steps: Step) -> Runbook:
+    return Runbook(title, "warning", document, list(steps))
+
+
 _READ_LOG: Final = Step("Read the peer's log on its host.", "journalctl -u quorate@PEER --since=-15min")
 _CHECK_NETWORK: Final = Step("Check the connections between the hosts.", "quorate doctor CLUSTER_FILE --peer PEER")
 _CHECK_CLOCK: Final = Step("Check the time and its synchronization on this peer's host.", "timedatectl status")
@@ -27,233 +35,164 @@ _LIST_MEMBERS: Final = Step("Find out which peers are reachable and up to date."
 
 RUNBOOKS: Final = {
     # These two come first, because they cause the peer's loss of quorum, and no recovery is needed for them.
-    "quarantined": Runbook(
+    "quarantined": _critical(
         "This peer is quarantined",
-        "critical",
         "restarts.md",
-        [
-            Step("Stop the peer, because its state differs from the majority's.", "systemctl stop quorate@PEER"),
-            Step("Move its data directory aside. Keep it: it may have the only copy of outbox entries and writes."),
-            Step("Start the peer. It downloads the state from the others.", "systemctl start quorate@PEER"),
-        ],
+        Step("Stop the peer, because its state differs from the majority's.", "systemctl stop quorate@PEER"),
+        Step("Move its data directory aside. Keep it: it may have the only copy of outbox entries and writes."),
+        Step("Start the peer. It downloads the state from the others.", "systemctl start quorate@PEER"),
     ),
-    "peer_rejected": Runbook(
+    "peer_rejected": _critical(
         "Other peers reject this peer",
-        "critical",
         "restarts.md",
-        [
-            Step("Ask another peer for its status. The cluster may be healthy without this one.", "quorate status"),
-            Step("Correct what the rejection names. If this process is a clone, stop it and keep the original."),
-            _READ_LOG,
-        ],
+        Step("Ask another peer for its status. The cluster may be healthy without this one.", "quorate status"),
+        Step("Correct what the rejection names. If this process is a clone, stop it and keep the original."),
+        _READ_LOG,
     ),
-    "no_quorum": Runbook(
+    "no_quorum": _critical(
         "No quorum",
-        "critical",
         "recovery.md",
-        [
-            Step("Ask each peer for its status. The others may still form a majority.", "quorate status"),
-            Step("Start the voters that are down. A majority resumes by itself.", "systemctl start quorate@PEER"),
-            _CHECK_NETWORK,
-            Step("Force a new cluster only if most disks are lost or reverted. Read the full runbook first."),
-        ],
+        Step("Ask each peer for its status. The others may still form a majority.", "quorate status"),
+        Step("Start the voters that are down. A majority resumes by itself.", "systemctl start quorate@PEER"),
+        _CHECK_NETWORK,
+        Step("Force a new cluster only if most disks are lost or reverted. Read the full runbook first."),
     ),
-    "disk_full": Runbook(
+    "disk_full": _critical(
         "Disk almost full",
-        "critical",
         "deployment.md",
-        [
-            Step("Find out what uses the space.", "du -sh DATA_DIRECTORY/*"),
-            Step("Enlarge the volume or delete unrelated files. Never delete the peer's log or snapshots."),
-            Step("To keep fewer finished tasks, lower `limits.history_bytes` in the cluster file."),
-        ],
+        Step("Find out what uses the space.", "du -sh DATA_DIRECTORY/*"),
+        Step("Enlarge the volume or delete unrelated files. Never delete the peer's log or snapshots."),
+        Step("To keep fewer finished tasks, lower `limits.history_bytes` in the cluster file."),
     ),
-    "disk_hung": Runbook(
+    "disk_hung": _critical(
         "Disk is not completing writes",
-        "critical",
         "restarts.md",
-        [
-            Step("Look for I/O errors and blocked tasks on the peer's host.", "journalctl -k --since=-15min"),
-            Step("Restore the disk or its connection. The peer then catches up without a restart."),
-            Step("If the disk has failed, replace it and start the peer with an empty data directory."),
-        ],
+        Step("Look for I/O errors and blocked tasks on the peer's host.", "journalctl -k --since=-15min"),
+        Step("Restore the disk or its connection. The peer then catches up without a restart."),
+        Step("If the disk has failed, replace it and start the peer with an empty data directory."),
     ),
-    "loop_lag": Runbook(
+    "loop_lag": _critical(
         "Event loop is lagging",
-        "critical",
         "overload.md",
-        [
-            Step("Check whether the host is short of CPU time or is swapping.", "vmstat 1 5"),
-            Step("If this peer is the leader, move the leadership.", "quorate cluster leader transfer"),
-            Step("Submit smaller batches, and spread clients over more peers."),
-        ],
+        Step("Check whether the host is short of CPU time or is swapping.", "vmstat 1 5"),
+        Step("If this peer is the leader, move the leadership.", "quorate cluster leader transfer"),
+        Step("Submit smaller batches, and spread clients over more peers."),
     ),
-    "workers_unavailable": Runbook(
+    "workers_unavailable": _critical(
         "Workers cannot start",
-        "critical",
         "monitoring.md",
-        [
-            _READ_LOG,
-            Step("Check that the handler modules can be imported.", "quorate doctor CLUSTER_FILE --peer PEER"),
-            Step("Restore the services that the start hooks need, or fix or roll back the code."),
-            Step("Do not restart the peer. It still votes and accepts tasks, and keeps trying to start a worker."),
-        ],
+        _READ_LOG,
+        Step("Check that the handler modules can be imported.", "quorate doctor CLUSTER_FILE --peer PEER"),
+        Step("Restore the services that the start hooks need, or fix or roll back the code."),
+        Step("Do not restart the peer. It still votes and accepts tasks, and keeps trying to start a worker."),
     ),
-    "not_ready": Runbook(
+    "not_ready": _critical(
         "This peer is not ready",
-        "critical",
         "restarts.md",
-        [Step("After a restart, wait until the peer has caught up.", "quorate status"), _READ_LOG, _CHECK_NETWORK],
+        Step("After a restart, wait until the peer has caught up.", "quorate status"),
+        _READ_LOG,
+        _CHECK_NETWORK,
     ),
-    "peer_unreachable": Runbook(
+    "peer_unreachable": _warning(
         "Peers are unreachable",
-        "warning",
         "restarts.md",
-        [
-            _LIST_MEMBERS,
-            Step("Check the service on the peer's host, and start it if needed.", "systemctl status quorate@PEER"),
-            _CHECK_NETWORK,
-            Step("If the host is lost for good, remove the peer and add another.", "quorate member remove PEER"),
-        ],
+        _LIST_MEMBERS,
+        Step("Check the service on the peer's host, and start it if needed.", "systemctl status quorate@PEER"),
+        _CHECK_NETWORK,
+        Step("If the host is lost for good, remove the peer and add another.", "quorate member remove PEER"),
     ),
-    "peer_offline": Runbook(
+    "peer_offline": _warning(
         "Peers are offline",
-        "warning",
         "restarts.md",
-        [
-            Step("Check whether the peer responds. It may still be starting.", "quorate status"),
-            Step("Check the disk and network of the peer's host.", "quorate doctor CLUSTER_FILE --peer PEER"),
-            Step("If the process is frozen, restart it.", "systemctl restart quorate@PEER"),
-        ],
+        Step("Check whether the peer responds. It may still be starting.", "quorate status"),
+        Step("Check the disk and network of the peer's host.", "quorate doctor CLUSTER_FILE --peer PEER"),
+        Step("If the process is frozen, restart it.", "systemctl restart quorate@PEER"),
     ),
-    "peer_lagging": Runbook(
+    "peer_lagging": _warning(
         "Peers are lagging",
-        "warning",
         "restarts.md",
-        [
-            Step("Check whether the lag is shrinking, as it should after a restart.", "quorate member list"),
-            Step("Check the disk and network of the peer's host.", "quorate doctor CLUSTER_FILE --peer PEER"),
-            Step("If its tasks starve the peer of CPU time, drain it.", "quorate member drain PEER"),
-        ],
+        Step("Check whether the lag is shrinking, as it should after a restart.", "quorate member list"),
+        Step("Check the disk and network of the peer's host.", "quorate doctor CLUSTER_FILE --peer PEER"),
+        Step("If its tasks starve the peer of CPU time, drain it.", "quorate member drain PEER"),
     ),
-    "clock_skew": Runbook(
-        "Clock is off",
-        "warning",
-        "clocks.md",
-        [_CHECK_CLOCK, _ENABLE_NTP],
-    ),
-    "clock_implausible": Runbook(
+    "clock_skew": _warning("Clock is off", "clocks.md", _CHECK_CLOCK, _ENABLE_NTP),
+    "clock_implausible": _warning(
         "Clock is implausible",
-        "warning",
         "clocks.md",
-        [
-            _CHECK_CLOCK,
-            _ENABLE_NTP,
-            Step(
-                "Without a time server, set every host's clock by hand.", "timedatectl set-time 'YYYY-MM-DD hh:mm:ss'"
-            ),
-            Step("If the hosts' time is right, do nothing. The cluster adopts it within an hour, without a restart."),
-        ],
+        _CHECK_CLOCK,
+        _ENABLE_NTP,
+        Step("Without a time server, set every host's clock by hand.", "timedatectl set-time 'YYYY-MM-DD hh:mm:ss'"),
+        Step("If the hosts' time is right, do nothing. The cluster adopts it within an hour, without a restart."),
     ),
-    "certificate_expiring": Runbook(
+    "certificate_expiring": _warning(
         "Certificate expires soon",
-        "warning",
         "monitoring.md",
-        [
-            Step("Check the clock of this peer's host. If it is ahead, correct it instead.", "timedatectl status"),
-            Step("Issue new certificates on the host that has the CA key.", "quorate certs rotate CLUSTER_FILE"),
-            Step("Copy the new files to every peer and client. Peers reload them without a restart."),
-            Step("Check the files on each host.", "quorate doctor CLUSTER_FILE --peer PEER"),
-        ],
+        Step("Check the clock of this peer's host. If it is ahead, correct it instead.", "timedatectl status"),
+        Step("Issue new certificates on the host that has the CA key.", "quorate certs rotate CLUSTER_FILE"),
+        Step("Copy the new files to every peer and client. Peers reload them without a restart."),
+        Step("Check the files on each host.", "quorate doctor CLUSTER_FILE --peer PEER"),
     ),
-    "workers_restarting": Runbook(
+    "workers_restarting": _warning(
         "Workers are restarting",
-        "warning",
         "monitoring.md",
-        [
-            _READ_LOG,
-            Step("Check whether the kernel has killed workers to free memory.", "journalctl -k --grep=oom"),
-            Step("Pause the handler that causes this until it is fixed.", "quorate cluster pause handler HANDLER"),
-        ],
+        _READ_LOG,
+        Step("Check whether the kernel has killed workers to free memory.", "journalctl -k --grep=oom"),
+        Step("Pause the handler that causes this until it is fixed.", "quorate cluster pause handler HANDLER"),
     ),
-    "overloaded": Runbook(
+    "overloaded": _warning(
         "This peer is overloaded",
-        "warning",
         "overload.md",
-        [
-            Step("Find the cause in the metric `quorate_overload_rejections_total`."),
-            Step("For `work` or `body_bytes`, use fewer concurrent producers or smaller batches."),
-            Step("For `event_loop` or `requests`, poll less often and spread clients over more peers."),
-        ],
+        Step("Find the cause in the metric `quorate_overload_rejections_total`."),
+        Step("For `work` or `body_bytes`, use fewer concurrent producers or smaller batches."),
+        Step("For `event_loop` or `requests`, poll less often and spread clients over more peers."),
     ),
-    "breaker_open": Runbook(
+    "breaker_open": _warning(
         "Circuit breakers are open",
-        "warning",
         "stalled-tasks.md",
-        [
-            Step("Read the errors that opened the breaker.", "quorate task list --handler HANDLER"),
-            Step("Fix the cause. The breaker closes after its trial attempts have succeeded."),
-            Step("To close it immediately, reset it.", "quorate breaker reset handler HANDLER"),
-        ],
+        Step("Read the errors that opened the breaker.", "quorate task list --handler HANDLER"),
+        Step("Fix the cause. The breaker closes after its trial attempts have succeeded."),
+        Step("To close it immediately, reset it.", "quorate breaker reset handler HANDLER"),
     ),
-    "paused": Runbook(
+    "paused": _warning(
         "Work is paused",
-        "warning",
         "stalled-tasks.md",
-        [
-            Step("Find out who paused it, and why.", "quorate cluster list-pauses"),
-            Step("Resume it when the reason no longer applies.", "quorate cluster resume KIND NAME"),
-        ],
+        Step("Find out who paused it, and why.", "quorate cluster list-pauses"),
+        Step("Resume it when the reason no longer applies.", "quorate cluster resume KIND NAME"),
     ),
-    "no_suitable_peer": Runbook(
+    "no_suitable_peer": _warning(
         "Tasks have no suitable peer",
-        "warning",
         "stalled-tasks.md",
-        [
-            Step("List the tasks.", "quorate task list --state ready --state-reason no_suitable_peer"),
-            Step("Find out what each peer lacks.", "quorate task why ID"),
-            Step("Start a peer that has the handler and meets the requirements, or cancel the tasks."),
-        ],
+        Step("List the tasks.", "quorate task list --state ready --state-reason no_suitable_peer"),
+        Step("Find out what each peer lacks.", "quorate task why ID"),
+        Step("Start a peer that has the handler and meets the requirements, or cancel the tasks."),
     ),
-    "workflows_diverged": Runbook(
+    "workflows_diverged": _warning(
         "Workflows have diverged",
-        "warning",
         "stalled-tasks.md",
-        [
-            Step("List the workflows.", "quorate task list --state-reason diverged"),
-            Step("Read which call differs, and roll back or patch that code.", "quorate task why ID"),
-            Step("Make the held workflows ready.", "quorate task bulk ready --state-reason diverged"),
-        ],
+        Step("List the workflows.", "quorate task list --state-reason diverged"),
+        Step("Read which call differs, and roll back or patch that code.", "quorate task why ID"),
+        Step("Make the held workflows ready.", "quorate task bulk ready --state-reason diverged"),
     ),
-    "needs_intervention": Runbook(
+    "needs_intervention": _warning(
         "Tasks need intervention",
-        "warning",
         "stalled-tasks.md",
-        [
-            Step("List the held tasks.", "quorate task list --state held"),
-            Step("Read why a task was held.", "quorate task why ID"),
-            Step("Fix the cause and make the task ready, or cancel it.", "quorate task ready ID"),
-        ],
+        Step("List the held tasks.", "quorate task list --state held"),
+        Step("Read why a task was held.", "quorate task why ID"),
+        Step("Fix the cause and make the task ready, or cancel it.", "quorate task ready ID"),
     ),
-    "outbox_undelivered": Runbook(
+    "outbox_undelivered": _warning(
         "Outbox entries are undelivered",
-        "warning",
         "stalled-tasks.md",
-        [
-            Step("List the entries on this peer.", "quorate --endpoints HOST:PORT island outbox list"),
-            Step("Waiting entries need a quorum and free quota. Keep this peer's disk, which has the only copy."),
-            Step("Submit a rejected entry again, and then delete it.", "quorate island outbox delete NUMBER"),
-        ],
+        Step("List the entries on this peer.", "quorate --endpoints HOST:PORT island outbox list"),
+        Step("Waiting entries need a quorum and free quota. Keep this peer's disk, which has the only copy."),
+        Step("Submit a rejected entry again, and then delete it.", "quorate island outbox delete NUMBER"),
     ),
-    "conflicts_open": Runbook(
+    "conflicts_open": _warning(
         "Conflicts are unresolved",
-        "warning",
         "partitions.md",
-        [
-            Step("List the conflicts.", "quorate island conflict list --open"),
-            Step("Compare the two results.", "quorate island conflict show NUMBER"),
-            Step("Keep the `cluster` or the `island` result.", "quorate island conflict resolve NUMBER cluster"),
-        ],
+        Step("List the conflicts.", "quorate island conflict list --open"),
+        Step("Compare the two results.", "quorate island conflict show NUMBER"),
+        Step("Keep the `cluster` or the `island` result.", "quorate island conflict resolve NUMBER cluster"),
     ),
 }
 """The runbook of each kind of problem, in the order in which problems are reported."""

@@ -26,5 +26,4 @@ async def upload_local_blobs(
             timeout_s=TIMEOUT_S,
             wait_s=transfer_s(size_of(blob)),
         )
-        if (response := await client.send(shard, request)).status != UPLOAD_BLOB.status:
-            raise response.to_problem()
+        await client.send(shard, request, UPLOAD_BLOB.status)

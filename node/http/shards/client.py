@@ -14,12 +14,12 @@ from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, I
 from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeVar
 
 import msgspec
 import structlog
 
-from quorate.api.endpoint import JSON, PROBLEM_TYPE_PREFIX
+from quorate.api.endpoint import JSON, PROBLEM_TYPE_PREFIX, Endpoint
 from quorate.api.shards import FORWARDED_HEADER, LEADER_HEADER, PRINCIPAL_HEADER, SHARD_HEADER
 from quorate.api.types import ProblemInfo
 from quorate.connections import UnreachableError
@@ -33,23 +33,28 @@ from quorate.node.http.settings import ShardSettings
 from quorate.node.http.shards.credentials import KEY_HEADER, Assertion, PeerKeys
 from quorate.node.system.open_files import open_file_limit
 
+T = TypeVar("T")
+
 RESTART_DELAY_S: Final = 2.0
 
 log = structlog.get_logger("quorate.peer")
 
 
-def start_supervised(run: Callable[[], Awaitable[None]], name: str) -> asyncio.Task[None]:
-    """Start a task that calls `run` until it returns. An exception is logged and does not end the task."""
+class BackgroundTasks(dict[str, asyncio.Task[None]]):
+    """The latest task with each name."""
 
-    async def supervise() -> None:
+    def start(self, name: str, run: Callable[[], Awaitable[None]]) -> None:
+        """Call `run` until it returns, unless a task with this name is running. An exception is logged."""
+        if name not in self or self[name].done():
+            self[name] = asyncio.create_task(self._supervise(name, run), name=name)
+
+    async def _supervise(self, name: str, run: Callable[[], Awaitable[None]]) -> None:
         while True:
             try:
                 return await run()
             except Exception:
                 log.exception("shards.internal_error", operation=name, retry_in_s=RESTART_DELAY_S)
             await asyncio.sleep(RESTART_DELAY_S)
-
-    return asyncio.create_task(supervise(), name=name)
 
 
 CONNECT_TIMEOUT_S: Final = 1.0
@@ -73,8 +78,14 @@ class ShardResponse(NamedTuple):
     headers: Mapping[str, str]
     body: bytes
 
+    def decode(self, kind: type[T]) -> T:
+        try:
+            return msgspec.json.decode(self.body, type=kind)
+        except msgspec.DecodeError:
+            raise self.to_problem() from None
+
     def to_problem(self) -> ProblemError:
-        """Return the error in a response with a status of 400 or more."""
+        """Return the error in an unexpected response."""
         try:
             info = msgspec.json.decode(self.body, type=ProblemInfo)
         except msgspec.DecodeError:
@@ -121,36 +132,30 @@ class ShardRequest:
     before_send: Callable[[], Awaitable[None]] | None = None
 
 
+@dataclass(frozen=True)
 class ShardStream:
     """A response whose body has not been read yet."""
 
-    def __init__(
-        self, response: AsyncExchange, deadline: float, idle_s: float, fail: Callable[[], ProblemError]
-    ) -> None:
-        self.status = response.status
-        self.headers = response.headers
-        length = response.headers.get("Content-Length")
-        self.content_length = None if length is None else int(length)
-        self._response = response
-        self._deadline = deadline
-        self._idle_s = idle_s
-        self._fail = fail
+    response: AsyncExchange
+    deadline: float
+    idle_s: float
+    fail: Callable[[], ProblemError]
 
     async def next_chunk(self) -> bytes:
         """Return the next part of the body, or `b""` at the end. Raise `ProblemError` if the response breaks off."""
         try:
-            async with asyncio.timeout_at(max(self._deadline, asyncio.get_running_loop().time() + self._idle_s)):
-                return await self._response.read()
+            async with asyncio.timeout_at(max(self.deadline, asyncio.get_running_loop().time() + self.idle_s)):
+                return await self.response.read()
         except OSError:
-            raise self._fail() from None
+            raise self.fail() from None
 
     async def read(self) -> ShardResponse:
         body = bytearray()
         while chunk := await self.next_chunk():
             body += chunk
             if len(body) > MAX_RESPONSE_BYTES:
-                raise self._fail()
-        return ShardResponse(self.status, self.headers, bytes(body))
+                raise self.fail()
+        return ShardResponse(self.response.status, self.response.headers, bytes(body))
 
 
 class ShardClient:
@@ -168,7 +173,8 @@ class ShardClient:
         self._in_progress = Counter[str]()
         self._bodies_bytes = 0
         self._failed_at: dict[str, float] = {}
-        self.keys = PeerKeys(settings, self._fetch_key_hash)
+        self.keys = PeerKeys(settings, partial(self.fetch_public_header, name=KEY_HEADER, headers={}))
+        self.tasks = BackgroundTasks()
 
     def abort(self) -> None:
         """Fail the requests in progress and all later ones."""
@@ -177,6 +183,8 @@ class ShardClient:
             self._pool.abort()
 
     async def aclose(self) -> None:
+        for task in self.tasks.values():
+            task.cancel()
         self.abort()
         if self._pool is not None:
             await self._pool.aclose()
@@ -208,17 +216,19 @@ class ShardClient:
         headers = {PRINCIPAL_HEADER: msgspec.json.encode(Assertion(principal, certificate)).decode()}
         return headers if self._settings.tls is not None else {**headers, KEY_HEADER: self.keys.key}
 
-    async def call(
-        self, shard: str, method: str, target: str, *, request: HttpRequest | None, body: bytes = b"", timeout_s: float
-    ) -> ShardResponse:
-        """Send a JSON request as the caller of `request` or, if that is None, as this peer."""
-        headers = {**self.credentials(request), "Content-Type": JSON}
-        outgoing = ShardRequest(method=method, target=target, headers=headers, body=body, timeout_s=timeout_s)
-        return await self.send(shard, outgoing)
+    async def call(self, shard: str, endpoint: Endpoint[T], timeout_s: float, query: str = "", body: bytes = b"") -> T:
+        """Call an endpoint as this peer."""
+        headers, target = {**self.credentials(None), "Content-Type": JSON}, endpoint.path + query
+        request = ShardRequest(method=endpoint.method, target=target, headers=headers, body=body, timeout_s=timeout_s)
+        return (await self.send(shard, request, endpoint.status)).decode(endpoint.response)
 
-    async def send(self, shard: str, request: ShardRequest) -> ShardResponse:
+    async def send(self, shard: str, request: ShardRequest, status: int = 200) -> ShardResponse:
+        """Send a request and read its response. One with another status is raised as `ProblemError`."""
         async with self.open(shard, request) as stream:
-            return await stream.read()
+            response = await stream.read()
+        if response.status != status:
+            raise response.to_problem()
+        return response
 
     @asynccontextmanager
     async def open(self, shard: str, request: ShardRequest) -> AsyncIterator[ShardStream]:
@@ -236,11 +246,9 @@ class ShardClient:
                     self._prefer_leader(shard, leader)
                 if response.status in (401, 421):
                     problem = (await stream.read()).to_problem()
-                    if problem.kind != "unauthenticated":
-                        raise self._unreachable(
-                            shard, f"{url} does not accept this peer: {problem.detail}"
-                        ) from problem
-                    raise problem
+                    if problem.kind == "unauthenticated":
+                        raise problem
+                    raise self._unreachable(shard, f"{url} does not accept this peer: {problem.detail}") from problem
                 self._failed_at.pop(shard, None)
                 yield stream
             finally:
@@ -252,9 +260,8 @@ class ShardClient:
         limit += limit // 8 if request.is_critical else 0
         if self._in_progress.total() >= 2 * limit:  # Each shard keeps a share while others do not respond.
             limit = max(1, limit // max(1, len(self._urls)))
-        size_bytes = (
-            len(request.body) if isinstance(request.body, bytes) and len(request.body) > SMALL_BODY_BYTES else 0
-        )
+        body = request.body
+        size_bytes = len(body) if isinstance(body, bytes) and len(body) > SMALL_BODY_BYTES else 0
         is_full = size_bytes and self._bodies_bytes and self._bodies_bytes + size_bytes > MAX_BODIES_BYTES
         if self._in_progress[shard] >= limit or is_full:
             detail = f"this peer is forwarding too many requests; send requests for shard {shard!r} to its own peers"
@@ -333,9 +340,6 @@ class ShardClient:
                 raise UnreachableError("connection timed out") from None
             raise
 
-    async def _fetch_key_hash(self, url: str) -> str:
-        return await self.fetch_public_header(url, KEY_HEADER, {})
-
     async def fetch_public_header(self, url: str, name: str, headers: dict[str, str]) -> str:
         """Return a header of a peer's response to `/livez`, or "". The outcome does not affect other requests."""
         request = ShardRequest(method="GET", target="/livez", headers={}, timeout_s=CONNECT_TIMEOUT_S)
@@ -354,9 +358,7 @@ class ShardClient:
             self._urls[shard].sort(key=lambda url: url not in urls)
 
     def _demote(self, shard: str, url: str) -> None:
-        urls = self._urls[shard]
-        urls.remove(url)
-        urls.append(url)
+        self._urls[shard].sort(key=lambda other: other == url)
 
     def _unreachable(self, shard: str, reason: str) -> ProblemError:
         self._failed_at[shard] = asyncio.get_running_loop().time()

@@ -1,7 +1,6 @@
 """Forwards a request to another shard and relays the response. Large bodies are streamed in both directions."""
 
 import string
-from collections.abc import Mapping
 from typing import Any, Final
 from urllib.parse import quote
 
@@ -99,28 +98,23 @@ async def forward_blobs(service: HttpService, request: HttpRequest, shard: str) 
 
 async def relay(service: HttpService, request: HttpRequest, shard: str, stream: ShardStream) -> web.StreamResponse:
     """Send the other shard's response to the caller. An error response is raised as `ProblemError`."""
-    headers = _response_headers(service, stream.headers)
-    if stream.status >= 400 and stream.headers.get("Content-Type", "").startswith("application/problem"):
+    status, received, own = stream.response.status, stream.response.headers, service.responses.common_headers
+    # Keep the other shard's headers, except those by which a client tracks the peer that it has contacted.
+    headers = {name: value for name, value in received.items() if name.lower() not in HOP_HEADERS}
+    headers |= {name: own[name] for name in (MEMBERS_HEADER, SHARD_MAP_HEADER)} | {FORWARDED_HEADER: service.peer.id}
+    length = int(received["Content-Length"]) if "Content-Length" in received else None
+    if status >= 400 and received.get("Content-Type", "").startswith("application/problem"):
         problem = (await stream.read()).to_problem()
         problem.headers = headers
         if problem.kind == "wrong_shard":
             service.shards.ownership.suspect(shard)
         raise problem
-    if stream.status in (204, 304) or (stream.content_length is not None and stream.content_length <= BUFFERED_BYTES):
-        return web.Response(body=(await stream.read()).body, status=stream.status, headers=headers)
-    response = web.StreamResponse(status=stream.status, headers=headers)
-    response.content_length = stream.content_length
+    if status in (204, 304) or (length is not None and length <= BUFFERED_BYTES):
+        return web.Response(body=(await stream.read()).body, status=status, headers=headers)
+    response = web.StreamResponse(status=status, headers=headers)
+    response.content_length = length
     writer = await request.start_response(response)
     while chunk := await stream.next_chunk():
         await writer.write(chunk)
     await writer.write_eof()
     return response
-
-
-def _response_headers(service: HttpService, received: Mapping[str, str]) -> dict[str, str]:
-    """Keep the other shard's headers, except those by which a client tracks the peer that it has contacted."""
-    own = service.responses.common_headers
-    headers = {name: value for name, value in received.items() if name.lower() not in HOP_HEADERS}
-    headers |= {name: own[name] for name in (MEMBERS_HEADER, SHARD_MAP_HEADER)}
-    headers[FORWARDED_HEADER] = service.peer.id
-    return headers

@@ -19,6 +19,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
+from operator import attrgetter
 from typing import Annotated, Any, Final, NamedTuple, cast
 from urllib.parse import urlencode
 
@@ -36,6 +37,7 @@ from quorate.node.http.response import STALE_HEADER
 from quorate.node.http.route import Middleware, RouteHandler, authorize_query
 from quorate.node.http.serialization import OMITTED, encode
 from quorate.node.http.service import HttpService
+from quorate.node.http.shards.client import ShardRequest
 from quorate.node.http.shards.status import fetch_status, select_shards, spans_shards
 from quorate.scheduling.model.shards import derive_tag
 from quorate.scheduling.model.task import Task
@@ -135,18 +137,13 @@ class _PageMerger:
             last = self._rows[-1].fields
             cursor.after = encode_address_cursor(last.namespace, last.name) if last.namespace else last.name
         unavailable = sorted((self._names[tag], state) for tag, state in (cursor.missing | self._outdated).items())
-        page: dict[str, object] = {
-            self._listing.field: [msgspec.Raw(row.body) for row in self._rows],
-            "cursor": urlsafe_b64encode(msgspec.msgpack.encode(cursor)).rstrip(b"=").decode()
-            if cursor.positions
-            else None,
-            "unreachable_shards": dict(unavailable),
-        }
+        encoded = urlsafe_b64encode(msgspec.msgpack.encode(cursor)).rstrip(b"=").decode() if cursor.positions else None
+        items = [msgspec.Raw(row.body) for row in self._rows]
+        page: dict[str, Any] = {self._listing.field: items, "cursor": encoded, "unreachable_shards": dict(unavailable)}
         if len(self._counts) == len(self._names):  # A later page does not ask the shards that have no more items.
             totals = sum((Counter(counts.tasks) for counts in self._counts), Counter[str]())
-            page["counts"] = TaskCountsInfo(
-                totals, sorted({name for counts in self._counts for name in counts.truncated})
-            )
+            truncated = sorted({name for counts in self._counts for name in counts.truncated})
+            page["counts"] = TaskCountsInfo(totals, truncated)
         headers = {STALE_HEADER: f"{max(self._ages_s, default=0):.3f}"} if self._is_stale else None
         return service.responses.json(encode(page), index=service.peer.raft.applied_index, headers=headers)
 
@@ -184,12 +181,10 @@ class _PageMerger:
     async def _fetch_page(self, tag: str) -> bytes:
         listing, service, position = self._listing, self._service, self._cursor.positions[tag]
         query = {name: value for name, value in self._request.query.items() if name != "cursor"}
-        if (
-            cursor := (position and listing.position_cursor(position))
-            if listing.position_cursor
-            else self._cursor.after
-        ):
-            query["cursor"] = cursor
+        if listing.position_cursor is not None and position:
+            query["cursor"] = listing.position_cursor(position)
+        elif listing.position_cursor is None and self._cursor.after:
+            query["cursor"] = self._cursor.after
         if self._names[tag] == service.shards.local:
             request = copy.copy(self._request)
             request.query = query
@@ -197,11 +192,9 @@ class _PageMerger:
             self._ages_s.append(float(local.headers.get(STALE_HEADER, 0)))
             return cast(bytes, local.body)
         target = f"{listing.endpoint.path}?{urlencode(query)}"
-        response = await service.shards.client.call(
-            self._names[tag], "GET", target, request=self._request, timeout_s=self._request.timeout_s()
-        )
-        if response.status != 200:
-            raise response.to_problem()
+        headers = service.shards.client.credentials(self._request)
+        outgoing = ShardRequest(method="GET", target=target, headers=headers, timeout_s=self._request.timeout_s())
+        response = await service.shards.client.send(self._names[tag], outgoing)
         self._ages_s.append(float(response.headers.get(STALE_HEADER, 0)))
         return response.body
 
@@ -223,7 +216,7 @@ class _PageMerger:
             _Row(msgspec.json.decode(item, type=_SortFields), tag, position, item is items[-1], has_more, bytes(item))
             for item, position in zip(items, positions, strict=True)
         )
-        key = _submission_key if is_newest_first else _name_key
+        key = attrgetter(*(("fields.submitted_at", "tag") if is_newest_first else ("fields.namespace", "fields.name")))
         merged, self._rows, size_bytes = heapq.merge(self._rows, rows, key=key, reverse=is_newest_first), [], 0
         for row in merged:
             self._rows.append(row)
@@ -232,11 +225,3 @@ class _PageMerger:
             self._is_oversized = bool(self._limit) and size_bytes > self._service.settings.limits.page_bytes
             if self._is_oversized or len(self._rows) == self._limit or (row.is_last and row.has_more):
                 break
-
-
-def _submission_key(row: _Row) -> tuple[str, str]:
-    return row.fields.submitted_at, row.tag
-
-
-def _name_key(row: _Row) -> tuple[str, str]:
-    return row.fields.namespace, row.fields.name

@@ -7,7 +7,8 @@ Invariants:
 """
 
 import asyncio
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
+from dataclasses import dataclass
 from functools import partial
 from itertools import count
 from typing import Final
@@ -26,7 +27,7 @@ from quorate.node.admission.errors import ProblemError
 from quorate.node.http.blob_gateway import BlobGateway, transfer_s
 from quorate.node.http.gateway import PeerGateway
 from quorate.node.http.shards.blobs import upload_local_blobs
-from quorate.node.http.shards.client import ShardClient, ShardRequest, ShardResponse, start_supervised
+from quorate.node.http.shards.client import ShardClient, ShardRequest
 from quorate.node.http.shards.ownership import Ownership
 from quorate.scheduling.model import ulid
 from quorate.scheduling.model.task import TaskId
@@ -50,36 +51,28 @@ class _Accepted(msgspec.Struct):
 
 def derive_ids(seed: TaskId, tag: str) -> Callable[[], TaskId]:
     """Return a function that generates the IDs of a submission for the shard with the given tag."""
-    numbers: Iterator[int] = count()
+    numbers = count()
     return lambda: ulid.with_tag(ulid.derive(seed, next(numbers)), tag)
 
 
+@dataclass
 class OutboxDelivery:
-    def __init__(
-        self, peer: Peer, gateway: PeerGateway, blobs: BlobGateway, ownership: Ownership, client: ShardClient
-    ) -> None:
-        self._blobs = blobs
-        self._peer = peer
-        self._gateway = gateway
-        self._ownership = ownership
-        self._client = client
-        self._workers: dict[str, asyncio.Task[None]] = {}
+    peer: Peer
+    gateway: PeerGateway
+    blobs: BlobGateway
+    ownership: Ownership
+    client: ShardClient
 
     def start(self, entry: OutboxEntry) -> None:
         """Start delivering to the shard of a waiting entry, unless that is already in progress."""
         shard = self._shard_of(entry)
-        if shard not in self._workers or self._workers[shard].done():
-            self._workers[shard] = start_supervised(partial(self._deliver_all, shard), f"outbox to {shard}")
-
-    def stop(self) -> None:
-        for worker in self._workers.values():
-            worker.cancel()
+        self.client.tasks.start(f"outbox to {shard}", partial(self._deliver_all, shard))
 
     def _shard_of(self, entry: OutboxEntry) -> str:
-        return self._ownership.map.shard_of(entry.namespaces[0])
+        return self.ownership.map.shard_of(entry.namespaces[0])
 
     async def _deliver_all(self, shard: str) -> None:
-        waiting = self._peer.outbox.remote
+        waiting = self.peer.outbox.remote
         while True:
             for entry in waiting.values():
                 self.start(entry)  # Its namespace may have moved to another shard.
@@ -91,7 +84,7 @@ class OutboxDelivery:
 
     async def _deliver_in_order(self, shard: str, entries: list[OutboxEntry]) -> bool:
         """Return whether all entries were delivered or permanently rejected."""
-        outbox, blocked = self._peer.outbox, set[str]()
+        outbox, blocked = self.peer.outbox, set[str]()
         for entry in entries:
             if entry.number not in outbox.remote or entry.number in outbox.sending_remote:
                 continue  # It was deleted, or the worker of its previous shard is still sending it.
@@ -100,12 +93,12 @@ class OutboxDelivery:
             outbox.sending_remote.add(entry.number)
             try:
                 outbox.settle(entry, await self._deliver(shard, entry))
-                self._gateway.wake()
+                self.gateway.wake()
             except ProblemError as problem:
                 if problem.status not in NOT_DELIVERED_STATUSES or problem.kind == "unknown":
                     outbox.maybe_delivered.add(entry.number)
                 if problem.kind == "wrong_shard":
-                    self._ownership.suspect(shard)
+                    self.ownership.suspect(shard)
                 elif not problem.kind.startswith("quota"):
                     return False
                 blocked.update(entry.namespaces)
@@ -117,13 +110,7 @@ class OutboxDelivery:
         """Send one entry. Raise `ProblemError` if it must be sent again."""
         submission = entry.remote
         assert submission is not None
-        credentials = self._client.assert_principal(entry.principal)
-        try:
-            await upload_local_blobs(self._blobs, self._client, shard, credentials, find_blobs(submission.body))
-        except ProblemError as problem:
-            if problem.status in RETRY_STATUSES:
-                raise
-            return Refused(problem.kind, problem.detail)
+        credentials = self.client.assert_principal(entry.principal)
         headers = {**credentials, "Content-Type": JSON, SEED_HEADER: submission.seed, LINKS_HEADER: "link"}
         optional = {"Idempotency-Key": _quote(submission.key), "traceparent": entry.tasks[0].trace}
         request = ShardRequest(
@@ -135,26 +122,20 @@ class OutboxDelivery:
             wait_s=transfer_s(sum(map(size_of, find_documents(submission.body)))),
             before_send=partial(self._record_sending, entry.number),
         )
-        return _to_outcome(await self._client.send(shard, request))
+        try:
+            await upload_local_blobs(self.blobs, self.client, shard, credentials, find_blobs(submission.body))
+            accepted = (await self.client.send(shard, request, api.SUBMIT.status)).decode(_Accepted)
+        except ProblemError as problem:
+            if problem.status in RETRY_STATUSES or problem.kind == "unknown":
+                raise
+            return Refused(problem.kind, problem.detail)
+        return Done([task.id for task in accepted.tasks or [accepted]])
 
     async def _record_sending(self, number: int) -> None:
-        self._peer.outbox.record_sending(number)
-        await self._gateway.flush(TIMEOUT_S)
+        self.peer.outbox.record_sending(number)
+        await self.gateway.flush(TIMEOUT_S)
 
 
 def _quote(key: str) -> str:
     """Quote an idempotency key, because the recipient removes the quotes of one that happens to have them."""
     return '"' + key.replace("\\", "\\\\").replace('"', '\\"') + '"' if key else ""
-
-
-def _to_outcome(response: ShardResponse) -> Done | Refused:
-    if response.status == api.SUBMIT.status:
-        try:
-            accepted = msgspec.json.decode(response.body, type=_Accepted)
-        except msgspec.DecodeError:
-            raise response.to_problem() from None
-        return Done([task.id for task in accepted.tasks or [accepted]])
-    problem = response.to_problem()
-    if problem.status in RETRY_STATUSES or problem.kind == "unknown":
-        raise problem
-    return Refused(problem.kind, problem.detail)

@@ -93,10 +93,8 @@ class Ownership:
     @property
     def local(self) -> str:
         """This peer's shard, or "" if neither its cluster file nor its log has shards."""
-        if self._settings.local:
-            return self._settings.local
         record = self._peer.machine.shards.local
-        return "" if record is None else record.name
+        return self._settings.local or ("" if record is None else record.name)
 
     @property
     def map(self) -> ShardMap:
@@ -378,13 +376,10 @@ class Ownership:
 
     async def _fetch(self, shard: str) -> OwnershipInfo | None:
         # A recipient whose file has changed again since the transfer has no other reason to ask for the new record.
-        target = api.OWNERSHIP.path + (f"?newer_in={self.local}" if shard in self._lagging else "")
+        query = f"?newer_in={self.local}" if shard in self._lagging else ""
         try:
-            response = await self._client.call(shard, "GET", target, request=None, timeout_s=TIMEOUT_S)
-            if response.status != api.OWNERSHIP.status:
-                raise response.to_problem()
-            return msgspec.json.decode(response.body, type=OwnershipInfo)
-        except (ProblemError, msgspec.DecodeError) as error:
+            return await self._client.call(shard, api.OWNERSHIP, TIMEOUT_S, query)
+        except ProblemError as error:
             self._errors[shard] = f"shard {shard!r} is not available: {error}"
             return None
 

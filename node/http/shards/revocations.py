@@ -30,7 +30,7 @@ from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.revocations import Revocation, Revocations, is_credential, is_newer
 from quorate.node.admission.errors import ProblemError
 from quorate.node.http.gateway import PeerGateway
-from quorate.node.http.shards.client import ShardClient, start_supervised
+from quorate.node.http.shards.client import ShardClient
 from quorate.node.http.shards.ownership import Ownership
 
 TIMEOUT_S: Final = 5.0
@@ -53,7 +53,6 @@ class RevocationExchange:
         self._assumed: Revocations | None = None if requires_auth else {}
         """The list of a shard that has not reported yet. Without authentication, there is no reason to ask for it."""
         self._has_default_list = asyncio.Event()
-        self._tasks: dict[str, asyncio.Task[None]] = {}
         self._polled: Revocations | None = None
 
     @property
@@ -70,12 +69,7 @@ class RevocationExchange:
             return
         self._polled = self._committed
         for shard in self._others:
-            if shard not in self._tasks or self._tasks[shard].done():
-                self._tasks[shard] = start_supervised(partial(self._retry, shard), f"revocations of shard {shard}")
-
-    def stop(self) -> None:
-        for task in self._tasks.values():
-            task.cancel()
+            self._client.tasks.start(f"revocations of shard {shard}", partial(self._retry, shard))
 
     async def wait_if_new_shard(self, *, is_new_peer: bool) -> None:
         """Wait until a new shard can check credentials, or raise `ProblemError` (503).
@@ -149,18 +143,12 @@ class RevocationExchange:
     async def _send(self, shard: str, entries: Sequence[Revocation]) -> RevocationExchangeInfo:
         body = msgspec.json.encode(RevocationExchangeRequest(_to_wire(entries)))
         try:
-            response = await self._client.call(
-                shard, EXCHANGE.method, EXCHANGE.path, request=None, body=body, timeout_s=TIMEOUT_S
-            )
+            return await self._client.call(shard, EXCHANGE, TIMEOUT_S, body=body)
         except ProblemError as error:
             is_rejected = isinstance(error.__cause__, ProblemError) and error.__cause__.kind == "untrusted_peer"
             if is_rejected and self._peer.raft.removed:  # This peer reports its own removal, which the shard has.
                 return RevocationExchangeInfo(_to_wire(self._committed.values()), ())
             raise
-        if response.status == EXCHANGE.status:
-            with suppress(msgspec.DecodeError):
-                return msgspec.json.decode(response.body, type=RevocationExchangeInfo)
-        raise ProblemError(503, "shard_unreachable", f"shard {shard!r} responded with status {response.status}")
 
     async def _retry(self, shard: str) -> None:
         delay_s = MIN_RETRY_S

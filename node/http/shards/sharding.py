@@ -1,6 +1,5 @@
 """The components with which a peer takes part in a sharded cluster."""
 
-import asyncio
 from typing import Final
 
 from quorate.api.shards import LEADER_HEADER, SHARD_HEADER, SHARD_MAP_HEADER
@@ -8,7 +7,7 @@ from quorate.consensus.peer import Peer
 from quorate.node.http.blob_gateway import BlobGateway
 from quorate.node.http.gateway import PeerGateway
 from quorate.node.http.settings import HistoryList, ShardSettings
-from quorate.node.http.shards.client import IsTrusted, ShardClient, start_supervised
+from quorate.node.http.shards.client import IsTrusted, ShardClient
 from quorate.node.http.shards.outbox import OutboxDelivery
 from quorate.node.http.shards.ownership import Ownership
 from quorate.node.http.shards.revocations import RevocationExchange
@@ -33,7 +32,6 @@ class Sharding:
         requires_auth: bool,
     ) -> None:
         self._peer = peer
-        self._tasks: list[asyncio.Task[None]] = []
         self.settings = settings
         self.client = ShardClient(settings, peer.id, is_trusted)
         self.ownership = Ownership(peer, settings, gateway, history, self.client)
@@ -65,10 +63,6 @@ class Sharding:
         """Return the shard of a task or session. The object may exist even if this peer knows no such shard."""
         return self.map.shard_of_id(identifier) or UNKNOWN_SHARD
 
-    def problems(self) -> list[str]:
-        """Describe the differences between this peer's cluster file and the recorded owners."""
-        return self.ownership.problems()
-
     def response_headers(self) -> dict[str, str]:
         local = self.ownership.local
         if not local:
@@ -80,17 +74,11 @@ class Sharding:
 
     def start(self) -> None:
         if self.settings.map is not None:
-            self._tasks = [
-                start_supervised(self.ownership.run, "shard ownership"),
-                start_supervised(self.ownership.watch_group, "shard group"),
-            ]
+            self.client.tasks.start("shard ownership", self.ownership.run)
+            self.client.tasks.start("shard group", self.ownership.watch_group)
             self._peer.outbox.on_remote_entry = self.outbox.start
             for entry in self._peer.outbox.remote.values():
                 self.outbox.start(entry)
 
     async def stop(self) -> None:
-        for task in self._tasks:
-            task.cancel()
-        self.outbox.stop()
-        self.revocations.stop()
         await self.client.aclose()

@@ -107,8 +107,8 @@ async def _fetch_from_peer(client: ShardClient, shard: str, url: str) -> ShardSt
         url=url,
     )
     try:
-        return msgspec.json.decode((await client.send(shard, request)).body, type=_ProbeResponse).shards[0]
-    except (ProblemError, msgspec.DecodeError):
+        return (await client.send(shard, request)).decode(_ProbeResponse).shards[0]
+    except ProblemError:
         return None
 
 
@@ -127,7 +127,7 @@ def _describe_local_shard(service: HttpService) -> ShardStatusInfo:
         online=[member.id for member in status.members if quorum.ok and member.connected and member.session],
         namespaces=_list_namespaces(service, name, [*machine.namespaces, *machine.live_namespaces]),
         tasks=tasks,
-        problems=service.shards.problems(),
+        problems=service.shards.ownership.problems(),
     )
 
 
@@ -148,7 +148,7 @@ async def get_map(service: HttpService, request: HttpRequest) -> ShardMapInfo:
         if allowed is None or namespace in allowed:
             namespaces[shard].append(namespace)
     found = [ShardInfo(name, shards.settings.peers.get(name, ()), names) for name, names in namespaces.items()]
-    problems = shards.problems() if allowed is None else []
+    problems = shards.ownership.problems() if allowed is None else []
     version = shards.ownership.version
     return ShardMapInfo(service.peer.cluster, shards.local, shard_map.default, version, found, problems)
 

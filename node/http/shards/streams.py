@@ -32,14 +32,10 @@ class StreamPart(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class LineResult(msgspec.Struct):
-    """The response line for one forwarded line."""
+    """A line of the response to a forwarded submission or wait."""
 
-    line: int
+    line: int = 0
     id: str = ""
-
-
-class _WaitLine(msgspec.Struct):
-    id: str
 
 
 async def forward_lines(
@@ -62,8 +58,6 @@ async def forward_lines(
         timeout_s=request.timeout_s(),
     )
     response = await client.send(shard, outgoing)
-    if response.status >= 400:
-        raise response.to_problem()
     results = [(line, msgspec.json.decode(line, type=LineResult)) for line in response.body.splitlines()]
     return {result.line: (line, TaskId(result.id)) for line, result in results}
 
@@ -84,13 +78,13 @@ async def forward_wait(
     )
     try:
         async with client.open(shard, outgoing) as stream:
-            if stream.status >= 400:
+            if stream.response.status >= 400:
                 raise (await stream.read()).to_problem()
             rest = b""
             while chunk := await stream.next_chunk():
                 *lines, rest = (rest + chunk).split(b"\n")
                 for line in lines:
-                    remaining.pop(TaskId(msgspec.json.decode(line, type=_WaitLine).id), None)
+                    remaining.pop(TaskId(msgspec.json.decode(line, type=LineResult).id), None)
                 yield lines
     except ProblemError as problem:
         if problem.status == 504:  # Waiting changes nothing, so its outcome cannot be unknown.

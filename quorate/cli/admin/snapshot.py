@@ -38,10 +38,10 @@ def recover(file: Path, peer_id: str, yes: bool) -> None:
     config = load(file, peer_id)
     _require_quorum_loss(config, peer_id)
     with translate_storage_errors():
-        survivor = read_last_entry(config, peer_id)
-        for voter in sorted(set(survivor.voters) - {peer.id for peer in config.group_of(peer_id)}):
+        term, index, voters = read_last_entry(config, peer_id)
+        for voter in sorted(set(voters) - {peer.id for peer in config.group_of(peer_id)}):
             click.echo(f"{voter} was not checked, because this voter is not in {file}. Make sure that it is stopped.")
-        click.echo(f"{peer_id} holds the log up to entry {survivor.index} of term {survivor.term}.")
+        click.echo(f"{peer_id} holds the log up to entry {index} of term {term}.")
         click.echo("Writes acknowledged after that entry will be lost. If several peers survived, recover the one")
         click.echo("with the highest term, or with the highest entry if their terms are equal.")
         if not yes:
@@ -68,12 +68,12 @@ def _require_quorum_loss(config: ClusterConfig, peer_id: str) -> None:
     reachable, group = [], config.group_of(peer_id)
     if len(group) == 1 and config.shard_of(peer_id):
         return  # This peer cannot have lost its quorum, so it is replacing the earlier group of its shard.
-    credentials = reachability.load_credentials(config, peer_id)
+    prober = reachability.Prober(config, peer_id)
     for peer in group:
         if peer.id == peer_id:
             continue
         try:
-            if reachability.probe_http(config, peer, credentials).is_superseded:
+            if prober.probe_http(peer).is_superseded:
                 click.echo(f"{peer.id} is running, but its cluster was superseded.")
                 continue
         except reachability.UnreachableError as error:

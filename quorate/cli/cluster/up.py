@@ -130,17 +130,17 @@ class PeerSupervisor:
 
     def _wait_for_shard(self, shard: str, until: float) -> tuple[str, str | None]:
         """Wait until a shard has a leader and owns its namespaces. Return the remaining problem and the leader."""
-        target = self._config, self._config.peers_in(shard)[0], reachability.load_credentials(self._config, None)
+        prober, peer = reachability.Prober(self._config, None), self._config.peers_in(shard)[0]
         while True:
             try:
-                probe = reachability.probe_http(*target)
+                probe = prober.probe_http(peer)
                 problems = () if probe.status == 200 else probe.failed_checks or (f"status {probe.status}",)
             except reachability.ProbeError as error:
                 problems = (str(error),)
             leader = None
             with contextlib.suppress(reachability.ProbeError):  # Without credentials, only the readiness is known.
-                problems = problems or tuple(reachability.fetch(*target, shards_api.MAP).problems)
-                leader = reachability.fetch(*target, cluster_api.STATUS).leader
+                problems = problems or tuple(prober.fetch(peer, shards_api.MAP).problems)
+                leader = prober.fetch(peer, cluster_api.STATUS).leader
             if not problems or time.monotonic() > until or self._stopping.wait(POLL_INTERVAL_S):
                 return "; ".join(problems), leader
 

@@ -20,7 +20,7 @@ from quorate.consensus.storage.wal_recovery import CorruptWalError
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.clock import SeededEntropy
 from quorate.node.disk.directory import DirectoryDisk
-from quorate.node.disk.writer import DirectoryWriter, OsFileSystem
+from quorate.node.disk.writer import DirectoryWriter
 from tests.netsim.crashes.campaign import campaign
 from tests.netsim.crashes.directory import CrashDirectory, Inode
 from tests.netsim.crashes.disk import crash, pick_survival_rates
@@ -255,7 +255,7 @@ def test_disk_operations_produce_identical_files_on_real_and_simulated_disks(
     recording: DiskRecorder, tmp_path: Path
 ) -> None:
     disk = recording.disks["a"]
-    writer = DirectoryWriter(tmp_path, OsFileSystem(), set())
+    writer = DirectoryWriter(tmp_path, set())
     for batch in disk.recorded_batches[:60]:
         writer.execute(batch.ops)
         assert {path.name: path.read_bytes() for path in tmp_path.iterdir()} == _after(batch.directory, batch.ops)
@@ -270,9 +270,7 @@ def _after(directory: CrashDirectory, ops: object) -> dict[str, bytes]:
 
 
 async def _recover_from_disk(directory: Path, settings: PeerSettings) -> tuple[list[str], object]:
-    disk = DirectoryDisk(
-        directory, asyncio.get_running_loop(), lambda _tickets: None, lambda _error: None, OsFileSystem(), None
-    )
+    disk = DirectoryDisk(directory, asyncio.get_running_loop(), lambda _tickets: None, lambda _error: None)
     try:
         files = {name: disk.read(name) for name in disk.names()}
         return disk.names(), recover_state(files, settings)

@@ -9,10 +9,10 @@ from quorate.node.config import ConfigError
 from tests.live.processes import LiveCluster
 
 PACKAGE = """
-from quorate.node.disk.directory import open_disk
+from quorate.node.disk.directory import DirectoryDisk
 
 def elsewhere(directory, loop, on_flushed, on_failed):
-    return open_disk(directory / "own", loop, on_flushed, on_failed)
+    return DirectoryDisk(directory / "own", loop, on_flushed, on_failed)
 """
 
 

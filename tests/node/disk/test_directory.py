@@ -11,18 +11,20 @@ import threading
 import time
 from collections.abc import AsyncIterator
 from pathlib import Path
+from typing import Any
+from unittest.mock import patch
 
 import pytest
 
 from quorate.consensus.protocol.ports import Create, DiskOp, Remove, Rename, Sync, Write
-from quorate.node.disk import directory
+from quorate.node.disk import directory, writer
 from quorate.node.disk.aio_fsync import AioFsync
-from quorate.node.disk.directory import AsyncFlush, DirectoryDisk, DirectoryInUseError, DirectoryLock, open_disk
-from quorate.node.disk.writer import OsFileSystem
+from quorate.node.disk.directory import DirectoryDisk, DirectoryInUseError, DirectoryLock
+from quorate.node.system.private_files import open_private
 from tests.polling import wait_until
 
 
-class RecordingFileSystem(OsFileSystem):
+class RecordingFileSystem:
     """Wraps the real file system, so that a test can record its calls, make them fail or make them block.
 
     Blocked calls continue when the test sets the `gate` event.
@@ -41,29 +43,37 @@ class RecordingFileSystem(OsFileSystem):
         if call in self.faults:
             raise OSError(self.faults[call], os.strerror(self.faults[call]))
 
-    def open(self, path: str, flags: int, mode: int, /) -> int:
+    def __getattr__(self, name: str) -> Any:
+        return getattr(os, name)
+
+    def open_private(self, path: Path, flags: int) -> int:
         self._record("open")
-        return super().open(path, flags, mode)
+        return open_private(path, flags)
 
     def pwrite(self, fd: int, data: bytes, offset: int, /) -> int:
         self._record("pwrite")
         return os.pwrite(fd, data[: self.max_write_bytes], offset)
 
-    def fdatasync(self, fd: int, /) -> None:
-        self._record("fdatasync")
-        os.fdatasync(fd)
-
-    def fsync(self, fd: int, /) -> None:
-        self._record("fsync")
+    def flush_file(self, fd: int, *, data_only: bool = False) -> None:
+        self._record("fdatasync" if data_only else "fsync")
         os.fsync(fd)
 
-    def rename(self, old: str, new: str, /) -> None:
+    def rename(self, old: Path, new: Path, /) -> None:
         self._record("rename")
-        super().rename(old, new)
+        os.rename(old, new)
+
+
+@pytest.fixture
+def files(monkeypatch: pytest.MonkeyPatch) -> RecordingFileSystem:
+    recording = RecordingFileSystem()
+    monkeypatch.setattr(writer, "os", recording)
+    monkeypatch.setattr(writer, "open_private", recording.open_private)
+    monkeypatch.setattr(writer, "flush_file", recording.flush_file)
+    return recording
 
 
 class ManualFlush:
-    """An `AsyncFlush` that the test completes manually."""
+    """A replacement for `AioFsync` that the test completes manually."""
 
     def __init__(self) -> None:
         self.eventfd, self._write_fd = os.pipe()
@@ -98,12 +108,13 @@ class DiskHarness:
     `kernel` provides asynchronous kernel flushes (AIO). If it is None, the disk flushes in a background thread.
     """
 
-    def __init__(self, directory: Path, files: RecordingFileSystem, kernel: AsyncFlush | None) -> None:
+    def __init__(self, directory: Path, files: RecordingFileSystem, kernel: AioFsync | ManualFlush | None) -> None:
         self.files = files
         self.tickets: list[int] = []
         self.failures: list[OSError] = []
         loop = asyncio.get_running_loop()
-        self.disk = DirectoryDisk(directory, loop, self.tickets.append, self.failures.append, files, kernel)
+        with patch.object(AioFsync, "open", lambda: kernel):
+            self.disk = DirectoryDisk(directory, loop, self.tickets.append, self.failures.append)
 
     async def run(self, *ops: DiskOp) -> None:
         """Submit a batch and wait until it is flushed or the disk fails."""
@@ -113,20 +124,22 @@ class DiskHarness:
 
 
 @pytest.fixture(params=["thread", "kernel"])
-async def harness(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[DiskHarness]:
+async def harness(
+    request: pytest.FixtureRequest, tmp_path: Path, files: RecordingFileSystem
+) -> AsyncIterator[DiskHarness]:
     """Provide a `DiskHarness`, so that each test runs once with thread-based and once with kernel AIO flushes."""
     kernel = AioFsync.open() if request.param == "kernel" else None
     if request.param == "kernel" and kernel is None:
         pytest.skip("this kernel or sandbox has no asynchronous flush")
-    instance = DiskHarness(tmp_path, RecordingFileSystem(), kernel)
+    instance = DiskHarness(tmp_path, files, kernel)
     yield instance
     instance.files.gate.set()
     instance.disk.close()
 
 
 @pytest.fixture
-async def threaded(tmp_path: Path) -> AsyncIterator[DiskHarness]:
-    instance = DiskHarness(tmp_path, RecordingFileSystem(), None)
+async def threaded(tmp_path: Path, files: RecordingFileSystem) -> AsyncIterator[DiskHarness]:
+    instance = DiskHarness(tmp_path, files, None)
     yield instance
     instance.files.gate.set()
     instance.disk.close()
@@ -138,9 +151,9 @@ def manual_flush() -> ManualFlush:
 
 
 @pytest.fixture
-async def manual(tmp_path: Path, manual_flush: ManualFlush) -> AsyncIterator[DiskHarness]:
+async def manual(tmp_path: Path, manual_flush: ManualFlush, files: RecordingFileSystem) -> AsyncIterator[DiskHarness]:
     """Provide a disk with an open file named `wal` and manually completed flushes."""
-    instance = DiskHarness(tmp_path, RecordingFileSystem(), manual_flush)
+    instance = DiskHarness(tmp_path, files, manual_flush)
     await instance.run(Create("wal", 1000))
     instance.files.calls.clear()
     yield instance
@@ -217,11 +230,11 @@ async def test_failed_flush_is_not_retried(threaded: DiskHarness) -> None:
 async def test_invalid_file_names_are_rejected(harness: DiskHarness, name: str) -> None:
     with pytest.raises(ValueError, match="plain file name"):
         harness.disk.submit(1, [Write(name, 0, b"1")])
-    assert harness.files.calls == ["open"]  # Only the directory was opened.
+    assert harness.files.calls == []
 
 
-async def test_close_finishes_the_batch_in_flight(tmp_path: Path) -> None:
-    harness = DiskHarness(tmp_path, RecordingFileSystem(), AioFsync.open())
+async def test_close_finishes_the_batch_in_flight(tmp_path: Path, files: RecordingFileSystem) -> None:
+    harness = DiskHarness(tmp_path, files, AioFsync.open())
     await harness.run(Create("wal", 100))
     harness.disk.submit(2, [Write("wal", 0, b"x" * 20), *(Write(f"f{n}", 0, b"x") for n in range(20))])
     harness.disk.close()
@@ -237,7 +250,7 @@ async def test_free_bytes_matches_file_system(harness: DiskHarness, tmp_path: Pa
 
 async def test_directory_lock_is_exclusive(harness: DiskHarness, tmp_path: Path) -> None:
     with pytest.raises(DirectoryInUseError, match=f"process {os.getpid()}.*different directory"):
-        DiskHarness(tmp_path, RecordingFileSystem(), None)
+        DiskHarness(tmp_path, harness.files, None)
     await harness.run(Write("a", 0, b"still works"))
     assert harness.disk.read("a") == b"still works"
 
@@ -310,7 +323,7 @@ async def test_busy_event_loop_does_not_delay_flushes(tmp_path: Path) -> None:
     kernel.close()
     tickets: list[int] = []
     failures: list[OSError] = []
-    disk = open_disk(tmp_path, asyncio.get_running_loop(), tickets.append, failures.append)
+    disk = DirectoryDisk(tmp_path, asyncio.get_running_loop(), tickets.append, failures.append)
     disk.submit(1, [Create("wal", 100_000)])
     await wait_until(lambda: tickets == [1])
     started = time.monotonic()

@@ -31,10 +31,8 @@ def test_create_issues_valid_peer_and_admin_certificates(tmp_path: Path) -> None
     now = certificate.now_utc()
     for role, name in (("peer", "a"), ("peer", "b"), ("peer", "c"), ("client", "admin")):
         files = files_of(config, name)
-        bundle = certificate.read_bundle(files.ca, files.cert, files.key)
-        assert isinstance(bundle, certificate.CertificateBundle)
-        assert certificate.validate_bundle(bundle, "shop", CertificateIdentity(role, name), now) == []
-        assert certificate.days_left(bundle.chain[0], now) in (certs.LEAF_DAYS - 1, certs.LEAF_DAYS)
+        bundle = certificate.load_bundle(files, "shop", CertificateIdentity(role, name))
+        assert (bundle.expiry_times()["peer"] - now).days in (certs.LEAF_DAYS - 1, certs.LEAF_DAYS)
 
 
 def test_certificate_contains_identity_and_hosts(tmp_path: Path) -> None:
@@ -74,9 +72,7 @@ def test_add_issues_certificates_only_for_new_peers(tmp_path: Path) -> None:
     assert {path.name for path in certs.add(grown, tmp_path)} == {"d.pem", "d.key"}
     assert before.items() < contents(tmp_path).items()
     files = files_of(grown, "d")
-    bundle = certificate.read_bundle(files.ca, files.cert, files.key)
-    assert isinstance(bundle, certificate.CertificateBundle)
-    assert certificate.validate_bundle(bundle, "shop", CertificateIdentity("peer", "d"), certificate.now_utc()) == []
+    certificate.load_bundle(files, "shop", CertificateIdentity("peer", "d"))
     assert certs.add(grown, tmp_path) == []
 
 
@@ -160,7 +156,7 @@ def test_certificate_directory_is_derived_from_paths_in_tls_config(tmp_path: Pat
     ],
 )
 def test_parse_identity_requires_exactly_one_valid_uri(uris: list[str]) -> None:
-    with pytest.raises(UntrustedCertificateError, match=r"expected|must contain exactly one URI"):
+    with pytest.raises(UntrustedCertificateError, match="expected"):
         parse_identity(uris, "shop")
 
 

@@ -5,7 +5,7 @@ import socket
 import ssl
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -17,6 +17,8 @@ from quorate.node.config import ClusterConfig, TlsConfig, TokensConfig
 from quorate.node.config.certificate import CertificateIdentity
 from quorate.node.security import certs
 from quorate.node.security.tls import ReloadableTls, identify_certificate, verify_peer
+from quorate.node.transport.frames import WireError
+from quorate.node.transport.settings import TransportSettings
 from tests.node.security.certificates import ManualClock, files_of, rotate_at, with_certificates
 
 LONG_AGO = datetime(2020, 1, 1, tzinfo=UTC)
@@ -184,8 +186,8 @@ def test_certificate_of_another_cluster_is_rejected_despite_same_ca(tmp_path: Pa
     for name in ("ca.pem", "ca.key"):
         (mall / name).write_bytes((tmp_path / name).read_bytes())
     other = structs.replace(config, cluster="mall", tls=TlsConfig.in_directory(mall))
-    ca, ca_key = certs._read_ca(mall)
-    for path, content in certs._issue_all(other, mall, ca, ca_key, ca.not_valid_after_utc).items():
+    ca = certs._read_ca(mall)
+    for path, content in certs._issue_all(other, mall, ca, ca.certificate.not_valid_after_utc).items():
         path.write_bytes(content)
     with echo_server(config, ReloadableTls(config, "a")) as server_a:
         assert is_rejected(server_a.port, client_context(tmp_path / "ca.pem", files_of(other, "b")))
@@ -311,7 +313,7 @@ async def test_rotation_works_with_asyncio_server(tmp_path: Path) -> None:
     peers: list[str | None] = []
 
     async def handle(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        found = server_tls.peer_of(writer.get_extra_info("ssl_object"))
+        found = server_tls.identify(writer.get_extra_info("peercert"))
         peers.append(found.name if found else None)
         writer.write(await reader.readexactly(5))
         writer.close()
@@ -345,10 +347,10 @@ async def test_certificate_maps_to_peer_id_and_http_principal(
     identities: list[tuple[str | None, str | None, str | None]] = []
 
     async def handle(_reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        connection = writer.get_extra_info("ssl_object")
-        certificate = connection.getpeercert()
-        as_peer, own, foreign = (
-            tls.peer_of(connection),
+        certificate, as_peer = writer.get_extra_info("peercert"), None
+        with suppress(WireError):
+            as_peer = TransportSettings(config.peers[0].raft, tls=tls).certificate_of(writer.transport)
+        own, foreign = (
             identify_certificate(certificate, "shop"),
             identify_certificate(certificate, "mall"),
         )

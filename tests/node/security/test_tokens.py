@@ -67,7 +67,7 @@ def test_concurrent_token_creation_is_rejected(tmp_path: Path) -> None:
         ("# x\nci: 1234\n", 2, "not a SHA-256 hash"),
         (f"CI: {'a' * 64}\n", 1, "invalid token name 'CI'"),
         (f"ci: {'a' * 64}\nci: {'b' * 64}\n", 2, "duplicate key"),
-        (f"ci: {'a' * 64}\nme: {'a' * 64}\n", 1, "the same token hash"),
+        (f"ci: {'a' * 64}\nme: {'a' * 64}\n", 2, "the same token hash"),
         ("- ci\n", 1, "no mapping"),
     ],
 )

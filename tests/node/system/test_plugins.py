@@ -85,4 +85,4 @@ def installed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.usefixtures("installed")
 def test_installed_plugin_is_discovered() -> None:
-    assert list(load(STRATEGIES)) == ["nearest"]
+    assert list(load()[STRATEGIES]) == ["nearest"]

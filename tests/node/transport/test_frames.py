@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorate.consensus.protocol.ports import MAX_FRAME_BYTES
-from quorate.node.transport.frames import HEADER, FrameReader, WireError, append_frame
+from quorate.node.transport.frames import HEADER, FrameReader, WireError, encode_frame
 
 NEVER = 1 << 60
 UNDECLARED_SIZE = zstandard.ZstdCompressor(write_content_size=False).compress(bytes(1_000_000))
@@ -17,10 +17,7 @@ UNDERSTATED_SIZE = zstandard.compress(bytes(200)).replace(bytes([200]), bytes([1
 
 @given(st.lists(st.binary(max_size=300), max_size=20), st.lists(st.integers(1, 200), max_size=30), st.integers(0, 100))
 def test_frames_round_trip_with_any_chunking(frames: list[bytes], cuts: list[int], compress_above_bytes: int) -> None:
-    chunks: list[bytes] = []
-    size = sum(append_frame(chunks, frame, compress_above_bytes) for frame in frames)
-    stream = b"".join(chunks)
-    assert size == len(stream)
+    stream = b"".join(encode_frame(frame, compress_above_bytes) for frame in frames)
     reader = FrameReader()
     received: list[bytes] = []
     for cut in cuts:
@@ -31,18 +28,17 @@ def test_frames_round_trip_with_any_chunking(frames: list[bytes], cuts: list[int
 
 
 def test_frame_size_limit_is_exact() -> None:
-    chunks: list[bytes] = []
-    append_frame(chunks, bytes(MAX_FRAME_BYTES), NEVER)
+    chunks = [encode_frame(bytes(MAX_FRAME_BYTES), NEVER)]
     assert [len(frame) for frame in FrameReader().feed(b"".join(chunks))] == [MAX_FRAME_BYTES]
     with pytest.raises(ValueError, match="at most"):
-        append_frame(chunks, bytes(MAX_FRAME_BYTES + 1), NEVER)
+        encode_frame(bytes(MAX_FRAME_BYTES + 1), NEVER)
 
 
 def test_only_compressible_frames_are_compressed() -> None:
-    chunks: list[bytes] = []
     noise = random.Random(1).randbytes(100_000)
-    assert append_frame(chunks, b"a line of text\n" * 1000, 4096) < 2000
-    assert append_frame(chunks, noise, 4096) == len(noise) + HEADER.size
+    chunks = [encode_frame(b"a line of text\n" * 1000, 4096), encode_frame(noise, 4096)]
+    assert len(chunks[0]) < 2000
+    assert len(chunks[1]) == len(noise) + HEADER.size
     assert FrameReader().feed(b"".join(chunks)) == [b"a line of text\n" * 1000, noise]
 
 
@@ -73,8 +69,8 @@ def test_small_frame_cannot_expand_to_the_frame_limit() -> None:
 
 
 def test_highly_compressible_frame_round_trips() -> None:
-    chunks: list[bytes] = []
-    assert append_frame(chunks, bytes(1_000_000), 4096) < 20_000
+    chunks = [encode_frame(bytes(1_000_000), 4096)]
+    assert len(chunks[0]) < 20_000
     assert FrameReader().feed(b"".join(chunks)) == [bytes(1_000_000)]
 
 

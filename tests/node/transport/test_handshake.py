@@ -4,6 +4,7 @@ import msgspec
 import pytest
 
 from quorate.consensus.protocol.messages import Hello
+from quorate.consensus.protocol.revocations import Certificate
 from quorate.node.transport.frames import WireError
 from quorate.node.transport.handshake import MAGIC, MAX_HELLO_BYTES, HandshakeReader, encode_hello, validate_hello
 
@@ -53,7 +54,9 @@ def test_oversized_hello_cannot_be_encoded() -> None:
 def test_validate_hello_rejects_mismatched_identity(changed: dict[str, object], shown: str | None, code: str) -> None:
     local = msgspec.structs.replace(HELLO, peer="b")
     validate_hello(HELLO, local, "a", None)
-    validate_hello(HELLO, local, None, "a")
+    validate_hello(HELLO, local, None, Certificate("peer", "a", "1", 0))
     with pytest.raises(WireError) as raised:
-        validate_hello(msgspec.structs.replace(HELLO, **changed), local, "a", shown)
+        validate_hello(
+            msgspec.structs.replace(HELLO, **changed), local, "a", Certificate("peer", shown, "1", 0) if shown else None
+        )
     assert raised.value.code == code

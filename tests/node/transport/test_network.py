@@ -8,10 +8,9 @@ import pytest
 
 from quorate.consensus.protocol.messages import Hello
 from quorate.netsim.live.network.ports import free_ports
-from quorate.node.transport import TransportSettings
-from quorate.node.transport.connection_limits import MAX_PER_PEER_ADDRESS
-from quorate.node.transport.frames import WireError, append_frame
+from quorate.node.transport.frames import WireError, encode_frame
 from quorate.node.transport.handshake import HandshakeReader, encode_hello
+from quorate.node.transport.listener import MAX_PER_PEER_ADDRESS
 from quorate.node.transport.outbound import OutboundConnection
 from tests.node.transport.harness import TransportHarness, running
 from tests.polling import wait_until
@@ -71,6 +70,19 @@ async def test_close_drains_queued_frames(ports: dict[str, int]) -> None:
         await wait_until(lambda: b.frames == [("a", b"goodbye")])
 
 
+@pytest.mark.parametrize("closes", [False, True])
+async def test_frames_that_wait_for_a_full_socket_arrive_in_order(ports: dict[str, int], closes: bool) -> None:
+    a, b = TransportHarness("a", ports), TransportHarness("b", ports)
+    sent = [bytes([n]) * 100_000 for n in range(200)]
+    async with running(b, a):
+        await wait_until(lambda: a.sends_to("b"))
+        assert all(a.transport.send("b", frame) for frame in sent)
+        if closes:
+            await a.transport._links["b"].stop(30.0)
+        await wait_until(lambda: len(b.frames) == len(sent))
+        assert b.frames == [("a", frame) for frame in sent]
+
+
 async def test_frozen_peer_causes_dropped_frames_and_reconnect(ports: dict[str, int]) -> None:
     dials: list[asyncio.StreamWriter] = []
 
@@ -104,15 +116,13 @@ async def test_new_connection_replaces_previous_one(ports: dict[str, int]) -> No
         return reader, writer
 
     def framed(frame: bytes) -> bytes:
-        chunks: list[bytes] = []
-        append_frame(chunks, frame, 1 << 30)
-        return b"".join(chunks)
+        return encode_frame(frame, 1 << 30)
 
     async with running(b):
         older_reader, older = await dial()
         response = HandshakeReader().feed(await older_reader.read(4096))
         assert response is not None
-        assert response[0] == b.hello
+        assert response[0] == b.handshake
         older.write(framed(b"from the older"))
         await wait_until(lambda: b.frames)
         _, newer = await dial()
@@ -142,7 +152,7 @@ async def test_invalid_connections_are_closed_and_counted(ports: dict[str, int],
         reader, writer = await connect(ports["b"])
         writer.write(payload)
         await read_until_closed(reader)
-        await wait_until(lambda: b.transport.rejections[code] == 1)
+        await wait_until(lambda: b.rejections[code] == 1)
         assert b.frames == []
         assert not b.receives_from("a")
         writer.close()
@@ -163,7 +173,7 @@ async def test_on_hello_callback_can_reject_peer(ports: dict[str, int]) -> None:
     a, b = TransportHarness("a", ports), TransportHarness("b", ports)
     b.reject_with = "another cluster ID"
     async with running(a, b):
-        await wait_until(lambda: b.transport.rejections["rejected"] >= 2)
+        await wait_until(lambda: b.rejections["rejected"] >= 2)
         assert a.events == b.events == []
 
 
@@ -180,7 +190,7 @@ async def test_peer_connects_during_connection_flood(ports: dict[str, int]) -> N
             await wait_until(lambda: a.sends_to("b") and b.sends_to("a"))
             a.transport.send("b", b"through")
             await wait_until(lambda: b.frames == [("a", b"through")])
-            await wait_until(lambda: b.transport.rejections["evicted"] >= 2000 - MAX_PER_PEER_ADDRESS)
+            await wait_until(lambda: b.rejections["evicted"] >= 2000 - MAX_PER_PEER_ADDRESS)
             assert a.events == ["+b"]
         for _, writer in silent:
             writer.close()
@@ -201,7 +211,7 @@ async def test_rejection_is_logged_once_per_address(ports: dict[str, int], capsy
             writer.write(b"GET / HTTP/1.1\r\n\r\n")
             await read_until_closed(reader)
             writer.close()
-        assert b.transport.rejections["http"] == 5
+        assert b.rejections["http"] == 5
     assert capsys.readouterr().err.count("transport.rejected") == 1
 
 
@@ -209,15 +219,13 @@ async def test_reset_right_after_connect_fails_handshake(
     ports: dict[str, int],
 ) -> None:
     """If the remote end dies right after accepting a connection, `connection_made` cannot get the remote address."""
-    settings = TransportSettings(me="a", listen=("127.0.0.1", ports["a"]))
+    a = TransportHarness("a", ports)
     with socket.create_server(("127.0.0.1", ports["b"])) as server:
         dialled = socket.create_connection(("127.0.0.1", ports["b"]))
         accepted, _ = server.accept()
         accepted.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         accepted.close()  # Sends a TCP reset.
-    connection = OutboundConnection(
-        settings, TransportHarness("a", ports).callbacks, "b", ("127.0.0.1", ports["b"]), None
-    )
+    connection = OutboundConnection(a.settings, a, "b")
     await asyncio.get_running_loop().create_connection(lambda: connection, sock=dialled)
     with pytest.raises(WireError, match="reset immediately"):
         await asyncio.wait_for(connection.handshake_done, 3)

@@ -9,21 +9,13 @@ import pytest
 
 from quorate.consensus.protocol.lineage import ClusterRecovery, Lineage
 from quorate.netsim.live.network.ports import free_ports
-from quorate.node.config import ClusterConfig
 from quorate.node.security.tls import ReloadableTls
-from quorate.node.transport import PeerTls
 from quorate.node.transport.frames import WireError
-from quorate.node.transport.handshake import encode_hello, encode_rejection
+from quorate.node.transport.handshake import HandshakeRejection, encode_hello
 from quorate.node.transport.outbound import OutboundConnection
-from quorate.node.transport.settings import TransportSettings
 from tests.node.security.certificates import with_certificates
 from tests.node.transport.harness import TransportHarness, running
 from tests.polling import wait_until
-
-
-def peer_tls(config: ClusterConfig, me: str) -> PeerTls:
-    live = ReloadableTls(config, me)
-    return PeerTls(live.raft_server, live.raft_client, live.peer_of)
 
 
 @pytest.fixture
@@ -33,7 +25,10 @@ def ports() -> dict[str, int]:
 
 async def test_peers_exchange_frames_over_tls(tmp_path: Path, ports: dict[str, int]) -> None:
     config = with_certificates(tmp_path)
-    a, b = TransportHarness("a", ports, peer_tls(config, "a")), TransportHarness("b", ports, peer_tls(config, "b"))
+    a, b = (
+        TransportHarness("a", ports, ReloadableTls(config, "a")),
+        TransportHarness("b", ports, ReloadableTls(config, "b")),
+    )
     async with running(a, b):
         await wait_until(lambda: a.sends_to("b") and b.sends_to("a"))
         sent = [b"%d" % n * 100 for n in range(500)] + [bytes(3_000_000)]
@@ -44,33 +39,40 @@ async def test_peers_exchange_frames_over_tls(tmp_path: Path, ports: dict[str, i
 
 async def test_certificate_of_another_peer_is_rejected(tmp_path: Path, ports: dict[str, int]) -> None:
     config = with_certificates(tmp_path)
-    a, b = TransportHarness("a", ports, peer_tls(config, "c")), TransportHarness("b", ports, peer_tls(config, "b"))
+    a, b = (
+        TransportHarness("a", ports, ReloadableTls(config, "c")),
+        TransportHarness("b", ports, ReloadableTls(config, "b")),
+    )
     async with running(a, b):
-        await wait_until(lambda: b.transport.rejections["wrong_certificate"] >= 1)
+        await wait_until(lambda: b.rejections["wrong_certificate"] >= 1)
         assert a.events == b.events == []
 
 
 async def test_certificate_of_another_cluster_is_rejected(tmp_path: Path, ports: dict[str, int]) -> None:
     ours, theirs = with_certificates(tmp_path / "ours"), with_certificates(tmp_path / "theirs")
-    a, b = TransportHarness("a", ports, peer_tls(theirs, "a")), TransportHarness("b", ports, peer_tls(ours, "b"))
+    a, b = (
+        TransportHarness("a", ports, ReloadableTls(theirs, "a")),
+        TransportHarness("b", ports, ReloadableTls(ours, "b")),
+    )
     async with running(a, b):
-        await wait_until(lambda: b.transport.rejections["tls_failed"] >= 1)
+        await wait_until(lambda: b.rejections["tls_failed"] >= 1)
         assert a.events == b.events == []
 
 
 async def test_plaintext_and_idle_connections_do_not_block_peers(tmp_path: Path, ports: dict[str, int]) -> None:
     config = with_certificates(tmp_path)
-    a, b = TransportHarness("a", ports, peer_tls(config, "a")), TransportHarness("b", ports, peer_tls(config, "b"))
+    a, b = (
+        TransportHarness("a", ports, ReloadableTls(config, "a")),
+        TransportHarness("b", ports, ReloadableTls(config, "b")),
+    )
     async with running(b):
         reader, plain = await asyncio.open_connection("127.0.0.1", ports["b"])
         plain.write(b"GET / HTTP/1.1\r\n\r\n")
-        await wait_until(lambda: b.transport.rejections["tls_failed"] == 1)
+        await wait_until(lambda: b.rejections["tls_failed"] == 1)
         silent = [await asyncio.open_connection("127.0.0.1", ports["b"]) for _ in range(300)]
         async with running(a):
             await wait_until(lambda: a.sends_to("b") and b.sends_to("a"))
-            await wait_until(
-                lambda: b.transport.rejections["evicted"] + b.transport.rejections["handshake_timeout"] == 300
-            )
+            await wait_until(lambda: b.rejections["evicted"] + b.rejections["handshake_timeout"] == 300)
         for _, writer in [(reader, plain), *silent]:
             writer.close()
 
@@ -80,14 +82,15 @@ async def test_lineage_in_rejection_counts_only_with_certificate_of_dialled_peer
     tmp_path: Path, ports: dict[str, int], certificate: str, is_believed: bool
 ) -> None:
     config, lineage = with_certificates(tmp_path), Lineage("root", (ClusterRecovery(1, "b", ""),))
-    a, tls, address = TransportHarness("a", ports), peer_tls(config, "a"), ("127.0.0.1", ports["b"])
+    tls, address = ReloadableTls(config, "a"), ("127.0.0.1", ports["b"])
+    a = TransportHarness("a", ports, tls)
     accepted: asyncio.Future[asyncio.StreamWriter] = asyncio.Future()
-    connection = OutboundConnection(TransportSettings("a", address), a.callbacks, "b", address, tls)
-    context = peer_tls(config, certificate).server
+    connection = OutboundConnection(a.settings, a, "b")
+    context = ReloadableTls(config, certificate).raft_server
     async with await asyncio.start_server(lambda _, writer: accepted.set_result(writer), *address, ssl=context):
-        await asyncio.get_running_loop().create_connection(lambda: connection, *address, ssl=tls.client())
+        await asyncio.get_running_loop().create_connection(lambda: connection, *address, ssl=tls.raft_client())
         writer = await accepted
-        writer.write(encode_rejection("another cluster", lineage))
+        writer.write(encode_hello(HandshakeRejection("another cluster", lineage)))
         with pytest.raises(WireError, match="another cluster"):
             await connection.handshake_done
         writer.close()
@@ -100,9 +103,12 @@ async def test_rejection_right_after_the_tls_handshake_leaves_later_connections_
     tmp_path: Path, ports: dict[str, int]
 ) -> None:
     config = with_certificates(tmp_path)
-    a, b = TransportHarness("a", ports, peer_tls(config, "a")), TransportHarness("b", ports, peer_tls(config, "b"))
+    a, b = (
+        TransportHarness("a", ports, ReloadableTls(config, "a")),
+        TransportHarness("b", ports, ReloadableTls(config, "b")),
+    )
     incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
-    session = peer_tls(config, "a").client().wrap_bio(incoming, outgoing)
+    session = ReloadableTls(config, "a").raft_client().wrap_bio(incoming, outgoing)
     b.reject_with = "the certificate is revoked"
     async with running(b):
         reader, writer = await asyncio.open_connection("127.0.0.1", ports["b"])
@@ -112,9 +118,9 @@ async def test_rejection_right_after_the_tls_handshake_leaves_later_connections_
             except ssl.SSLWantReadError:
                 writer.write(outgoing.read())
                 incoming.write(await reader.read(65_536))
-        session.write(encode_hello(a.hello))
+        session.write(encode_hello(a.handshake))
         writer.write(outgoing.read())  # The hello arrives in the same read as the end of the TLS handshake.
-        await wait_until(lambda: b.transport.rejections["rejected"] == 1)
+        await wait_until(lambda: b.rejections["rejected"] == 1)
         b.reject_with = None
         async with running(a):
             await wait_until(lambda: a.sends_to("b") and b.sends_to("a"))
@@ -123,13 +129,14 @@ async def test_rejection_right_after_the_tls_handshake_leaves_later_connections_
 
 async def test_link_reconnects_after_an_unexpected_error(tmp_path: Path, ports: dict[str, int]) -> None:
     config, errors = with_certificates(tmp_path), [RuntimeError("unexpected")]
-    tls = peer_tls(config, "a")
+    tls = ReloadableTls(config, "a")
 
     def client_context() -> ssl.SSLContext:
         if errors:
             raise errors.pop()
-        return tls.client()
+        return ReloadableTls.raft_client(tls)
 
-    a = TransportHarness("a", ports, PeerTls(tls.server, client_context, tls.verify))
-    async with running(TransportHarness("b", ports, peer_tls(config, "b")), a):
+    tls.raft_client = client_context  # type: ignore[method-assign]
+    a = TransportHarness("a", ports, tls)
+    async with running(TransportHarness("b", ports, ReloadableTls(config, "b")), a):
         await wait_until(lambda: a.sends_to("b"))

@@ -77,13 +77,8 @@ PAGE_SIZE: Final = 20
 async def show_reconciliation(request: PageRequest) -> View:
     api, query = request.api, request.query
     phase = "settled" if query.get("phase") == "settled" else "open"
-    conflicts = await api.get(
-        reconciliation.LIST_CONFLICTS,
-        namespace=request.namespace,
-        phase=phase,
-        limit=PAGE_SIZE,
-        cursor=query.get("cursor"),
-    )
+    selection = {"namespace": request.namespace, "phase": phase, "cursor": query.get("cursor")}
+    conflicts = await api.get(reconciliation.LIST_CONFLICTS, limit=PAGE_SIZE, **selection)
     uploads = await api.get(reconciliation.LIST, limit=PAGE_SIZE) if request.may(reconciliation.LIST) else None
     entries = await request.local_api.get(
         reconciliation.LIST_OUTBOX, limit=PAGE_SIZE, cursor=query.get("outbox_cursor")

@@ -51,11 +51,8 @@ async def show_overview(request: PageRequest) -> View:
 def _related_page(request: PageRequest, kind: str) -> tuple[str, str] | None:
     """Return the label and URL of the page on which to fix a problem, if the visitor may open it."""
     name, query = RELATED_PAGES.get(kind, ("cluster", {}))
-    for entries in MENU.values():
-        for entry in entries:
-            if entry.page == name and request.may(entry.endpoint):
-                return entry.label, request.url(name, **query)
-    return None
+    entry = next(entry for entries in MENU.values() for entry in entries if entry.page == name)
+    return (entry.label, request.url(name, **query)) if request.may(entry.endpoint) else None
 
 
 def _task_list_url(request: PageRequest, group: FailureGroupInfo) -> str:

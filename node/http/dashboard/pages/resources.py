@@ -1,11 +1,11 @@
 """The lists of queues, schedules and circuit breakers, and the actions on them."""
 
-from datetime import datetime
 from typing import Final
 
 import msgspec
 
 from quorate.api import namespaces, pauses, schedules
+from quorate.api.schedules import ScheduleInfo
 from quorate.api.shards import MergedListInfo
 from quorate.node.http.dashboard.page import PageRequest, Redirect, View, action, page
 
@@ -30,25 +30,8 @@ async def change_queue(request: PageRequest) -> Redirect:
     return Redirect(request.back, f"Queue {name} was resumed.")
 
 
-class _ScheduleRow(msgspec.Struct):
-    """The fields of `ScheduleInfo` that the list shows. Decoding skips the arguments, which can be large."""
-
-    namespace: str
-    name: str
-    rule: str
-    zone: str
-    handler: str
-    paused: bool
-    next: datetime | None
-    last: datetime | None
-    last_task: str | None
-    live: list[str]
-    waiting: int
-    fired: int
-    skipped: int
-    missed: int
-    triggered: int
-    problem: str | None
+class _ScheduleRow(ScheduleInfo):
+    args: msgspec.Raw  # They are not parsed, since they can be large.
 
 
 class _SchedulePage(MergedListInfo):
@@ -58,10 +41,10 @@ class _SchedulePage(MergedListInfo):
 
 @page("schedules")
 async def list_schedules(request: PageRequest) -> View:
-    query = {"namespace": request.namespace, "cursor": request.query.get("cursor"), "consistency": "stale"}
-    body = await request.api.call(schedules.LIST, query={**query, "limit": PAGE_SIZE})
+    query = {"namespace": request.namespace, "cursor": request.query.get("cursor")}
+    listing = await request.api.get_as(schedules.LIST, _SchedulePage, limit=PAGE_SIZE, **query)
     permissions = {"may_trigger": request.may(schedules.TRIGGER), "may_pause": request.may(schedules.PAUSE)}
-    return View("schedules.html", {"listing": schedules.LIST.decode_as(body, _SchedulePage), **permissions})
+    return View("schedules.html", {"listing": listing, **permissions})
 
 
 @action("change-schedule")
@@ -81,16 +64,14 @@ MAX_ROWS: Final = 100
 
 @page("breakers")
 async def list_breakers(request: PageRequest) -> View:
-    found = sorted(
-        (await request.api.get(pauses.LIST_BREAKERS)).breakers, key=lambda breaker: breaker.state == "closed"
-    )
+    listing = await request.api.get(pauses.LIST_BREAKERS)
+    found = sorted(listing.breakers, key=lambda breaker: breaker.state == "closed")
     context = {"breakers": found[:MAX_ROWS], "total": len(found), "may_act": request.may(pauses.RESET_BREAKER)}
     return View("breakers.html", context)
 
 
 @action("reset-breaker")
 async def reset_breaker(request: PageRequest) -> Redirect:
-    reset = await request.api.send(
-        pauses.RESET_BREAKER, body={name: request.require(name) for name in ("kind", "name")}
-    )
+    body = {name: request.require(name) for name in ("kind", "name")}
+    reset = await request.api.send(pauses.RESET_BREAKER, body=body)
     return Redirect(request.back, f"The circuit breaker of {reset.kind} {reset.name} was reset.")

@@ -117,9 +117,8 @@ async def list_tasks(request: PageRequest) -> View | Redirect:
 
 async def fetch_page(request: PageRequest, filters: Mapping[str, QueryValue]) -> TaskPage:
     """Fetch the page that the request's cursor selects. A search has no counts, which would repeat its scan."""
-    query: dict[str, QueryValue] = {"limit": PAGE_SIZE, "cursor": request.query.get("cursor"), "consistency": "stale"}
-    query["counts"] = None if "search" in filters else "true"
-    return tasks.LIST.decode_as(await request.api.call(tasks.LIST, query={**query, **filters}), TaskPage)
+    query = {"cursor": request.query.get("cursor"), "counts": None if "search" in filters else "true", **filters}
+    return await request.api.get_as(tasks.LIST, TaskPage, limit=PAGE_SIZE, **query)
 
 
 @action("confirm-tasks")
@@ -136,7 +135,7 @@ async def confirm_bulk_action(request: PageRequest) -> View | Redirect:
         if preview.matched == MAX_BULK_TASKS:
             preview.more = True
             break
-        body = _bulk_body(request, name, _ids_in(request, shard, ids), as_of)
+        body = _bulk_body(request, name, shard, ids, as_of)
         body |= {"dry_run": True, "limit": MAX_BULK_TASKS - preview.matched}
         part = bulk.APPLY.decode_as(await request.api.for_shard(shard).call(bulk.APPLY, body=body), BulkPreviewInfo)
         sample = [*preview.sample, *part.sample][:PAGE_SIZE]
@@ -158,9 +157,7 @@ async def apply_bulk_action(request: PageRequest) -> Redirect:
     for count, _, shard in (value.partition("@") for value in counts):
         if not (count.isascii() and count.isdigit() and len(count) < 10):
             raise invalid_field("count", f"got {count[:20]!r}, expected the number of tasks")
-        body = _bulk_body(request, name, _ids_in(request, shard, ids), as_of) | {
-            "limit": min(int(count), MAX_BULK_TASKS)
-        }
+        body = _bulk_body(request, name, shard, ids, as_of) | {"limit": min(int(count), MAX_BULK_TASKS)}
         try:
             last_line = await request.api.for_shard(shard).call(bulk.APPLY, body=body)
         except ProblemError as problem:
@@ -193,20 +190,15 @@ async def _find_shards(request: PageRequest, ids: list[str]) -> tuple[list[str],
     return [s.name for s in shards if s.state == "ok"], [s.name for s in shards if s.state != "ok"]
 
 
-def _ids_in(request: PageRequest, shard: str, ids: list[str]) -> list[str]:
-    if not (ids and shard and request.shard_map):
-        return ids
-    # An empty selection would stand for all matching tasks.
-    if found := [task for task in ids if request.shard_map.shard_of_id(task) == shard]:
-        return found
-    raise invalid_field("id", f"none of the selected tasks is in shard {shard[:64]!r}; reload the page")
-
-
-def _bulk_body(request: PageRequest, name: str, ids: list[str], as_of: str) -> dict[str, Any]:
+def _bulk_body(request: PageRequest, name: str, shard: str, ids: list[str], as_of: str) -> dict[str, Any]:
     """Build the request for an action on the listed tasks or, if there are none, on all that match the filters.
 
     Tasks that start to match after the time `as_of` are left out, because the visitor has not confirmed them.
     """
+    if ids and shard and request.shard_map:
+        ids = [task for task in ids if request.shard_map.shard_of_id(task) == shard]
+        if not ids:  # An empty selection would stand for all matching tasks.
+            raise invalid_field("id", f"none of the selected tasks is in shard {shard[:64]!r}; reload the page")
     selection: Mapping[str, object] = {"ids": ids}
     if not ids:
         filters = request.filters(FILTERS)

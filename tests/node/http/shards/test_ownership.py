@@ -13,6 +13,7 @@ from typing import Any, cast
 import msgspec
 import pytest
 
+from quorate.api.shards import OwnershipInfo
 from quorate.consensus.fsm.recovery import FIRST_TOKEN
 from quorate.consensus.protocol.commands import (
     ChangeValue,
@@ -25,7 +26,6 @@ from quorate.consensus.protocol.commands import (
 from quorate.consensus.protocol.lineage import Lineage
 from quorate.node.admission.errors import ProblemError, problem_from_outcome
 from quorate.node.http.settings import ShardSettings
-from quorate.node.http.shards.client import ShardResponse
 from quorate.node.http.shards.ownership import Ownership
 from quorate.scheduling.model.effects import DeleteValue, PutValue
 from quorate.scheduling.model.shards import ShardMap
@@ -52,9 +52,9 @@ class Shard:
             peers=dict.fromkeys(NAMES, ()),
             bootstrap=bootstrap,
         )
-        replica = SimpleNamespace(history_complete=True, history_floor=lambda: (0, 0))
+        replica = SimpleNamespace(history_complete=True, retirement="", history_floor=lambda: (0, 0))
         peer = SimpleNamespace(
-            id="p", cluster="shop", retirement="", machine=self.log.machine, replica=replica, wall_ms=self.cluster.tick
+            id="p", cluster="shop", machine=self.log.machine, replica=replica, wall_ms=self.cluster.tick
         )
         peer.raft = self.raft
         self.ownership = Ownership(cast(Any, peer), settings, cast(Any, self), self.list_history, cast(Any, self))
@@ -75,14 +75,14 @@ class Shard:
         if not isinstance(outcome, Done):
             raise problem_from_outcome(outcome)
 
-    async def call(self, shard: str, _method: str, target: str, **_: object) -> ShardResponse:
+    async def call(self, shard: str, _endpoint: object, _timeout_s: float, target: str) -> OwnershipInfo:
         self.cluster.requests += 1
         if not self.cluster.down.isdisjoint([shard, self.name]):
             raise ProblemError(503, "shard_unreachable", "the link is down")
         self.cluster[shard].ownership.suspect(target.partition("?newer_in=")[2])
         report = msgspec.json.encode(self.cluster[shard].ownership.report())
         await self.cluster.pause()
-        return ShardResponse(200, {}, report)
+        return msgspec.json.decode(report, type=OwnershipInfo)
 
     def peers_of(self, shard: str) -> list[str]:
         return [shard]

@@ -17,14 +17,18 @@ async def test_failure_is_logged_and_the_task_runs_again(monkeypatch: pytest.Mon
             raise errors.pop()
 
     with capture_logs() as logs:
-        await client.start_supervised(run, "outbox to north")
+        tasks = client.BackgroundTasks()
+        tasks.start("outbox to north", run)
+        await tasks["outbox to north"]
     assert [(entry["event"], entry["operation"]) for entry in logs] == [
         ("shards.internal_error", "outbox to north")
     ] * 2
 
 
 async def test_cancellation_ends_the_task() -> None:
-    task = client.start_supervised(asyncio.get_running_loop().create_future, "shard ownership")
+    tasks = client.BackgroundTasks()
+    tasks.start("shard ownership", asyncio.get_running_loop().create_future)
+    task = tasks["shard ownership"]
     await asyncio.sleep(0)
     task.cancel()
     with pytest.raises(asyncio.CancelledError):
