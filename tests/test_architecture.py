@@ -238,26 +238,6 @@ def test_http_error_type_names_are_snake_case() -> None:
     assert not wrong, f"use lowercase letters and underscores: {wrong}"
 
 
-def test_every_command_has_a_feature_level() -> None:
-    """A command's feature level is the cluster-wide version from which peers may use the command.
-
-    Without one, the command could be sent to an older peer that cannot decode it.
-    """
-    union = next(
-        node.value
-        for node in tree(ROOT / "consensus/protocol/commands/__init__.py").body
-        if isinstance(node, ast.Assign) and dotted_name(node.targets[0]) == "Command"
-    )
-    commands = {node.id for node in ast.walk(union) if isinstance(node, ast.Name)}
-    listed = {
-        dotted_name(node)
-        for node in ast.walk(tree(ROOT / "consensus/protocol/levels.py"))
-        if isinstance(node, ast.expr)
-    }
-    missing = sorted(name for name in commands if f"commands.{name}" not in listed)
-    assert not missing, f"list these at the newest level of consensus/protocol/levels.py: {', '.join(missing)}"
-
-
 def test_product_has_no_stub_functions() -> None:
 
     def is_empty(body: list[ast.stmt]) -> bool:

@@ -7,28 +7,13 @@ Invariant: `apply` updates the state in place, never raises on any log data, and
 included in snapshots. Indexes are not; they are rebuilt on restore.
 """
 
-from quorate.consensus.fsm.machine import ApplyResult, SnapshotRestore, StateMachine
+# ruff: noqa: F401
+
+from quorate.consensus.fsm.machine import SnapshotRestore, StateMachine
 from quorate.consensus.fsm.queries.explain import PeerEligibility, TaskExplanation
 from quorate.consensus.fsm.queries.tasks import LAST_SEQ, SeqRange, TaskFilter, TaskSelection
 from quorate.consensus.fsm.records.core import PeerSession, Tombstone
 from quorate.consensus.fsm.records.resources import Breaker
 from quorate.consensus.fsm.snapshot import CorruptStateError, IncrementalSnapshot
 from quorate.consensus.fsm.store.retention import payload_bytes
-
-__all__ = [
-    "LAST_SEQ",
-    "ApplyResult",
-    "Breaker",
-    "CorruptStateError",
-    "IncrementalSnapshot",
-    "PeerEligibility",
-    "PeerSession",
-    "SeqRange",
-    "SnapshotRestore",
-    "StateMachine",
-    "TaskExplanation",
-    "TaskFilter",
-    "TaskSelection",
-    "Tombstone",
-    "payload_bytes",
-]
+from quorate.consensus.fsm.store.store import ApplyResult

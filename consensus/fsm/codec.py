@@ -4,13 +4,12 @@ Invariant: decoding never raises. Invalid entries and operations are skipped, an
 """
 
 from collections.abc import Callable
-from itertools import chain
-from typing import Annotated
+from typing import Annotated, TypeVar
 
 import msgspec
 
-from quorate.consensus.fsm.records.core import unpack_task
 from quorate.consensus.fsm.store.msgpack_depth import is_shallow
+from quorate.consensus.fsm.store.tables import record_from
 from quorate.consensus.protocol.bounds import MAX_ITEMS
 from quorate.consensus.protocol.commands import Command, LogEntry, Op
 from quorate.consensus.protocol.commands.entry import NO_ADJUSTMENTS, ClockAdjustments, Expiry, RecoveryEntry
@@ -31,62 +30,42 @@ class DecodedEntry(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_
     adjustments: ClockAdjustments = NO_ADJUSTMENTS
 
 
-_decode_batch = msgspec.msgpack.Decoder(DecodedEntry).decode
-_decode_entry = msgspec.msgpack.Decoder(LogEntry).decode
-_decode_recovery = msgspec.msgpack.Decoder(RecoveryEntry).decode
-_decode_op = msgspec.msgpack.Decoder(Op).decode
-_decode_command: Callable[[bytes], Command] = msgspec.msgpack.Decoder(Command).decode
 _DECODE_ERRORS = (msgspec.MsgspecError, ValueError)
 """Exceptions raised for invalid input. Invalid UTF-8 raises ValueError."""
 
 
-def read_command(data: bytes) -> Command | None:
-    try:
-        return _decode_command(data)
-    except _DECODE_ERRORS:
-        return None
+T = TypeVar("T")
+
+
+def reader_of(decoder: "msgspec.msgpack.Decoder[T]") -> Callable[[bytes], T | None]:
+    """Return a function that decodes its input, or returns None if the input is invalid."""
+
+    def read(data: bytes) -> T | None:
+        try:
+            return decoder.decode(data)
+        except _DECODE_ERRORS:
+            return None
+
+    return read
+
+
+read_command: Callable[[bytes], Command | None] = reader_of(msgspec.msgpack.Decoder(Command))
+_read_batch = reader_of(msgspec.msgpack.Decoder(DecodedEntry))
+_read_envelope = reader_of(msgspec.msgpack.Decoder(LogEntry))
+_read_op = reader_of(msgspec.msgpack.Decoder(Op))
+read_recovery_entry = reader_of(msgspec.msgpack.Decoder(RecoveryEntry))
+_read_task = reader_of(msgspec.msgpack.Decoder(Task))
 
 
 def read_entry(entry: bytes) -> DecodedEntry | None:
     """Decode an entry, skipping invalid operations. Return None if the entry itself is invalid."""
-    try:
-        return _decode_batch(entry)
-    except _DECODE_ERRORS:
-        return _read_valid_ops(entry)
-
-
-def read_recovery_entry(entry: bytes) -> RecoveryEntry | None:
-    try:
-        return _decode_recovery(entry)
-    except _DECODE_ERRORS:
-        return None
-
-
-def _read_valid_ops(entry: bytes) -> DecodedEntry | None:
-    if len(entry) > MAX_SALVAGED_BYTES or not is_shallow(entry):
-        return None
-    try:
-        envelope = _decode_entry(entry)
-    except _DECODE_ERRORS:
-        return None
-    ops = list(chain.from_iterable(map(_read_op, envelope.ops)))
-    return DecodedEntry(
-        envelope.elapsed, envelope.stamp, envelope.first_of_term, ops, envelope.expiry, envelope.adjustments
-    )
-
-
-def _read_op(raw: msgspec.Raw) -> list[Op]:
-    try:
-        return [_decode_op(raw)]
-    except _DECODE_ERRORS:
-        return []
+    batch = _read_batch(entry)
+    if batch is None and len(entry) <= MAX_SALVAGED_BYTES and is_shallow(entry) and (envelope := _read_envelope(entry)):
+        ops = [op for raw in envelope.ops if (op := _read_op(bytes(raw))) is not None]
+        return record_from(envelope, DecodedEntry, ops=ops)
+    return batch
 
 
 def unpack_untrusted(record: bytes) -> Task | None:
     """Decode a task record supplied in a command, or return None if it is invalid."""
-    if not is_shallow(record):
-        return None
-    try:
-        return unpack_task(record)
-    except (msgspec.MsgspecError, ValueError):
-        return None
+    return _read_task(record) if is_shallow(record) else None

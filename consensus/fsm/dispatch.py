@@ -1,13 +1,14 @@
 """The table that maps each command type to the function that applies it.
 
-Invariant: every command is either applied or rejected, and a rejected command changes nothing.
+Invariant: every command is either applied or rejected, and a rejected command changes nothing. A function therefore
+raises `Rejection` only before its first change. It returns None if the command has no result.
 """
 
 from collections.abc import Callable
 from typing import Any
 
 from quorate.consensus.fsm.codec import read_command
-from quorate.consensus.fsm.coordination import barriers, locks, votes
+from quorate.consensus.fsm.coordination import barriers, locks, sessions, votes
 from quorate.consensus.fsm.idempotency import apply_once
 from quorate.consensus.fsm.reconciliation.conflict_policies import resolve
 from quorate.consensus.fsm.reconciliation.upload import reconcile
@@ -18,6 +19,7 @@ from quorate.consensus.fsm.store.ownership import check_owned
 from quorate.consensus.fsm.store.retention import trim_history
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import (
+    actions,
     attempts,
     checkpoints,
     claims,
@@ -27,94 +29,76 @@ from quorate.consensus.fsm.tasks import (
     submit,
     workflows,
 )
-from quorate.consensus.fsm.tasks.actions import purge, set_priority
-from quorate.consensus.fsm.tasks.leases import report_stop
+from quorate.consensus.protocol import commands
 from quorate.consensus.protocol.commands import (
     Acquire,
-    ActivateShard,
-    AddBlobs,
     AppendJournal,
     Applied,
-    Cancel,
     ChangeValue,
     Claim,
-    CloseSession,
     Command,
     Done,
-    ExpireDeclarations,
     Finish,
     IdempotentCommand,
-    MakeReady,
-    OpenSession,
+    Op,
     OpenVote,
-    PurgeTasks,
     RaiseLevel,
-    Reconcile,
-    RecordOwners,
-    RejectCheckpoint,
+    Rejection,
     Release,
-    ReportBlobs,
-    ReportStop,
-    ResetBreaker,
-    ResolveConflict,
-    RestoreCheckpoint,
-    RetryTask,
-    SaveCheckpoint,
-    SendSignal,
     SetLimits,
     SetSchedule,
     Submit,
-    TransferNamespace,
-    UpdateSession,
-    WithdrawClaim,
     reject,
 )
-from quorate.consensus.protocol.commands.resources import Pause, Resume, SetNamespace, SetPriority
+from quorate.consensus.protocol.commands.resources import Pause, SetNamespace
 from quorate.conversion.blobs import REFERENCE_MARKER
 
-MALFORMED = reject("malformed")
-"""The rejection of a command that cannot be decoded.
 
-It omits the decoder's error message, because rejections are replicated state and that message can differ between
-library versions.
-"""
-
-
-def set_limits(store: Store, command: SetLimits) -> Applied:
-    store.limits.put("", command.limits)
+def set_limits(store: Store, command: SetLimits) -> None:
+    store.limits.put(command.limits)
     store.bounds = command.limits
     trim_history(store.now.history, command.limits.history_bytes)
     store.timers.expect(0)  # A lower `tombstone_bytes` makes tombstones expire earlier.
-    return Done()
 
 
-def raise_level(store: Store, command: RaiseLevel) -> Applied:
+def apply_op(store: Store, op: Op) -> Applied:
+    """Decode and apply the command of an operation."""
+    if store.peer_losses.records:
+        leases.record_peer_activity(store, op.peer, op.incarnation)
+    command = read_command(op.command)
+    if command is None:
+        # Rejections are replicated, so they cannot quote the decoder, whose messages differ between versions.
+        return reject("malformed")
+    try:
+        if REFERENCE_MARKER not in op.command:
+            return _apply(store, command)
+        used = blobs.blobs_in(command)
+        blobs.check_registered(store, used)
+        result = _apply(store, command)
+    except Rejection as rejection:
+        return rejection.outcome
+    blobs.use_uploads(store, used)
+    return result
+
+
+def raise_level(store: Store, command: RaiseLevel) -> Done:
     store.now.level = max(store.now.level, command.to)
     return Done([str(store.now.level)])
 
 
+DONE = Done()
 ROUTINE = frozenset({Submit, Claim, Finish, AppendJournal, ChangeValue, Acquire, Release, IdempotentCommand})
 """The frequent commands, which a follower may apply late. All others, such as a purge, reach every peer at once."""
 
 
-def apply_command(store: Store, data: bytes) -> Applied:
-    """Decode and apply a command."""
-    command = read_command(data)
-    if command is None:
-        return MALFORMED
-    if REFERENCE_MARKER not in data:
-        return _apply(store, command)
-    used = blobs.blobs_in(command)
-    outcome = blobs.check_registered(store, used) or _apply(store, command)
-    if isinstance(outcome, Done):
-        blobs.use_uploads(store, used)
-    return outcome
-
-
-def _apply(store: Store, command: Command) -> Applied:
+def _apply(store: Store, command: Command) -> Done:
     store.is_routine &= type(command) in ROUTINE
-    rejection = check_owned(store, _namespaces_created_in(command)) if store.shard.records else None
-    return rejection or APPLY[type(command)](store, command)
+    if store.shard.records:
+        check_owned(store, _namespaces_created_in(command))
+    result = APPLY[type(command)](store, command)
+    if type(command) in (commands.ActivateShard, commands.RecordOwners):
+        schedules.declare_withheld(store)
+    return result or DONE
 
 
 def _namespaces_created_in(command: Command) -> tuple[str, ...]:
@@ -133,66 +117,67 @@ def _namespaces_created_in(command: Command) -> tuple[str, ...]:
             return ()
 
 
-def _activate_shard(store: Store, command: ActivateShard) -> Applied:
-    result = shards.activate(store, command)
-    schedules.declare_withheld(store)
-    return result
-
-
-def _record_owners(store: Store, command: RecordOwners) -> Applied:
-    result = shards.record_owners(store, command)
-    schedules.declare_withheld(store)
-    return result
-
-
-def _apply_idempotent(store: Store, wrapper: IdempotentCommand) -> Applied:
-    def inner(data: bytes) -> Applied:
-        command = read_command(data)
-        return MALFORMED if command is None or isinstance(command, IdempotentCommand) else _apply(store, command)
-
-    return apply_once(store, wrapper, inner)
-
-
-APPLY: dict[type, Callable[[Store, Any], Applied]] = {
-    Submit: submit.submit,
-    Claim: claims.claim,
-    WithdrawClaim: claims.withdraw,
-    Finish: attempts.finish,
-    ReportStop: report_stop,
-    Cancel: attempts.cancel,
-    MakeReady: attempts.make_ready,
-    RetryTask: submit.retry,
-    AppendJournal: journal_appends.append,
-    SendSignal: workflows.send_signal,
-    OpenSession: leases.open_session,
-    UpdateSession: leases.update,
-    CloseSession: leases.close,
-    AddBlobs: blobs.add,
-    ReportBlobs: blobs.report,
-    SetLimits: set_limits,
-    RaiseLevel: raise_level,
-    IdempotentCommand: _apply_idempotent,
-    **schedules.APPLY,
-    ExpireDeclarations: schedules.expire,
-    ResetBreaker: breakers.reset,
-    ChangeValue: kv.change,
-    SaveCheckpoint: checkpoints.save,
-    RejectCheckpoint: checkpoints.reject_checkpoint,
-    RestoreCheckpoint: checkpoints.restore_from,
-    SetNamespace: set_namespace,
-    Pause: pause,
-    Resume: resume,
-    SetPriority: set_priority,
-    **configs.APPLY,
-    **locks.APPLY,
-    **barriers.APPLY,
-    **votes.APPLY,
-    **join_tokens.APPLY,
-    **rollouts.APPLY,
-    PurgeTasks: purge,
-    Reconcile: reconcile,
-    ResolveConflict: resolve,
-    ActivateShard: _activate_shard,
-    TransferNamespace: shards.transfer,
-    RecordOwners: _record_owners,
+APPLY: dict[type, Callable[[Store, Any], Done | None]] = {
+    commands.Submit: submit.submit,
+    commands.Claim: claims.claim,
+    commands.WithdrawClaim: claims.withdraw,
+    commands.Finish: attempts.finish,
+    commands.Cancel: attempts.cancel,
+    commands.MakeReady: attempts.make_ready,
+    commands.RetryTask: submit.retry,
+    commands.PurgeTasks: actions.purge,
+    commands.SetPriority: actions.set_priority,
+    commands.AppendJournal: journal_appends.append,
+    commands.SendSignal: workflows.send_signal,
+    commands.SaveCheckpoint: checkpoints.save,
+    commands.RejectCheckpoint: checkpoints.reject_checkpoint,
+    commands.RestoreCheckpoint: checkpoints.restore_from,
+    commands.OpenSession: leases.open_session,
+    commands.UpdateSession: leases.update,
+    commands.CloseSession: leases.close,
+    commands.ReportStop: leases.report_stop,
+    commands.SetSchedule: schedules.set_schedule,
+    commands.DeleteSchedule: schedules.drop_schedule,
+    commands.PauseSchedule: schedules.pause_schedule,
+    commands.ResumeSchedule: schedules.resume_schedule,
+    commands.FireSchedule: schedules.fire,
+    commands.TriggerSchedule: schedules.trigger,
+    commands.ExpireDeclarations: schedules.expire,
+    commands.OpenClientSession: sessions.open_session,
+    commands.RenewClientSessions: sessions.renew_sessions,
+    commands.CloseClientSession: sessions.close_session,
+    commands.Acquire: locks.acquire,
+    commands.Release: locks.release,
+    commands.Withdraw: locks.withdraw,
+    commands.Proclaim: locks.proclaim,
+    commands.ForceRelease: locks.force_release,
+    commands.Arrive: barriers.arrive,
+    commands.Depart: barriers.depart,
+    commands.ResolveBarrier: barriers.force_end,
+    commands.OpenVote: votes.open_vote,
+    commands.CastVote: votes.cast,
+    commands.CloseVote: votes.close,
+    commands.ChangeValue: kv.change,
+    commands.AddBlobs: blobs.add,
+    commands.ReportBlobs: blobs.report,
+    commands.PutConfig: configs.put,
+    commands.DeleteConfig: configs.drop,
+    commands.SetNamespace: set_namespace,
+    commands.Pause: pause,
+    commands.Resume: resume,
+    commands.ResetBreaker: breakers.reset,
+    commands.SetRollout: rollouts.set_rollout,
+    commands.FinishRollout: rollouts.finish_rollout,
+    commands.DeleteRollout: rollouts.drop,
+    commands.CreateJoinToken: join_tokens.create,
+    commands.RevokeJoinToken: join_tokens.revoke,
+    commands.Join: join_tokens.join,
+    commands.Reconcile: reconcile,
+    commands.ResolveConflict: resolve,
+    commands.ActivateShard: shards.activate,
+    commands.TransferNamespace: shards.transfer,
+    commands.RecordOwners: shards.record_owners,
+    commands.SetLimits: set_limits,
+    commands.RaiseLevel: raise_level,
+    commands.IdempotentCommand: lambda store, wrapper: apply_once(store, wrapper, _apply),
 }

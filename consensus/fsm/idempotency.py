@@ -16,7 +16,7 @@ import msgspec
 from quorate.consensus.fsm.codec import read_command
 from quorate.consensus.fsm.records.core import IdempotencyRecord
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.protocol.commands import Applied, Done, RetryTask, reject
+from quorate.consensus.protocol.commands import Command, Done, Rejection, RetryTask
 from quorate.consensus.protocol.commands.entry import IdempotentCommand, principal_of
 from quorate.scheduling.model.task import NewTask, TaskId
 
@@ -25,18 +25,21 @@ MAX_RECORDS = 100_000
 DIGEST_BYTES = 16
 
 
-def apply_once(store: Store, command: IdempotentCommand, apply_command: Callable[[bytes], Applied]) -> Applied:
+def apply_once(store: Store, wrapper: IdempotentCommand, apply_command: Callable[[Store, Command], Done]) -> Done:
     """Apply a command, or return the recorded result if its idempotency key was already used."""
-    digest = blake2b(_without_lookup(command.command), digest_size=DIGEST_BYTES).digest()
-    known = store.idempotency.records.get(command.key)
-    if known is not None:
-        if known.digest == digest:
-            return known.result
-        return reject("key_reused", field="Idempotency-Key")
-    outcome = apply_command(command.command)
-    if isinstance(outcome, Done) and command.key not in store.idempotency.records:
-        _store_result(store, command.key, digest, outcome, principal_of(command.key))
-    return outcome
+    command = read_command(wrapper.command)
+    # What the proposing peer adds from its task history can differ between the retries of one request.
+    request = msgspec.msgpack.encode(RetryTask(command.task)) if isinstance(command, RetryTask) else wrapper.command
+    digest = blake2b(request, digest_size=DIGEST_BYTES).digest()
+    if (known := store.idempotency.records.get(wrapper.key)) is not None:
+        if known.digest != digest:
+            raise Rejection("key_reused", field="Idempotency-Key")
+        return known.result
+    if command is None or isinstance(command, IdempotentCommand):
+        raise Rejection("malformed")
+    result = apply_command(store, command)
+    _store_result(store, wrapper.key, digest, result, principal_of(wrapper.key))
+    return result
 
 
 class KeyUse(NamedTuple):
@@ -48,9 +51,7 @@ class KeyUse(NamedTuple):
 
 def record_duplicate(store: Store, duplicate: NewTask, existing: TaskId) -> None:
     """Record that a submission returned `existing`, so that its retry does the same even after that task has ended."""
-    key = _submission_key(duplicate)
-    if key not in store.idempotency.records:
-        _store_result(store, key, duplicate.digest, Done([existing]), duplicate.principal)
+    _store_result(store, _submission_key(duplicate), duplicate.digest, Done([existing]), duplicate.principal)
 
 
 def find_duplicate(store: Store, task: NewTask) -> KeyUse | None:
@@ -66,35 +67,12 @@ def _submission_key(task: NewTask) -> str:
     return f"\0{task.namespace}/{task.key}"
 
 
-def _without_lookup(data: bytes) -> bytes:
-    """Return a command without the data that the proposing peer added from its task history.
-
-    That data can differ between retries of one request, so it must be ignored when the retries are compared.
-    """
-    command = read_command(data)
-    return msgspec.msgpack.encode(RetryTask(command.task)) if isinstance(command, RetryTask) else data
-
-
 def _store_result(store: Store, key: str, digest: bytes, result: Done, principal: str) -> None:
+    if key in store.idempotency.records:
+        return
     if len(store.idempotency.records) >= MAX_RECORDS:
-        store.idempotency.drop(store.idempotency_index.evict())
+        store.idempotency.drop(store.idempotency_index.next_eviction())
     store.now.idempotency_seq += 1
-    record = IdempotencyRecord(
-        key, store.now.idempotency_seq, store.now.elapsed + RETENTION_MS, digest, result, principal
-    )
-    store.idempotency.put(key, record)
-    store.idempotency_index.add(record)
-    store.timers.expect(record.until)
-
-
-def expire_one(store: Store) -> bool:
-    due = next_record_expiry(store)
-    if due is None or due > store.now.elapsed:
-        return False
-    store.idempotency.drop(store.idempotency_index.pop_oldest())
-    return True
-
-
-def next_record_expiry(store: Store) -> int | None:
-    """Return the cluster monotonic time (ms) at which the oldest idempotency key expires, or None."""
-    return store.idempotency_index.next_expiry()
+    until = store.now.elapsed + RETENTION_MS
+    store.idempotency.put(IdempotencyRecord(key, store.now.idempotency_seq, until, digest, result, principal))
+    store.timers.expect(until)

@@ -7,36 +7,28 @@ cluster's monotonic time (`elapsed`) and a hybrid logical clock timestamp (`stam
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping
+from functools import partial
 
 import msgspec
 
 from quorate.consensus.fsm.codec import read_entry, read_recovery_entry
-from quorate.consensus.fsm.dispatch import apply_command
+from quorate.consensus.fsm.dispatch import apply_op
 from quorate.consensus.fsm.housekeeping import Housekeeper
-from quorate.consensus.fsm.idempotency import KeyUse, find_duplicate
+from quorate.consensus.fsm.idempotency import find_duplicate
 from quorate.consensus.fsm.proposal_dedup import ACKNOWLEDGED, ProposalDedup
 from quorate.consensus.fsm.queries import kv, reservations, tasks
 from quorate.consensus.fsm.queries.coordination import CoordinationQueries
 from quorate.consensus.fsm.queries.explain import (
-    PeerEligibility,
-    TaskExplanation,
     cluster_blocking_reason,
     explain_task,
     peer_eligibility,
 )
 from quorate.consensus.fsm.queries.routing import ArgumentRouter
-from quorate.consensus.fsm.queries.tasks import QueueQueries, TaskFilter, TaskSelection, WorkflowQueries
+from quorate.consensus.fsm.queries.tasks import QueueQueries, WorkflowQueries
 from quorate.consensus.fsm.reconciliation.conflicts import ReconciliationQueries, record_ended_tasks
 from quorate.consensus.fsm.records.core import (
-    HandlerRecord,
-    JoinTokenRecord,
-    PeerFailure,
     PeerSession,
-    StoppingAttempt,
-    Tombstone,
 )
-from quorate.consensus.fsm.records.resources import Breaker, NamespaceRecord, PauseRecord, RolloutRecord
-from quorate.consensus.fsm.records.resources import Key as BreakerKey
 from quorate.consensus.fsm.records.sort_keys import SEQ_MASK, SortedInts
 from quorate.consensus.fsm.recovery import start_recovered_cluster
 from quorate.consensus.fsm.resources import blobs, breakers, join_tokens
@@ -45,82 +37,72 @@ from quorate.consensus.fsm.resources.priority_recompute import recompute_priorit
 from quorate.consensus.fsm.resources.shards import ShardQueries
 from quorate.consensus.fsm.snapshot import LOAD_ERRORS, CorruptStateError, IncrementalSnapshot, StoreLoader
 from quorate.consensus.fsm.store import capacity
-from quorate.consensus.fsm.store.capacity import SlotUsage
-from quorate.consensus.fsm.store.retention import Span, expired_end_seq, is_purged, purged_spans
-from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.fsm.store.retention import expired_end_seq, is_purged, purged_spans
+from quorate.consensus.fsm.store.store import ApplyResult, Store
 from quorate.consensus.fsm.tasks import leases
 from quorate.consensus.fsm.tasks.eligibility import class_blocking_reason, count_by_blocking_reason
-from quorate.consensus.fsm.tasks.leases import record_peer_activity
 from quorate.consensus.fsm.tasks.schedules import ScheduleQueries, reset_next_occurrences
-from quorate.consensus.protocol.commands import Applied, Limits, Op, Refused
+from quorate.consensus.protocol.commands import Refused
 from quorate.consensus.protocol.commands.entry import ClockAdjustments
-from quorate.consensus.protocol.events import Event
-from quorate.scheduling.model.configs import TaskConfigRecord
+from quorate.consensus.protocol.commands.outcomes import rejection_of
 from quorate.scheduling.model.hlc import wall_ms_of
-from quorate.scheduling.model.task import NewTask, State, Task, TaskId
+from quorate.scheduling.model.task import Task, TaskId
 
-SCAN_LIMIT = 10_000
 TASK_RECORD_BYTES = 200
 """The approximate size of a task in a snapshot, without its arguments and result."""
-
-
-class ApplyResult(msgspec.Struct):
-    """The output of applying one log entry."""
-
-    events: list[Event]
-    results: list[tuple[str, int, int, Applied]]
-    """The result of each proposed operation in the log entry, including retransmitted operations.
-
-    Each tuple is (proposing peer, its incarnation, operation number, result). The incarnation increases each time the
-    peer restarts.
-    """
-    ended: list[Task]
-    """Final records of the tasks that ended, in order, to be written to history."""
-    purged: list[int]
-    """The completion sequence numbers (`end_seq`) of the tasks to delete from the task history."""
-    changed_peers: list[str]
-    """The peers whose sessions were opened, opened again or ended."""
-    changed_clients: list[str]
-    """The client sessions that were opened, opened again or ended."""
-    changed_blobs: list[str]
 
 
 class StateMachine:
     """The cluster's replicated state. Only `apply` changes it."""
 
     def __init__(self, store: Store | None = None) -> None:
-        self._store = store or Store()
-        self._store.rehash()
-        self._dedup = ProposalDedup(self._store)
-        self._housekeeper = Housekeeper(self._store)
+        store = self._store = store or Store()
+        store.rehash()
+        self._dedup = ProposalDedup(store)
+        self._housekeeper = Housekeeper(store)
         self._snapshot: IncrementalSnapshot | None = None
-        self.tasks: Mapping[TaskId, Task] = self._store.tasks.records
-        """The unfinished tasks. Read a task again after each entry, because the object may be a copy."""
-        self.stopping: dict[TaskId, StoppingAttempt] = self._store.stopping.records
-        self.tombstones: dict[TaskId, Tombstone] = self._store.tombstones.records
-        self.sessions: dict[str, PeerSession] = self._store.sessions.records
-        self.handlers: dict[str, HandlerRecord] = self._store.handlers.records
-        """Every handler that any peer has ever registered, by name."""
-        self.namespaces: dict[str, NamespaceRecord] = self._store.namespaces.records
-        self.pauses: dict[tuple[str, str], PauseRecord] = self._store.pauses.records
-        self.schedules = ScheduleQueries(self._store)
-        self.breakers: dict[BreakerKey, Breaker] = self._store.breakers.records
-        self.router = ArgumentRouter(self._store)
-        self.blobs = self._store.blob_index
-        self.kv = kv.KvQueries(self._store)
-        self.workflows = WorkflowQueries(self._store)
-        self.queues = QueueQueries(self._store)
-        self.coordination = CoordinationQueries(self._store)
-        self.reconciliation = ReconciliationQueries(self._store)
-        self.shards = ShardQueries(self._store)
-        self.configs: dict[str, TaskConfigRecord] = self._store.configs.records
-        self.live_in, self.ready_in, self.running_in = self._store.live_in, self._store.ready_in, self._store.running_in
-        self._publish()
         self._next_due: tuple[int | None, int | None] | None = None
         """Cached result of `next_due`, cleared by every log entry."""
-        self.join_tokens: dict[str, JoinTokenRecord] = self._store.join_tokens.records
-        self.rollouts: dict[str, RolloutRecord] = self._store.rollouts.records
-        self.failures: dict[int, PeerFailure] = self._store.failures.records
+        self.tasks: Mapping[TaskId, Task] = store.tasks.records
+        """The unfinished tasks. Read a task again after each entry, because the object may be a copy."""
+        self.stopping, self.tombstones = store.stopping.records, store.tombstones.records
+        self.sessions, self.failures = store.sessions.records, store.failures.records
+        self.handlers = store.handlers.records
+        """Every handler that any peer has ever registered, by name."""
+        self.namespaces, self.pauses = store.namespaces.records, store.pauses.records
+        self.breakers, self.rollouts = store.breakers.records, store.rollouts.records
+        self.configs, self.join_tokens = store.configs.records, store.join_tokens.records
+        self.blobs = store.blob_index
+        self.schedules = ScheduleQueries(store)
+        self.kv = kv.KvQueries(store)
+        self.workflows = WorkflowQueries(store)
+        self.queues = QueueQueries(store)
+        self.coordination = CoordinationQueries(store)
+        self.reconciliation = ReconciliationQueries(store)
+        self.shards = ShardQueries(store)
+        router = self.router = ArgumentRouter(store)
+
+        self.live_in, self.ready_in, self.running_in = store.live_in, store.ready_in, store.running_in
+        self.held_by = store.resource_usage.on_peer
+        self.recorded = self._dedup.recorded
+        self.has_timeouts = self._housekeeper.has_timeouts
+        self.dump = store.dump
+        self.counts = partial(tasks.counts, store)
+        self.select_newest = partial(tasks.select_newest, store)
+        self.find_duplicate = partial(find_duplicate, store)
+        self.is_purged = partial(is_purged, store)
+        self.purged_spans = partial(purged_spans, store)
+        self.expected_ms = partial(expected_ms, store)
+        self.accepts_joins = partial(join_tokens.accepts_joins, store)
+        self.is_async = partial(capacity.is_async, store)
+        self.slot_usage = partial(capacity.slot_usage, store)
+        self.assignment_candidates = partial(reservations.assignment_candidates, store, router)
+        self.reserving_peer = partial(reservations.reserving_peer, store, router)
+        self.explain = partial(explain_task, store, router)
+        self.peer_eligibility = partial(peer_eligibility, store, router)
+        self.blocking_reason = partial(cluster_blocking_reason, store, router)
+        self.count_by_blocking_reason = partial(count_by_blocking_reason, store, self.blocking_reason)
+        self._publish()
 
     def apply(self, index: int, term: int, entry: bytes) -> ApplyResult:
         """Apply the log entry at `index`. Raise ValueError if the caller passes an index that does not increase."""
@@ -130,11 +112,7 @@ class StateMachine:
             raise ValueError(f"cannot apply entry {index} after {now.index}: entries must be applied in order")
         store.begin_entry()
         self._next_due = None
-        store.events, store.rows, store.newly_purged = [], [], []
-        store.changed_peers, store.changed_clients, store.changed_blobs = [], [], []
-        store.level, store.early_notifications, store.is_routine = now.level, 0, True
         now.index, now.term = index, term
-        results: list[tuple[str, int, int, Applied]] = []
         steps = 0
         batch = read_entry(entry)
         if batch is not None:
@@ -145,39 +123,32 @@ class StateMachine:
                 now.clients_renewed = now.elapsed
             if batch.expiry is not None:
                 steps = leases.expire(store, batch.expiry)
-            self._apply_all(batch.ops, results)
+            for op in batch.ops:
+                if (outcome := self._dedup.apply_once(op, apply_op)) is not ACKNOWLEDGED:
+                    store.output.results.append((op.peer, op.incarnation, op.number, outcome))
+            self._dedup.flush()
         elif (recovery := read_recovery_entry(entry)) is not None:
             start_recovered_cluster(store, recovery)
         self._housekeeper.run(steps)
         if store.stale_priorities:
             recompute_priorities(store)
-        if store.conflict_index.disputed.head:
+        if store.conflict_index.disputed:
             record_ended_tasks(store)
         store.end_entry()
         self._publish()
-        return ApplyResult(
-            store.events,
-            results,
-            store.rows,
-            store.newly_purged,
-            store.changed_peers,
-            store.changed_clients,
-            store.changed_blobs,
-        )
-
-    @property
-    def was_routine(self) -> bool:
-        """Whether the last entry had only commands from `dispatch.ROUTINE`."""
-        return self._store.is_routine
+        return store.output
 
     def _publish(self) -> None:
-        """Copy the values that every step of a peer reads into plain attributes."""
-        now = self._store.now
-        self.index, self.term = now.index, now.term
+        """Copy the counters and sizes into plain attributes, which every step of a peer reads. See `StateCounters`."""
+        store, now = self._store, self._store.now
+        self.index, self.term, self.level = now.index, now.term, now.level
         self.elapsed, self.stamp, self.adjustments = now.elapsed, now.stamp, now.adjustments
-        self.level = now.level
-        """The cluster's feature level, a version number that determines which commands peers may use."""
-        self.ready_count = self._store.ready.count
+        self.last_seq, self.end_seq, self.lookup_floor = now.seq, now.end_seq, now.lookup_floor
+        self.id_key, self.limits = now.id_key, store.bounds
+        self.ready_count, self.was_routine = store.ready.count, store.is_routine
+        self.live_bytes, self.tombstone_bytes = store.live_bytes, store.tombstone_bytes
+        self.kv_bytes, self.checkpoint_bytes = store.value_index.size, store.checkpoint_index.size
+        self.history_bytes = now.history.total_bytes
 
     def _adjust_clocks(self, new: ClockAdjustments, stamp: int) -> None:
         now = self._store.now
@@ -188,25 +159,6 @@ class StateMachine:
         elif new.setback_ms != old.setback_ms:
             reset_next_occurrences(self._store)
 
-    def _apply_all(self, ops: list[Op], results: list[tuple[str, int, int, Applied]]) -> None:
-        apply_once, apply_op = self._dedup.apply_once, self._apply_op
-        for op in ops:
-            outcome = apply_once(op, apply_op)
-            if outcome is not ACKNOWLEDGED:
-                results.append((op.peer, op.incarnation, op.number, outcome))
-        self._dedup.flush()
-
-    def _apply_op(self, op: Op) -> Applied:
-        store = self._store
-        if store.peer_losses.records:
-            record_peer_activity(store, op.peer, op.incarnation)
-        return apply_command(store, op.command)
-
-    def due(self, elapsed: int, scheduling_ms: int) -> bool:
-        """Return whether housekeeping is due at the given times. If so, the leader proposes an entry to trigger it."""
-        by_elapsed, by_wall = self.next_due()
-        return (by_elapsed is not None and by_elapsed <= elapsed) or (by_wall is not None and by_wall <= scheduling_ms)
-
     def next_due(self) -> tuple[int | None, int | None]:
         """Return when housekeeping is next due, as (cluster monotonic time, scheduling time) in ms.
 
@@ -215,10 +167,6 @@ class StateMachine:
         if self._next_due is None:
             self._next_due = self._housekeeper.next_due()
         return self._next_due
-
-    def has_timeouts(self) -> bool:
-        """Return whether a timeout or delay is running on cluster monotonic time. Retention periods do not count."""
-        return self._housekeeper.has_timeouts()
 
     def awaits_activity(self, peer: str) -> bool:
         """Return whether an operation from `peer` is needed to show that it has survived another peer's failure."""
@@ -232,60 +180,10 @@ class StateMachine:
     def scheduling_ms(self) -> int:
         return self._store.scheduling_ms
 
-    @property
-    def end_seq(self) -> int:
-        """Number of tasks that have ended."""
-        return self._store.now.end_seq
-
-    @property
-    def last_seq(self) -> int:
-        """Number of tasks that have been accepted."""
-        return self._store.now.seq
-
     def highest_counter(self, kind: object) -> int:
         """Return the highest value among the global counters that are declared with the type `kind`."""
         now = self._store.now
         return int(max(getattr(now, field.name) for field in msgspec.structs.fields(now) if field.type == kind))
-
-    @property
-    def lookup_floor(self) -> int:
-        """The log index that a peer must have applied for its search of the task history to be up to date.
-
-        Peers search their local history of ended tasks, for example for an idempotency key, before they propose a
-        command. If the search was made at a lower log index, the command is rejected with `stale_lookup`.
-        """
-        return self._store.now.lookup_floor
-
-    @property
-    def id_key(self) -> bytes:
-        """The secret from which the IDs of child tasks, compensations and some sessions are derived."""
-        return self._store.now.id_key
-
-    @property
-    def limits(self) -> Limits:
-        return self._store.bounds
-
-    @property
-    def live_bytes(self) -> int:
-        return self._store.live_bytes
-
-    @property
-    def tombstone_bytes(self) -> int:
-        """The payload of the finished tasks that are still in the replicated state."""
-        return self._store.tombstone_bytes
-
-    @property
-    def kv_bytes(self) -> int:
-        return self._store.value_index.size
-
-    @property
-    def checkpoint_bytes(self) -> int:
-        return self._store.checkpoint_index.size
-
-    @property
-    def history_bytes(self) -> int:
-        """The estimated disk space of the finished tasks that `Limits.history_bytes` has not expired."""
-        return self._store.now.history.total_bytes
 
     @property
     def approximate_bytes(self) -> int:
@@ -293,13 +191,7 @@ class StateMachine:
         store = self._store
         records = TASK_RECORD_BYTES * (len(self.tasks) + len(self.tombstones))
         payload = max(store.live_bytes, store.tombstone_bytes)  # The two overlap.
-        return (
-            records
-            + payload
-            + store.value_index.size
-            + store.checkpoint_index.size
-            + store.retained_journals.size_bytes
-        )
+        return records + payload + self.kv_bytes + self.checkpoint_bytes + store.retained_journals.size_bytes
 
     @property
     def state_hash(self) -> bytes:
@@ -321,20 +213,7 @@ class StateMachine:
         return end_seq, ended_age - self._store.now.adjustments.unconfirmed_ms
 
     def check_blob_capacity(self, namespace: str, size_bytes: int) -> Refused | None:
-        return blobs.check_capacity(self._store, namespace, size_bytes)
-
-    def is_purged(self, end_seq: int) -> bool:
-        """Return whether the task history record numbered `end_seq` was deleted by a purge or a manual retry."""
-        return is_purged(self._store, end_seq)
-
-    def purged_spans(self) -> list[Span]:
-        """Return the completion sequence numbers (`end_seq`) of purged tasks, as ascending inclusive ranges."""
-        return list(purged_spans(self._store))
-
-    def ready_head(self, handlers: Collection[str], limit: int) -> list[Task]:
-        """Return the first `limit` ready tasks for `handlers`, even if a pause or quota keeps them from starting."""
-        by_seq = self._store.by_seq
-        return [by_seq[seq] for seq in self._store.ready.head(handlers, limit, lambda keys: keys)]
+        return rejection_of(blobs.check_capacity, self._store, namespace, size_bytes)
 
     def ready_for(self, session: PeerSession, limit: int) -> list[Task]:
         """Return the first `limit` ready tasks that the peer with this session may claim now."""
@@ -347,31 +226,9 @@ class StateMachine:
 
         return [by_seq[seq] for seq in store.ready.head(session.info.handlers, limit, eligible_keys)]
 
-    def assignment_candidates(self, session: PeerSession, handlers: Collection[str], limit: int) -> list[Task]:
-        """Return the ready tasks for `handlers` that a peer may claim, plus tasks that are starved of resources.
-
-        The long-waiting tasks are included so that the peer can keep resources free for them.
-        """
-        return reservations.assignment_candidates(self._store, self.router, session, handlers, limit)
-
     def takes_tasks(self, peer: str) -> bool:
         """Return whether a peer is neither paused nor held back by its circuit breaker."""
-        return ("peer", peer) not in self.pauses and not breakers.blocks_peer(self._store, peer)
-
-    def is_async(self, handler: str, peer: str) -> bool:
-        """Return whether attempts of a handler use a peer's async slots."""
-        return capacity.is_async(self._store, handler, peer)
-
-    def slot_usage(self, session: PeerSession, for_async: bool) -> SlotUsage:
-        """Return a peer's slots for async handlers or for sync handlers."""
-        return capacity.slot_usage(self._store, session, for_async)
-
-    def reserving_peer(self, task: Task, elapsed: int = 0) -> str:
-        """Return the peer that keeps resources free for a task that has waited too long for them, or "".
-
-        `elapsed` is the current cluster monotonic time, which is used if it is later than the last log entry.
-        """
-        return reservations.reserving_peer(self._store, self.router, task, elapsed)
+        return ("peer", peer) not in self.pauses and not breakers.blocks(self._store, "peer", peer)
 
     def count_parked(self, namespaces: Iterable[str]) -> Counter[str]:
         """Count the tasks of some namespaces that need an operator, by reason."""
@@ -387,30 +244,6 @@ class StateMachine:
         """Names of the namespaces that have unfinished tasks."""
         return sorted(self._store.namespace_counts)
 
-    def count_by_blocking_reason(self) -> dict[str, int]:
-        """Count the ready tasks by the reason why no peer can start them. Startable tasks have the key ""."""
-        return count_by_blocking_reason(self._store, self.blocking_reason)
-
-    def blocking_reason(self, task: Task) -> str:
-        """Return why no peer can run a ready task, or "" if one can."""
-        return cluster_blocking_reason(self._store, self.router, task)
-
-    def peer_eligibility(self, task: Task) -> tuple[PeerEligibility, ...]:
-        """Return, for each peer, whether it could run the task once the task is ready, and if not, why."""
-        return peer_eligibility(self._store, self.router, task)
-
-    def explain(self, task: Task) -> TaskExplanation:
-        """Return a ready task's queue position and the reasons that block it on each peer."""
-        return explain_task(self._store, self.router, task)
-
-    def expected_ms(self, handler: str) -> int:
-        """Return the mean run time of a handler's successful attempts, or 0 if it is unknown."""
-        return expected_ms(self._store, handler)
-
-    def held_by(self, peer: str) -> Mapping[str, int]:
-        """Return the resources allocated to a peer's running attempts, in thousandths of a unit."""
-        return self._store.resource_usage.on_peer(peer)
-
     def running_on(self, peer: str) -> Collection[Task]:
         """Return the tasks that are running on a peer."""
         return self._store.running.get(peer, {}).values()
@@ -418,10 +251,6 @@ class StateMachine:
     def by_key(self, namespace: str, key: str) -> TaskId | None:
         """Return the ID of the unfinished or recently ended task that has this idempotency key, or None."""
         return self._store.keys.get((namespace, key))
-
-    def find_duplicate(self, task: NewTask) -> KeyUse | None:
-        """Return the task that an earlier submission with this idempotency key returned because of its unique key."""
-        return find_duplicate(self._store, task)
 
     def dependents_of(self, task: TaskId) -> Iterator[Task]:
         """Iterate over the unfinished tasks that depend on `task`, in submission order."""
@@ -442,14 +271,6 @@ class StateMachine:
             if tombstone is not None and tombstone.result is not None
         }
 
-    def select_newest(self, task_filter: TaskFilter, below: int, limit: int, scan: int = SCAN_LIMIT) -> TaskSelection:
-        """Return matching unfinished tasks with `seq < below`, newest first."""
-        return tasks.select_newest(self._store, task_filter, below, limit, scan)
-
-    def counts(self) -> dict[str, dict[State, int]]:
-        """Count unfinished tasks by queue and state."""
-        return tasks.counts(self._store)
-
     def oldest_ready_ms(self) -> dict[str, int]:
         """Return, for each queue, the Unix time since which its longest-waiting ready task has been ready."""
         oldest: dict[str, int] = {}
@@ -463,14 +284,6 @@ class StateMachine:
         proposer = self._store.proposers.records.get(peer)
         return 0 if proposer is None else proposer.incarnation
 
-    def recorded(self, peer: str, incarnation: int, number: int) -> Applied | None:
-        """Return an operation's result if it was applied and the result is still retained."""
-        return self._dedup.recorded(peer, incarnation, number)
-
-    def accepts_joins(self, age: int) -> bool:
-        """Return whether a join token allows a peer to join at the given age of the cluster."""
-        return join_tokens.accepts_joins(self._store, age)
-
     def begin_snapshot(self) -> IncrementalSnapshot:
         """Start an incremental snapshot of the current state. Raise RuntimeError if another is in progress."""
         if self._snapshot is not None and self._snapshot.is_open:
@@ -478,24 +291,13 @@ class StateMachine:
         self._snapshot = IncrementalSnapshot(self._store)
         return self._snapshot
 
-    def dump(self) -> bytes:
-        """Encode the whole state in canonical form, for comparing replicas."""
-        return self._store.dump()
 
-
-class SnapshotRestore:
+class SnapshotRestore(StoreLoader):
     """Builds a `StateMachine` from snapshot chunks."""
-
-    def __init__(self) -> None:
-        self._loader = StoreLoader()
-
-    def feed(self, chunk: bytes) -> None:
-        """Load the next chunk. Raise CorruptStateError if it is invalid."""
-        self._loader.feed(chunk)
 
     def finish(self) -> StateMachine:
         """Return the restored state machine. Raise CorruptStateError if the snapshot is incomplete or corrupt."""
         try:
-            return StateMachine(self._loader.finish())
+            return StateMachine(self.verified_store())
         except LOAD_ERRORS as error:
             raise CorruptStateError(f"the records of the snapshot contradict each other: {error!a}") from error

@@ -14,7 +14,7 @@ from math import inf
 
 import msgspec
 
-from quorate.consensus.fsm.machine import ApplyResult
+from quorate.consensus.fsm import ApplyResult
 from quorate.consensus.leader.clock import LeaderClock, SkewTracker
 from quorate.consensus.leader.leases import LeaseTracker
 from quorate.consensus.leader.pacing import BulkPacer, CommitDelay

@@ -4,7 +4,7 @@ Invariants:
 
 - The cluster's level is replicated state and only increases. Nothing from a higher level enters the log, because an
   older peer would reject it and diverge.
-- Every command, and every field added to one, is listed here under the level that introduced it.
+- Every command and field that was added after the first level is listed here under the level that introduced it.
 """
 
 from collections.abc import Mapping, Set
@@ -38,64 +38,6 @@ class FeatureLevel(msgspec.Struct, frozen=True):
 
 
 LEVELS: Mapping[int, FeatureLevel] = {
-    1: FeatureLevel(
-        (
-            commands.OpenSession,
-            commands.UpdateSession,
-            commands.CloseSession,
-            commands.Submit,
-            commands.Claim,
-            commands.WithdrawClaim,
-            commands.ReportStop,
-            commands.Finish,
-            commands.MakeReady,
-            commands.Cancel,
-            commands.RetryTask,
-            commands.AppendJournal,
-            commands.SendSignal,
-            commands.AddBlobs,
-            commands.ReportBlobs,
-            commands.SetLimits,
-            commands.RaiseLevel,
-            commands.SetSchedule,
-            commands.DeleteSchedule,
-            commands.PauseSchedule,
-            commands.ResumeSchedule,
-            commands.FireSchedule,
-            commands.TriggerSchedule,
-            commands.ExpireDeclarations,
-            commands.PurgeTasks,
-            commands.ChangeValue,
-            commands.SaveCheckpoint,
-            commands.RejectCheckpoint,
-            commands.RestoreCheckpoint,
-            commands.PutConfig,
-            commands.DeleteConfig,
-            commands.ResetBreaker,
-            commands.SetNamespace,
-            commands.Pause,
-            commands.Resume,
-            commands.SetPriority,
-            commands.OpenClientSession,
-            commands.RenewClientSessions,
-            commands.CloseClientSession,
-            commands.Acquire,
-            commands.Release,
-            commands.Withdraw,
-            commands.Proclaim,
-            commands.ForceRelease,
-            commands.IdempotentCommand,
-            commands.Arrive,
-            commands.Depart,
-            commands.ResolveBarrier,
-            commands.OpenVote,
-            commands.CastVote,
-            commands.CloseVote,
-            commands.ActivateShard,
-            commands.TransferNamespace,
-            commands.RecordOwners,
-        )
-    ),
     2: FeatureLevel(
         (
             commands.CreateJoinToken,
@@ -121,7 +63,7 @@ LEVELS: Mapping[int, FeatureLevel] = {
 }
 
 
-OLDEST, NEWEST = min(LEVELS), max(LEVELS)
+OLDEST, NEWEST = 1, max(LEVELS)
 """The range of feature levels that this version supports."""
 
 _KINDS = {kind: number for number, level in LEVELS.items() for kind in level.commands}
@@ -154,7 +96,7 @@ def encode(command: commands.Command, level: int) -> bytes:
     """
     if level >= NEWEST:
         return _encode(command)
-    known_from = _KINDS.get(type(command), NEWEST)
+    known_from = _KINDS.get(type(command), OLDEST)
     if known_from > level:
         raise FeatureLevelError(known_from)
     return _encode(_downgrade(command, level, _HINTS))

@@ -80,7 +80,7 @@ class CoordinationWaiters(Waiters[int, WaitResult]):
 
     def _current_result(self, request: int) -> WaitResult | None:
         coordination = self._machine().coordination
-        record = coordination.generation(request) or coordination.votes.get(request)
+        record = coordination.generations.get(request) or coordination.votes.get(request)
         if record is not None:
             return None if record.state == "open" else WaitResult(record.state, record.detail)
         if not coordination.tickets_of(request):

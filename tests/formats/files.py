@@ -72,7 +72,7 @@ def write(version: str) -> set[str]:
     history, rows = HistoryWriter(open_for_writing(folder / HISTORY)), ended()
     history.execute(HistoryBatch(rows, [(1, len(rows))], 77))
     history.close()
-    uncovered = {table.name for table in StateMachine()._store.all()}
+    uncovered = {table.name for table in StateMachine()._store.tables.values()}
     for seed in SEEDS:
         traffic = Traffic(seed, has_workflows=True)
         traffic.log = LogHarness(OLDEST)
@@ -80,7 +80,7 @@ def write(version: str) -> set[str]:
         for _ in range(STEPS):
             traffic.step()
         machine = traffic.log.machine
-        added = uncovered & {table.name for table in machine._store.all() if table.records}
+        added = uncovered & {table.name for table in machine._store.tables.values() if table.records}
         if added:
             uncovered -= added
             (folder / f"traffic-{seed}{BACKUP}").write_bytes(b"".join(_backup(machine, version)))

@@ -16,7 +16,7 @@ import msgspec
 from quorate.consensus.admin.backup import verify_backup
 from quorate.consensus.fsm import SnapshotRestore, StateMachine
 from quorate.consensus.fsm.snapshot import CorruptStateError, StateChunk
-from quorate.consensus.fsm.store.tables import Tables
+from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.protocol.commands import Command, Op
 from quorate.consensus.protocol.members import initial_config
 from quorate.consensus.protocol.messages import AppendEntries, Hello, SnapshotChunk
@@ -219,7 +219,7 @@ def _busy_state() -> tuple[StateMachine, list[Any]]:
 
 def _forge_snapshot(choices: Choices) -> bytes:
     machine, (state_header, slices) = _busy_state()
-    kinds = {table.name: table.kind for table in Tables().all()}
+    kinds = {table.name: table.kind for table in Store().tables.values()}
     slices = [[name, list(records)] for name, records in slices]
     for _ in range(choices.below(4)):
         name, records = choices.pick(slices)

@@ -27,10 +27,10 @@ def unbounded_run_time(patch: pytest.MonkeyPatch) -> None:
 def report_paused_if_any_peer_is(patch: pytest.MonkeyPatch) -> None:
     """Report a task as paused if any peer is paused, even if another peer could run it."""
 
-    def of_any(store: Store, _task: Task) -> list[Any]:
-        return [paused for (kind, _), paused in sorted(store.pauses.records.items()) if kind == "peer"]
+    def of_any(store: Store, _task: Task) -> list[str]:
+        return [peer for kind, peer in sorted(store.pauses.records) if kind == "peer"]
 
-    patch.setattr(pauses, "_pauses_of_all_peers", of_any)
+    patch.setattr(pauses, "_suitable_peers", of_any)
 
 
 def resume_schedule_from_now(patch: pytest.MonkeyPatch) -> None:

@@ -14,48 +14,43 @@ from quorate.consensus.fsm.coordination.wait_queues import remove_ticket
 from quorate.consensus.fsm.records.coordination import ClientSession, SessionState
 from quorate.consensus.fsm.store.ownership import is_replaced
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.protocol.commands import Applied, Done, reject
+from quorate.consensus.fsm.store.tables import record_from
+from quorate.consensus.protocol.commands import Rejection
 from quorate.consensus.protocol.commands.coordination import CloseClientSession, OpenClientSession, RenewClientSessions
 from quorate.consensus.protocol.commands.entry import Expiry, SessionRef
 from quorate.consensus.protocol.events import ClientSessionEvent
 
 MAX_CLIENT_SESSIONS = 100_000
 
-DONE = Done()
 
-
-def open_session(store: Store, command: OpenClientSession) -> Applied:
+def open_session(store: Store, command: OpenClientSession) -> None:
     session = store.client_sessions.records.get(command.id)
-    if session is not None and session.state != "live":
-        return reject("session_closing", session=command.id, state=session.state)
-    if session is not None and _predates_recovery(store, session):
-        return reject("session_closing", session=command.id, state="expired")
+    if session is not None and (session.state != "live" or _predates_recovery(store, session)):
+        state = "expired" if session.state == "live" else session.state
+        raise Rejection("session_closing", session=command.id, state=state)
     if session is None:
         if len(store.client_sessions.records) >= MAX_CLIENT_SESSIONS:
-            return reject("too_many_sessions.client", limit=MAX_CLIENT_SESSIONS)
-        now = store.now
-        session = ClientSession(command.id, command.ttl_ms, 0, 0, command.label, command.principal, now.stamp)
-        store.client_sessions.put(session.id, session)
+            raise Rejection("too_many_sessions.client", limit=MAX_CLIENT_SESSIONS)
+        session = record_from(command, ClientSession, opened_index=0, opened_elapsed=0, since=store.now.stamp)
+        store.client_sessions.put(session)
         _emit(store, "opened", session)
     # The client's locks and key-value entries rely on the current TTL, so reopening the session must not shorten it.
     minimum_ttl_ms = session.ttl_ms if store.lease_in_use(session.id) else 0
     _renew(store, session)
     session.ttl_ms, session.renew_ms = max(command.ttl_ms, minimum_ttl_ms), command.renew_ms
-    return DONE
 
 
-def renew_sessions(store: Store, command: RenewClientSessions) -> Applied:
+def renew_sessions(store: Store, command: RenewClientSessions) -> None:
     for name in command.ids:
         if (session := renewable(store, name)) is not None:
             _renew(store, session)
-    return DONE
 
 
 def _renew(store: Store, session: ClientSession) -> None:
     store.client_sessions.touch(session.id)
     session.opened_index, session.opened_elapsed = store.now.index, store.now.elapsed
     session.silent_at, session.left_ms = None, 0
-    store.changed_clients.append(session.id)
+    store.output.changed_clients.append(session.id)
 
 
 def renewable(store: Store, name: str) -> ClientSession | None:
@@ -71,14 +66,11 @@ def _predates_recovery(store: Store, session: ClientSession) -> bool:
     return session.opened_index < store.now.recovered_index
 
 
-def close_session(store: Store, command: CloseClientSession) -> Applied:
+def close_session(store: Store, command: CloseClientSession) -> None:
     """Close a session. Closing an unknown session succeeds."""
     session = store.client_sessions.records.get(command.id)
-    if command.only_idle and store.lease_in_use(command.id):
-        return DONE
-    if session is not None and session.state == "live":
+    if session is not None and session.state == "live" and not (command.only_idle and store.lease_in_use(session.id)):
         _end(store, session, "closed")
-    return DONE
 
 
 def expire(store: Store, expiry: Expiry) -> None:
@@ -90,7 +82,7 @@ def expire(store: Store, expiry: Expiry) -> None:
         if (session := _find_unchanged(store, silence.session)) is not None:
             store.client_sessions.touch(session.id)
             session.silent_at, session.left_ms = store.now.elapsed, silence.left_ms
-            store.changed_clients.append(session.id)
+            store.output.changed_clients.append(session.id)
     for number in expiry.revoked:
         if (ticket := store.tickets.records.get(number)) is not None and ticket.is_revoked:
             remove_ticket(store, ticket, "released")
@@ -105,11 +97,11 @@ def _find_unchanged(store: Store, reference: SessionRef) -> ClientSession | None
 
 def _end(store: Store, session: ClientSession, state: SessionState) -> None:
     store.client_sessions.touch(session.id)
-    store.changed_clients.append(session.id)
+    store.output.changed_clients.append(session.id)
     session.state = state
     _emit(store, state, session)
-    if not store.orphan(session.id):
-        store.client_sessions.drop(session.id)
+    store.orphan(session.id)
+    store.drop_session_if_drained(session.id)
 
 
 def release_attempt_locks(store: Store, lease: str) -> None:
@@ -119,24 +111,18 @@ def release_attempt_locks(store: Store, lease: str) -> None:
         if ticket is not None:
             remove_ticket(store, ticket, "released")
         elif number in store.arrivals.records:
-            store.lock_index.orphans.add(number)
+            store.lock_index.orphans.include(number, True)
 
 
-def remove_one_orphan(store: Store) -> bool:
-    """Remove one lock holder, lock waiter or barrier arrival whose lease has ended. Return False if there is none."""
-    orphans = store.lock_index.orphans.head
-    if not orphans:
-        return False
-    arrival = store.arrivals.records.get(orphans[0])
-    if arrival is not None:
-        remove_party(store, arrival)
-        return True
-    ticket = store.tickets.records[orphans[0]]
+def remove_orphan(store: Store, number: int) -> None:
+    """Remove a lock holder, lock waiter or barrier arrival whose lease has ended."""
+    if number in store.arrivals.records:
+        remove_party(store, store.arrivals.records[number])
+        return
+    ticket = store.tickets.records[number]
     session = store.client_sessions.records.get(ticket.lease)
-    was_closed = session is not None and session.state == "closed"
-    remove_ticket(store, ticket, "released" if was_closed else "lost")
-    return True
+    remove_ticket(store, ticket, "released" if session is not None and session.state == "closed" else "lost")
 
 
 def _emit(store: Store, kind: str, session: ClientSession) -> None:
-    store.events.append(ClientSessionEvent(kind, session.id, session.label, store.now.stamp))
+    store.output.events.append(ClientSessionEvent(kind, session.id, session.label, store.now.stamp))

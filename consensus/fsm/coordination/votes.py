@@ -6,61 +6,50 @@ Invariants:
   The decision stays readable for the retention period.
 """
 
-from collections.abc import Callable
-from typing import Any
-
+from quorate.consensus.fsm.coordination.barriers import emit_outcome, result_of
 from quorate.consensus.fsm.records.coordination import OPEN, VoteRecord
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.protocol.commands import Applied, Done, Refused, reject
+from quorate.consensus.fsm.store.tables import record_from
+from quorate.consensus.protocol.commands import Done, Rejection
 from quorate.consensus.protocol.commands.coordination import CastVote, CloseVote, OpenVote
-from quorate.consensus.protocol.events import BarrierEvent
 from quorate.scheduling.policy.votes import VoteDecision, decide_vote, default_quorum
 
 MAX_VOTES = 10_000
 
 
-def open_vote(store: Store, command: OpenVote) -> Applied:
-    now = store.now
-    until = now.elapsed + command.timeout_ms
-    vote = VoteRecord(
-        0, command.namespace, command.name, command.value, command.voters, command.rule, command.quorum,
-        command.retention_ms, until, now.stamp, command.principal,
-    )  # fmt: skip
+def open_vote(store: Store, command: OpenVote) -> Done:
+    until = store.now.elapsed + command.timeout_ms
+    vote = record_from(command, VoteRecord, number=0, until=until, since=store.now.stamp)
     total = vote.tally.total
     vote.quorum = vote.quorum or default_quorum(vote.rule, total)
-    known = _find(store, command.namespace, command.name)
-    if known is not None:
-        is_same = all(getattr(known, field) == getattr(vote, field) for field in ("value", "voters", "rule", "quorum"))
-        return result_of(known) if is_same else reject("exists", field="name", name=vote.name, state=known.state)
+    if (known := find_vote(store, command.namespace, command.name)) is not None:
+        if any(getattr(known, field) != getattr(vote, field) for field in ("value", "voters", "rule", "quorum")):
+            raise Rejection("exists", field="name", name=vote.name, state=known.state)
+        return result_of(known)
     if len({voter.name for voter in vote.voters}) < len(vote.voters):
-        return reject("malformed.duplicate_voters", field="voters")
+        raise Rejection("malformed.duplicate_voters", field="voters")
     if vote.quorum > total:
-        return reject("malformed.quorum", field="quorum", quorum=vote.quorum, total=total)
+        raise Rejection("malformed.quorum", field="quorum", quorum=vote.quorum, total=total)
     if len(store.votes.records) >= MAX_VOTES:
-        return reject("too_many_votes", limit=MAX_VOTES)
-    if store.live_bytes + vote.size > store.bounds.live_bytes:
-        return reject("too_many_bytes", field="value", limit=store.bounds.live_bytes)
-    now.tickets += 1
-    vote.number = now.tickets
-    store.votes.put(vote.number, vote)
-    store.attach_vote(vote)
+        raise Rejection("too_many_votes", limit=MAX_VOTES)
+    store.check_live_bytes(vote.size, "value")
+    vote.number = store.next_ticket()
+    store.votes.put(vote)
     return result_of(vote)
 
 
-def cast(store: Store, command: CastVote) -> Applied:
-    vote = _find(store, command.namespace, command.name)
-    if vote is None:
-        return _not_found(command.name)
+def cast(store: Store, command: CastVote) -> Done:
+    vote = _existing(store, command)
     voter = next((candidate for candidate in vote.voters if candidate.name == command.voter), None)
     if voter is None:
-        return reject("unknown_voter", field="voter", voter=command.voter, name=vote.name)
+        raise Rejection("unknown_voter", field="voter", voter=command.voter, name=vote.name)
     before = vote.cast.get(voter.name)
+    if before == command.choice:
+        return result_of(vote)
     if before is not None:
-        if before == command.choice:
-            return result_of(vote)
-        return reject("already_voted", field="choice", voter=voter.name, choice=before)
+        raise Rejection("already_voted", field="choice", voter=voter.name, choice=before)
     if vote.state != OPEN:
-        return reject("decided.vote", field="name", name=vote.name, state=vote.state)
+        raise Rejection("decided.vote", field="name", name=vote.name, state=vote.state)
     store.votes.touch(vote.number)
     vote.cast = {**vote.cast, voter.name: command.choice}
     if voter.may_veto and command.choice == "no":
@@ -70,17 +59,11 @@ def cast(store: Store, command: CastVote) -> Applied:
     return result_of(vote)
 
 
-def close(store: Store, command: CloseVote) -> Applied:
-    vote = _find(store, command.namespace, command.name)
-    if vote is None:
-        return _not_found(command.name)
+def close(store: Store, command: CloseVote) -> Done:
+    vote = _existing(store, command)
     if vote.state == OPEN:
         _decide_if_clear(store, vote, is_over=True)
     return result_of(vote)
-
-
-def result_of(vote: VoteRecord) -> Done:
-    return Done([str(vote.number), vote.state, vote.detail])
 
 
 def _decide_if_clear(store: Store, vote: VoteRecord, *, is_over: bool) -> None:
@@ -95,39 +78,25 @@ def _decide_if_clear(store: Store, vote: VoteRecord, *, is_over: bool) -> None:
 
 
 def _decide(store: Store, vote: VoteRecord, decision: VoteDecision, detail: str) -> None:
-    store.votes.touch(vote.number)
-    store.vote_index.remove(vote)
-    vote.state, vote.detail, vote.until = decision, detail, store.now.elapsed + vote.retention_ms
-    store.vote_index.add(vote)
-    store.events.append(
-        BarrierEvent(
-            decision, "vote", vote.namespace, vote.name, vote.number, len(vote.cast), len(vote.voters), detail,
-            store.now.stamp,
-        )
-    )  # fmt: skip
+    with store.votes.edit(vote):
+        vote.state, vote.detail, vote.until = decision, detail, store.now.elapsed + vote.retention_ms
+    emit_outcome(store, vote, len(vote.cast), len(vote.voters))
 
 
-def expire_one(store: Store) -> bool:
-    """Decide one vote that has timed out, or delete one past its retention. Return False if none is due."""
-    timers = store.vote_index.timers.head
-    if not timers or timers[0][0] > store.now.elapsed:
-        return False
-    vote = store.votes.records[timers[0][1]]
+def on_timer(store: Store, vote: VoteRecord) -> None:
+    """Decide a vote that has timed out, or delete one that is past its retention."""
     if vote.state == OPEN:
         _decide_if_clear(store, vote, is_over=True)
     else:
-        store.detach_vote(vote)
         store.votes.drop(vote.number)
-    return True
 
 
-def _find(store: Store, namespace: str, name: str) -> VoteRecord | None:
-    number = store.vote_index.by_address.get(("vote", namespace, name))
-    return None if number is None else store.votes.records[number]
+def find_vote(store: Store, namespace: str, name: str) -> VoteRecord | None:
+    return store.votes.records.get(store.barrier_index.current.get(("vote", namespace, name), 0))
 
 
-def _not_found(name: str) -> Refused:
-    return reject("not_found.vote", field="name", name=name)
-
-
-APPLY: dict[type, Callable[[Store, Any], Applied]] = {OpenVote: open_vote, CastVote: cast, CloseVote: close}
+def _existing(store: Store, command: CastVote | CloseVote) -> VoteRecord:
+    vote = find_vote(store, command.namespace, command.name)
+    if vote is None:
+        raise Rejection("not_found.vote", field="name", name=command.name)
+    return vote

@@ -14,8 +14,7 @@ from quorate.consensus.fsm.resources.priority import expected_ms
 from quorate.consensus.fsm.store.capacity import (
     NO_FREE_PEER,
     NO_SUITABLE_PEER,
-    has_capacity,
-    is_suitable,
+    blocking_reason_among,
     slot_usage_for,
 )
 from quorate.consensus.fsm.store.store import Store
@@ -61,13 +60,8 @@ class TaskExplanation(msgspec.Struct, frozen=True):
 
 
 def explain_task(store: Store, router: ArgumentRouter, task: Task) -> TaskExplanation:
-    sessions = [store.sessions.records[peer] for peer in sorted(store.sessions.records)]
     peers = peer_eligibility(store, router, task)
-    slots = [
-        slot_usage_for(store, session, task.current_handler).total
-        for session, eligibility in zip(sessions, peers, strict=True)
-        if eligibility.blocking_reason in ("", BUSY)
-    ]
+    able = [store.sessions.records[each.peer] for each in peers if each.blocking_reason in ("", BUSY)]
     namespace = store.namespaces.records.get(task.namespace)
     throttle = key_of(task)
     breaker = store.breakers.records.get(("handler", task.current_handler))
@@ -75,7 +69,7 @@ def explain_task(store: Store, router: ArgumentRouter, task: Task) -> TaskExplan
         _ahead(store, task),
         priority_offset_of(task),
         expected_ms(store, task.current_handler),
-        sum(slots),
+        sum([slot_usage_for(store, session, task.current_handler).total for session in able]),
         peers,
         pauses.blocking_pauses(store, task),
         (store.attempts_in(task.namespace), namespace.running) if namespace is not None and namespace.running else None,
@@ -86,9 +80,7 @@ def explain_task(store: Store, router: ArgumentRouter, task: Task) -> TaskExplan
 
 def peer_eligibility(store: Store, router: ArgumentRouter, task: Task) -> tuple[PeerEligibility, ...]:
     """Return each peer's eligibility to run the task if it were ready, sorted by peer ID."""
-    return tuple(
-        [_eligibility_on(store, router, task, store.sessions.records[peer]) for peer in sorted(store.sessions.records)]
-    )
+    return tuple(_eligibility_on(store, router, task, session) for _, session in sorted(store.sessions.records.items()))
 
 
 def cluster_blocking_reason(store: Store, router: ArgumentRouter, task: Task) -> str:
@@ -96,10 +88,7 @@ def cluster_blocking_reason(store: Store, router: ArgumentRouter, task: Task) ->
     reason, route = blocking_reason(store, task, None), router.route(task)
     if route is None or reason not in ("", NO_SUITABLE_PEER, NO_FREE_PEER):
         return reason
-    suitable = [session for session in router.sessions_for(task).values() if is_suitable(session, task)]
-    if not suitable:
-        return NO_SUITABLE_PEER
-    return "" if any(has_capacity(store, session, task) for session in suitable) else NO_FREE_PEER
+    return blocking_reason_among(store, task, router.sessions_for(task).values())
 
 
 def _ahead(store: Store, task: Task) -> int:
@@ -131,16 +120,12 @@ def _missing(store: Store, task: Task, session: PeerSession) -> tuple[str, ...]:
     missing = []
     if not has_version(store, session, task):
         available = ", ".join(versions_of(session.info, task.current_handler))
-        missing.append(
-            f"version {version_for(store, task, session.peer)} of {task.current_handler}: the peer has {available}"
-        )
+        version = version_for(store, task, session.peer)
+        missing.append(f"version {version} of {task.current_handler}: the peer has {available}")
     if task.options is None:
         return tuple(missing)
     total, held = session.info.resources, store.resource_usage.on_peer(session.peer)
-    missing += [
-        format_constraint(constraint)
-        for constraint in unmet_constraints(session.peer, session.info, task.options.where)
-    ]
+    missing += map(format_constraint, unmet_constraints(session.peer, session.info, task.options.where))
     for name, amount in sorted(task.options.requires.items()):
         capacity = total.get(name, 0)
         free = capacity - held.get(name, 0)

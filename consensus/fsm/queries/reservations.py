@@ -52,21 +52,21 @@ def assignment_candidates(
         return (first,)
 
     found: list[Task] = []
-    left, starved_left = limit, MAX_STARVED_CLASSES
+    starved_count = 0
     for seq in store.ready.iter_seqs(handlers, select):
-        if seq not in starved:
+        if seq not in starved or starved_count < MAX_STARVED_CLASSES:
             found.append(by_seq[seq])
-            left -= 1
-            if not left:
-                break
-        elif starved_left:
-            found.append(by_seq[seq])
-            starved_left -= 1
+            starved_count += seq in starved
+        if len(found) - starved_count == limit:
+            break
     return found
 
 
-def reserving_peer(store: Store, router: ArgumentRouter, task: Task, elapsed: int) -> str:
-    """Return the peer that keeps resources free for a task that has waited too long for them, or "" if none does."""
+def reserving_peer(store: Store, router: ArgumentRouter, task: Task, elapsed: int = 0) -> str:
+    """Return the peer that keeps resources free for a task that has waited too long for them, or "" if none does.
+
+    `elapsed` is the current cluster monotonic time, which is used if it is later than the last log entry.
+    """
     if not _is_starved(task, max(elapsed, store.now.elapsed)):
         return ""
     suitable = []

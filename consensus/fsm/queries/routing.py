@@ -18,6 +18,7 @@ from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.versions import (
     SCAN_LIMIT,
     allowed_versions,
+    handler_rollout,
     has_version,
     runnable_keys,
     sample_keys,
@@ -62,8 +63,8 @@ class ArgumentRouter:
 
     def signatures(self, handler: str, local: Declaration | None) -> Iterator[Signature | None]:
         """Yield each signature with which a new task could run, starting with that of the `local` declaration."""
-        record, rollout = self._store.handlers.records.get(handler), self._store.rollouts.records.get(handler)
-        versions = active_variants(rollout) if rollout is not None and rollout.kind == "handler" else ("",)
+        record, rollout = self._store.handlers.records.get(handler), handler_rollout(self._store, handler)
+        versions = ("",) if rollout is None else active_variants(rollout)
         for declaration in (local,) if record is None else (local, record.declared, *record.differing.values()):
             if declaration is not None:
                 yield from (declaration.of_version(version).signature for version in versions)
@@ -89,9 +90,8 @@ class ArgumentRouter:
         handler = task.current_handler
         declaration = self._store.handlers.records[handler].declaration_on(peer)
         version = version_for(self._store, task, peer)
-        mismatch = (
-            None if declaration is None else find_json_mismatch(declaration.of_version(version), task.current_args)
-        )
+        args = task.current_args
+        mismatch = None if declaration is None else find_json_mismatch(declaration.of_version(version), args)
         return f"{handler} does not accept the arguments" + ("" if mismatch is None else f": {mismatch.problem}")
 
     def sessions_for(self, task: Task) -> Mapping[str, PeerSession]:
@@ -161,19 +161,15 @@ class ArgumentRouter:
         return *inputs, rollout.state, rollout.old, rollout.new, rollout.share, rollout.namespaces, rollout.peers
 
     def _serving(self, handler: str) -> list[PeerSession]:
-        return [
-            session for _, session in sorted(self._store.sessions.records.items()) if handler in session.info.handlers
-        ]
+        sessions = self._store.sessions.records
+        return [sessions[peer] for peer in sorted(sessions) if handler in sessions[peer].info.handlers]
 
     def _compute_route(self, record: HandlerRecord, task: Task) -> Route | None:
         store, args = self._store, task.current_args
         serving = self._serving(record.name)
         with_version = [session.peer for session in serving if has_version(store, session, task)]
-        route = {
-            peer: ""
-            for peer in with_version
-            if _accepts(record.declaration_on(peer), version_for(store, task, peer), args)
-        }
+        versions = {peer: version_for(store, task, peer) for peer in with_version}
+        route = {peer: "" for peer in with_version if _accepts(record.declaration_on(peer), versions[peer], args)}
         if not route and with_version:
             route = {
                 session.peer: version

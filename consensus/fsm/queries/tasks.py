@@ -10,6 +10,7 @@ Invariants:
 
 from collections import Counter
 from collections.abc import Iterator
+from functools import cached_property
 from heapq import nsmallest
 from itertools import chain, islice
 from typing import Literal
@@ -18,7 +19,7 @@ import msgspec
 
 from quorate.consensus.fsm.records.workflows import WorkflowRecord
 from quorate.consensus.fsm.store import journals
-from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.fsm.store.store import NO_TASKS, Store
 from quorate.consensus.fsm.tasks.eligibility import blocking_reason
 from quorate.scheduling.model.journal import JournalPage
 from quorate.scheduling.model.task import TERMINAL_STATES, Ms, State, Task, TaskId
@@ -42,10 +43,7 @@ class QueueQueries:
         Idle queues come from a cache, so peers can disagree about them.
         """
         store = self._store
-        found = set(store.ready.cached_queues())
-        for name, counts in store.namespace_counts.items():
-            if namespace in (None, name):
-                found.update((name, split_count_key(key)[1]) for key in counts.by_queue)
+        found = {*store.ready.cached_queues(), *(address for address, _, _ in queue_counts(store))}
         for name, settings in store.namespaces.records.items():
             found.update((name, queue) for queue in settings.queues)
         for kind, target in store.pauses.records:
@@ -57,18 +55,15 @@ class QueueQueries:
     def counts(self, address: QueueAddress) -> dict[State, int]:
         """Count the unfinished tasks of a queue by state, omitting zero counts."""
         namespace, queue = address
-        counts = self._store.namespace_counts.get(namespace)
-        by_queue = {} if counts is None else counts.by_queue
+        by_queue = self._store.namespace_counts.get(namespace, NO_TASKS).by_queue
         return {state: by_queue[state + queue] for state in LIVE_STATES if state + queue in by_queue}
 
     def totals(self, namespace: str | None, queue: str | None) -> Counter[str]:
         """Count unfinished tasks by state. None stands for all namespaces or all queues."""
         totals = Counter[str]()
-        for name, counts in self._store.namespace_counts.items():
-            for key, count in counts.by_queue.items() if namespace in (None, name) else ():
-                state, in_queue = split_count_key(key)
-                if queue in (None, in_queue):
-                    totals[state] += count
+        for (name, in_queue), state, count in queue_counts(self._store):
+            if namespace in (None, name) and queue in (None, in_queue):
+                totals[state] += count
         return totals
 
     def oldest_ready(self) -> dict[QueueAddress, Task]:
@@ -89,19 +84,22 @@ class QueueQueries:
         return oldest
 
 
-def split_count_key(key: str) -> tuple[State, str]:
-    """Return the state and the queue name in a key of `NamespaceCounts.by_queue`."""
-    state = next(state for state in LIVE_STATES if key.startswith(state))
-    return state, key[len(state) :]
+def queue_counts(store: Store) -> Iterator[tuple[QueueAddress, State, int]]:
+    """Yield the number of unfinished tasks in each queue and state."""
+    for namespace, found in store.namespace_counts.items():
+        for key, count in found.by_queue.items():
+            state = next(state for state in LIVE_STATES if key.startswith(state))
+            yield (namespace, key[len(state) :]), state, count
 
 
+SCAN_LIMIT = 10_000
 LAST_SEQ = 1 << 62
 """An upper bound for every task sequence number."""
 SEARCHED_BYTES = 16 * 1024
 """How much of a task's arguments a search covers. The limit keeps each step of a scan short."""
 
 
-class TaskFilter(msgspec.Struct, frozen=True):
+class TaskFilter(msgspec.Struct, frozen=True, dict=True):
     """Criteria for selecting tasks. A task must match every field that is set."""
 
     namespace: str | None = None
@@ -143,21 +141,11 @@ class TaskFilter(msgspec.Struct, frozen=True):
             and (self.is_simple or self._matches_extended(task))
         )
 
-    @property
+    @cached_property
     def is_simple(self) -> bool:
         """Whether the filter uses only the fields that every task event has: namespace, queue, state and handler."""
-        return not (
-            self.labels
-            or self.schedule is not None
-            or self.parent is not None
-            or self.root is not None
-            or self.error is not None
-            or self.ids is not None
-            or self.search is not None
-            or self.submitted_before_ms is not None
-            or self.submitted_after_ms is not None
-            or self.ended_before_ms is not None
-            or self.ended_after_ms is not None
+        return self == TaskFilter(
+            self.namespace, self.queue, self.state, self.handler, reason=self.reason, lineage_scope=self.lineage_scope
         )
 
     def _matches_extended(self, task: Task) -> bool:
@@ -209,7 +197,9 @@ class TaskSelection(msgspec.Struct, frozen=True):
     stopped_at: int | None
 
 
-def select_newest(store: Store, task_filter: TaskFilter, below: int, limit: int, scan: int) -> TaskSelection:
+def select_newest(
+    store: Store, task_filter: TaskFilter, below: int, limit: int, scan: int = SCAN_LIMIT
+) -> TaskSelection:
     """Return up to `limit` matching tasks with `seq < below`, newest first, scanning at most `scan` tasks."""
     chosen: list[Task] = []
     for scanned, task in enumerate(_candidates(store, task_filter, below), start=1):
@@ -240,8 +230,7 @@ def reason_of(store: Store, task: Task) -> str:
 def counts(store: Store) -> dict[str, dict[State, int]]:
     """Count unfinished tasks by queue and state, omitting zero counts."""
     by_queue: dict[str, dict[State, int]] = {}
-    for key, count in sorted(item for found in store.namespace_counts.values() for item in found.by_queue.items()):
-        state, queue = split_count_key(key)
+    for (_, queue), state, count in sorted(queue_counts(store), key=lambda item: item[1] + item[0][1]):
         states = by_queue.setdefault(queue, {})
         states[state] = states.get(state, 0) + count
     return by_queue

@@ -7,15 +7,15 @@ still running the task, that peer's fencing token becomes stale.
 
 import msgspec
 
-from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.fsm.store.indexes import runtime_of
+from quorate.consensus.fsm.store.store import RUNNING, Store
 from quorate.consensus.fsm.tasks import attempts, effects, failures, transitions
 from quorate.consensus.fsm.tasks.submit import SubmissionPlan, apply_submission, revive_task
-from quorate.consensus.protocol.commands import Finish, Refused, SetError, SetResult, StageTasks
+from quorate.consensus.protocol.commands import Finish, Refused, Rejection, SetError, SetResult
+from quorate.consensus.protocol.commands.outcomes import rejection_of
 from quorate.consensus.protocol.commands.reconciliation import OfflineResult
 from quorate.scheduling.model.hlc import format_rfc3339, wall_ms_of
-from quorate.scheduling.model.task import NewTask, State, Task, TaskError, TaskRuntime
-
-RUNNING = State.RUNNING
+from quorate.scheduling.model.task import NewTask, State, Task
 
 
 def outcome_of(offline_result: OfflineResult) -> SetResult | SetError | None:
@@ -31,7 +31,7 @@ def outcome_of(offline_result: OfflineResult) -> SetResult | SetError | None:
 
 def admit(store: Store, new: NewTask) -> Task:
     """Accept a task that was submitted and run in a minority partition. Such a task has no dependencies."""
-    if new.options is not None and new.options.throttle and store.throttle_index.check_capacity((new,)) is not None:
+    if new.options is not None and new.options.throttle and rejection_of(store.throttle_index.check_capacity, (new,)):
         # The task has already run, so it is too late to reject it.
         new = msgspec.structs.replace(new, options=msgspec.structs.replace(new.options, throttle=None))
     held = msgspec.structs.replace(new, held=True)  # Keep the task out of the ready queue.
@@ -46,13 +46,15 @@ def adopt(store: Store, task: Task, offline_result: OfflineResult) -> None:
         return
     if task.state is RUNNING and offline_result.fence == task.fence and offline_result.attempts == 1:
         # The attempt started before the network partition, and its fencing token is still valid.
-        attempts.finish(store, Finish(task.id, task.fence, offline_result.ops))
+        rejection_of(attempts.finish, store, Finish(task.id, task.fence, offline_result.ops))
         return
     _begin(store, task, offline_result)
-    staged = [op for op in offline_result.ops if isinstance(op, effects.Operation)]
-    failure = effects.commit(store, task, staged) if staged else None
+    try:
+        failure = effects.commit(store, task, _staged_in(offline_result))
+    except Rejection as rejection:
+        failure = effects.error_of("submission", rejection.outcome)
     if failure is not None:
-        failures.fail_by_policy(store, task, _error_of(failure))
+        failures.fail_by_policy(store, task, failure)
     elif isinstance(outcome, SetResult):
         failures.succeed(store, task, outcome.result)
     else:
@@ -63,16 +65,18 @@ def adopt(store: Store, task: Task, offline_result: OfflineResult) -> None:
 
 def check_effects(store: Store, offline_result: OfflineResult) -> Refused | None:
     """Return why the side effects that an attempt staged in a minority partition cannot be committed, or None."""
-    staged = [op for op in offline_result.ops if isinstance(op, effects.Operation)]
-    result = effects.validate_all(store, "", staged) if staged else None
-    return result.rejection if isinstance(result, effects.RejectedEffect) else None
+    return rejection_of(effects.StagedEffects(store, "").validate, _staged_in(offline_result))
+
+
+def _staged_in(offline_result: OfflineResult) -> list[effects.Operation]:
+    return [op for op in offline_result.ops if isinstance(op, effects.Operation)]
 
 
 def revive(store: Store, task: Task) -> None:
     """Move an ended task back to the unfinished tasks, so that a minority partition's result can replace its own."""
-    revive_task(store, task, store.tombstones.records.get(task.id))
+    revive_task(store, task)
     task.state = State.HELD
-    store.tasks.put(task.id, task)
+    store.tasks.put(task)
     store.attach(task)
     store.enter(task)
 
@@ -82,9 +86,9 @@ def _begin(store: Store, task: Task, offline_result: OfflineResult) -> None:
     transitions.stop(store, task)
     store.timers.stop_expiry(task)
     if failures.is_in_failure_handler(task):
-        store.throttle_index.detach(task)
+        store.throttle_index.adjust(task, -1)
         failures.reset_for_retry(task)
-        store.throttle_index.attach(task)
+        store.throttle_index.adjust(task, 1)
     now = store.now
     now.fence += offline_result.attempts  # One token per attempt preserves `task.attempt <= task.fence`.
     # If the first attempt has a fencing token, it started before the network partition and is already counted.
@@ -92,14 +96,9 @@ def _begin(store: Store, task: Task, offline_result: OfflineResult) -> None:
     task.attempt, task.delegated = max(task.attempt, attempts), False
     task.failures += offline_result.attempts - 1
     task.state, task.reason, task.pending_dependencies = RUNNING, "", 0
-    task.peer, task.incarnation, task.fence, task.started_stamp = (
-        offline_result.peer,
-        0,
-        now.fence,
-        offline_result.started_stamp,
-    )
-    task.runtime = task.runtime if task.runtime is not None else TaskRuntime()
-    task.runtime.island_stamp = max(1, offline_result.ended_stamp)
+    task.peer, task.incarnation = offline_result.peer, 0
+    task.fence, task.started_stamp = now.fence, offline_result.started_stamp
+    runtime_of(task).island_stamp = max(1, offline_result.ended_stamp)
     store.enter(task)
     transitions.adjust_running(store, task.peer, 1)
     transitions.record_event(store, task, "reconciled", f"ended offline at {_format_stamp(offline_result.ended_stamp)}")
@@ -111,18 +110,3 @@ def _format_stamp(stamp: int) -> str:
         return format_rfc3339(wall_ms_of(stamp))
     except OverflowError:
         return "an unknown time"
-
-
-def _error_of(failure: Refused | TaskError) -> TaskError:
-    if isinstance(failure, TaskError):
-        return failure
-    return effects.error_of(effects.RejectedEffect("submission", failure))
-
-
-def has_stale_submission(store: Store, offline_result: OfflineResult) -> bool:
-    """Return whether the uploading peer must search the task history again before this result can be applied.
-
-    An attempt in a minority partition can submit new tasks. The peer looks up their idempotency keys and dependencies
-    in its history of ended tasks, and that lookup becomes outdated as more tasks end.
-    """
-    return any(isinstance(op, StageTasks) and op.lookup_index < store.now.lookup_floor for op in offline_result.ops)

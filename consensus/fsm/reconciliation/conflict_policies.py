@@ -15,23 +15,22 @@ Invariants:
 - An operator cannot change a resolved conflict.
 """
 
-from msgspec.structs import replace
+from collections.abc import Callable
+from functools import partial
 
 from quorate.consensus.fsm.reconciliation import adoption, conflicts
 from quorate.consensus.fsm.records.conflicts import ConflictRecord, ConflictSide, Outcome
 from quorate.consensus.fsm.records.core import unpack_task
 from quorate.consensus.fsm.store.quotes import summarize
 from quorate.consensus.fsm.store.retention import is_purged
-from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.fsm.store.store import CANCELLED, FAILED, Store
 from quorate.consensus.fsm.tasks.submit import SubmissionPlan, apply_submission, restore_tombstone
 from quorate.consensus.protocol.commands import (
-    Applied,
     Done,
     FinishedDependency,
-    Refused,
+    Rejection,
     ResolveConflict,
     SetResult,
-    reject,
 )
 from quorate.consensus.protocol.commands.reconciliation import OfflineResult
 from quorate.scheduling.model import ulid
@@ -44,19 +43,17 @@ ID_ENTROPY = 1 << 79
 """Combined with a counter to fill the random bits of a task ID, because the state machine must be deterministic."""
 
 
-def merge(store: Store, conflict: ConflictRecord, task: Task | None) -> None:
+def merge(store: Store, conflict: ConflictRecord) -> None:
     """Submit a task that merges two conflicting results.
 
     Its handler receives the majority's result as the keyword argument `cluster` and the minority's result as `island`.
     """
-    options = conflict.options
+    task, options = current_task(store, conflict), conflict.options
     if task is None or options is None or not options.merge:
-        conflicts.set_phase(store, conflict, "needs_intervention", detail="the task was purged or has no merge handler")
+        _escalate(store, conflict, "the task was purged or has no merge handler")
         return
     results = _store_result(store, task.result), _store_result(store, conflict.island.result)
-    args = b'{"cluster":{"$result":"%s"},"island":{"$result":"%s"}}' % tuple(
-        [result_id.encode() for result_id in results]
-    )
+    args = b'{"cluster":{"$result":"%s"},"island":{"$result":"%s"}}' % (results[0].encode(), results[1].encode())
     new = NewTask(
         _new_id(store),
         options.merge,
@@ -76,14 +73,14 @@ def merge(store: Store, conflict: ConflictRecord, task: Task | None) -> None:
     conflict.merge_base = task.end_seq
 
 
-def compensate(store: Store, conflict: ConflictRecord, task: Task | None) -> None:
+def compensate(store: Store, conflict: ConflictRecord) -> None:
     """Submit the compensation task that undoes what a task did in a minority partition.
 
     A `$result` reference to the original task in the compensation's arguments resolves to the minority side's result.
     """
     offline_result, spec = conflict.offline_result, None if conflict.options is None else conflict.options.compensation
     if offline_result is None or spec is None:
-        conflicts.set_phase(store, conflict, "needs_intervention", detail="the task has no compensation")
+        _escalate(store, conflict, "the task has no compensation")
         return
     result = _store_result(store, conflict.island.result)
     new = NewTask(
@@ -100,7 +97,7 @@ def compensate(store: Store, conflict: ConflictRecord, task: Task | None) -> Non
         principal=conflict.principal,
     )
     # If a key was reused, the cluster's task is not the one that is being undone.
-    _submit(store, new, None if conflict.cause == "key_reused" else task)
+    _submit(store, new, None if conflict.cause == "key_reused" else current_task(store, conflict))
     conflicts.set_phase(store, conflict, "compensating", new.id)
 
 
@@ -129,7 +126,6 @@ def _submit(store: Store, new: NewTask, parent: Task | None) -> None:
 
 AMBIGUOUS_ERRORS = frozenset({"TimeoutError", "TotalTimeout", "StagedRefused", "ProcessDied"})
 """Errors that interrupt a handler from outside, so that it is unknown which of its side effects occurred."""
-FAILED, CANCELLED = State.FAILED, State.CANCELLED
 
 
 def decide(store: Store, conflict: ConflictRecord) -> None:
@@ -142,22 +138,21 @@ def decide(store: Store, conflict: ConflictRecord) -> None:
     if not _may_have_effects(island):
         conflicts.settle(store, conflict, "cluster")
     elif rule == "ask":
-        conflicts.set_phase(
-            store, conflict, "needs_intervention", detail="the conflict policy requires manual resolution"
-        )
+        _escalate(store, conflict, "the conflict policy requires manual resolution")
     elif rule == "compensate":
-        compensate(store, conflict, current_task(store, conflict))
+        compensate(store, conflict)
     elif cluster is None or conflict.cause == "key_reused" or island.state is FAILED or _has_majority(store, conflict):
         conflicts.settle(store, conflict, "cluster")
-    elif cluster.state is FAILED:
-        accept_island_result(store, conflict)
+    elif cluster.state is FAILED or (rule == "keep_first" and cluster.state not in TERMINAL_STATES):
+        accept_island_result(store, conflict)  # The cluster's attempt has failed, or will end after the minority's.
     elif cluster.state in TERMINAL_STATES:
         _compare(store, conflict, rule, cluster)
-    elif rule == "keep_first":
-        # The minority partition finished first, because the cluster's attempt is still running.
-        accept_island_result(store, conflict)
     else:
         conflicts.set_phase(store, conflict, "waiting", conflict.task)
+
+
+def _escalate(store: Store, conflict: ConflictRecord, detail: str) -> None:
+    conflicts.set_phase(store, conflict, "needs_intervention", detail=detail)
 
 
 def _compare(store: Store, conflict: ConflictRecord, rule: OnConflict, cluster: ConflictSide) -> None:
@@ -171,7 +166,7 @@ def _compare(store: Store, conflict: ConflictRecord, rule: OnConflict, cluster: 
     elif cluster.state is CANCELLED:
         conflicts.settle(store, conflict, "cluster", "cannot merge because the task was cancelled")
     else:
-        merge(store, conflict, current_task(store, conflict))
+        merge(store, conflict)
 
 
 def _has_majority(store: Store, conflict: ConflictRecord) -> bool:
@@ -193,16 +188,12 @@ def _may_have_effects(island: ConflictSide) -> bool:
 
 def current_task(store: Store, conflict: ConflictRecord) -> Task | None:
     """Return the current record of the task whose results conflict, or None if the task has been purged."""
-    live = store.tasks.records.get(conflict.task)
-    if live is not None:
-        return live
-    tombstone = store.tombstones.records.get(conflict.task)
-    if tombstone is not None and tombstone.packed:
-        return tombstone.record
+    if conflict.task in store.tasks.records or conflict.task in store.tombstones.records:
+        return store.find_task(conflict.task)
     task = unpack_task(conflict.record) if conflict.record else None
-    if task is None or is_purged(store, task.end_seq):
+    if task is None or is_purged(store, task.end_seq) or (task.key and (task.namespace, task.key) in store.keys):
         return None
-    return None if tombstone is not None or (task.key and (task.namespace, task.key) in store.keys) else task
+    return task
 
 
 def accept_island_result(store: Store, conflict: ConflictRecord) -> None:
@@ -213,63 +204,49 @@ def accept_island_result(store: Store, conflict: ConflictRecord) -> None:
 
 def _replace_result(store: Store, conflict: ConflictRecord, offline_result: OfflineResult, outcome: Outcome) -> None:
     """Replace the task's outcome with a result from a minority partition if possible, and settle the conflict."""
-    rejection = check_replaceable(store, conflict, offline_result)
-    if rejection is not None:
-        conflicts.settle(store, conflict, "cluster", f"the cluster's result was kept: {summarize(rejection)}")
+    try:
+        task = _replaceable_task(store, conflict, offline_result)
+    except Rejection as rejection:
+        conflicts.settle(store, conflict, "cluster", f"the cluster's result was kept: {summarize(rejection.outcome)}")
         return
-    task = current_task(store, conflict)
-    assert task is not None
     if task.state in TERMINAL_STATES:
         adoption.revive(store, task)
     adoption.adopt(store, task, offline_result)
     conflicts.settle(store, conflict, outcome)
 
 
-def check_replaceable(store: Store, conflict: ConflictRecord, offline_result: OfflineResult) -> Refused | None:
-    """Return why a result from a minority partition cannot replace the task's outcome, or None if it can."""
+def _replaceable_task(store: Store, conflict: ConflictRecord, offline_result: OfflineResult) -> Task:
+    """Return the task of a conflict, unless a result from a minority partition cannot replace its outcome."""
     task = current_task(store, conflict)
     if task is None:
-        return reject("impossible.purged")
+        raise Rejection("impossible.purged", field="keep")
     if conflict.cause == "key_reused":
-        return reject("impossible.key_reused")
-    rejection = adoption.check_effects(store, offline_result)
-    return None if rejection is None else reject("impossible.replace", cause=summarize(rejection))
+        raise Rejection("impossible.key_reused", field="keep")
+    if (rejection := adoption.check_effects(store, offline_result)) is not None:
+        raise Rejection("impossible.replace", field="keep", cause=summarize(rejection))
+    return task
 
 
-def advance_one(store: Store) -> bool:
-    """Continue resolving one conflict that was waiting for a task that has now ended.
-
-    Return False if there is none.
-    """
-    if not store.conflict_index.due.head:
-        return False
-    conflict = store.conflicts.records[store.conflict_index.due.head[0]]
-    tombstone = store.tombstones.records.get(conflict.awaits)
-    ended = None if tombstone is None else tombstone.record
-    if conflict.phase == "waiting":
-        _decide_by_end(store, conflict, ended)
-    elif ended is None or ended.state is not State.SUCCEEDED:
-        reason = (
-            "was purged" if ended is None else f"{ended.state}: {'' if ended.error is None else ended.error.message}"
-        )
-        conflicts.set_phase(
-            store, conflict, "needs_intervention", detail=f"{conflict.phase} task {conflict.awaits} {reason}"
-        )
+def advance(store: Store, conflict: ConflictRecord) -> None:
+    """Continue resolving a conflict that was waiting for a task that has now ended."""
+    ended = store.find_task(conflict.awaits)
+    if ended is None and conflict.phase == "waiting":
+        conflicts.settle(store, conflict, "cluster", "the task ended and was purged")
+    elif ended is None:
+        _escalate(store, conflict, f"{conflict.phase} task {conflict.awaits} was purged")
+    elif conflict.phase == "waiting":
+        _decide_again(store, conflict, ended)
+    elif ended.state is not State.SUCCEEDED:
+        message = "" if ended.error is None else ended.error.message
+        _escalate(store, conflict, f"{conflict.phase} task {conflict.awaits} {ended.state}: {message}")
     elif conflict.phase == "compensating":
         conflicts.settle(store, conflict, "compensated")
     else:
         _commit_merged(store, conflict, ended)
-    return True
 
 
-def _decide_by_end(store: Store, conflict: ConflictRecord, ended: Task | None) -> None:
-    """Resolve a conflict that was waiting for the task to finish on the majority side.
-
-    `ended` is the task's final record, or None if the task has already been purged.
-    """
-    if ended is None:
-        conflicts.settle(store, conflict, "cluster", "the task ended and was purged")
-        return
+def _decide_again(store: Store, conflict: ConflictRecord, ended: Task) -> None:
+    """Apply the policy to the task's new final record on the majority side."""
     conflicts.update_cluster_side(store, conflict, ended)
     conflicts.set_phase(store, conflict, "needs_intervention")
     decide(store, conflict)
@@ -279,67 +256,50 @@ def _commit_merged(store: Store, conflict: ConflictRecord, merged: Task) -> None
     """Replace a task's result with the merged result, provided that the task has not changed since the merge began."""
     task = current_task(store, conflict)
     if task is None or task.end_seq == conflict.merge_base:
-        offline_result = conflict.offline_result
-        assert offline_result is not None
-        merged_result = OfflineResult(
-            offline_result.task, None, 0, merged.peer, 1, merged.started_stamp, merged.ended_stamp,
-            (SetResult(merged.result or b"null"),),
-        )  # fmt: skip
-        _replace_result(store, conflict, merged_result, "merged")
-        return
-    conflicts.set_phase(store, conflict, "needs_intervention")
-    if task.state in TERMINAL_STATES:
-        conflicts.update_cluster_side(store, conflict, task)
-        decide(store, conflict)
+        ops = (SetResult(merged.result or b"null"),)
+        result = OfflineResult(conflict.task, None, 0, merged.peer, 1, merged.started_stamp, merged.ended_stamp, ops)
+        _replace_result(store, conflict, result, "merged")
+    elif task.state in TERMINAL_STATES:
+        _decide_again(store, conflict, task)
     else:
         conflicts.set_phase(store, conflict, "waiting", conflict.task)
 
 
-OUTCOMES = {"cluster": "cluster", "island": "island", "merge": "merged", "compensate": "compensated"}
-"""Maps the resolution that an operator requests to the outcome that is recorded for the conflict."""
+RESOLUTIONS: dict[str, tuple[Outcome, Callable[[Store, ConflictRecord], None]]] = {
+    "cluster": ("cluster", partial(conflicts.settle, outcome="cluster")),
+    "island": ("island", accept_island_result),
+    "merge": ("merged", merge),
+    "compensate": ("compensated", compensate),
+}
+"""For each resolution that an operator can request, the outcome that it leads to and the function that starts it."""
 
 
-def resolve(store: Store, command: ResolveConflict) -> Applied:
+def resolve(store: Store, command: ResolveConflict) -> Done:
     conflict = store.conflicts.records.get(command.conflict)
     if conflict is None:
-        return reject("not_found.conflict", conflict=command.conflict)
-    if conflict.phase == "settled":
-        if conflict.outcome == OUTCOMES[command.resolution]:
-            return _result_of(conflict)
-        return reject("already_settled", field="keep", conflict=conflict.number, outcome=conflict.outcome)
+        raise Rejection("not_found.conflict", conflict=command.conflict)
     if conflict.phase in ("merging", "compensating"):
-        return reject("in_progress", task=conflict.awaits)
-    rejection = _check_resolution(store, conflict, command)
-    if rejection is not None:
-        return replace(rejection, field="keep")
-    store.conflicts.touch(conflict.number)
-    conflict.by = command.principal
-    match command.resolution:
-        case "cluster":
-            conflicts.settle(store, conflict, "cluster")
-        case "island":
-            accept_island_result(store, conflict)
-        case "merge":
-            merge(store, conflict, current_task(store, conflict))
-        case "compensate":
-            compensate(store, conflict, current_task(store, conflict))
-    return _result_of(conflict)
+        raise Rejection("in_progress", task=conflict.awaits)
+    outcome, apply_resolution = RESOLUTIONS[command.resolution]
+    if conflict.phase != "settled":
+        _check_resolution(store, conflict, command)
+        store.conflicts.touch(conflict.number)
+        conflict.by = command.principal
+        apply_resolution(store, conflict)
+    elif conflict.outcome != outcome:
+        raise Rejection("already_settled", field="keep", conflict=conflict.number, outcome=conflict.outcome)
+    return Done([conflict.phase, conflict.outcome])
 
 
-def _check_resolution(store: Store, conflict: ConflictRecord, command: ResolveConflict) -> Refused | None:
-    options, offline_result = conflict.options, conflict.offline_result
-    if command.resolution == "island":
-        return None if offline_result is None else check_replaceable(store, conflict, offline_result)
-    if command.resolution == "compensate" and (options is None or options.compensation is None):
-        return reject("impossible.no_compensation")
+def _check_resolution(store: Store, conflict: ConflictRecord, command: ResolveConflict) -> None:
+    options = conflict.options or conflicts.DEFAULT_OPTIONS
+    if command.resolution == "island" and conflict.offline_result is not None:
+        _replaceable_task(store, conflict, conflict.offline_result)
+    if command.resolution == "compensate" and options.compensation is None:
+        raise Rejection("impossible.no_compensation", field="keep")
     if command.resolution == "merge":
-        if options is None or not options.merge:
-            return reject("impossible.no_merge_handler")
+        if not options.merge:
+            raise Rejection("impossible.no_merge_handler", field="keep")
         task = current_task(store, conflict)
         if task is None or task.state is not State.SUCCEEDED or conflict.island.state is not State.SUCCEEDED:
-            return reject("impossible.merge")
-    return None
-
-
-def _result_of(conflict: ConflictRecord) -> Done:
-    return Done([conflict.phase, conflict.outcome])
+            raise Rejection("impossible.merge", field="keep")

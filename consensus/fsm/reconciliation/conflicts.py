@@ -5,17 +5,19 @@ Settled conflicts expire with history retention, oldest first, or earlier if the
 """
 
 from collections.abc import Iterator
+from itertools import chain
+from operator import attrgetter
 
 import msgspec
 
 from quorate.consensus.fsm.codec import unpack_untrusted
 from quorate.consensus.fsm.reconciliation import episodes
+from quorate.consensus.fsm.reconciliation.adoption import outcome_of
 from quorate.consensus.fsm.records.conflicts import (
     NO_TASK,
     Cause,
     ConflictRecord,
     ConflictSide,
-    EpisodeKey,
     Outcome,
     Phase,
     ReconciliationRecord,
@@ -63,10 +65,7 @@ def is_in_state(store: Store, offline_result: OfflineResult) -> bool:
     If it is not, the uploading peer has to search its history of ended tasks.
     """
     task = id_of(store, offline_result)
-    if task is None:
-        return False
-    tombstone = store.tombstones.records.get(task)
-    return tombstone is None or bool(tombstone.packed)
+    return task is not None and store.find_task(task) is not None
 
 
 def id_of(store: Store, offline_result: OfflineResult) -> TaskId | None:
@@ -82,12 +81,7 @@ def id_of(store: Store, offline_result: OfflineResult) -> TaskId | None:
 
 def _task_of(store: Store, offline_result: OfflineResult) -> Task | None:
     task = id_of(store, offline_result)
-    if task is not None:
-        tombstone = store.tombstones.records.get(task)
-        record = store.tasks.records[task] if tombstone is None else tombstone.record
-        if record is not None:
-            return record
-    return _from_history(store, offline_result)
+    return (None if task is None else store.find_task(task)) or _from_history(store, offline_result)
 
 
 def _from_history(store: Store, offline_result: OfflineResult) -> Task | None:
@@ -95,17 +89,11 @@ def _from_history(store: Store, offline_result: OfflineResult) -> Task | None:
 
     Return None if the record is invalid, has been purged or belongs to another task.
     """
-    task = unpack_untrusted(offline_result.record) if offline_result.record else None
-    if (
-        task is None
-        or task.state not in TERMINAL_STATES
-        or not is_plausible(store, task)
-        or is_purged(store, task.end_seq)
-    ):
+    task, new = unpack_untrusted(offline_result.record), offline_result.new
+    if task is None or task.state not in TERMINAL_STATES or not is_plausible(store, task):
         return None
-    new = offline_result.new
     is_same_key = new is not None and bool(new.key) and (task.namespace, task.key) == (new.namespace, new.key)
-    return task if task.id == offline_result.task or is_same_key else None
+    return task if (task.id == offline_result.task or is_same_key) and not is_purged(store, task.end_seq) else None
 
 
 def _cause_of(task: Task) -> Cause:
@@ -131,7 +119,7 @@ DEFAULT_OPTIONS = PartitionOptions()
 def is_full(store: Store) -> bool:
     """Return whether unresolved conflicts alone fill the conflict table, so that no new conflict fits."""
     index = store.conflict_index
-    return len(index.open) >= CONFLICTS_MAX or (not index.settled.head and index.size >= CONFLICT_BYTES_MAX)
+    return open_count(store) >= CONFLICTS_MAX or (not index.settled.head and index.size >= CONFLICT_BYTES_MAX)
 
 
 def create(
@@ -142,7 +130,8 @@ def create(
     store.now.reconciled += 1
     task = match.task
     known = task if task is not None else offline_result.new
-    options = _island_options(offline_result, task)
+    submitted = offline_result.new or task
+    options = (submitted and submitted.options and submitted.options.partition) or DEFAULT_OPTIONS
     conflict = ConflictRecord(
         store.now.reconciled,
         episode.key,
@@ -160,51 +149,33 @@ def create(
         phase="needs_intervention",
         principal="" if known is None else known.principal,
     )
-    store.conflicts.put(conflict.number, conflict)
-    store.conflict_index.add_conflict(conflict)
+    store.conflicts.put(conflict)
     episode.conflicts += 1
-    episodes.add_open_conflict(store, episode)
+    episodes.count_open_conflicts(store, episode, 1)
     return conflict
-
-
-def _island_options(offline_result: OfflineResult, task: Task | None) -> PartitionOptions:
-    options = (
-        offline_result.new.options if offline_result.new is not None else task.options if task is not None else None
-    )
-    return options.partition if options is not None and options.partition is not None else DEFAULT_OPTIONS
 
 
 def set_phase(store: Store, conflict: ConflictRecord, phase: Phase, awaits: TaskId = NO_TASK, detail: str = "") -> None:
     """Move a conflict to another phase, optionally waiting for the task `awaits` to end."""
-    store.conflicts.touch(conflict.number)
-    if conflict.awaits:
-        store.conflict_index.stop_waiting(conflict)
-    conflict.phase, conflict.awaits, conflict.detail = phase, awaits, detail
-    if awaits:
-        store.conflict_index.wait(conflict, is_live=awaits in store.tasks.records)
+    with store.conflicts.edit(conflict):
+        conflict.phase, conflict.awaits, conflict.detail = phase, awaits, detail
 
 
 def settle(store: Store, conflict: ConflictRecord, outcome: Outcome, detail: str = "") -> None:
     """Record a conflict's outcome and discard the data that was retained to resolve it."""
-    set_phase(store, conflict, "settled", detail=detail)
-    store.conflict_index.remove_conflict(conflict)
-    conflict.outcome, conflict.settled_stamp = outcome, store.now.stamp
-    conflict.until = store.now.elapsed + store.bounds.history_ms
-    conflict.offline_result, conflict.record, conflict.options = None, b"", None
-    store.conflict_index.add_conflict(conflict)
-    episode = store.reconciliations.records.get(conflict.episode)
-    if episode is not None:
-        store.reconciliations.touch(episode.key)
-        episode.open -= 1
-        episodes.close_if_settled(store, episode)
+    with store.conflicts.edit(conflict):
+        conflict.phase, conflict.awaits, conflict.detail = "settled", NO_TASK, detail
+        conflict.outcome, conflict.settled_stamp = outcome, store.now.stamp
+        conflict.until = store.now.elapsed + store.bounds.history_ms
+        conflict.offline_result, conflict.record, conflict.options = None, b"", None
+    if (episode := store.reconciliations.records.get(conflict.episode)) is not None:
+        episodes.count_open_conflicts(store, episode, -1)
 
 
 def update_cluster_side(store: Store, conflict: ConflictRecord, task: Task) -> None:
     """Update a conflict with the cluster's latest outcome of the task."""
-    store.conflicts.touch(conflict.number)
-    store.conflict_index.remove_conflict(conflict)
-    conflict.cluster, conflict.record = cluster_side(task), encode(task)
-    store.conflict_index.add_conflict(conflict)
+    with store.conflicts.edit(conflict):
+        conflict.cluster, conflict.record = cluster_side(task), encode(task)
 
 
 def record_ended_tasks(store: Store) -> None:
@@ -212,38 +183,19 @@ def record_ended_tasks(store: Store) -> None:
 
     Ended tasks are soon removed from the replicated state, but the record is needed until the conflict is resolved.
     """
-    for task in store.rows:
-        for number in store.conflict_index.open_for(task.id):
+    for task in store.output.ended:
+        for number in list(store.conflict_index.disputed.get(task.id, ())):
             update_cluster_side(store, store.conflicts.records[number], task)
 
 
-def restore_conflict(store: Store, conflict: ConflictRecord) -> None:
-    """Index a conflict from a snapshot."""
-    store.conflict_index.add_conflict(conflict)
-    if conflict.awaits:
-        store.conflict_index.wait(conflict, is_live=conflict.awaits in store.tasks.records)
-
-
-def expire_one(store: Store) -> bool:
-    """Delete the next expired conflict. Return False if none is due."""
-    due = next_expiry(store)
-    if due is None or due > store.now.elapsed:
-        return False
-    conflict = store.conflicts.records[store.conflict_index.settled.head[0][1]]
-    store.conflict_index.remove_conflict(conflict)
-    store.conflicts.drop(conflict.number)
-    return True
-
-
-def next_expiry(store: Store) -> int | None:
-    """Return the cluster monotonic time (ms) at which the next resolved conflict is deleted, or None.
-
-    Return 0, meaning now, if the stored conflicts exceed their count or size limit.
-    """
-    if not store.conflict_index.settled.head:
-        return None
+def next_expiry(store: Store, timer: tuple[int, int]) -> int:
+    """Return the cluster monotonic time (ms) at which a settled conflict is deleted, or 0 if the table is too large."""
     has_too_many = len(store.conflicts.records) > CONFLICTS_MAX or store.conflict_index.size > CONFLICT_BYTES_MAX
-    return 0 if has_too_many else store.conflict_index.settled.head[0][0]
+    return 0 if has_too_many else timer[0]
+
+
+def open_count(store: Store) -> int:
+    return len(store.conflicts.records) - len(store.conflict_index.settled)
 
 
 def cluster_side(task: Task) -> ConflictSide:
@@ -253,64 +205,43 @@ def cluster_side(task: Task) -> ConflictSide:
     return ConflictSide(state, task.peer, task.attempt, task.started_stamp, ended, task.result, task.error)
 
 
-def _island_side(offline_result: OfflineResult) -> ConflictSide:
-    attempt_fields = (
-        offline_result.peer,
-        offline_result.attempts,
-        offline_result.started_stamp,
-        max(1, offline_result.ended_stamp),
-    )
-    for op in offline_result.ops:
-        if isinstance(op, SetResult):
-            return ConflictSide(State.SUCCEEDED, *attempt_fields, op.result)
-        if isinstance(op, SetError):
-            return ConflictSide(State.FAILED, *attempt_fields, None, op.error)
-    return ConflictSide(State.FAILED, *attempt_fields)
+def _island_side(offline: OfflineResult) -> ConflictSide:
+    outcome = outcome_of(offline)
+    attempt = (offline.peer, offline.attempts, offline.started_stamp, max(1, offline.ended_stamp))
+    if isinstance(outcome, SetResult):
+        return ConflictSide(State.SUCCEEDED, *attempt, outcome.result)
+    return ConflictSide(State.FAILED, *attempt, None, None if outcome is None else outcome.error)
 
 
 class ReconciliationQueries:
     def __init__(self, store: Store) -> None:
         self._store = store
-
-    def episode(self, key: EpisodeKey) -> ReconciliationRecord | None:
-        return self._store.reconciliations.records.get(key)
+        self._episodes, self._conflicts = store.reconciliations.records, store.conflicts.records
+        self.episode, self.conflict = self._episodes.get, self._conflicts.get
 
     def latest_partition_ms(self, peer: str) -> int:
         """Return the start time of the latest network partition that a peer has reported, or 0 if there is none."""
-        return max(
-            (started_ms for owner, started_ms in self._store.reconciliations.records if owner == peer), default=0
-        )
-
-    def conflict(self, number: int) -> ConflictRecord | None:
-        return self._store.conflicts.records.get(number)
+        return max((started_ms for owner, started_ms in self._episodes if owner == peer), default=0)
 
     def episode_by_number(self, number: int) -> ReconciliationRecord | None:
-        found = next(iter(self._store.conflict_index.episodes.irange((number, ("", 0)), None, (True, False))), None)
-        return self._store.reconciliations.records[found[1]] if found is not None and found[0] == number else None
+        return next((record for record in self._episodes.values() if record.number == number), None)
 
     def episodes(self, below: int | None = None) -> list[ReconciliationRecord]:
-        """Return the records of past network partitions, newest first.
-
-        For pagination, `below` restricts the list to records with a lower sequence number.
-        """
-        end = None if below is None else (below, ("", 0))
-        found = self._store.conflict_index.episodes.irange(None, end, (True, False), reverse=True)
-        return [self._store.reconciliations.records[key] for _, key in found]
+        """Return the records of past network partitions whose number is lower than `below`, newest first."""
+        found = [record for record in self._episodes.values() if below is None or record.number < below]
+        return sorted(found, key=attrgetter("number"), reverse=True)
 
     def conflicts(self, below: int | None = None) -> list[ConflictRecord]:
-        """Return the result conflicts that network partitions caused, newest first.
-
-        For pagination, `below` restricts the list to conflicts with a lower sequence number.
-        """
-        found = self._store.conflict_index.numbers.irange(None, below, (True, False), reverse=True)
-        return [self._store.conflicts.records[number] for number in found]
+        """Return the conflicts whose number is lower than `below`, newest first."""
+        numbers = sorted(self._conflicts, reverse=True)
+        return [self._conflicts[number] for number in numbers if below is None or number < below]
 
     def open_conflicts(self) -> Iterator[ConflictRecord]:
         """Iterate over the unresolved conflicts, oldest first."""
-        records = self._store.conflicts.records
-        return (records[number] for number in self._store.conflict_index.open.irange(None, None))
+        numbers = chain.from_iterable(self._store.conflict_index.disputed.values())
+        return (self._conflicts[number] for number in sorted(numbers))
 
     @property
     def open_count(self) -> int:
         """Number of unresolved conflicts."""
-        return len(self._store.conflict_index.open)
+        return open_count(self._store)

@@ -9,38 +9,37 @@ Invariants:
 """
 
 from quorate.consensus.fsm.reconciliation import conflicts, episodes
-from quorate.consensus.fsm.reconciliation.adoption import admit, adopt, has_stale_submission, outcome_of
+from quorate.consensus.fsm.reconciliation.adoption import admit, adopt, outcome_of
 from quorate.consensus.fsm.reconciliation.conflict_policies import decide
 from quorate.consensus.fsm.reconciliation.conflicts import is_in_state, match_task
 from quorate.consensus.fsm.records.conflicts import ReconciliationRecord
 from quorate.consensus.fsm.resources import namespaces
 from quorate.consensus.fsm.store.ownership import check_owned
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.fsm.tasks.submit import STALE_LOOKUP
-from quorate.consensus.protocol.commands import Applied, Done, Refused, reject
+from quorate.consensus.protocol.commands import Done, Rejection, StageTasks
+from quorate.consensus.protocol.commands.outcomes import rejection_of
 from quorate.consensus.protocol.commands.reconciliation import OfflineResult, Reconcile
 
 
-def reconcile(store: Store, command: Reconcile) -> Applied:
+def reconcile(store: Store, command: Reconcile) -> Done:
     episode = store.reconciliations.records.get((command.episode.peer, command.episode.started_ms))
     uploaded = 0 if episode is None else episode.uploaded
     if command.first > uploaded:
-        return reject("gap", field="first", first=command.first, received=uploaded)
+        raise Rejection("gap", field="first", first=command.first, received=uploaded)
     fresh = command.results[uploaded - command.first :]
     if any(outcome_of(offline_result) is None for offline_result in fresh):
-        return reject("malformed.offline_outcome", field="results")
+        raise Rejection("malformed.offline_outcome", field="results")
     if any(offline_result.new is not None and offline_result.new.id != offline_result.task for offline_result in fresh):
-        return reject("malformed.offline_task", field="results")
-    rejection = episodes.check_capacity(store) if episode is None else None
-    if rejection is None and fresh:
-        rejection = _check_admissible(store, command, fresh[0])
-    if rejection is not None:
-        return rejection
+        raise Rejection("malformed.offline_task", field="results")
+    if episode is None:
+        episodes.check_capacity(store)
+    if fresh:
+        _check_admissible(store, command, fresh[0])
     episode = episode or episodes.begin(store, command.episode)
     outcomes = ["duplicate"] * (len(command.results) - len(fresh))
     store.reconciliations.touch(episode.key)
     for offline_result in fresh:
-        if episode.uploaded > uploaded and _check_admissible(store, command, offline_result) is not None:
+        if episode.uploaded > uploaded and rejection_of(_check_admissible, store, command, offline_result):
             return Done(outcomes)
         outcomes.append(_reconcile_one(store, episode, offline_result))
         episode.uploaded += 1
@@ -49,25 +48,18 @@ def reconcile(store: Store, command: Reconcile) -> Applied:
         episode.episode = command.episode
     if command.last and not episode.uploaded_stamp:
         episode.uploaded_stamp = store.now.stamp
-        episodes.close_if_settled(store, episode)
+        episodes.count_open_conflicts(store, episode, 0)
     return Done(outcomes)
 
 
-def _check_admissible(store: Store, command: Reconcile, offline_result: OfflineResult) -> Refused | None:
-    if conflicts.is_full(store):
-        return reject("too_many_conflicts", limit=conflicts.CONFLICTS_MAX)
-    if (rejection := _check_ownership(store, offline_result)) is not None and rejection.reason == "wrong_shard":
-        return rejection  # The shard is not active yet, so the peer retries the upload.
-    is_stale = command.lookup_index < store.now.lookup_floor and not is_in_state(store, offline_result)
-    return STALE_LOOKUP if is_stale or has_stale_submission(store, offline_result) else None
-
-
-def _check_ownership(store: Store, offline_result: OfflineResult) -> Refused | None:
-    return None if offline_result.new is None else check_owned(store, (offline_result.new.namespace,))
+def _is_foreign(store: Store, offline_result: OfflineResult) -> bool:
+    """Return whether a result is for a new task in a namespace that another shard owns."""
+    rejection = rejection_of(check_owned, store, () if offline_result.new is None else (offline_result.new.namespace,))
+    return rejection is not None and rejection.reason == "cross_shard"
 
 
 def _reconcile_one(store: Store, episode: ReconciliationRecord, offline_result: OfflineResult) -> str:
-    if _check_ownership(store, offline_result) is not None:
+    if _is_foreign(store, offline_result):
         return "rejected"
     match = match_task(store, offline_result)
     if match.is_duplicate:
@@ -81,8 +73,20 @@ def _reconcile_one(store: Store, episode: ReconciliationRecord, offline_result: 
         episode.joined += 1
         return "adopted"
     assert offline_result.new is not None
-    if store.namespaces.records and namespaces.check_quotas(store, (offline_result.new,)) is not None:
+    if store.namespaces.records and rejection_of(namespaces.check_quotas, store, (offline_result.new,)):
         episode.over_quota += 1
     adopt(store, admit(store, offline_result.new), offline_result)
     episode.taken += 1
     return "imported"
+
+
+def _check_admissible(store: Store, command: Reconcile, offline_result: OfflineResult) -> None:
+    if conflicts.is_full(store):
+        raise Rejection("too_many_conflicts", limit=conflicts.CONFLICTS_MAX)
+    if offline_result.new is not None and not _is_foreign(store, offline_result):
+        check_owned(store, (offline_result.new.namespace,))  # If the shard is not active yet, the peer retries.
+    if not is_in_state(store, offline_result):
+        store.check_lookup(command.lookup_index)
+    for op in offline_result.ops:
+        if isinstance(op, StageTasks):
+            store.check_lookup(op.lookup_index)

@@ -1,11 +1,10 @@
 """The registry of blobs, and the index that counts the references to them."""
 
-from collections import Counter
 from collections.abc import Iterable, Mapping
 
 import msgspec
 
-from quorate.consensus.fsm.records.sorted_index import UniqueSortedIndex
+from quorate.consensus.fsm.records.sorted_index import Counts, SortedIndex, SortedSet
 from quorate.consensus.protocol.commands.resources import BlobName
 from quorate.conversion.blobs import BlobId, find_blobs, namespace_of, size_of
 from quorate.scheduling.model.types import Count, Instant
@@ -40,57 +39,42 @@ class HistoryBlobs(msgspec.Struct, array_like=True, gc=False):
 class BlobIndex:
     """In-memory index of the blobs, rebuilt on restore."""
 
-    def __init__(self, records: dict[BlobId, BlobRecord]) -> None:
-        self.records = records
-        self.references: Counter[BlobId] = Counter()
-        self.unreferenced: UniqueSortedIndex[tuple[int, BlobId]] = UniqueSortedIndex()
+    def __init__(self) -> None:
+        self.records: dict[BlobId, BlobRecord] = {}
+        """The records of the `blobs` table."""
+        self.references: Counts[BlobId] = Counts()
+        self.unreferenced: SortedSet[tuple[int, BlobId]] = SortedSet()
         """(deletion time, ID) of each blob to which nothing refers."""
-        self.history: UniqueSortedIndex[int] = UniqueSortedIndex()
+        self.history: SortedIndex[int] = SortedIndex()
         """The keys of the `HistoryBlobs` records."""
         self.history_bytes = 0
         """The size of the blobs to which finished tasks refer."""
-        self._history_references: Counter[BlobId] = Counter()
+        self._history_references: Counts[BlobId] = Counts()
         self.size_bytes = 0
-        self._namespace_bytes: Counter[str] = Counter()
+        self._namespace_bytes: Counts[str] = Counts()
 
     def size_in(self, namespace: str) -> int:
-        return self._namespace_bytes[namespace]
+        return self._namespace_bytes.get(namespace, 0)
 
-    def add(self, record: BlobRecord) -> None:
-        self._count_size(record.id, 1)
-        if record.id not in self.references:
-            self.unreferenced.add((record.until_elapsed, record.id))
-
-    def remove(self, record: BlobRecord) -> None:
-        """Remove a blob from the index. Call this before changing the record."""
-        self._count_size(record.id, -1)
-        self.unreferenced.discard((record.until_elapsed, record.id))
-
-    def _count_size(self, blob: BlobId, change: int) -> None:
-        self.size_bytes += change * size_of(blob)
-        _count(self._namespace_bytes, namespace_of(blob), change * size_of(blob))
+    def adjust(self, record: BlobRecord, change: int) -> None:
+        self.size_bytes += change * size_of(record.id)
+        self._namespace_bytes.adjust(namespace_of(record.id), change * size_of(record.id))
+        self.unreferenced.include((record.until_elapsed, record.id), change > 0 and record.id not in self.references)
 
     def count(self, stored: bytes, change: int) -> None:
         """Count the references in stored data if `change` is 1, or release them if it is -1."""
         self._count_blobs(find_blobs(stored), change)
 
     def count_history(self, row: HistoryBlobs, change: int) -> None:
-        (self.history.add if change > 0 else self.history.discard)(row.end_seq)
+        self.history.adjust(row.end_seq, change)
         self._count_blobs(row.blobs, change)
         for blob in row.blobs:
-            self.history_bytes += size_of(blob) * _count(self._history_references, blob, change)
+            was_counted = blob in self._history_references
+            self._history_references.adjust(blob, change)
+            self.history_bytes += size_of(blob) * ((blob in self._history_references) - was_counted)
 
     def _count_blobs(self, blobs: Iterable[BlobId], change: int) -> None:
         for blob in blobs:
-            if _count(self.references, blob, change) and (record := self.records.get(blob)) is not None:
-                update = self.unreferenced.discard if blob in self.references else self.unreferenced.add
-                update((record.until_elapsed, blob))
-
-
-def _count(counts: Counter[str], key: str, change: int) -> int:
-    """Change a count. Return 1 if that adds the key, -1 if it deletes the key, and otherwise 0."""
-    was_present = key in counts
-    counts[key] += change
-    if not counts[key]:
-        del counts[key]
-    return (key in counts) - was_present
+            self.references.adjust(blob, change)
+            if blob in self.records:
+                self.unreferenced.include((self.records[blob].until_elapsed, blob), blob not in self.references)

@@ -8,8 +8,7 @@ from typing import Literal
 
 import msgspec
 
-from quorate.consensus.fsm.records.blobs import BlobIndex
-from quorate.consensus.fsm.records.sorted_index import UniqueSortedIndex
+from quorate.consensus.fsm.records.sorted_index import Groups, SortedIndex, SortedSet
 from quorate.consensus.protocol.commands.reconciliation import OfflineResult, PartitionEpisode
 from quorate.scheduling.model.options import OnConflict, PartitionOptions
 from quorate.scheduling.model.task import Count, HlcTimestamp, Instant, State, TaskError, TaskId
@@ -138,90 +137,37 @@ class ConflictRecord(msgspec.Struct, array_like=True, gc=False):
     def size(self) -> int:
         """Approximate size of the retained data, in bytes."""
         result_bytes = sum([len(side.result or b"") for side in (self.island, self.cluster) if side is not None])
-        return (
-            result_bytes
-            + len(self.record)
-            + (0 if self.offline_result is None else len(msgspec.msgpack.encode(self.offline_result)))
-        )
+        uploaded = b"" if self.offline_result is None else msgspec.msgpack.encode(self.offline_result)
+        return result_bytes + len(self.record) + len(uploaded)
 
 
 class ConflictIndex:
     """In-memory index of network partitions and conflicts, rebuilt on restore."""
 
-    def __init__(self, blobs: BlobIndex) -> None:
-        self._blobs = blobs
-        self.episodes: UniqueSortedIndex[tuple[int, EpisodeKey]] = UniqueSortedIndex()
-        """(number, key) of every recorded network partition."""
-        self.closed_episodes: UniqueSortedIndex[tuple[int, int, EpisodeKey]] = UniqueSortedIndex()
+    def __init__(self) -> None:
+        self.closed_episodes: SortedIndex[tuple[int, int, EpisodeKey]] = SortedIndex()
         """(expiry time, number, key) of each network partition that is fully reconciled."""
-        self.settled: UniqueSortedIndex[tuple[int, int]] = UniqueSortedIndex()
+        self.settled: SortedIndex[tuple[int, int]] = SortedIndex()
         """(expiry time, number) of each settled conflict."""
-        self.numbers: UniqueSortedIndex[int] = UniqueSortedIndex()
-        """Numbers of all conflicts."""
-        self.open: UniqueSortedIndex[int] = UniqueSortedIndex()
-        """Numbers of the open conflicts."""
-        self.awaiting: dict[TaskId, list[int]] = {}
+        self.disputed: Groups[TaskId, int] = Groups()
+        """The numbers of each task's open conflicts."""
+        self.awaiting: Groups[TaskId, int] = Groups()
         """Conflict numbers by the ID of the task that they await."""
-        self.due: UniqueSortedIndex[int] = UniqueSortedIndex()
+        self.due: SortedSet[int] = SortedSet()
         """IDs of the conflicts whose resolution can continue, because the task that they waited for has ended."""
-        self.disputed: UniqueSortedIndex[tuple[TaskId, int]] = UniqueSortedIndex()
-        """(task ID, number) of each open conflict."""
         self.size = 0
         """Total size of all conflicts, in bytes."""
 
-    def add_episode(self, record: ReconciliationRecord) -> None:
-        self.episodes.add((record.number, record.key))
+    def adjust_episode(self, record: ReconciliationRecord, change: int) -> None:
         if record.until:
-            self.closed_episodes.add((record.until, record.number, record.key))
+            self.closed_episodes.adjust((record.until, record.number, record.key), change)
 
-    def remove_episode(self, record: ReconciliationRecord) -> None:
-        """Remove a network partition's record from the index. Call this before changing the record."""
-        self.episodes.discard((record.number, record.key))
-        self.closed_episodes.discard((record.until, record.number, record.key))
-
-    def add_conflict(self, conflict: ConflictRecord) -> None:
-        self.size += conflict.size
-        self._blobs.count(conflict.values, 1)
-        self.numbers.add(conflict.number)
+    def adjust_conflict(self, conflict: ConflictRecord, change: int, *, is_awaited_live: bool) -> None:
+        self.size += change * conflict.size
         if conflict.until:
-            self.settled.add((conflict.until, conflict.number))
+            self.settled.adjust((conflict.until, conflict.number), change)
         else:
-            self.open.add(conflict.number)
-            self.disputed.add((conflict.task, conflict.number))
-
-    def remove_conflict(self, conflict: ConflictRecord) -> None:
-        """Remove a conflict from the index. Call this before changing the record."""
-        self.size -= conflict.size
-        self._blobs.count(conflict.values, -1)
-        self.numbers.discard(conflict.number)
-        self.settled.discard((conflict.until, conflict.number))
-        self.open.discard(conflict.number)
-        self.disputed.discard((conflict.task, conflict.number))
-
-    def open_for(self, task: TaskId) -> list[int]:
-        """Return the numbers of a task's open conflicts."""
-        return [number for _, number in self.disputed.irange((task, 0), (task, 1 << 63), (True, True))]
-
-    def wait(self, conflict: ConflictRecord, *, is_live: bool) -> None:
-        """Record that a conflict waits for a task to end.
-
-        If that task has already ended (`is_live` is false), the conflict is queued for resolution immediately.
-        """
-        self.awaiting.setdefault(conflict.awaits, []).append(conflict.number)
-        if not is_live:
-            self.due.add(conflict.number)
-
-    def stop_waiting(self, conflict: ConflictRecord) -> None:
-        numbers = self.awaiting[conflict.awaits]
-        numbers.remove(conflict.number)
-        if not numbers:
-            del self.awaiting[conflict.awaits]
-        self.due.discard(conflict.number)
-
-    def mark_live(self, task: TaskId) -> None:
-        """Postpone the conflicts that wait for `task` to end, because the task had ended but is being run again."""
-        for number in self.awaiting.get(task, ()):
-            self.due.discard(number)
-
-    def mark_ended(self, task: TaskId) -> None:
-        self.due.update(self.awaiting.get(task, ()))
+            self.disputed.adjust(conflict.task, conflict.number, change)
+        if conflict.awaits:
+            self.awaiting.adjust(conflict.awaits, conflict.number, change)
+            self.due.include(conflict.number, change > 0 and not is_awaited_live)

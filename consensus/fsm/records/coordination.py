@@ -3,20 +3,17 @@
 A primitive is a lock, semaphore, election or token ring. A ticket represents one of its holders or waiters.
 
 Invariants:
-- Code that changes a ticket or primitive removes it from `LockIndex` first and adds it again afterwards.
 - The outcome of a barrier is stored in the record of the generation (one round of the barrier) and not in each arrival,
   so one log entry ends a generation for all parties at once.
 - Indexes are not stored. Field order is the storage format of records, so only append fields.
 """
 
-from bisect import bisect_left, insort
 from collections import Counter
-from collections.abc import Hashable
-from typing import Literal, TypeVar
+from typing import Literal
 
 import msgspec
 
-from quorate.consensus.fsm.records.sorted_index import UniqueSortedIndex
+from quorate.consensus.fsm.records.sorted_index import Counts, Groups, LargeGroups, Lookup, SortedIndex, SortedSet
 from quorate.consensus.protocol.commands.coordination import Voter
 from quorate.scheduling.model.task import Count, HlcTimestamp, Instant, Ms, Task, attempt_owner_id
 from quorate.scheduling.model.types import FencingToken
@@ -33,7 +30,6 @@ Address = tuple[str, str, str]
 Party = tuple[str, str]
 """The (lease, owner name) that identifies a holder or waiter. A lease is a client session or a running attempt."""
 TicketKey = tuple[str, str, str, str, str, str]
-K = TypeVar("K", bound=Hashable)
 SessionState = Literal["live", "closed", "expired"]
 
 
@@ -153,131 +149,70 @@ class LockTicket(msgspec.Struct, array_like=True, gc=False):
         return -self.priority, self.number
 
 
-class WaitQueue:
-    """The holders and waiters of one lock, semaphore, election or token ring."""
-
-    __slots__ = ("held", "taken", "waiting")
-
-    def __init__(self) -> None:
-        self.held: list[int] = []
-        """Record numbers of the current holders, in ascending order."""
-        self.taken = 0
-        """Total number of permits held."""
-        self.waiting: UniqueSortedIndex[tuple[int, int]] | None = None
-        """Sort keys of the waiters. Allocated on demand, because most locks are uncontended."""
-
-
 class LockIndex:
     """In-memory index of locks, their holders and waiters, and client sessions. It is rebuilt on restore."""
 
     def __init__(self) -> None:
-        self.queues: dict[Address, WaitQueue] = {}
-        self.addresses: UniqueSortedIndex[Address] = UniqueSortedIndex()
-        self.by_identity: dict[TicketKey, int] = {}
-        self.parties: dict[Party, list[int]] = {}
-        """For each lock owner, the sorted numbers of its `LockTicket` records."""
-        self.by_lease: dict[str, list[int]] = {}
+        self.holders: Groups[Address, int] = Groups()
+        self.taken: Counts[Address] = Counts()
+        """The total number of permits that the holders have."""
+        self.waiters: LargeGroups[Address, tuple[int, int]] = LargeGroups()
+        """The `LockTicket.rank` of each waiter."""
+        self.addresses: SortedSet[Address] = SortedSet()
+        """The locks that have holders or waiters."""
+        self.by_identity: Lookup[TicketKey, int] = Lookup()
+        self.parties: Groups[Party, int] = Groups()
+        """For each lock owner, the numbers of its `LockTicket` records."""
+        self.by_lease: Groups[str, int] = Groups()
         """Maps each client session or task attempt to the IDs of its lock records and barrier arrivals."""
-        self.revoked: dict[str, list[int]] = {}
+        self.revoked: Groups[str, int] = Groups()
         """Maps each client session or task attempt to the IDs of its revoked lock records."""
-        self.by_request: dict[int, list[int]] = {}
+        self.by_request: Groups[int, int] = Groups()
         """Maps the ID of each multi-lock request to the IDs of its `LockTicket` records, one per lock."""
-        self.timeouts: UniqueSortedIndex[tuple[int, int]] = UniqueSortedIndex()
+        self.timeouts: SortedIndex[tuple[int, int]] = SortedIndex()
         """(due time, `LockTicket.number`) for each waiter with a timeout and each holder with a maximum hold time."""
-        self.lock_delays: UniqueSortedIndex[tuple[int, Address]] = UniqueSortedIndex()
-        self.break_expiry: UniqueSortedIndex[tuple[int, Address]] = UniqueSortedIndex()
+        self.lock_delays: SortedIndex[tuple[int, Address]] = SortedIndex()
+        self.break_expiry: SortedIndex[tuple[int, Address]] = SortedIndex()
         """(expiry time, address) for each record of a forced release."""
-        self.orphans: UniqueSortedIndex[int] = UniqueSortedIndex()
+        self.orphans: SortedSet[int] = SortedSet()
         """Lock holders, lock waiters and barrier arrivals whose lease has ended and that await removal."""
-        self.ticket_counts: Counter[tuple[str, bool]] = Counter()
+        self.ticket_counts: Counts[tuple[str, bool]] = Counts()
         """Number of holders and waiters, keyed by (kind of lock, True for holders or False for waiters)."""
-        self.grantable: UniqueSortedIndex[Address] = UniqueSortedIndex()
+        self.grantable: SortedSet[Address] = SortedSet()
         """The locks, semaphores and elections that their next waiter can acquire now."""
 
-    def add_primitive(self, primitive: Primitive) -> None:
+    def is_in_use(self, address: Address) -> bool:
+        return address in self.holders or address in self.waiters
+
+    def adjust_primitive(self, primitive: Primitive, change: int) -> None:
         if primitive.delayed_until:
-            self.lock_delays.add((primitive.delayed_until, primitive.address))
+            self.lock_delays.adjust((primitive.delayed_until, primitive.address), change)
         if primitive.broken is not None:
-            self.break_expiry.add((primitive.broken.until_elapsed, primitive.address))
+            self.break_expiry.adjust((primitive.broken.until_elapsed, primitive.address), change)
 
-    def remove_primitive(self, primitive: Primitive) -> None:
-        self.lock_delays.discard((primitive.delayed_until, primitive.address))
-        if primitive.broken is not None:
-            self.break_expiry.discard((primitive.broken.until_elapsed, primitive.address))
-
-    def attach_to_lease(self, lease: str, number: int) -> None:
-        """Register a lock request or barrier arrival for removal when `lease` ends. An empty lease is ignored."""
-        if lease:
-            insort(self.by_lease.setdefault(lease, []), number)
-
-    def detach_from_lease(self, lease: str, number: int) -> None:
-        if lease:
-            _remove_number(self.by_lease, lease, number)
-
-    def attach(self, ticket: LockTicket, limit: int) -> None:
-        """Index a new or changed holder or waiter. `limit` is the number of permits of its lock or semaphore."""
-        queue = self.queues.get(ticket.address)
-        if queue is None:
-            queue = self.queues[ticket.address] = WaitQueue()
-            self.addresses.add(ticket.address)
+    def adjust_ticket(self, ticket: LockTicket, limit: int, change: int) -> None:
+        """Add or remove a holder or waiter. `limit` is the number of permits of its lock or semaphore."""
+        address, number = ticket.address, ticket.number
         if ticket.fence:
-            insort(queue.held, ticket.number)
-            queue.taken += ticket.share or limit
-            if ticket.hold_ms:
-                self.timeouts.add((ticket.until, ticket.number))
+            self.holders.adjust(address, number, change)
+            self.taken.adjust(address, change * (ticket.share or limit))
         else:
-            if queue.waiting is None:
-                queue.waiting = UniqueSortedIndex()
-            queue.waiting.add(ticket.rank)
-            if ticket.until:
-                self.timeouts.add((ticket.until, ticket.number))
-        self.ticket_counts[ticket.kind, ticket.fence > 0] += 1
-        self.by_identity[ticket.identity] = ticket.number
-        insort(self.parties.setdefault(ticket.party, []), ticket.number)
-        self.attach_to_lease(ticket.lease, ticket.number)
+            self.waiters.adjust(address, ticket.rank, change)
+        self.addresses.include(address, self.is_in_use(address))
+        if ticket.hold_ms if ticket.fence else ticket.until:
+            self.timeouts.adjust((ticket.until, number), change)
+        self.ticket_counts.adjust((ticket.kind, ticket.fence > 0), change)
+        self.by_identity.adjust(ticket.identity, number, change)
+        self.parties.adjust(ticket.party, number, change)
         if ticket.is_revoked:
-            insort(self.revoked.setdefault(ticket.lease, []), ticket.number)
-        if ticket.first != ticket.number or ticket.remaining:
-            insort(self.by_request.setdefault(ticket.first, []), ticket.number)
-
-    def detach(self, ticket: LockTicket, limit: int) -> None:
-        """Remove a holder or waiter from the index. Call this before changing the record."""
-        queue = self.queues[ticket.address]
-        if ticket.fence:
-            del queue.held[bisect_left(queue.held, ticket.number)]
-            queue.taken -= ticket.share or limit
-            self.timeouts.discard((ticket.until, ticket.number))
-        elif queue.waiting is not None:
-            queue.waiting.discard(ticket.rank)
-            self.timeouts.discard((ticket.until, ticket.number))
-            if not queue.waiting.head:
-                queue.waiting = None
-        if not queue.held and queue.waiting is None:
-            del self.queues[ticket.address]
-            self.addresses.discard(ticket.address)
-        count_key = ticket.kind, ticket.fence > 0
-        self.ticket_counts[count_key] -= 1
-        if not self.ticket_counts[count_key]:
-            del self.ticket_counts[count_key]
-        del self.by_identity[ticket.identity]
-        _remove_number(self.parties, ticket.party, ticket.number)
-        self.detach_from_lease(ticket.lease, ticket.number)
-        if ticket.is_revoked:
-            _remove_number(self.revoked, ticket.lease, ticket.number)
-        if ticket.first in self.by_request:
-            _remove_number(self.by_request, ticket.first, ticket.number)
+            self.revoked.adjust(ticket.lease, number, change)
+        if ticket.first != number or ticket.remaining:
+            self.by_request.adjust(ticket.first, number, change)
 
 
 def attempt_lease(task: Task) -> str:
     """Return the ID of the lease under which the task's current attempt owns locks."""
     return attempt_owner_id(task.id, task.fence)
-
-
-def _remove_number(lists: dict[K, list[int]], key: K, number: int) -> None:
-    numbers = lists[key]
-    del numbers[bisect_left(numbers, number)]
-    if not numbers:
-        del lists[key]
 
 
 GenerationState = Literal["open", "passed", "broken", "timed_out", "cleared"]
@@ -315,10 +250,6 @@ class BarrierGeneration(msgspec.Struct, array_like=True, gc=False):
         return "barrier", self.namespace, self.name
 
     @property
-    def is_complete(self) -> bool:
-        return self.present + self.lost >= self.parties
-
-    @property
     def is_current(self) -> bool:
         """Whether a participant that arrives at the barrier now would join this generation (round)."""
         return self.state == "open" or (self.state == "passed" and self.style == "once")
@@ -343,49 +274,6 @@ class BarrierArrival(msgspec.Struct, array_like=True, gc=False):
     @property
     def address(self) -> Address:
         return "barrier", self.namespace, self.name
-
-
-class BarrierIndex:
-    """In-memory index of barrier generations and arrivals, rebuilt on restore."""
-
-    def __init__(self) -> None:
-        self.current: dict[Address, int] = {}
-        """Maps each barrier to the ID of its current generation (round)."""
-        self.addresses: UniqueSortedIndex[Address] = UniqueSortedIndex()
-        self.parties: dict[tuple[Address, str], int] = {}
-        """Maps (barrier, participant name) to the ID of that participant's arrival record."""
-        self.members: dict[int, dict[int, None]] = {}
-        """Maps each barrier generation (round) to the IDs of its arrival records, in ascending order."""
-        self.count_by_lease: Counter[str] = Counter()
-        """Number of barrier arrivals that belong to each client session or task attempt."""
-        self.timers: UniqueSortedIndex[tuple[int, int]] = UniqueSortedIndex()
-        """(timeout or deletion time, generation number) for each generation."""
-
-    def add(self, generation: BarrierGeneration) -> None:
-        """Add a new or changed barrier generation (round) to the index."""
-        if generation.is_current:
-            self.current[generation.address] = generation.number
-            self.addresses.add(generation.address)
-        if generation.until:
-            self.timers.add((generation.until, generation.number))
-
-    def remove(self, generation: BarrierGeneration) -> None:
-        """Remove a generation from the index. Call this before changing the record."""
-        if generation.is_current:
-            del self.current[generation.address]
-            self.addresses.discard(generation.address)
-        self.timers.discard((generation.until, generation.number))
-
-    def attach(self, arrival: BarrierArrival) -> None:
-        self.parties[arrival.address, arrival.party] = arrival.number
-        self.members.setdefault(arrival.generation, {})[arrival.number] = None
-
-    def detach(self, arrival: BarrierArrival) -> None:
-        del self.parties[arrival.address, arrival.party]
-        members = self.members[arrival.generation]
-        del members[arrival.number]
-        if not members:
-            del self.members[arrival.generation]
 
 
 OPEN = "open"
@@ -431,22 +319,34 @@ class VoteRecord(msgspec.Struct, array_like=True, gc=False):
         return voter.weight if self.rule == "weighted" else 1
 
 
-class VoteIndex:
-    """In-memory index of votes, rebuilt on restore."""
+class BarrierIndex:
+    """In-memory index of barrier generations, arrivals and votes, rebuilt on restore."""
 
     def __init__(self) -> None:
-        self.by_address: dict[Address, int] = {}
-        self.addresses: UniqueSortedIndex[Address] = UniqueSortedIndex()
-        self.timers: UniqueSortedIndex[tuple[int, int]] = UniqueSortedIndex()
-        """(timeout or deletion time, vote number) for each vote."""
+        self.current: Lookup[Address, int] = Lookup()
+        """The number of each vote, and of the current generation (round) of each barrier."""
+        self.addresses: SortedIndex[Address] = SortedIndex()
+        self.parties: Lookup[tuple[Address, str], int] = Lookup()
+        """Maps (barrier, participant name) to the ID of that participant's arrival record."""
+        self.members: Groups[int, int] = Groups()
+        """Maps each barrier generation (round) to the IDs of its arrival records."""
+        self.count_by_lease: Counts[str] = Counts()
+        """Number of barrier arrivals that belong to each client session or task attempt."""
+        self.timers: SortedIndex[tuple[int, int]] = SortedIndex()
+        """(timeout or deletion time, number) for each generation."""
+        self.vote_timers: SortedIndex[tuple[int, int]] = SortedIndex()
 
-    def add(self, vote: VoteRecord) -> None:
-        self.by_address[vote.address] = vote.number
-        self.addresses.add(vote.address)
-        self.timers.add((vote.until, vote.number))
+    def adjust_generation(self, generation: BarrierGeneration, change: int) -> None:
+        if generation.is_current:
+            self.adjust_current(generation, change)
+        if generation.until:
+            self.timers.adjust((generation.until, generation.number), change)
 
-    def remove(self, vote: VoteRecord) -> None:
-        """Remove a vote from the index. Call this before changing the record."""
-        del self.by_address[vote.address]
-        self.addresses.discard(vote.address)
-        self.timers.discard((vote.until, vote.number))
+    def adjust_current(self, record: BarrierGeneration | VoteRecord, change: int) -> None:
+        self.current.adjust(record.address, record.number, change)
+        self.addresses.adjust(record.address, change)
+
+    def adjust_arrival(self, arrival: BarrierArrival, change: int) -> None:
+        self.parties.adjust((arrival.address, arrival.party), arrival.number, change)
+        self.members.adjust(arrival.generation, arrival.number, change)
+        self.count_by_lease.adjust(arrival.lease, change)

@@ -11,7 +11,7 @@ from typing import Literal
 
 import msgspec
 
-from quorate.consensus.fsm.records.sorted_index import SortedIndex
+from quorate.consensus.fsm.records.sorted_index import Lookup, SortedIndex
 from quorate.scheduling.model.breaker import BreakerRule, WindowBucket
 from quorate.scheduling.model.rollout import RolloutKind, RolloutState, Share
 from quorate.scheduling.model.task import Count, HlcTimestamp, Instant, Ms
@@ -128,23 +128,16 @@ class BreakerIndex:
     """In-memory index of circuit breakers, rebuilt on restore."""
 
     def __init__(self) -> None:
-        self.timers: SortedIndex[tuple[int, str, str]] = SortedIndex()
-        """Pending timers as (cluster monotonic time in ms, kind, name)."""
-        self.tripped: dict[Key, Breaker] = {}
+        self.timers: SortedIndex[tuple[int, Key]] = SortedIndex()
+        """Pending timers, in cluster monotonic time."""
+        self.tripped: Lookup[Key, Breaker] = Lookup()
         """The open and half-open circuit breakers, which are the only ones that can keep a task from starting."""
 
-    def add(self, breaker: Breaker) -> None:
-        """Index a new or changed breaker."""
+    def adjust(self, breaker: Breaker, change: int) -> None:
         if breaker.due:
-            self.timers.add((breaker.due, breaker.kind, breaker.name))
+            self.timers.adjust((breaker.due, breaker.key), change)
         if breaker.state != "closed":
-            self.tripped[breaker.key] = breaker
-
-    def remove(self, breaker: Breaker) -> None:
-        """Remove a breaker from the index. Call this before changing `due`."""
-        if breaker.due:
-            self.timers.remove((breaker.due, breaker.kind, breaker.name))
-        self.tripped.pop(breaker.key, None)
+            self.tripped.adjust(breaker.key, breaker, change)
 
 
 MAX_HISTORY = 32

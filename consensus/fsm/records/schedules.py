@@ -6,13 +6,12 @@ computed from the task table, so the list cannot become outdated.
 
 import msgspec
 
-from quorate.consensus.fsm.records.sorted_index import SortedIndex
+from quorate.consensus.fsm.records.sorted_index import Groups, Lookup, SortedIndex, SortedSet
 from quorate.scheduling.cron.schedule import FiredSpan, QueuedOccurrence, ScheduleSpec
-from quorate.scheduling.model.task import Count, HlcTimestamp, Ms, Task, TaskId
+from quorate.scheduling.model.task import Count, HlcTimestamp, Ms, TaskId
 
 Address = tuple[str, str]
 """The (namespace, name) of a schedule."""
-Due = tuple[int, str, str]
 
 
 class TriggerRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -90,61 +89,31 @@ class ScheduleIndex:
     """In-memory index of schedules, rebuilt on restore."""
 
     def __init__(self) -> None:
-        self.due: SortedIndex[Due] = SortedIndex()
-        """(time of the next occurrence, namespace, name) for each active schedule."""
-        self.releasable: SortedIndex[Due] = SortedIndex()
-        """The schedules whose queued run can start because the previous run has ended, as (0, namespace, name)."""
-        self.live: dict[str, dict[TaskId, None]] = {}
-        """Unfinished tasks by the full name of their schedule."""
-        self.stopped: dict[Address, None] = {}
-        """Schedules that are not paused but have no next occurrence."""
-        self.uncomputed: dict[Address, None] = {}
-        """The stopped schedules that wait for the leader to compute their next occurrence."""
+        self.due: SortedIndex[tuple[int, Address]] = SortedIndex()
+        """The time of the next occurrence of each active schedule."""
+        self.releasable: SortedSet[Address] = SortedSet()
+        """The schedules whose queued run can start because the previous run has ended."""
+        self.live: Groups[str, int] = Groups()
+        """The `seq` of the unfinished tasks, by the full name of their schedule."""
+        self.stalled: Lookup[Address, ScheduleRecord] = Lookup()
+        """The active schedules whose next occurrence could not be computed."""
+        self.uncomputed: Lookup[Address, ScheduleRecord] = Lookup()
+        """The active schedules that wait for the leader to compute their next occurrence."""
 
-    def add(self, schedule: ScheduleRecord) -> None:
-        """Index a new or changed schedule."""
-        if schedule.next_ms and not schedule.paused:
-            self.due.add((schedule.next_ms, *schedule.address))
-        elif not schedule.paused:
-            self.stopped[schedule.address] = None
-            if not schedule.problem:
-                self.uncomputed[schedule.address] = None
-        if self._is_releasable(schedule):
-            self.releasable.add((0, *schedule.address))
-
-    def remove(self, schedule: ScheduleRecord) -> None:
-        """Remove a schedule from the index. Call this before changing the record."""
-        if schedule.next_ms and not schedule.paused:
-            self.due.remove((schedule.next_ms, *schedule.address))
-        elif not schedule.paused:
-            del self.stopped[schedule.address]
-            self.uncomputed.pop(schedule.address, None)
-        if self._is_releasable(schedule):
-            self.releasable.remove((0, *schedule.address))
-
-    def begin(self, task: Task, full_name: str, schedules: dict[Address, ScheduleRecord]) -> None:
-        """Add a new or retried task to the unfinished tasks of its schedule."""
-        live = self.live.setdefault(full_name, {})
-        schedule = schedules.get(_address(full_name)) if not live else None
-        if schedule is not None and self._is_releasable(schedule):
-            self.releasable.remove((0, *schedule.address))
-        live[task.id] = None
-
-    def end(self, task: Task, full_name: str, schedules: dict[Address, ScheduleRecord]) -> None:
-        """Record that a task of a schedule has ended."""
-        live = self.live[full_name]
-        del live[task.id]
-        if live:
+    def adjust(self, schedule: ScheduleRecord, change: int) -> None:
+        if schedule.paused:
             return
-        del self.live[full_name]
-        schedule = schedules.get(_address(full_name))
-        if schedule is not None and self._is_releasable(schedule):
-            self.releasable.add((0, *schedule.address))
+        if schedule.next_ms:
+            self.due.adjust((schedule.next_ms, schedule.address), change)
+        else:
+            (self.stalled if schedule.problem else self.uncomputed).adjust(schedule.address, schedule, change)
+        if schedule.waiting and schedule.full_name not in self.live:
+            self.releasable.adjust(schedule.address, change)
 
-    def _is_releasable(self, schedule: ScheduleRecord) -> bool:
-        return bool(schedule.waiting) and not schedule.paused and not self.live.get(schedule.full_name)
-
-
-def _address(full_name: str) -> Address:
-    namespace, _, name = full_name.partition("/")
-    return namespace, name
+    def adjust_task(self, full_name: str, seq: int, schedules: dict[Address, ScheduleRecord], change: int) -> None:
+        """Add or remove an unfinished task of a schedule, which may have been deleted."""
+        self.live.adjust(full_name, seq, change)
+        namespace, _, name = full_name.partition("/")
+        schedule = schedules.get((namespace, name))
+        if schedule is not None and schedule.waiting and not schedule.paused:
+            self.releasable.include(schedule.address, full_name not in self.live)

@@ -1,14 +1,17 @@
-"""Sorted collections with fast access to the smallest value.
+"""The collections from which indexes are built.
 
 Every log entry checks the first value of many timers and queues, most of which are short. The smallest values are
 therefore kept in a plain list that can be read without a method call. The rest overflow into a `SortedList`.
+
+The `adjust` methods add an item if `change` is 1 and remove it if `change` is -1, so that one function describes both
+how a record enters the indexes and how it leaves them.
 
 Invariant: iteration order always equals that of `sorted`. All other operations take O(log n).
 """
 
 from array import array
 from bisect import bisect_left, bisect_right, insort
-from collections.abc import Iterable, Iterator
+from collections.abc import Hashable, Iterator
 from itertools import chain
 from typing import Any, Generic, Protocol, TypeVar
 
@@ -28,6 +31,8 @@ class Comparable(Protocol):
 
 
 T = TypeVar("T", bound=Comparable)
+K = TypeVar("K", bound=Hashable)
+V = TypeVar("V")
 
 
 class SortedIndex(Generic[T]):
@@ -51,7 +56,9 @@ class SortedIndex(Generic[T]):
             return
         insort(head, value)
         if len(head) > MAX_HEAD_SIZE:
-            self._spill_to_tail()
+            self._tail = self._tail or SortedList()
+            self._tail.update(head[MAX_HEAD_SIZE // 2 :])
+            del head[MAX_HEAD_SIZE // 2 :]
 
     def remove(self, value: T) -> None:
         """Remove a value. Raise ValueError if it is absent."""
@@ -62,19 +69,11 @@ class SortedIndex(Generic[T]):
             return
         del head[head.index(value, bisect_left(head, value))]
         if not head and self._tail is not None:
-            self._refill_head(self._tail)
+            head.extend([self._tail.pop(0) for _ in range(min(REFILL_SIZE, len(self._tail)))])
+            self._tail = self._tail or None
 
-    def _spill_to_tail(self) -> None:
-        greater = self.head[MAX_HEAD_SIZE // 2 :]
-        del self.head[MAX_HEAD_SIZE // 2 :]
-        if self._tail is None:
-            self._tail = SortedList(greater)
-        else:
-            self._tail.update(greater)
-
-    def _refill_head(self, tail: SortedList) -> None:
-        self.head.extend([tail.pop(0) for _ in range(min(REFILL_SIZE, len(tail)))])
-        self._tail = tail or None
+    def adjust(self, value: T, change: int) -> None:
+        (self.add if change > 0 else self.remove)(value)
 
     def bisect_left(self, value: T) -> int:
         """Return the number of values less than `value`."""
@@ -115,29 +114,64 @@ class SortedIndex(Generic[T]):
         return iter(self.head) if self._tail is None else chain(self.head, self._tail)
 
 
-class UniqueSortedIndex(SortedIndex[T]):
-    """A sorted set. Adding a duplicate or discarding an absent value has no effect."""
+class SortedSet(SortedIndex[T]):
+    """A sorted index without duplicates."""
 
     __slots__ = ()
 
-    def add(self, value: T) -> None:
-        if value not in self:
-            super().add(value)
-
-    def discard(self, value: T) -> None:
-        if value in self:
-            self.remove(value)
-
-    def update(self, values: Iterable[T]) -> None:
-        for value in values:
-            self.add(value)
-
-    def __contains__(self, value: T) -> bool:
+    def include(self, value: T, is_member: object) -> None:
+        """Add a value if `is_member` is true, and otherwise remove it. Repeating either has no effect."""
         head = self.head
         if self._tail is not None and value > head[-1]:
-            return value in self._tail
-        position = bisect_left(head, value)
-        return position < len(head) and head[position] == value
+            was_member = value in self._tail
+        else:
+            position = bisect_left(head, value)
+            was_member = position < len(head) and head[position] == value
+        if was_member != bool(is_member):
+            (self.remove if was_member else self.add)(value)
+
+
+class Counts(dict[K, int]):
+    """Counts by key, without zeros."""
+
+    def adjust(self, key: K, change: int) -> None:
+        count = self[key] = self.get(key, 0) + change
+        if not count:
+            del self[key]
+
+
+class Lookup(dict[K, V]):
+    """One value for each key."""
+
+    def adjust(self, key: K, value: V, change: int) -> None:
+        if change > 0:
+            self[key] = value
+        else:
+            del self[key]
+
+
+class Groups(dict[K, list[T]]):
+    """A sorted, non-empty list of values for each key."""
+
+    def adjust(self, key: K, value: T, change: int) -> None:
+        values = self.setdefault(key, [])
+        if change > 0:
+            insort(values, value)
+        else:
+            del values[bisect_left(values, value)]
+        if not values:
+            del self[key]
+
+
+class LargeGroups(dict[K, SortedIndex[T]]):
+    """`Groups` for keys that can have too many values for a list."""
+
+    def adjust(self, key: K, value: T, change: int) -> None:
+        if key not in self:
+            self[key] = SortedIndex()
+        self[key].adjust(value, change)
+        if not self[key].head:
+            del self[key]
 
 
 MAX_CHUNK_SIZE = 512

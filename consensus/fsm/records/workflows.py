@@ -90,4 +90,4 @@ class RetainedJournals:
         """Add a journal if `change` is 1, or remove it if `change` is -1."""
         self.size_bytes += change * (RECORD_BYTES + record.size_bytes)
         queue = self.succeeded if record.has_succeeded else self.unsuccessful
-        (queue.add if change > 0 else queue.remove)((record.until_elapsed, record.task))
+        queue.adjust((record.until_elapsed, record.task), change)

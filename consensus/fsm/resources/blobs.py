@@ -12,10 +12,10 @@ from typing import Any
 
 from quorate.consensus.fsm.codec import read_command, unpack_untrusted
 from quorate.consensus.fsm.records.blobs import BlobRecord
-from quorate.consensus.fsm.store.retention import expired_end_seq, release_history_blobs
+from quorate.consensus.fsm.store.retention import expired_end_seq
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.protocol import commands
-from quorate.consensus.protocol.commands import AddBlobs, Applied, Done, Refused, ReportBlobs, reject
+from quorate.consensus.protocol.commands import AddBlobs, Rejection, ReportBlobs
 from quorate.consensus.protocol.members import majority_of
 from quorate.conversion.blobs import BlobId, find_blobs, namespace_of, size_of
 from quorate.scheduling.model.effects import Checkpoint
@@ -63,38 +63,36 @@ def _read_arguments(record: bytes) -> bytes:
     return b"" if task is None else all_arguments(task)
 
 
-def check_registered(store: Store, blobs: Iterable[BlobId]) -> Refused | None:
-    records = store.blobs.records
-    unknown = next((blob for blob in blobs if blob not in records or records[blob].awaited), None)
-    return None if unknown is None else reject("unknown_blob", blob=unknown)
+def check_registered(store: Store, blobs: Iterable[BlobId]) -> None:
+    for blob in blobs:
+        if blob not in store.blobs.records or store.blobs.records[blob].awaited:
+            raise Rejection("unknown_blob", blob=blob)
 
 
-def check_capacity(store: Store, namespace: str, size_bytes: int) -> Refused | None:
-    """Return a rejection if that many more bytes would exceed the cluster's limit or the namespace's quota."""
+def check_capacity(store: Store, namespace: str, size_bytes: int) -> None:
+    """Reject a request if that many more bytes would exceed the cluster's limit or the namespace's quota."""
     index, settings = store.blob_index, store.namespaces.records.get(namespace)
     if settings is not None and 0 < settings.blob_bytes < index.size_in(namespace) + size_bytes:
         used, limit = index.size_in(namespace), settings.blob_bytes
-        return reject("quota.blobs", field="namespace", namespace=namespace, size=size_bytes, used=used, limit=limit)
+        raise Rejection("quota.blobs", field="namespace", namespace=namespace, size=size_bytes, used=used, limit=limit)
     if index.size_bytes + size_bytes > store.bounds.blob_bytes:
-        return reject("blobs_full", size=size_bytes, limit=store.bounds.blob_bytes)
-    return None
+        raise Rejection("blobs_full", size=size_bytes, limit=store.bounds.blob_bytes)
 
 
-def add(store: Store, command: AddBlobs) -> Applied:
+def add(store: Store, command: AddBlobs) -> None:
     sizes: Counter[str] = Counter()
     for blob in set(command.blobs) - store.blobs.records.keys():
         sizes[namespace_of(blob)] += size_of(blob)
     for namespace, size_bytes in [*sorted(sizes.items()), ("", sizes.total())]:
-        if size_bytes and (rejection := check_capacity(store, namespace, size_bytes)):
-            return rejection
+        if size_bytes:
+            check_capacity(store, namespace, size_bytes)
     for blob in command.blobs:
         if (record := store.blobs.records.get(blob)) is None:
-            store.blobs.put(blob, record := BlobRecord(blob, store.now.index, awaited=command.voters))
-            store.blob_index.add(record)
+            store.blobs.put(record := BlobRecord(blob, store.now.index, awaited=command.voters))
         _count_upload(store, record, 1)
         if record.awaited:
             record.awaited = command.voters
-    return report(store, ReportBlobs(command.peer, command.disk, dict.fromkeys(command.blobs, True)))
+    report(store, ReportBlobs(command.peer, command.disk, dict.fromkeys(command.blobs, True)))
 
 
 def use_uploads(store: Store, blobs: Iterable[BlobId]) -> None:
@@ -105,48 +103,39 @@ def use_uploads(store: Store, blobs: Iterable[BlobId]) -> None:
 
 
 def _count_upload(store: Store, record: BlobRecord, change: int) -> None:
-    store.blobs.touch(record.id)
-    store.blob_index.remove(record)
-    if change > 0:
-        record.uploads *= record.until_elapsed > store.now.elapsed  # Expired uploads no longer count.
-        record.until_elapsed = store.now.elapsed + UPLOAD_MS
-    record.uploads += change
-    if not record.uploads:
-        record.until_elapsed = 0
-    store.blob_index.add(record)
+    with store.blobs.edit(record):
+        if change > 0:
+            record.uploads *= record.until_elapsed > store.now.elapsed  # Expired uploads no longer count.
+            record.until_elapsed = store.now.elapsed + UPLOAD_MS
+        record.uploads += change
+        if not record.uploads:
+            record.until_elapsed = 0
 
 
-def report(store: Store, command: ReportBlobs) -> Applied:
+def report(store: Store, command: ReportBlobs) -> None:
     for blob, is_held in command.held.items():
         if (record := store.blobs.records.get(blob)) is not None:
             store.blobs.touch(blob)
-            store.changed_blobs.append(blob)
+            store.output.changed_blobs.append(blob)
             record.holders.pop(command.peer, None)
             if is_held:
                 record.holders[command.peer] = command.disk
             if record.count_copies(record.awaited) >= majority_of(record.awaited):
                 record.awaited = {}
-    return Done()
 
 
-def delete_one(store: Store) -> bool:
-    """Delete one blob to which nothing refers. Return False if none is due."""
-    head = store.blob_index.unreferenced.head
-    if not head or head[0][0] > store.now.elapsed:
-        return False
-    store.changed_blobs.append(head[0][1])
-    store.blob_index.remove(store.blobs.drop(head[0][1]))
-    return True
+def delete(store: Store, timer: tuple[int, BlobId]) -> None:
+    """Delete a blob to which nothing refers."""
+    store.output.changed_blobs.append(store.blobs.drop(timer[1]).id)
 
 
-def next_release(store: Store, queue: list[int]) -> int:
+def next_release(store: Store, end_seq: int) -> int:
     """Return the cluster monotonic time at which the oldest finished task with blobs is deleted from the history."""
-    row, clocks = store.history_blobs.records[queue[0]], store.now.adjustments
-    if row.end_seq <= expired_end_seq(store) or _is_history_too_large(store):
+    row, clocks = store.history_blobs.records[end_seq], store.now.adjustments
+    if end_seq <= expired_end_seq(store) or _is_history_too_large(store):
         return 0
-    return max(
-        0, row.ended_age + store.bounds.history_ms + clocks.revoked_ms + clocks.unconfirmed_ms - clocks.downtime_ms
-    )
+    offset_ms = clocks.revoked_ms + clocks.unconfirmed_ms - clocks.downtime_ms
+    return max(0, row.ended_age + store.bounds.history_ms + offset_ms)
 
 
 def _is_history_too_large(store: Store) -> bool:
@@ -154,12 +143,8 @@ def _is_history_too_large(store: Store) -> bool:
     return len(store.history_blobs.records) > 1 and store.blob_index.history_bytes > store.bounds.blob_bytes // 2
 
 
-def release_one(store: Store) -> bool:
-    """Release the blobs of one task that has left the history. Return False if none has."""
-    head = store.blob_index.history.head
-    if not head or next_release(store, head) > store.now.elapsed:
-        return False
+def release(store: Store, end_seq: int) -> None:
+    """Release the blobs of a task that has left the history."""
     if _is_history_too_large(store):
-        store.now.history.floor = max(store.now.history.floor, head[0])
-    release_history_blobs(store, head[0])
-    return True
+        store.now.history.floor = max(store.now.history.floor, end_seq)
+    store.history_blobs.drop(end_seq)

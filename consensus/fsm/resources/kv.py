@@ -8,12 +8,12 @@ Invariants:
 """
 
 import msgspec
+from msgspec.structs import replace
 
-from quorate.consensus.fsm.coordination.wait_queues import drop_session_if_drained, is_alive, is_orphaned
 from quorate.consensus.fsm.records.kv import KvRecord, ValueKey
 from quorate.consensus.fsm.store.ownership import check_owned
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.protocol.commands import Applied, ChangeValue, Done, Refused, reject
+from quorate.consensus.protocol.commands import ChangeValue, Done, Rejection
 from quorate.consensus.protocol.events import ValueEvent
 from quorate.scheduling.model.effects import COUNTER_MAX, DeleteValue, IncrementValue, PutValue
 
@@ -31,31 +31,32 @@ class KvChanges(msgspec.Struct):
     """The final record for each key, or None if the key is deleted."""
 
 
-def change(store: Store, command: ChangeValue) -> Applied:
+def change(store: Store, command: ChangeValue) -> Done:
     changes = plan_changes(store, [command.change])
-    if isinstance(changes, Refused):
-        return changes
     apply_changes(store, changes, "", command.principal)
-    record = store.values.records.get(_key(command.change))
+    (record,) = changes.after.values()
     if record is None:
         return Done([""])
     counted = [record.value.decode()] if isinstance(command.change, IncrementValue) else []
     return Done([str(record.version), *counted])
 
 
-def plan_changes(store: Store, writes: list[Change]) -> KvChanges | Refused:
+def plan_changes(store: Store, writes: list[Change]) -> KvChanges:
     """Validate a batch of changes without modifying the state."""
-    if store.shard.records and (rejection := check_owned(store, [write.namespace for write in writes])) is not None:
-        return rejection
+    check_owned(store, [write.namespace for write in writes])
     changes = KvChanges()
     for write in writes:
-        key = _key(write)
-        old = changes.after[key] if key in changes.after else store.values.records.get(key)
-        new = _check_version(store, write) or _new_record(store, changes, old, write)
-        if isinstance(new, Refused):
-            return new
-        changes.after[key] = new
-    return _check_limits(store, changes) or changes
+        key = write.namespace, write.key
+        _check_version(store, write)
+        if isinstance(write, DeleteValue):
+            changes.after[key] = None
+            continue
+        old = changes.after.get(key, store.values.records.get(key))
+        new = changes.after[key] = _put(store, write) if isinstance(write, PutValue) else _increment(old, write)
+        changes.versions += 1
+        new.version, new.stamp = store.now.version + changes.versions, store.now.stamp
+    _check_limits(store, changes)
+    return changes
 
 
 def apply_changes(store: Store, changes: KvChanges, task: str, principal: str) -> None:
@@ -63,117 +64,54 @@ def apply_changes(store: Store, changes: KvChanges, task: str, principal: str) -
     store.now.version += changes.versions
     for key, new in changes.after.items():
         old = store.values.records.get(key)
-        if old is not None:
-            store.value_index.remove(old)
         if new is not None:
             new.task, new.principal = task, principal
-            store.values.put(key, new)
-            index_value(store, new)
+            store.values.put(new)
             _emit(store, "put", new)
+            store.drop_session_if_drained("" if old is None else old.session)
         elif old is not None:
-            store.values.drop(key)
-            _emit(store, "deleted", old)
-        if old is not None and old.session:
-            drop_session_if_drained(store, old.session)
+            delete(store, old, "deleted")
 
 
-def index_value(store: Store, value: KvRecord) -> None:
-    """Index a new or restored key-value entry, and queue it for deletion if its owning session has already ended."""
-    store.value_index.add(value)
-    if value.session and is_orphaned(store, value.session):
-        store.value_index.orphans.add(value.address)
-
-
-def expire_one(store: Store) -> bool:
-    """Delete one entry whose TTL or session has ended. Return False if there is none."""
-    index = store.value_index
-    expiring, orphans = index.expiring.head, index.orphans.head
-    if expiring and expiring[0][0] <= store.age:
-        key = expiring[0][1]
-    elif orphans:
-        key = orphans[0]
-    else:
-        return False
-    old = store.values.drop(key)
-    index.remove(old)
-    _emit(store, "expired", old)
-    if old.session:
-        drop_session_if_drained(store, old.session)
-    return True
-
-
-def _key(change: Change) -> ValueKey:
-    return change.namespace, change.key
-
-
-def _new_record(store: Store, changes: KvChanges, old: KvRecord | None, change: Change) -> KvRecord | Refused | None:
-    if isinstance(change, DeleteValue):
-        return None
-    if isinstance(change, IncrementValue):
-        new = _increment(old, change)
-    else:
-        new = _put(store, change)
-    if isinstance(new, Refused):
-        return new
-    changes.versions += 1
-    new.version, new.stamp = store.now.version + changes.versions, store.now.stamp
-    return new
-
-
-def _put(store: Store, change: PutValue) -> KvRecord | Refused:
-    limit = store.bounds.kv_value_bytes
-    if len(change.value) > limit:
-        return reject(
-            "value_too_large",
-            field="value",
-            key=change.key,
-            namespace=change.namespace,
-            size=len(change.value),
-            limit=limit,
-        )
-    if change.session and not is_alive(store, change.session):
-        return reject("no_session.client", field="session", session=change.session)
+def _put(store: Store, change: PutValue) -> KvRecord:
+    namespace, key, size, limit = change.namespace, change.key, len(change.value), store.bounds.kv_value_bytes
+    if size > limit:
+        raise Rejection("value_too_large", field="value", key=key, namespace=namespace, size=size, limit=limit)
+    if change.session:
+        store.check_alive(change.session)
     until = store.age + change.ttl_ms if change.ttl_ms else 0
-    return KvRecord(*_key(change), change.value, 0, 0, "", "", until, change.session)
+    return KvRecord(namespace, key, change.value, 0, 0, "", "", until, change.session)
 
 
-def _increment(old: KvRecord | None, change: IncrementValue) -> KvRecord | Refused:
-    number = _number_in(old)
-    if number is None:
-        return reject("not_a_number", field="key", key=change.key)
-    number += change.delta
-    if abs(number) > COUNTER_MAX:
-        return reject("out_of_range", field="delta", key=change.key, value=number)
-    if old is None:
-        return KvRecord(*_key(change), b"%d" % number, 0, 0, "", "")
-    return msgspec.structs.replace(old, value=b"%d" % number)
+def delete(store: Store, old: KvRecord, kind: str = "expired") -> None:
+    """Delete an entry, by default because its TTL or session has ended."""
+    _emit(store, kind, store.values.drop(old.address))
+    store.drop_session_if_drained(old.session)
 
 
-def _number_in(old: KvRecord | None) -> int | None:
-    if old is None:
-        return 0
+def _increment(old: KvRecord | None, change: IncrementValue) -> KvRecord:
+    old = old or KvRecord(change.namespace, change.key, b"0", 0, 0, "", "")
     digits = old.value.removeprefix(b"-")
-    return int(old.value) if digits.isdigit() and len(digits) <= len(str(COUNTER_MAX)) else None
+    if not digits.isdigit() or len(digits) > len(str(COUNTER_MAX)):
+        raise Rejection("not_a_number", field="key", key=change.key)
+    number = int(old.value) + change.delta
+    if abs(number) > COUNTER_MAX:
+        raise Rejection("out_of_range", field="delta", key=change.key, value=number)
+    return replace(old, value=b"%d" % number)
 
 
-def _check_version(store: Store, change: Change) -> Refused | None:
+def _check_version(store: Store, change: Change) -> None:
     if isinstance(change, IncrementValue) or change.expect is None:
-        return None
-    record = store.values.records.get(_key(change))
-    version = 0 if record is None else record.version
-    if version == change.expect:
-        return None
-    return reject(
-        "version_mismatch",
-        field="expect",
-        key=change.key,
-        namespace=change.namespace,
-        actual=version,
-        expected=change.expect,
-    )
+        return
+    namespace, key = change.namespace, change.key
+    record = store.values.records.get((namespace, key))
+    if (version := 0 if record is None else record.version) != change.expect:
+        raise Rejection(
+            "version_mismatch", field="expect", key=key, namespace=namespace, actual=version, expected=change.expect
+        )
 
 
-def _check_limits(store: Store, changes: KvChanges) -> Refused | None:
+def _check_limits(store: Store, changes: KvChanges) -> None:
     """Reject changes that would grow the key-value store beyond its key count or size limit.
 
     Deleting keys and shrinking values is always allowed.
@@ -185,13 +123,12 @@ def _check_limits(store: Store, changes: KvChanges) -> Refused | None:
         more_bytes += (0 if new is None else new.size) - (0 if old is None else old.size)
         more_keys[key[0]] = more_keys.get(key[0], 0) + (new is not None) - (old is not None)
     for namespace, more in sorted(more_keys.items()):
-        if more > 0 and store.value_index.keys_in(namespace) + more > bounds.kv_keys:
-            return reject("too_many_values", field="key", namespace=namespace, limit=bounds.kv_keys)
+        if more > 0 and len(store.value_index.keys.get(namespace, ())) + more > bounds.kv_keys:
+            raise Rejection("too_many_values", field="key", namespace=namespace, limit=bounds.kv_keys)
     if more_bytes > 0 and store.value_index.size + more_bytes > bounds.kv_total_bytes:
-        return reject("too_many_bytes.kv", field="value", size=more_bytes, limit=bounds.kv_total_bytes)
-    return None
+        raise Rejection("too_many_bytes.kv", field="value", size=more_bytes, limit=bounds.kv_total_bytes)
 
 
 def _emit(store: Store, kind: str, value: KvRecord) -> None:
     payload = value.value if kind == "put" and len(value.value) <= MAX_EVENT_BYTES else b""
-    store.events.append(ValueEvent(kind, value.namespace, value.key, value.version, payload, store.now.stamp))
+    store.output.events.append(ValueEvent(kind, value.namespace, value.key, value.version, payload, store.now.stamp))

@@ -9,15 +9,17 @@ Invariants:
 `priority_recompute` removes inherited values when a dependent stops waiting.
 """
 
-from heapq import heapify, heappop, heappush
+from collections import Counter
+from heapq import heappop, heappush
 
 import msgspec
 
 from quorate.consensus.fsm.records.resources import RunTime
 from quorate.consensus.fsm.records.sort_keys import effective_priority, oldest_below, sort_priority
-from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.fsm.store.indexes import EMPTY_RUNTIME, runtime_of
+from quorate.consensus.fsm.store.store import RUNNING, Store
 from quorate.scheduling.model.hlc import wall_ms_of
-from quorate.scheduling.model.task import State, Task, TaskRuntime
+from quorate.scheduling.model.task import Task
 from quorate.scheduling.policy.priority import (
     MAX_CHAIN_BOOST_MS,
     PROMOTION_AGE_MS,
@@ -25,9 +27,6 @@ from quorate.scheduling.policy.priority import (
     boost_ms,
     latest_start_ms,
 )
-
-READY = State.READY
-RUNNING = State.RUNNING
 
 MAX_VISITS = 1_000
 """Maximum number of existing tasks to which one command propagates priorities and deadlines."""
@@ -48,7 +47,7 @@ def record_run_time(store: Store, task: Task) -> None:
     known = store.run_times.records.get(handler)
     if known is None:
         if handler in store.handlers.records:
-            store.run_times.put(handler, RunTime(handler, duration))
+            store.run_times.put(RunTime(handler, duration))
         return
     change = (duration - known.mean) >> SMOOTHING_BITS
     if change:
@@ -77,38 +76,10 @@ def update_boost(store: Store, task: Task) -> None:
 
     The caller must have marked the task as changed with `touch` and removed it from the ready queue.
     """
-    runtime = task.runtime
-    if runtime is None and not (task.deadline_ms or task.failures):
+    if task.runtime is None and not (task.deadline_ms or task.failures):
         return
-    boost = boost_ms(priority_inputs(store, task))
-    if runtime is None:
-        if boost:
-            task.runtime = TaskRuntime(boost_ms=boost)
-    else:
-        runtime.boost_ms = boost
-
-
-def find_overtaken(store: Store, task: Task) -> Task | None:
-    """Return the oldest task of a lower priority that waits in the same queue or throttle as a ready task."""
-    if task.runtime is not None and task.runtime.promoted:
-        return None
-    queues = store.ready.queued_with(task) + store.throttle_index.queued_with(task)
-    seq = oldest_below(sort_priority(task), store.now.elapsed - PROMOTION_AGE_MS, queues)
-    return None if seq is None else store.by_seq[seq]
-
-
-def promote(store: Store, task: Task) -> None:
-    """Move a ready task to the front of its queue."""
-    store.tasks.touch(task.id)
-    store.leave(task)
-    task.runtime = task.runtime if task.runtime is not None else TaskRuntime()
-    task.runtime.promoted = True
-    store.enter(task)
-
-
-def priority_inputs(store: Store, task: Task) -> PriorityInputs:
-    runtime = task.runtime if task.runtime is not None else EMPTY_RUNTIME
-    return PriorityInputs(
+    runtime = task.runtime or EMPTY_RUNTIME
+    inputs = PriorityInputs(
         task.current_handler,
         task.namespace,
         task.queue,
@@ -120,9 +91,17 @@ def priority_inputs(store: Store, task: Task) -> PriorityInputs:
         runtime.tail_ms,
         task.failures,
     )
+    if (boost := boost_ms(inputs)) != runtime.boost_ms:
+        runtime_of(task).boost_ms = boost
 
 
-EMPTY_RUNTIME = TaskRuntime()
+def find_overtaken(store: Store, task: Task) -> Task | None:
+    """Return the oldest task of a lower priority that waits in the same queue or throttle as a ready task."""
+    if task.runtime is not None and task.runtime.promoted:
+        return None
+    queues = store.ready.queued_with(task) + store.throttle_index.queued_with(task)
+    seq = oldest_below(sort_priority(task), store.now.elapsed - PROMOTION_AGE_MS, queues)
+    return None if seq is None else store.by_seq[seq]
 
 
 class Urgency(msgspec.Struct, frozen=True, gc=False):
@@ -140,83 +119,57 @@ def propagate_urgency(store: Store, waiting: list[Task], first: int) -> None:
     before its dependencies, so that one pass is enough.
     """
     budget = MAX_VISITS
-    for task in _dependents_first(waiting):
-        budget = _propagate(store, task, first, budget)
+    for task in waiting if len(waiting) == 1 else _dependents_first(waiting):
+        stack = [task]
+        while stack and budget > 0:
+            current = stack.pop()
+            urgency = urgency_of(store, current)
+            for dependency in filter(None, map(store.tasks.records.get, current.after)):
+                # The tasks of the current submission are left to the outer loop.
+                if dependency.state is not RUNNING and _inherit(store, dependency, urgency) and dependency.seq < first:
+                    budget -= 1
+                    stack.append(dependency)
 
 
 def _dependents_first(waiting: list[Task]) -> list[Task]:
     """Sort acyclic tasks topologically, dependents first. Break ties by newest first."""
-    if len(waiting) == 1:
-        return waiting
     by_id = {task.id: task for task in waiting}
-    left = dict.fromkeys(by_id, 0)
-    for task in waiting:
-        for name in task.after:
-            if name in left:
-                left[name] += 1
-    free = [-task.seq for task in waiting if not left[task.id]]
-    heapify(free)
-    by_seq = {task.seq: task for task in waiting}
+    left = Counter(name for task in waiting for name in task.after if name in by_id)
+    free = sorted((-task.seq, task.id) for task in waiting if not left[task.id])
     ordered = []
     while free:
-        task = by_seq[-heappop(free)]
-        ordered.append(task)
-        for name in task.after:
-            if name in left:
-                left[name] -= 1
-                if not left[name]:
-                    heappush(free, -by_id[name].seq)
+        ordered.append(by_id[heappop(free)[1]])
+        for name in ordered[-1].after:
+            left[name] -= 1
+            if not left[name]:
+                heappush(free, (-by_id[name].seq, name))
     return ordered
-
-
-def _propagate(store: Store, task: Task, first: int, budget: int) -> int:
-    """Pass a task's priority and deadline on to its direct and indirect dependencies.
-
-    `budget` limits the number of tasks visited, and the unused budget is returned. The search does not continue through
-    tasks of the current submission, because the caller processes those itself.
-    """
-    stack = [task]
-    while stack and budget > 0:
-        current = stack.pop()
-        urgency = urgency_of(store, current)
-        for name in current.after:
-            dependency = store.tasks.records.get(name)
-            if dependency is None or dependency.state is RUNNING or not _inherit(store, dependency, urgency):
-                continue
-            if dependency.seq < first:
-                budget -= 1
-                stack.append(dependency)
-    return budget
 
 
 def urgency_of(store: Store, task: Task) -> Urgency:
     run_ms = expected_ms(store, task.current_handler)
-    runtime = task.runtime if task.runtime is not None else EMPTY_RUNTIME
+    runtime = task.runtime or EMPTY_RUNTIME
     tail_ms = min(MAX_CHAIN_BOOST_MS, run_ms + runtime.tail_ms)
     return Urgency(effective_priority(task), tail_ms, latest_start_ms(task.deadline_ms, runtime.latest_ms, run_ms))
 
 
 def _inherit(store: Store, task: Task, urgency: Urgency) -> bool:
     """Let `task` inherit the priority and deadline of a dependent task, and return whether anything changed."""
-    runtime = task.runtime if task.runtime is not None else EMPTY_RUNTIME
+    old = task.runtime or EMPTY_RUNTIME
     higher = urgency.priority > effective_priority(task)
-    longer = urgency.tail_ms >= runtime.tail_ms + max(STEP_MS, runtime.tail_ms >> 2)
+    longer = urgency.tail_ms >= old.tail_ms + max(STEP_MS, old.tail_ms >> 2)
     latest_ms = max(1, urgency.latest_ms - expected_ms(store, task.current_handler)) if urgency.latest_ms else 0
-    nearer = bool(latest_ms) and (not runtime.latest_ms or latest_ms <= runtime.latest_ms - STEP_MS)
-    if not (higher or longer or nearer):
-        return False
-    store.tasks.touch(task.id)
-    is_ready = task.state is READY
-    if is_ready:
-        store.leave(task)
-    task.runtime = runtime = TaskRuntime() if task.runtime is None else task.runtime
-    if higher:
-        runtime.inherited_priority = urgency.priority
-    if longer:
-        runtime.tail_ms = urgency.tail_ms
-    if nearer:
-        runtime.latest_ms = latest_ms
-    update_boost(store, task)
-    if is_ready:
-        store.enter(task)
-    return True
+    nearer = bool(latest_ms) and (not old.latest_ms or latest_ms <= old.latest_ms - STEP_MS)
+    if higher or longer or nearer:
+        priority = urgency.priority if higher else old.inherited_priority
+        set_inherited(
+            store, task, priority, urgency.tail_ms if longer else old.tail_ms, latest_ms if nearer else old.latest_ms
+        )
+    return higher or longer or nearer
+
+
+def set_inherited(store: Store, task: Task, priority: int | None, tail_ms: int, latest_ms: int) -> None:
+    with store.reorder(task):
+        runtime = runtime_of(task)
+        runtime.inherited_priority, runtime.tail_ms, runtime.latest_ms = priority, tail_ms, latest_ms
+        update_boost(store, task)

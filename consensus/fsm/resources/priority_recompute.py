@@ -8,16 +8,17 @@ Invariants:
 - All changes in one log entry are processed together, so a shared dependency is recomputed once.
 """
 
+from collections.abc import Iterable
+
 from quorate.consensus.fsm.resources.priority import (
-    EMPTY_RUNTIME,
     STEP_MS,
-    Urgency,
     expected_ms,
-    update_boost,
+    set_inherited,
     urgency_of,
 )
+from quorate.consensus.fsm.store.indexes import EMPTY_RUNTIME
 from quorate.consensus.fsm.store.store import Store
-from quorate.scheduling.model.task import State, Task, TaskRuntime
+from quorate.scheduling.model.task import Task
 
 MAX_DEPENDENTS = 100
 MAX_VISITS = 10_000
@@ -34,18 +35,17 @@ def recompute_priorities(store: Store) -> None:
         if task is None or not (waiting or task.runtime):
             continue
         budget -= 1 + len(waiting)
-        if len(waiting) <= MAX_DEPENDENTS and _recompute(
-            store, task, [urgency_of(store, store.by_seq[n]) for n in waiting]
-        ):
+        if len(waiting) <= MAX_DEPENDENTS and _recompute(store, task, waiting):
             stack.extend(task.after)
 
 
-def _recompute(store: Store, task: Task, urgencies: list[Urgency]) -> bool:
+def _recompute(store: Store, task: Task, waiting: Iterable[int]) -> bool:
     """Recompute a task's inherited priority and deadline from its remaining dependents.
 
     Return whether they changed.
     """
-    runtime = EMPTY_RUNTIME if task.runtime is None else task.runtime
+    urgencies = [urgency_of(store, store.by_seq[seq]) for seq in waiting]
+    runtime = task.runtime or EMPTY_RUNTIME
     run_ms = expected_ms(store, task.current_handler)
     highest = max((urgency.priority for urgency in urgencies), default=task.priority)
     inherited = highest if highest > task.priority else None
@@ -55,17 +55,6 @@ def _recompute(store: Store, task: Task, urgencies: list[Urgency]) -> bool:
     later = bool(runtime.latest_ms) and (not latest_ms or latest_ms - runtime.latest_ms >= STEP_MS)
     if inherited == runtime.inherited_priority and not shorter and not later:
         return False
-    store.tasks.touch(task.id)
-    is_ready = task.state is State.READY
-    if is_ready:
-        store.leave(task)
-    task.runtime = runtime = TaskRuntime() if task.runtime is None else task.runtime
-    runtime.inherited_priority = inherited
-    if shorter:
-        runtime.tail_ms = tail_ms
-    if later:
-        runtime.latest_ms = latest_ms
-    update_boost(store, task)
-    if is_ready:
-        store.enter(task)
+    tail_ms, latest_ms = tail_ms if shorter else runtime.tail_ms, latest_ms if later else runtime.latest_ms
+    set_inherited(store, task, inherited, tail_ms, latest_ms)
     return True

@@ -12,6 +12,7 @@ Invariants:
 """
 
 from collections.abc import Iterable, Mapping
+from functools import partial
 
 from msgspec.structs import replace
 
@@ -23,17 +24,16 @@ from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.protocol.bounds import TOKEN_CEILING
 from quorate.consensus.protocol.commands import (
     ActivateShard,
-    Applied,
-    Done,
     OwnerRecord,
     RecordOwners,
     Refused,
+    Rejection,
     ShardGroup,
     ShardIdentity,
     TransferNamespace,
-    reject,
 )
 from quorate.consensus.protocol.commands.cluster import MAX_EPOCH, MAX_GROUPS, MAX_OWNER_RECORDS
+from quorate.consensus.protocol.commands.outcomes import rejection_of
 
 MAX_INHERITED_TOKEN = TOKEN_CEILING - (1 << 46)
 """The highest token that a shard takes over from another. It leaves enough tokens for the shard's own use."""
@@ -48,17 +48,21 @@ def identify(store: Store, identity: ShardIdentity) -> None:
     if not store.shard.records:
         is_active = identity.name != identity.default or bool(store.handlers.records)
         group = ShardGroup(identity.name, identity.group_id)
-        store.shard.put("", ShardRecord(identity.name, identity.default, group, is_active))
+        store.shard.put(ShardRecord(identity.name, identity.default, group, is_active))
 
 
-def activate(store: Store, command: ActivateShard) -> Applied:
-    local = store.shard.records.get("")
-    if local is None:
-        return reject("not_sharded")
+def _local(store: Store) -> ShardRecord:
+    """Return the shard that this Raft group is, or reject the command if it is none."""
+    if not store.shard.records:
+        raise Rejection("not_sharded")
+    return store.shard.records[""]
+
+
+def activate(store: Store, command: ActivateShard) -> None:
+    local = _local(store)
     if command.recovery_ms > local.recovery_ms:
         local = _take_over(store, local, command.recovery_ms)
-    store.shard.put("", replace(local, is_active=True))
-    return Done()
+    store.shard.put(replace(local, is_active=True))
 
 
 def _take_over(store: Store, local: ShardRecord, recovery_ms: int) -> ShardRecord:
@@ -75,7 +79,7 @@ def find_data(store: Store, namespace: str) -> str:
     """Return a kind of data that the namespace holds, or "" if it has none outside the task history."""
     if store.live_in(namespace):
         return "tasks"
-    if store.value_index.keys_in(namespace):
+    if namespace in store.value_index.keys:
         return "keys"
     if namespace in store.namespaces.records:
         return "settings"
@@ -95,52 +99,43 @@ def find_data(store: Store, namespace: str) -> str:
     return next((kind for kind, namespaces in holders.items() if namespace in namespaces), "")
 
 
-def transfer(store: Store, command: TransferNamespace) -> Applied:
+def transfer(store: Store, command: TransferNamespace) -> None:
     namespace, now = command.namespace, store.now
-    if not store.shard.records:
-        return reject("not_sharded")
-    if (rejection := check_owned(store, (namespace,))) is not None:
-        return rejection
+    _local(store)
+    check_owned(store, (namespace,))
     if kind := find_data(store, namespace):
-        return reject("namespace_not_empty", field="namespace", namespace=namespace, kind=kind)
-    if command.lookup_index < now.lookup_floor:
-        return reject("stale_lookup")
+        raise Rejection("namespace_not_empty", field="namespace", namespace=namespace, kind=kind)
+    store.check_lookup(command.lookup_index)
     epoch = _epoch_of(store, namespace) + 1
     if epoch > MAX_EPOCH or (epoch == 1 and len(store.owners.records) >= MAX_OWNER_RECORDS):
-        return reject("too_many_namespaces.transfers", limit=MAX_OWNER_RECORDS)
+        raise Rejection("too_many_namespaces.transfers", limit=MAX_OWNER_RECORDS)
     _put_owner(store, OwnerRecord(namespace, command.to, epoch, store.wall_ms, now.fence, now.version))
-    return Done()
 
 
-def record_owners(store: Store, command: RecordOwners) -> Applied:
-    local, now = store.shard.records.get(""), store.now
-    if local is None:
-        return reject("not_sharded")
+def record_owners(store: Store, command: RecordOwners) -> None:
+    local, now = _local(store), store.now
     if len(store.owners.records.keys() | {record.namespace for record in command.owners}) > MAX_OWNER_RECORDS:
-        return reject("too_many_namespaces.transfers", limit=MAX_OWNER_RECORDS)
+        raise Rejection("too_many_namespaces.transfers", limit=MAX_OWNER_RECORDS)
     groups = dict(local.groups)
     for group in command.groups:
         if group.replaces(groups.get(group.shard)):
             groups[group.shard] = group
     if len(groups) > MAX_GROUPS:
-        return reject("too_many_namespaces.shards", limit=MAX_GROUPS)
+        raise Rejection("too_many_namespaces.shards", limit=MAX_GROUPS)
     if groups != local.groups:
-        store.shard.put(
-            "", replace(local, groups=groups, is_replaced=groups.get(local.name, local.group) != local.group)
-        )
+        store.shard.put(replace(local, groups=groups, is_replaced=groups.get(local.name, local.group) != local.group))
     for record in command.owners:
         if record.epoch > _epoch_of(store, record.namespace):
             _put_owner(store, record)
             if record.owner == local.name:
                 now.fence = max(now.fence, min(record.fence, MAX_INHERITED_TOKEN))
                 now.version = max(now.version, min(record.version, MAX_INHERITED_TOKEN))
-    return Done()
 
 
 def _put_owner(store: Store, record: OwnerRecord) -> None:
     local = store.shard.records[""]
-    store.shard.put("", replace(local, revision=local.revision + 1))
-    store.owners.put(record.namespace, record)
+    store.shard.put(replace(local, revision=local.revision + 1))
+    store.owners.put(record)
 
 
 def _epoch_of(store: Store, namespace: str) -> int:
@@ -153,6 +148,7 @@ class ShardQueries:
         self._store = store
         self.owners: Mapping[str, OwnerRecord] = store.owners.records
         """The latest known transfer of each namespace."""
+        self.find_data = partial(find_data, store)
 
     @property
     def local(self) -> ShardRecord | None:
@@ -161,8 +157,4 @@ class ShardQueries:
 
     def check_owned(self, namespace: str) -> Refused | None:
         """Return a rejection if this shard may not serve the namespace."""
-        return check_owned(self._store, (namespace,))
-
-    def find_data(self, namespace: str) -> str:
-        """Return a kind of data that the namespace holds, or "". This does not search the task history."""
-        return find_data(self._store, namespace)
+        return rejection_of(check_owned, self._store, (namespace,))

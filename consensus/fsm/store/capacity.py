@@ -23,11 +23,6 @@ NO_FREE_PEER: Final = "no_free_peer"
 """Suitable peers exist, but other tasks are using the required resources."""
 
 
-def has_requirements(task: Task) -> bool:
-    """Return whether a task has placement constraints or resource requests."""
-    return task.options is not None and bool(task.options.requires or task.options.where)
-
-
 def is_suitable(session: PeerSession, task: Task) -> bool:
     """Return whether a peer satisfies the task's constraints and would have enough resources for it when idle.
 
@@ -55,21 +50,16 @@ def blocking_reason(store: Store, task: Task, session: PeerSession | None) -> st
     If `session` is None, return a reason only if no peer can start the task.
     """
     if session is None:
-        return _cluster_blocking_reason(store, task, store.sessions.records.values())
-    if not has_requirements(task):
+        serving = [other for other in store.sessions.records.values() if task.current_handler in other.info.handlers]
+        return blocking_reason_among(store, task, [other for other in serving if has_version(store, other, task)])
+    if task.options is None or not (task.options.requires or task.options.where):
         return ""
-    if not is_suitable(session, task):
-        return NO_SUITABLE_PEER
-    return "" if has_capacity(store, session, task) else NO_FREE_PEER
+    return blocking_reason_among(store, task, (session,))
 
 
-def _cluster_blocking_reason(store: Store, task: Task, sessions: Iterable[PeerSession]) -> str:
-    handler = task.current_handler
-    suitable = [
-        session
-        for session in sessions
-        if handler in session.info.handlers and has_version(store, session, task) and is_suitable(session, task)
-    ]
+def blocking_reason_among(store: Store, task: Task, sessions: Iterable[PeerSession]) -> str:
+    """Return why none of some peers that have the task's code can start it, or "" if one can."""
+    suitable = [session for session in sessions if is_suitable(session, task)]
     if not suitable:
         return NO_SUITABLE_PEER
     return "" if any(has_capacity(store, session, task) for session in suitable) else NO_FREE_PEER

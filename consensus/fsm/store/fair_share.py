@@ -14,8 +14,8 @@ Virtual times and the clock are stored as integers, and everything else is deriv
 only one member is active.
 """
 
-from collections.abc import Callable, Iterable, Iterator
-from heapq import heappop, heappush, heapreplace
+from collections.abc import Callable, Iterator
+from heapq import heappop, heappush
 from typing import Generic, Protocol, TypeVar
 
 from quorate.consensus.fsm.records.resources import ShareKey, VirtualTime
@@ -47,11 +47,12 @@ C = TypeVar("C", bound=ShareMember)
 class FairScheduler(Generic[C]):
     """Shares task starts fairly between namespaces or, if `namespace` is given, between that namespace's queues."""
 
-    __slots__ = ("_active", "_idle", "_namespace", "_shares", "clock", "members")
+    __slots__ = ("_active", "_clock_key", "_idle", "_namespace", "_shares", "clock", "members")
 
     def __init__(self, shares: Shares, namespace: str | None) -> None:
         self._shares = shares
         self._namespace = namespace
+        self._clock_key = ("clock", "", "") if namespace is None else ("queue_clock", namespace, "")
         self.clock = 0
         self.members: dict[str, C] = {}
         """The namespaces or queues that have ready tasks, by name."""
@@ -63,15 +64,17 @@ class FairScheduler(Generic[C]):
         self._idle: SortedIndex[tuple[int, str]] = SortedIndex()
         """(virtual time, name) of each idle namespace or queue that has recently used more than its share."""
 
-    def add(self, member: C) -> None:
-        """Start scheduling a namespace or queue that now has ready tasks."""
-        recorded = self._recorded(member.name) if self._idle.head else 0
+    def add(self, member: C, is_loading: bool = False) -> None:
+        """Start scheduling a namespace or queue that now has ready tasks. During a restore, only register it."""
+        self.members[member.name] = member
+        if is_loading:
+            return
+        recorded = self._recorded(self._key(member.name)) if self._idle.head else 0
         if recorded:
             self._idle.remove((recorded, member.name))
         member.virtual_time = max(recorded, self.clock)
         if member.virtual_time != recorded:
-            self._record(member.name, member.virtual_time)
-        self.members[member.name] = member
+            self._put(self._key(member.name), member.virtual_time)
         if len(self.members) == 2:
             self._index_members()
         elif self._active.head:
@@ -93,14 +96,11 @@ class FairScheduler(Generic[C]):
         elif member.virtual_time:
             self._shares.drop(self._key(member.name))
         if not self.members and (self.clock or self._idle.head):
-            self._reset_idle()
-
-    def _reset_idle(self) -> None:
-        for _ in range(min(IDLE_DROP_BATCH, len(self._idle))):
-            self._drop_first_idle()
-        if not self._idle.head and self.clock:
-            self.clock = 0
-            self._shares.drop(self._clock_key())
+            for _ in range(min(IDLE_DROP_BATCH, len(self._idle))):
+                self._drop_first_idle()
+            if not self._idle.head and self.clock:
+                self.clock = 0
+                self._shares.drop(self._clock_key)
 
     def _drop_first_idle(self) -> None:
         first = self._idle.head[0]
@@ -115,10 +115,10 @@ class FairScheduler(Generic[C]):
         self._active.remove((member.virtual_time, member.name))
         member.virtual_time = start + SCALE // weight
         self._active.add((member.virtual_time, member.name))
-        self._record(member.name, member.virtual_time)
+        self._put(self._key(member.name), member.virtual_time)
         if start > self.clock:
             self.clock = start
-            self._put(self._clock_key(), start)
+            self._put(self._clock_key, start)
         for _ in range(2):
             if self._idle.head and self._idle.head[0][0] <= self.clock:
                 self._drop_first_idle()
@@ -131,35 +131,29 @@ class FairScheduler(Generic[C]):
         return self._merge_keys(keys_of, weight_of)
 
     def _merge_keys(self, keys_of: Callable[[C], Iterator[int]], weight_of: Callable[[str], int]) -> Iterator[int]:
-        floor = self.clock - MAX_LAG
-        active: Iterable[tuple[int, str]] = iter(self._active)
         heap: list[tuple[int, str, int, Iterator[int]]] = []
-        for virtual_time, name in active:
-            while heap and heap[0][:2] < (max(virtual_time, floor), name):
-                yield from self._next(heap, weight_of)
-            keys = keys_of(self.members[name])
-            first = next(keys, None)
-            if first is not None:
-                heappush(heap, (max(virtual_time, floor), name, first, keys))
-        while heap:
-            yield from self._next(heap, weight_of)
 
-    @staticmethod
-    def _next(heap: list[tuple[int, str, int, Iterator[int]]], weight_of: Callable[[str], int]) -> Iterator[int]:
-        virtual_time, name, key, keys = heap[0]
-        yield key
-        following = next(keys, None)
-        if following is None:
-            heappop(heap)
-        else:
-            heapreplace(heap, (virtual_time + SCALE // weight_of(name), name, following, keys))
+        def push(virtual_time: int, name: str, keys: Iterator[int]) -> None:
+            if (key := next(keys, None)) is not None:
+                heappush(heap, (virtual_time, name, key, keys))
+
+        def pop_before(limit: tuple[float, str]) -> Iterator[int]:
+            while heap and heap[0][:2] < limit:
+                virtual_time, name, key, keys = heappop(heap)
+                yield key
+                push(virtual_time + SCALE // weight_of(name), name, keys)
+
+        for virtual_time, name in self._active:
+            start = max(virtual_time, self.clock - MAX_LAG)
+            yield from pop_before((start, name))
+            push(start, name, keys_of(self.members[name]))
+        yield from pop_before((float("inf"), ""))
 
     def restore(self) -> None:
         """Load the fair-queueing counters (virtual times) from the records of a restored snapshot."""
-        clock = self._shares.records.get(self._clock_key())
-        self.clock = 0 if clock is None else clock.virtual_time
+        self.clock = self._recorded(self._clock_key)
         for member in self.members.values():
-            member.virtual_time = self._recorded(member.name)
+            member.virtual_time = self._recorded(self._key(member.name))
         if len(self.members) > 1:
             self._index_members()
 
@@ -172,23 +166,12 @@ class FairScheduler(Generic[C]):
         """Whether the scheduler holds no state and can be discarded."""
         return not (self.members or self.clock or self._idle.head)
 
-    def _recorded(self, name: str) -> int:
-        share = self._shares.records.get(self._key(name))
+    def _recorded(self, key: ShareKey) -> int:
+        share = self._shares.records.get(key)
         return 0 if share is None else share.virtual_time
 
-    def _record(self, name: str, virtual_time: int) -> None:
-        self._put(self._key(name), virtual_time)
-
     def _put(self, key: ShareKey, virtual_time: int) -> None:
-        share = self._shares.records.get(key)
-        if share is None:
-            self._shares.put(key, VirtualTime(*key, virtual_time))
-        else:
-            self._shares.touch(key)
-            share.virtual_time = virtual_time
+        self._shares.put(VirtualTime(*key, virtual_time))
 
     def _key(self, name: str) -> ShareKey:
         return ("namespace", name, "") if self._namespace is None else ("queue", self._namespace, name)
-
-    def _clock_key(self) -> ShareKey:
-        return ("clock", "", "") if self._namespace is None else ("queue_clock", self._namespace, "")

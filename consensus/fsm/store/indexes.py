@@ -9,17 +9,28 @@ Invariants:
   same ones.
 """
 
-from collections import OrderedDict, deque
-from collections.abc import Mapping
+from collections import defaultdict
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from types import MappingProxyType
 from typing import Final
 
 from quorate.consensus.fsm.records.core import IdempotencyRecord
-from quorate.consensus.fsm.records.sort_keys import SEQ_BITS, SortedInts, seq_in, with_seq
-from quorate.consensus.fsm.records.sorted_index import IdIndex, SortedIndex
-from quorate.scheduling.model.task import State, Task, TaskId
+from quorate.consensus.fsm.records.sort_keys import SEQ_BITS, SortedInts, with_seq
+from quorate.consensus.fsm.records.sorted_index import Counts, IdIndex, LargeGroups, SortedIndex
+from quorate.scheduling.model.task import State, Task, TaskId, TaskRuntime
 
 RUNNING = State.RUNNING
+
+
+EMPTY_RUNTIME = TaskRuntime()
+"""Stands in for the runtime state of a task that has none. It must not be changed."""
+
+
+def runtime_of(task: Task) -> TaskRuntime:
+    """Return a task's runtime state in order to change it. Most tasks have none until then."""
+    task.runtime = task.runtime or TaskRuntime()
+    return task.runtime
 
 
 class TaskTimers:
@@ -51,64 +62,40 @@ class TaskTimers:
         """Make housekeeping check the timers no later than cluster monotonic time `elapsed`."""
         self.quiet_until = min(self.quiet_until, elapsed)
 
-    def add(self, task: Task) -> None:
-        """Add the timer of a scheduled task or of a running attempt that has a timeout."""
-        self._kind(task).add(with_seq(task.due_ms, task.seq))
-        self.expect(task.due_ms)
+    def adjust(self, task: Task, change: int) -> None:
+        """Add or remove the timer of a scheduled task or of a running attempt that has a timeout."""
+        timers = self.attempts if task.state is RUNNING else self.delays if task.due_by_age else self.starts
+        timers.adjust(task.due_ms << SEQ_BITS | task.seq, change)
+        if change > 0:
+            self.expect(task.due_ms)
 
-    def remove(self, task: Task) -> None:
-        self._kind(task).remove(with_seq(task.due_ms, task.seq))
+    def adjust_limits(self, task: Task, change: int) -> None:
+        """Add or remove the timers for an unfinished task's deadline, total timeout and expiry."""
+        if task.options is None:
+            return
+        runtime = task.runtime or EMPTY_RUNTIME
+        is_enforced = task.options.at_deadline != "nothing" and not (runtime.escalated or runtime.is_cancelling)
+        if task.deadline_ms and is_enforced:
+            self.deadlines.adjust(with_seq(task.deadline_ms, task.seq), change)
+        if runtime.total_due:
+            self.totals.adjust(with_seq(runtime.total_due, task.seq), change)
+            self.expect(runtime.total_due)
+        if runtime.expires_at_ms:
+            timers = self.relative_expiries if runtime.expires_at_age else self.expiries
+            timers.adjust(with_seq(runtime.expires_at_age or runtime.expires_at_ms, task.seq), change)
 
-    def watch(self, task: Task) -> None:
-        """Add the timers for an unfinished task's deadline, total timeout and expiry."""
-        if _has_pending_deadline(task):
-            self.deadlines.add(with_seq(task.deadline_ms, task.seq))
-        if task.runtime is not None and task.runtime.total_due:
-            self.totals.add(with_seq(task.runtime.total_due, task.seq))
-            self.expect(task.runtime.total_due)
-        if expiry := self._expiry(task):
-            expiry[0].add(expiry[1])
-
-    def unwatch(self, task: Task) -> None:
-        """Remove the timers for a task's deadline, total timeout and expiry. Call this before changing any of them."""
-        if _has_pending_deadline(task):
-            self.deadlines.remove(with_seq(task.deadline_ms, task.seq))
-        if task.runtime is not None and task.runtime.total_due:
-            self.totals.remove(with_seq(task.runtime.total_due, task.seq))
-        if expiry := self._expiry(task):
-            expiry[0].remove(expiry[1])
+    @contextmanager
+    def edit_limits(self, task: Task) -> Iterator[TaskRuntime]:
+        """Let the caller change a task's deadline, total timeout or expiry."""
+        self.adjust_limits(task, -1)
+        yield runtime_of(task)
+        self.adjust_limits(task, 1)
 
     def stop_expiry(self, task: Task) -> None:
         """Keep an unfinished task from expiring. The caller must have marked the task as changed."""
-        if task.runtime is not None and (expiry := self._expiry(task)):
-            expiry[0].remove(expiry[1])
-            task.runtime.expires_at_ms = task.runtime.expires_at_age = 0
-
-    def _expiry(self, task: Task) -> tuple[SortedInts, int] | None:
-        """Return the index of a task's expiry and its timer, or None if it cannot expire."""
-        runtime = task.runtime
-        if runtime is None or not runtime.expires_at_ms or task.options is None:
-            return None
-        if runtime.expires_at_age:
-            return self.relative_expiries, with_seq(runtime.expires_at_age, task.seq)
-        return self.expiries, with_seq(runtime.expires_at_ms, task.seq)
-
-    def _kind(self, task: Task) -> SortedInts:
-        if task.state is RUNNING:
-            return self.attempts
-        return self.delays if task.due_by_age else self.starts
-
-
-def _has_pending_deadline(task: Task) -> bool:
-    if not task.deadline_ms or task.options is None or task.options.at_deadline == "nothing":
-        return False
-    return task.runtime is None or not (task.runtime.escalated or task.runtime.is_cancelling)
-
-
-def due_seq(timers: SortedInts, now: int) -> int | None:
-    """Return the `seq` of the first task that is due at `now`, or None."""
-    head = timers.head
-    return seq_in(head[0]) if head and head[0] >> SEQ_BITS <= now else None
+        if task.runtime is not None and task.runtime.expires_at_ms:
+            with self.edit_limits(task) as runtime:
+                runtime.expires_at_ms = runtime.expires_at_age = 0
 
 
 Key = tuple[str, str]
@@ -133,7 +120,8 @@ class KeyIndex:
         if task is not None or not self._by_hash.size:
             return task
         task = self._by_hash.get(hash(key))
-        return task if task is not None and self._has_key(task, key) else None
+        record = None if task is None else self._tasks[task]
+        return task if record is not None and (record.namespace, record.key) == key else None
 
     def __contains__(self, key: Key) -> bool:
         return self.get(key) is not None
@@ -161,47 +149,22 @@ class KeyIndex:
         if self._by_key.get(key) != task.id:
             self._by_hash.discard(hash(key), task.id)
 
-    def _has_key(self, task: TaskId, key: Key) -> bool:
-        record = self._tasks[task]
-        return (record.namespace, record.key) == key
-
 
 class IdempotencyIndex:
     def __init__(self) -> None:
-        self.by_age: OrderedDict[str, IdempotencyRecord] = OrderedDict()
-        self.by_principal: dict[str, deque[str]] = {}
-        """The keys of each principal that has records, oldest first."""
+        self.by_age: SortedIndex[tuple[int, int, str]] = SortedIndex()
+        """(expiry time, number, key) of each record."""
+        self.by_principal: LargeGroups[str, tuple[int, str]] = LargeGroups()
+        """(number, key) of each principal's records."""
 
-    def add(self, record: IdempotencyRecord) -> None:
-        self.by_age[record.key] = record
-        self.by_principal.setdefault(record.principal, deque()).append(record.key)
+    def adjust(self, record: IdempotencyRecord, change: int) -> None:
+        self.by_age.adjust((record.until, record.number, record.key), change)
+        self.by_principal.adjust(record.principal, (record.number, record.key), change)
 
-    def sort(self) -> None:
-        """Restore the order after the records were added in an arbitrary one."""
-        records = sorted(self.by_age.values(), key=lambda record: record.number)
-        self.by_age.clear()
-        self.by_principal.clear()
-        for record in records:
-            self.add(record)
-
-    def next_expiry(self) -> int | None:
-        return next(iter(self.by_age.values())).until if self.by_age else None
-
-    def pop_oldest(self) -> str:
-        """Remove the oldest record and return its key."""
-        return self._pop(next(iter(self.by_age.values())).principal)
-
-    def evict(self) -> str:
-        """Remove the oldest record of the principal that has the most records, and return its key."""
-        return self._pop(max(self.by_principal, key=lambda principal: (len(self.by_principal[principal]), principal)))
-
-    def _pop(self, principal: str) -> str:
-        keys = self.by_principal[principal]
-        key = keys.popleft()
-        if not keys:
-            del self.by_principal[principal]
-        del self.by_age[key]
-        return key
+    def next_eviction(self) -> str:
+        """Return the key of the oldest record of the principal that has the most records."""
+        largest = max(self.by_principal, key=lambda principal: (len(self.by_principal[principal]), principal))
+        return self.by_principal[largest][0][1]
 
 
 NOTHING: Final[Mapping[str, int]] = MappingProxyType({})
@@ -211,28 +174,16 @@ class ResourceUsage:
     """The resources and slots that running attempts use on each peer."""
 
     def __init__(self) -> None:
-        self._by_peer: dict[str, dict[str, int]] = {}
-        self.attempts: dict[tuple[str, str], int] = {}
+        self._by_peer: defaultdict[str, Counts[str]] = defaultdict(Counts)
+        self.attempts: Counts[tuple[str, str]] = Counts()
         """The number of running attempts by (peer, handler)."""
-
-    def count_attempt(self, task: Task, change: int) -> None:
-        """Add `change` to the number of attempts of the task's handler on the task's peer."""
-        key = (task.peer, task.handler if task.runtime is None else task.current_handler)
-        count = self.attempts[key] = self.attempts.get(key, 0) + change
-        if not count:
-            del self.attempts[key]
 
     def on_peer(self, peer: str) -> Mapping[str, int]:
         return self._by_peer.get(peer, NOTHING)
 
     def count_resources(self, peer: str, requires: Mapping[str, int], change: int) -> None:
         """Allocate the resources of an attempt if `change` is 1, or release them if it is -1."""
-        if not requires:
-            return
-        held = self._by_peer.setdefault(peer, {})
         for name, amount in requires.items():
-            held[name] = held.get(name, 0) + change * amount
-            if not held[name]:
-                del held[name]
-        if not held:
+            self._by_peer[peer].adjust(name, change * amount)
+        if not self._by_peer[peer]:
             del self._by_peer[peer]

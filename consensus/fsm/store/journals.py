@@ -13,11 +13,11 @@ from collections.abc import Iterable
 import msgspec
 
 from quorate.consensus.fsm.records.workflows import AbandonedChildren, JournalChunk, WorkflowRecord
+from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.tables import encode
-from quorate.conversion.blobs import REFERENCE_MARKER
 from quorate.scheduling.model.journal import JournalEntry, JournalEvent
-from quorate.scheduling.model.task import Task, TaskId, TaskRuntime
+from quorate.scheduling.model.task import Task, TaskId
 
 CHUNK_BYTES = 2_048
 RETAINED_DIVISOR = 16
@@ -42,7 +42,7 @@ def open_journal(store: Store, task: Task) -> WorkflowRecord:
         parent = None if task.lineage is None else find_open(store, task.lineage.parent)
         depth = parent.depth + 1 if parent is not None and task.id in parent.children else 1
         record = WorkflowRecord(task.id, depth)
-    store.workflows.put(task.id, record)
+    store.workflows.put(record)
     return record
 
 
@@ -56,12 +56,10 @@ def append(store: Store, record: WorkflowRecord, event: JournalEvent, at_ms: int
         record.chunks += 1
     else:
         chunk = JournalChunk(record.task, last.number, last.start, last.count + 1, last.data + data)
-    store.journal_chunks.put((record.task, chunk.number), chunk)
+    store.journal_chunks.put(chunk)
     record.length += 1
     record.size_bytes += len(data)
     store.live_bytes += len(data)
-    if REFERENCE_MARKER in data:
-        store.blob_index.count(data, 1)
 
 
 def read(store: Store, record: WorkflowRecord, start: int, limit_bytes: int) -> list[JournalEntry]:
@@ -86,10 +84,9 @@ def used_fraction(store: Store, record: WorkflowRecord) -> float:
 
 
 def replace_entries(store: Store, record: WorkflowRecord, entries: Iterable[JournalEntry]) -> None:
-    store.workflows.touch(record.task)
-    store.count_journal(record, -1)
     _drop_chunks(store, record)
-    record.length = record.size_bytes = record.chunks = 0
+    with store.workflows.edit(record):
+        record.length = record.size_bytes = record.chunks = 0
     for entry in entries:
         append(store, record, entry.event, entry.at_ms)
 
@@ -105,40 +102,26 @@ def close(store: Store, task: Task, *, has_succeeded: bool) -> None:
     if record.children and not has_succeeded:
         earlier = store.abandoned.records.get(task.id) or AbandonedChildren(task.id)
         children, to_cancel = record.children + earlier.children, record.children + earlier.to_cancel
-        store.abandoned.put(task.id, AbandonedChildren(task.id, children, to_cancel))
-        store.abandoning.add(task.id)
+        store.abandoned.put(AbandonedChildren(task.id, children, to_cancel))
     if record.unread_signals:
-        task.runtime = task.runtime or TaskRuntime()
-        task.runtime.unread_signals = record.unread_signals
-    store.count_journal(record, -1)
-    record.children, record.waiting_for, record.hold, record.has_succeeded = [], None, "", has_succeeded
-    record.until_elapsed = ((store.now.elapsed + store.bounds.history_ms) // EXPIRY_STEP_MS + 1) * EXPIRY_STEP_MS
-    store.count_journal(record, 1)
+        runtime_of(task).unread_signals = record.unread_signals
+    with store.workflows.edit(record):
+        record.children, record.waiting_for, record.hold, record.has_succeeded = [], None, "", has_succeeded
+        record.until_elapsed = ((store.now.elapsed + store.bounds.history_ms) // EXPIRY_STEP_MS + 1) * EXPIRY_STEP_MS
 
 
 def drop(store: Store, task: TaskId) -> None:
     """Delete a task's journal, if it has one."""
     if task in store.workflows.records:
-        record = store.workflows.drop(task)
-        store.count_journal(record, -1)
-        _drop_chunks(store, record)
+        _drop_chunks(store, store.workflows.drop(task))
 
 
 def _drop_chunks(store: Store, record: WorkflowRecord) -> None:
     for number in range(record.chunks):
-        store.blob_index.count(store.journal_chunks.drop((record.task, number)).data, -1)
+        store.journal_chunks.drop((record.task, number))
 
 
-def next_eviction(store: Store, queue: list[tuple[int, TaskId]]) -> int:
-    """Return the cluster monotonic time at which the first closed journal in a queue is deleted."""
+def next_eviction(store: Store, timer: tuple[int, TaskId]) -> int:
+    """Return the cluster monotonic time at which a closed journal is deleted."""
     is_over_budget = store.retained_journals.size_bytes > store.bounds.live_bytes // RETAINED_DIVISOR
-    return 0 if is_over_budget else queue[0][0]
-
-
-def evict_one(store: Store) -> bool:
-    """Delete one closed journal that has expired or exceeds the budget. Return False if there is none."""
-    for queue in (store.retained_journals.succeeded.head, store.retained_journals.unsuccessful.head):
-        if queue and next_eviction(store, queue) <= store.now.elapsed:
-            drop(store, queue[0][1])
-            return True
-    return False
+    return 0 if is_over_budget else timer[0]

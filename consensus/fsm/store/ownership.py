@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.protocol.commands import Refused, reject
+from quorate.consensus.protocol.commands import Rejection
 
 
 def is_replaced(store: Store) -> bool:
@@ -11,18 +11,17 @@ def is_replaced(store: Store) -> bool:
     return bool(store.shard.records) and store.shard.records[""].is_replaced
 
 
-def check_owned(store: Store, namespaces: Iterable[str]) -> Refused | None:
-    """Return a rejection unless this shard owns all the namespaces. An unsharded cluster owns every namespace."""
+def check_owned(store: Store, namespaces: Iterable[str]) -> None:
+    """Reject a command unless this shard owns all the namespaces. An unsharded cluster owns every namespace."""
     local = store.shard.records.get("")
     if local is None:
-        return None
+        return
     for namespace in namespaces:
         record = store.owners.records.get(namespace)
         owner = local.default if record is None else record.owner
         if owner != local.name:
-            return reject("cross_shard", field="namespace", namespace=namespace, owner=owner, shard=local.name)
+            raise Rejection("cross_shard", field="namespace", namespace=namespace, owner=owner, shard=local.name)
         if local.is_replaced:
-            return reject("wrong_shard.group", shard=local.name)
+            raise Rejection("wrong_shard.group", shard=local.name)
         if not local.is_active:
-            return reject("wrong_shard.new", shard=local.name)
-    return None
+            raise Rejection("wrong_shard.new", shard=local.name)

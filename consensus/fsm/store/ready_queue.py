@@ -11,6 +11,8 @@ Invariants:
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator
+from dataclasses import dataclass, field
+from functools import partial
 from heapq import merge
 from itertools import islice
 
@@ -32,64 +34,44 @@ WeightLookup = Callable[[str, str], int]
 """Returns the weight of (namespace, queue), or of the namespace itself if the queue is ""."""
 
 
+@dataclass(slots=True, eq=False)
 class QueueNode:
     """The ready tasks of one queue, grouped by handler and requirements."""
 
-    __slots__ = ("by_handler", "count", "name", "parent", "virtual_time")
-
-    def __init__(self, name: str, parent: "NamespaceNode") -> None:
-        self.name = name
-        self.parent = parent
-        self.virtual_time = 0
-        self.count = 0
-        self.by_handler: dict[str, list[SchedulingClass]] = {}
+    name: str
+    parent: "NamespaceNode"
+    virtual_time: int = 0
+    count: int = 0
+    by_handler: dict[str, list["SchedulingClass"]] = field(default_factory=dict)
 
     def keys(self, handlers: Collection[str], select: ClassFilter) -> Iterator[int]:
         """Yield, in ascending order, the sort keys of the ready tasks for `handlers` that pass the filter `select`."""
         by_handler = self.by_handler
-        if len(handlers) <= len(by_handler):
-            classes = [task_class for name in handlers for task_class in by_handler.get(name, ())]
-        else:
-            classes = [
-                task_class
-                for name, handler_classes in by_handler.items()
-                if name in handlers
-                for task_class in handler_classes
-            ]
-        parts = [
-            part for task_class in classes if task_class.keys.head and (part := select(task_class.keys)) is not None
-        ]
+        names = handlers if len(handlers) <= len(by_handler) else filter(handlers.__contains__, by_handler)
+        classes = [task_class.keys for name in names for task_class in by_handler.get(name, ())]
+        parts = [part for keys in classes if keys.head and (part := select(keys)) is not None]
         return iter(parts[0]) if len(parts) == 1 else merge(*parts)
 
 
+@dataclass(slots=True, eq=False)
 class SchedulingClass:
     """The ready tasks of one queue that have the same handler, resource requests and constraints."""
 
-    __slots__ = ("handler", "keys", "queue")
-
-    def __init__(self, handler: str, queue: QueueNode) -> None:
-        self.handler = handler
-        self.queue = queue
-        self.keys: SortedInts = SortedIndex()
+    handler: str
+    queue: QueueNode
+    keys: SortedInts = field(default_factory=SortedIndex)
 
 
+@dataclass(slots=True, eq=False)
 class NamespaceNode:
     """The task queues of one namespace."""
 
-    __slots__ = ("count", "name", "queues", "scheduler", "virtual_time")
-
-    def __init__(self, name: str, shares: Shares) -> None:
-        self.name = name
-        self.virtual_time = 0
-        self.count = 0
-        self.scheduler: FairScheduler[QueueNode] = FairScheduler(shares, name)
-        self.queues: dict[str, QueueNode] = {}
-        """The namespace's queues by name, including cached queues that currently have no ready tasks."""
-
-    def keys(self, handlers: Collection[str], select: ClassFilter, weight_of: WeightLookup) -> Iterator[int]:
-        return self.scheduler.iter_keys(
-            lambda queue: queue.keys(handlers, select), lambda queue: weight_of(self.name, queue)
-        )
+    name: str
+    scheduler: FairScheduler[QueueNode]
+    virtual_time: int = 0
+    count: int = 0
+    queues: dict[str, QueueNode] = field(default_factory=dict)
+    """The namespace's queues by name, including cached queues that currently have no ready tasks."""
 
 
 class ReadyQueue:
@@ -106,29 +88,21 @@ class ReadyQueue:
         self._classes: dict[ClassKey, SchedulingClass] = {}
         self._loading = False
 
-    def add(self, task: Task) -> None:
+    def adjust(self, task: Task, change: int) -> None:
+        """Add a task if `change` is 1, or remove it if `change` is -1."""
         key = (task.namespace, task.queue, task.handler) if task.options is None else _class_key(task)
-        task_class = self._classes.get(key)
-        if task_class is None:
-            task_class = self._open(key, task)
-        task_class.keys.add(order_key(task))
+        task_class = self._classes.get(key) or self._open(key, task)
+        (task_class.keys.add if change > 0 else task_class.keys.remove)(order_key(task))
         queue = task_class.queue
         parent = queue.parent
         if not queue.count:
-            self._activate(parent, queue)
-        queue.count += 1
-        parent.count += 1
-        self.count += 1
-
-    def remove(self, task: Task) -> None:
-        key = (task.namespace, task.queue, task.handler) if task.options is None else _class_key(task)
-        task_class = self._classes[key]
-        task_class.keys.remove(order_key(task))
-        queue = task_class.queue
-        parent = queue.parent
-        queue.count -= 1
-        parent.count -= 1
-        self.count -= 1
+            self.active += 1
+            if not parent.count:
+                self._scheduler.add(parent, self._loading)
+            parent.scheduler.add(queue, self._loading)
+        queue.count += change
+        parent.count += change
+        self.count += change
         if not queue.count:
             self.active -= 1
             parent.scheduler.remove(queue)
@@ -137,43 +111,24 @@ class ReadyQueue:
         if len(self._classes) > MAX_CACHED_CLASSES and not task_class.keys.head:
             self._close(key, task_class)
 
-    def _activate(self, parent: NamespaceNode, queue: QueueNode) -> None:
-        self.active += 1
-        if self._loading:
-            self._scheduler.members[parent.name] = parent
-            parent.scheduler.members[queue.name] = queue
-            return
-        if not parent.count:
-            self._scheduler.add(parent)
-        parent.scheduler.add(queue)
-
     def _open(self, key: ClassKey, task: Task) -> SchedulingClass:
         parent = self._namespace_node(task.namespace)
-        queue = parent.queues.get(task.queue)
-        if queue is None:
-            queue = parent.queues[task.queue] = QueueNode(task.queue, parent)
+        queue = parent.queues.setdefault(task.queue, QueueNode(task.queue, parent))
         task_class = self._classes[key] = SchedulingClass(task.current_handler, queue)
         queue.by_handler.setdefault(task_class.handler, []).append(task_class)
         return task_class
 
     def _namespace_node(self, name: str) -> NamespaceNode:
-        parent = self._namespaces.get(name)
-        if parent is None:
-            parent = self._namespaces[name] = NamespaceNode(name, self._shares)
-        return parent
+        return self._namespaces.setdefault(name, NamespaceNode(name, FairScheduler(self._shares, name)))
 
     def _close(self, key: ClassKey, task_class: SchedulingClass) -> None:
-        queue = task_class.queue
-        parent = queue.parent
+        queue, parent = task_class.queue, task_class.queue.parent
         del self._classes[key]
-        classes = queue.by_handler[task_class.handler]
-        classes.remove(task_class)
-        if classes:
-            return
-        del queue.by_handler[task_class.handler]
-        if queue.by_handler:
-            return
-        del parent.queues[queue.name]
+        queue.by_handler[task_class.handler].remove(task_class)
+        if not queue.by_handler[task_class.handler]:
+            del queue.by_handler[task_class.handler]
+        if not queue.by_handler:
+            del parent.queues[queue.name]
         if not parent.queues and parent.scheduler.is_empty:
             del self._namespaces[parent.name]
 
@@ -191,12 +146,14 @@ class ReadyQueue:
 
         The filter `select` is called once per set of tasks with identical requirements. Each task costs O(log n).
         """
-        offered = dict.fromkeys(handlers)
-        weight_of = self._weight_of
-        keys = self._scheduler.iter_keys(
-            lambda parent: parent.keys(offered, select, weight_of), lambda namespace: weight_of(namespace, "")
-        )
-        return (key & SEQ_MASK for key in keys)
+        offered, weight_of = dict.fromkeys(handlers), self._weight_of
+
+        def keys_in(parent: NamespaceNode) -> Iterator[int]:
+            return parent.scheduler.iter_keys(
+                lambda queue: queue.keys(offered, select), partial(weight_of, parent.name)
+            )
+
+        return (key & SEQ_MASK for key in self._scheduler.iter_keys(keys_in, lambda name: weight_of(name, "")))
 
     def head(self, handlers: Collection[str], limit: int, select: ClassFilter) -> list[int]:
         """Return the sequence numbers of the first `limit` ready tasks for `handlers` that pass `select`."""
@@ -232,12 +189,11 @@ class ReadyQueue:
 
     def end_loading(self) -> None:
         self._loading = False
-        for kind, namespace, queue in sorted(self._shares.records):
-            virtual_time = self._shares.records[kind, namespace, queue].virtual_time
+        for (kind, namespace, queue), share in sorted(self._shares.records.items()):
             if kind == "namespace":
-                self._scheduler.restore_idle(namespace, virtual_time)
+                self._scheduler.restore_idle(namespace, share.virtual_time)
             elif kind == "queue":
-                self._namespace_node(namespace).scheduler.restore_idle(queue, virtual_time)
+                self._namespace_node(namespace).scheduler.restore_idle(queue, share.virtual_time)
             elif kind == "queue_clock":
                 self._namespace_node(namespace)
         self._scheduler.restore()

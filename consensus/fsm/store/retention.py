@@ -10,7 +10,7 @@ Invariants:
   snapshot therefore never reports an outdated outcome.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 
 from quorate.consensus.fsm.records.blobs import HistoryBlobs
 from quorate.consensus.fsm.records.core import PURGED_BLOCK_SIZE, HistoryUsage, PurgedBlock
@@ -70,15 +70,13 @@ def add_to_history(store: Store, task: Task, payload: int) -> None:
 def _retain_blobs(store: Store, task: Task) -> None:
     handled = task.runtime and task.runtime.handled
     if blobs := find_blobs(b"".join([all_arguments(task), task.result or b"", handled or b""])):
-        row = HistoryBlobs(task.end_seq, task.ended_age, blobs)
-        store.history_blobs.put(task.end_seq, row)
-        store.blob_index.count_history(row, 1)
+        store.history_blobs.put(HistoryBlobs(task.end_seq, task.ended_age, blobs))
 
 
 def release_history_blobs(store: Store, end_seq: int) -> None:
     """Release the blobs of a finished task that leaves the history."""
     if end_seq in store.history_blobs.records:
-        store.blob_index.count_history(store.history_blobs.drop(end_seq), -1)
+        store.history_blobs.drop(end_seq)
 
 
 def trim_history(usage: HistoryUsage, limit_bytes: int) -> None:
@@ -101,26 +99,14 @@ Span = tuple[int, int]
 def mark_purged(store: Store, end_seq: int) -> None:
     number, bit = divmod(end_seq, PURGED_BLOCK_SIZE)
     block = store.purged.records.get(number)
-    if block is None:
-        _drop_old(store)
-        block = PurgedBlock(number, bytes(PURGED_BLOCK_SIZE // 8))
-        store.purged.put(number, block)
-    else:
-        store.purged.touch(number)
-    bits = bytearray(block.bits)
+    if block is None:  # Delete the blocks that cover only expired rows, so that the bitmap does not grow forever.
+        for old in [old for old in store.purged.records if (old + 1) * PURGED_BLOCK_SIZE <= expired_end_seq(store)]:
+            store.purged.drop(old)
+    bits = bytearray(PURGED_BLOCK_SIZE // 8 if block is None else block.bits)
     bits[bit >> 3] |= 1 << (bit & 7)
-    block.bits = bytes(bits)
-    store.newly_purged.append(end_seq)
+    store.purged.put(PurgedBlock(number, bytes(bits)))
+    store.output.purged.append(end_seq)
     release_history_blobs(store, end_seq)
-
-
-def _drop_old(store: Store) -> None:
-    """Delete the bitmap blocks that cover only expired task history rows, so that the bitmap does not grow forever."""
-    floor = expired_end_seq(store)
-    for number in sorted(store.purged.records):
-        if (number + 1) * PURGED_BLOCK_SIZE > floor:
-            return
-        store.purged.drop(number)
 
 
 def is_retained(store: Store, end_seq: int) -> bool:
@@ -134,26 +120,20 @@ def is_purged(store: Store, end_seq: int) -> bool:
     return block is not None and bool(block.bits[bit >> 3] >> (bit & 7) & 1)
 
 
-def purged_spans(store: Store) -> Iterator[Span]:
-    """Iterate over the completion sequence numbers of the purged tasks, as ascending inclusive ranges."""
-    return spans_of(end for number in sorted(store.purged.records) for end in _ends_in(store, number))
+def purged_spans(store: Store) -> list[Span]:
+    """Return the completion sequence numbers of the purged tasks, as ascending inclusive ranges."""
+    return spans_of(
+        number * PURGED_BLOCK_SIZE + offset * 8 + bit
+        for number, block in sorted(store.purged.records.items())
+        for offset, byte in enumerate(block.bits)
+        for bit in range(byte.bit_length())
+        if byte >> bit & 1
+    )
 
 
-def spans_of(ends: Iterable[int]) -> Iterator[Span]:
+def spans_of(ends: Iterable[int]) -> list[Span]:
     """Merge ascending numbers into inclusive ranges."""
-    first = last = -1
+    spans: list[Span] = []
     for end in ends:
-        if end != last + 1 or first < 0:
-            if first >= 0:
-                yield first, last
-            first = end
-        last = end
-    if first >= 0:
-        yield first, last
-
-
-def _ends_in(store: Store, number: int) -> Iterator[int]:
-    for offset, byte in enumerate(store.purged.records[number].bits):
-        if byte:
-            start = number * PURGED_BLOCK_SIZE + offset * 8
-            yield from (start + bit for bit in range(8) if byte >> bit & 1)
+        spans.append((spans.pop()[0] if spans and spans[-1][1] == end - 1 else end, end))
+    return spans

@@ -1,51 +1,92 @@
 """The store: replicated tables, their in-memory indexes, and the output of the current log entry.
 
 Invariants:
-- Tasks change only through `attach`, `detach` and `tasks.transitions`, which keeps indexes consistent with tables.
+- Each table updates the indexes of its own records. The exception is the task table, for speed: tasks change only
+  through `attach`, `detach`, `enter` and `leave`.
 - No decision depends on dictionary order. Code orders by `seq`, `end_seq` or name.
 """
 
 from array import array
-from bisect import bisect_left, insort
+from bisect import bisect_left
 from collections import deque
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import partial
 from sys import intern
 from typing import Any
 
 import msgspec
 
-from quorate.consensus.fsm.records.blobs import BlobIndex
-from quorate.consensus.fsm.records.conflicts import ConflictIndex
-from quorate.consensus.fsm.records.coordination import BarrierIndex, LockIndex, LockTicket, VoteIndex, VoteRecord
+from quorate.consensus.fsm.records.blobs import BlobIndex, BlobRecord, HistoryBlobs
+from quorate.consensus.fsm.records.conflicts import ConflictIndex, ConflictRecord, EpisodeKey, ReconciliationRecord
+from quorate.consensus.fsm.records.coordination import (
+    Address,
+    BarrierArrival,
+    BarrierGeneration,
+    BarrierIndex,
+    ClientSession,
+    LockIndex,
+    LockTicket,
+    Primitive,
+    VoteRecord,
+)
 from quorate.consensus.fsm.records.core import (
+    HandlerRecord,
+    IdempotencyRecord,
+    JoinTokenRecord,
     NotifyState,
     PeerFailure,
+    PeerLoss,
+    PeerSession,
+    ProposalResults,
+    ProposerRecord,
+    PurgedBlock,
+    ShardRecord,
     StateCounters,
     StoppingAttempt,
     Tombstone,
 )
-from quorate.consensus.fsm.records.kv import CheckpointIndex, KvIndex
-from quorate.consensus.fsm.records.resources import BreakerIndex
+from quorate.consensus.fsm.records.kv import CheckpointIndex, KvIndex, KvRecord, TaskCheckpoints
+from quorate.consensus.fsm.records.resources import (
+    Breaker,
+    BreakerIndex,
+    Key,
+    NamespaceRecord,
+    PauseRecord,
+    RolloutRecord,
+    RunTime,
+    ShareKey,
+    ThrottleState,
+    VirtualTime,
+)
 from quorate.consensus.fsm.records.schedules import ScheduleIndex, ScheduleRecord
-from quorate.consensus.fsm.records.sort_keys import SortedInts
-from quorate.consensus.fsm.records.sorted_index import SortedIndex, UniqueSortedIndex
-from quorate.consensus.fsm.records.workflows import RetainedJournals, WorkflowRecord
+from quorate.consensus.fsm.records.sorted_index import Counts, Groups, LargeGroups, Lookup, SortedIndex
+from quorate.consensus.fsm.records.workflows import AbandonedChildren, JournalChunk, RetainedJournals, WorkflowRecord
 from quorate.consensus.fsm.store.indexes import IdempotencyIndex, ResourceUsage, TaskTimers
 from quorate.consensus.fsm.store.ready_queue import ReadyQueue
-from quorate.consensus.fsm.store.tables import Tables
-from quorate.consensus.fsm.store.task_records import TaskLookup
+from quorate.consensus.fsm.store.tables import AnyTable, StateTable, Tables, TaskTable
 from quorate.consensus.fsm.store.throttles import ThrottleIndex, key_of
-from quorate.consensus.protocol.commands import Limits
+from quorate.consensus.protocol.commands import Applied, Limits, OwnerRecord, Rejection
+from quorate.consensus.protocol.commands.entry import SessionCommand
 from quorate.consensus.protocol.events import Event
 from quorate.consensus.protocol.levels import OLDEST
 from quorate.conversion.blobs import REFERENCE_MARKER
+from quorate.scheduling.model.configs import TaskConfigRecord
+from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.lifecycle import DIVERGED
 from quorate.scheduling.model.task import State, Task, TaskId, UniqueKey, all_arguments, live_bytes_of, unique_key_of
 
-HELD = State.HELD
-READY = State.READY
-RUNNING = State.RUNNING
-SCHEDULED = State.SCHEDULED
+HELD, SCHEDULED, BLOCKED, READY, RUNNING, SUCCEEDED, FAILED, CANCELLED = State
+"""Reading a global is several times faster than reading a member of an enum."""
+ResultsKey = tuple[str, int, int]
+ChunkKey = tuple[TaskId, int]
+MAX_UNHASHED = 1_000
+"""The state hash is updated once a table has more than this many changed records.
+
+Deferring the update saves work, because a task that is created and deleted between two updates is never hashed. The
+limit keeps the backlog small, so that reading the hash stays fast.
+"""
 PARKED_REASONS = frozenset({"needs_intervention", "quarantined", DIVERGED, "journal_full"})
 """The reasons for which the cluster, rather than a client, holds a task."""
 
@@ -65,73 +106,144 @@ class NamespaceCounts(msgspec.Struct, gc=False):
     """
 
 
-def _add_count(counts: dict[Any, int], key: object, change: int) -> None:
-    counts[key] = counts.get(key, 0) + change
-    if not counts[key]:
-        del counts[key]
+NO_TASKS = NamespaceCounts()
+
+
+class ApplyResult(msgspec.Struct):
+    """The output of applying one log entry."""
+
+    events: list[Event] = []
+    results: list[tuple[str, int, int, Applied]] = []
+    """The result of each proposed operation in the log entry, including retransmitted operations.
+
+    Each tuple is (proposing peer, its incarnation, operation number, result). The incarnation increases each time the
+    peer restarts.
+    """
+    ended: list[Task] = []
+    """Final records of the tasks that ended, in order, to be written to history."""
+    purged: list[int] = []
+    """The completion sequence numbers (`end_seq`) of the tasks to delete from the task history."""
+    changed_peers: list[str] = []
+    """The peers whose sessions were opened, opened again or ended."""
+    changed_clients: list[str] = []
+    """The client sessions that were opened, opened again or ended."""
+    changed_blobs: list[str] = []
+    """The blobs whose records were changed or deleted."""
 
 
 class Store(Tables):
     """The replicated tables together with their indexes."""
 
     def __init__(self) -> None:  # noqa: PLR0915 - one statement for each index
-        super().__init__()
-        self.now = StateCounters()
-        """The current log position, times and sequence numbers. This is the single record of the `counters` table."""
-        self.counters.put("", self.now)
-        self.bounds = Limits()
-        """The cluster-wide limits. This is the single record of the `limits` table."""
-        self.limits.put("", self.bounds)
-        # Indexes, rebuilt on restore.
-        self.by_seq: TaskLookup = self.tasks.records.by_seq
-        self.seqs = self.tasks.records.seqs
-        self.keys = self.tasks.keys
-        self.unique_keys: dict[UniqueKey, list[int]] = {}
-        """For each unique key, the sorted `seq` of the unfinished tasks that have it.
+        self.unique_keys: Groups[UniqueKey, int] = Groups()
+        """For each unique key, the `seq` of the unfinished tasks that have it.
 
         A key has two tasks while a debounced task waits for the previous one, while a handler's result replaces its own
         task, or if a result from a minority partition revives an ended task.
         """
         self.dependents: dict[TaskId, array[int]] = {}
         """For each task, the sorted `seq` of the unfinished tasks that depend on it."""
-        self.children: dict[TaskId, SortedInts] = {}
+        self.children: LargeGroups[TaskId, int] = LargeGroups()
         """For each task, the `seq` of the unfinished tasks whose parent it is."""
-        self.descendants: dict[TaskId, SortedInts] = {}
+        self.descendants: LargeGroups[TaskId, int] = LargeGroups()
         """For each task, the `seq` of the unfinished tasks whose root it is."""
         self.running: dict[str, dict[TaskId, Task]] = {}
-        self.stopping_counts: dict[TaskId | UniqueKey, int] = {}
+        self.stopping_counts: Counts[TaskId | UniqueKey] = Counts()
         """The number of stopping attempts by task and by unique key."""
-        self.stopping_in: dict[str, int] = {}
+        self.stopping_in: Counts[str] = Counts()
         """The number of stopping attempts by namespace."""
         self.resource_usage = ResourceUsage()
         self.namespace_counts: dict[str, NamespaceCounts] = {}
         """Task counts for each namespace that has unfinished tasks."""
         self.parked: dict[str, dict[TaskId, str]] = {}
         """The reason of each held task or diverged workflow that needs an operator, by namespace."""
-        self.ready = ReadyQueue(self.shares, self.weight_of)
-        self.throttle_index = ThrottleIndex(self.throttles, self.ready, self.by_seq)
         self.timers = TaskTimers()
         self.schedule_index = ScheduleIndex()
         self.live_bytes = 0
         self.tombstone_bytes = 0
         self.tombstone_expiry: deque[tuple[int, TaskId, int]] = deque()
         """(expiry time, task ID, completion number) for each ended task that is still stored, in expiry order."""
-        self.notify_queue: deque[tuple[TaskId, int]] = deque()
-        """(task ID, `end_seq`) of ended tasks whose dependents are not all notified yet, oldest first."""
+        self.notify_queue: SortedIndex[tuple[int, TaskId]] = SortedIndex()
+        """(`end_seq`, task ID) of the ended tasks whose dependents are not all notified yet."""
         self.value_index = KvIndex()
-        self.blob_index = BlobIndex(self.blobs.records)
-        self.checkpoint_index = CheckpointIndex(self.blob_index)
+        self.blob_index = BlobIndex()
+        self.checkpoint_index = CheckpointIndex()
         self.retained_journals = RetainedJournals()
-        self.abandoning: UniqueSortedIndex[TaskId] = UniqueSortedIndex()
+        self.abandoning: SortedIndex[TaskId] = SortedIndex()
         """The keys of the `abandoned` records that have children to cancel."""
         self.lock_index = LockIndex()
         self.barrier_index = BarrierIndex()
-        self.vote_index = VoteIndex()
         self.breaker_index = BreakerIndex()
         self.idempotency_index = IdempotencyIndex()
-        self.conflict_index = ConflictIndex(self.blob_index)
-        self.recovering: dict[TaskId, int] = {}
+        self.conflict_index = ConflictIndex()
+        self.recovering: Lookup[TaskId, int] = Lookup()
         """Maps each task that a peer failure interrupted to the ID of that failure, until the task runs again."""
+
+        # The tables are restored in this order, so an index may read only the tables above its own.
+        self.counters = StateTable[str, StateCounters](StateCounters)
+        self.limits = StateTable[str, Limits](Limits)
+        self.handlers = StateTable[str, HandlerRecord](HandlerRecord, "name")
+        self.sessions = StateTable[str, PeerSession](PeerSession, "peer")
+        self.stopping = StateTable[TaskId, StoppingAttempt](StoppingAttempt, "task", index=self._index_stopping)
+        self.client_sessions = StateTable[str, ClientSession](ClientSession, "id")
+        self.proposers = StateTable[str, ProposerRecord](ProposerRecord, "peer")
+        self.peer_losses = StateTable[str, PeerLoss](PeerLoss, "peer")
+        self.proposal_results = StateTable[ResultsKey, ProposalResults](ProposalResults, "peer", "incarnation", "index")
+        self.tombstones = StateTable[TaskId, Tombstone](Tombstone, "id", index=self._index_tombstone)
+        self.tasks = TaskTable()
+        self.schedules = StateTable[Key, ScheduleRecord](ScheduleRecord, "address", index=self._index_schedule)
+        self.purged = StateTable[int, PurgedBlock](PurgedBlock, "block")
+        self.values = StateTable[Key, KvRecord](KvRecord, "namespace", "key", index=self._index_value)
+        self.checkpoints = StateTable[TaskId, TaskCheckpoints](TaskCheckpoints, "task", index=self._index_checkpoints)
+        self.configs = StateTable[str, TaskConfigRecord](TaskConfigRecord, "name")
+        self.breakers = StateTable[Key, Breaker](Breaker, "kind", "name", index=self.breaker_index.adjust)
+        self.shares = StateTable[ShareKey, VirtualTime](VirtualTime, "kind", "namespace", "queue")
+        self.namespaces = StateTable[str, NamespaceRecord](NamespaceRecord, "name")
+        self.pauses = StateTable[Key, PauseRecord](PauseRecord, "kind", "name")
+        self.throttles = StateTable[Key, ThrottleState](ThrottleState, "namespace", "key")
+        self.run_times = StateTable[str, RunTime](RunTime, "handler")
+        self.primitives = StateTable[Address, Primitive](Primitive, "address", index=self.lock_index.adjust_primitive)
+        self.tickets = StateTable[int, LockTicket](LockTicket, "number", index=self._index_ticket)
+        self.idempotency = StateTable[str, IdempotencyRecord](
+            IdempotencyRecord, "key", index=self.idempotency_index.adjust
+        )
+        self.generations = StateTable[int, BarrierGeneration](
+            BarrierGeneration, "number", index=self.barrier_index.adjust_generation
+        )
+        self.arrivals = StateTable[int, BarrierArrival](BarrierArrival, "number", index=self._index_arrival)
+        self.votes = StateTable[int, VoteRecord](VoteRecord, "number", index=self._index_vote)
+        self.join_tokens = StateTable[str, JoinTokenRecord](JoinTokenRecord, "name")
+        self.reconciliations = StateTable[EpisodeKey, ReconciliationRecord](
+            ReconciliationRecord, "key", index=self.conflict_index.adjust_episode
+        )
+        self.conflicts = StateTable[int, ConflictRecord](ConflictRecord, "number", index=self._index_conflict)
+        self.rollouts = StateTable[str, RolloutRecord](RolloutRecord, "name")
+        self.failures = StateTable[int, PeerFailure](PeerFailure, "number", index=self._index_failure)
+        self.shard = StateTable[str, ShardRecord](ShardRecord)
+        self.owners = StateTable[str, OwnerRecord](OwnerRecord, "namespace")
+        self.workflows = StateTable[TaskId, WorkflowRecord](WorkflowRecord, "task", index=self._index_journal)
+        self.journal_chunks = StateTable[ChunkKey, JournalChunk](
+            JournalChunk, "task", "number", index=self._index_chunk
+        )
+        self.abandoned = StateTable[TaskId, AbandonedChildren](AbandonedChildren, "parent", index=self._index_abandoned)
+        self.blobs = StateTable[str, BlobRecord](BlobRecord, "id", index=self.blob_index.adjust)
+        self.history_blobs = StateTable[int, HistoryBlobs](HistoryBlobs, "end_seq", index=self.blob_index.count_history)
+        super().__init__()
+
+        self.now = StateCounters()
+        """The current log position, times and sequence numbers. This is the single record of the `counters` table."""
+        self.counters.put(self.now)
+        self.bounds = Limits()
+        """The cluster-wide limits. This is the single record of the `limits` table."""
+        self.limits.put(self.bounds)
+        self.by_seq, self.seqs, self.keys = self.tasks.records.by_seq, self.tasks.records.seqs, self.tasks.keys
+        self.blob_index.records = self.blobs.records
+        self.ready = ReadyQueue(self.shares, self.weight_of)
+        self.throttle_index = ThrottleIndex(self.throttles, self.ready, self.by_seq)
+        self.attach, self.detach = partial(self._index_task, 1), partial(self._index_task, -1)
+        self.enter, self.leave = partial(self._index_state, 1), partial(self._index_state, -1)
+        self._busiest: list[AnyTable] = [self.tasks, self.tombstones, self.proposal_results, self.journal_chunks]
+
         # State of the entry being applied.
         self.level: int = OLDEST
         """The cluster's feature level (protocol version) before the current log entry.
@@ -139,22 +251,42 @@ class Store(Tables):
         Guard any change to the behavior of `apply` with `if store.level >= N`. The log entry that raises the level is
         itself applied at the old level, so that old and new releases agree on its result.
         """
-        self.events: list[Event] = []
-        self.rows: list[Task] = []
-        """The tasks that ended in the current log entry, to be written to history."""
-        self.newly_purged: list[int] = []
-        """The completion sequence numbers (`end_seq`) purged by the current log entry."""
+        self.output = ApplyResult()
         self.early_notifications = 0
         """The number of notification steps that the claims in the current log entry have performed."""
-        self.changed_peers: list[str] = []
-        """The peers whose sessions the current log entry opened, opened again or ended."""
-        self.changed_clients: list[str] = []
         self.is_routine = True
-        """The same for client sessions."""
-        self.changed_blobs: list[str] = []
-        """The blobs whose records the current log entry changed or deleted."""
+        """Whether the current log entry has only commands from `dispatch.ROUTINE`."""
         self.stale_priorities: dict[TaskId, None] = {}
         """The tasks whose inherited priority must be recomputed once the current log entry has been applied."""
+
+    def begin_entry(self) -> None:
+        """Prepare for the changes of one log entry."""
+        self.counters.touch("")
+        self.tasks.records.is_applying = True
+        self.output = ApplyResult()
+        self.level, self.early_notifications, self.is_routine = self.now.level, 0, True
+
+    def end_entry(self) -> None:
+        """Pack the tasks that were only read, and update the state hash if many records have changed."""
+        self.tasks.records.is_applying = False
+        self.tasks.records.trim_cache(self.tasks.touched)
+        for table in self._busiest:
+            if len(table.touched) > MAX_UNHASHED:
+                self.rehash()
+
+    def next_ticket(self) -> int:
+        """Return a new number for a lock request, barrier generation, barrier arrival or vote."""
+        self.now.tickets += 1
+        return self.now.tickets
+
+    def check_live_bytes(self, more_bytes: int, field: str = "") -> None:
+        if self.live_bytes + more_bytes > self.bounds.live_bytes:
+            raise Rejection("too_many_bytes", field=field, limit=self.bounds.live_bytes)
+
+    def check_lookup(self, lookup_index: int) -> None:
+        """Reject a command whose proposer searched the task history too early. See `StateCounters.lookup_floor`."""
+        if lookup_index < self.now.lookup_floor:
+            raise Rejection("stale_lookup")
 
     def weight_of(self, namespace: str, queue: str) -> int:
         """Return the fair-share weight of a queue, or of the namespace itself if `queue` is ""."""
@@ -165,16 +297,13 @@ class Store(Tables):
 
     def live_in(self, namespace: str) -> int:
         """Return the number of unfinished tasks in a namespace."""
-        counts = self.namespace_counts.get(namespace)
-        return 0 if counts is None else counts.live
+        return self.namespace_counts.get(namespace, NO_TASKS).live
 
     def ready_in(self, namespace: str) -> int:
-        counts = self.namespace_counts.get(namespace)
-        return 0 if counts is None else counts.ready
+        return self.namespace_counts.get(namespace, NO_TASKS).ready
 
     def running_in(self, namespace: str) -> int:
-        counts = self.namespace_counts.get(namespace)
-        return 0 if counts is None else counts.running
+        return self.namespace_counts.get(namespace, NO_TASKS).running
 
     def attempts_in(self, namespace: str) -> int:
         """Return the number of running and stopping attempts, which count against the namespace's quota."""
@@ -195,289 +324,267 @@ class Store(Tables):
         """The cluster's monotonic time plus its downtime, in milliseconds. Delays and retention use it."""
         return self.now.elapsed + self.now.adjustments.downtime_ms
 
-    def attach(self, task: Task) -> None:
-        """Add a new or retried task to the indexes that do not depend on its state.
+    def find_task(self, task: TaskId) -> Task | None:
+        """Return an unfinished task, or a copy of one that has ended recently."""
+        tombstone = self.tombstones.records.get(task)
+        return self.tasks.records.get(task) if tombstone is None else tombstone.record
 
-        The caller must then set the task's state and call `enter`, which updates the per-state indexes.
-        """
-        task.handler, task.namespace, task.queue = intern(task.handler), intern(task.namespace), intern(task.queue)
-        counts = self.namespace_counts.get(task.namespace)
-        if counts is None:
-            counts = self.namespace_counts[task.namespace] = NamespaceCounts()
-        counts.live += 1
-        counts.workflows += task.runtime is not None and task.runtime.has_journal
-        if task.key:
-            self.keys[task.namespace, task.key] = task.id
-        if task.options is not None or REFERENCE_MARKER in task.args:
-            self.blob_index.count(all_arguments(task), 1)
-        if task.options is None:
-            self.live_bytes += live_bytes_of(task) if task.labels else len(task.args)
-        else:
-            self.live_bytes += live_bytes_of(task)
-            self.throttle_index.attach(task)
-            self.timers.watch(task)
-            if (unique_key := unique_key_of(task)) is not None:
-                insort(self.unique_keys.setdefault(unique_key, []), task.seq)
-            if task.options.schedule:
-                self.schedule_index.begin(task, task.options.schedule, self.schedules.records)
-        if task.lineage is not None:
-            self.children.setdefault(task.lineage.parent, SortedIndex()).add(task.seq)
-            self.descendants.setdefault(task.lineage.root, SortedIndex()).add(task.seq)
-        if self.conflict_index.awaiting:
-            self.conflict_index.mark_live(task.id)
-        if task.after:
-            self._attach_dependent(task)
+    def session_of(self, command: SessionCommand) -> PeerSession:
+        """Return the session for which a command is meant, or reject the command if that session has ended."""
+        session = self.sessions.records.get(command.peer)
+        if session is None or session.incarnation != command.incarnation:
+            raise Rejection("no_session.peer", peer=command.peer, incarnation=command.incarnation)
+        return session
 
-    def _attach_dependent(self, task: Task) -> None:
-        for dependency in task.after:
-            waiting = self.dependents.get(dependency)
-            if waiting is None:
-                live = self.tasks.records.get(dependency)  # Its ID is the same string as the table's key.
-                self.dependents[dependency if live is None else live.id] = array("q", (task.seq,))
-            elif waiting[-1] < task.seq:
-                waiting.append(task.seq)
-            else:
-                insort(waiting, task.seq)
+    def declaration_of(self, handler: str) -> Declaration | None:
+        """Return the most recent declaration of a handler."""
+        record = self.handlers.records.get(handler)
+        return None if record is None else record.declared
 
-    def detach(self, task: Task) -> None:
-        """Remove an ended task from the indexes, except for its idempotency key, which passes to its tombstone."""
-        if task.key:
-            self.keys.discard_hash(task)
-        if task.options is not None or REFERENCE_MARKER in task.args:
-            self.blob_index.count(all_arguments(task), -1)
-        counts = self.namespace_counts[task.namespace]
-        counts.live -= 1
-        counts.workflows -= task.runtime is not None and task.runtime.has_journal
-        if not counts.live:
-            del self.namespace_counts[task.namespace]
-        if task.options is None:
-            self.live_bytes -= live_bytes_of(task) if task.labels else len(task.args)
-        else:
-            self.live_bytes -= live_bytes_of(task)
-            self.throttle_index.detach(task)
-            self.timers.unwatch(task)
-            if (unique_key := unique_key_of(task)) is not None:
-                self.unique_keys[unique_key].remove(task.seq)
-                if not self.unique_keys[unique_key]:
-                    del self.unique_keys[unique_key]
-            if task.options.schedule:
-                self.schedule_index.end(task, task.options.schedule, self.schedules.records)
-        if task.lineage is not None:
-            _remove_seq(self.children, task.lineage.parent, task.seq)
-            _remove_seq(self.descendants, task.lineage.root, task.seq)
-        if self.conflict_index.awaiting:
-            self.conflict_index.mark_ended(task.id)
-        for dependency in task.after:
-            waiting = self.dependents[dependency]
-            del waiting[bisect_left(waiting, task.seq)]
-            if not waiting:
-                del self.dependents[dependency]
-
-    def enter(self, task: Task) -> None:
-        """Add a task to the indexes for its current state."""
-        state = task.state
-        name = state + task.queue
-        counts = self.namespace_counts[task.namespace]
-        counts.by_queue[name] = counts.by_queue.get(name, 0) + 1
-        if state is READY:
-            counts.ready += 1
-            if task.options is None and not self.stopping_counts:
-                self.ready.add(task)
-            else:
-                self._enter_ready(task)
-        elif state is RUNNING:
-            counts.running += 1
-            self.running.setdefault(task.peer, {})[task.id] = task
-            self.resource_usage.count_attempt(task, 1)
-            if task.options is not None:
-                self._enter_running(task)
-            if task.due_ms:
-                self.timers.add(task)
-        elif state is SCHEDULED:
-            self.timers.add(task)
-        if task.reason in PARKED_REASONS and (state is HELD or (task.reason == DIVERGED and state is not RUNNING)):
-            self.parked.setdefault(task.namespace, {})[task.id] = task.reason
-
-    def leave(self, task: Task) -> None:
-        """Remove a task from the indexes for its current state. Call this before changing the state."""
-        state = task.state
-        name = state + task.queue
-        counts = self.namespace_counts[task.namespace]
-        left = counts.by_queue[name] - 1
-        if left:
-            counts.by_queue[name] = left
-        else:
-            del counts.by_queue[name]
-        if state is READY:
-            counts.ready -= 1
-            if task.options is None and not self.stopping_counts:
-                self.ready.remove(task)
-            else:
-                self._leave_ready(task)
-        elif state is RUNNING:
-            counts.running -= 1
-            held = self.running[task.peer]
-            del held[task.id]
-            if not held:
-                del self.running[task.peer]
-            self.resource_usage.count_attempt(task, -1)
-            if task.options is not None:
-                self._leave_running(task)
-            if task.due_ms:
-                self.timers.remove(task)
-        elif state is SCHEDULED:
-            self.timers.remove(task)
-        if task.namespace in self.parked:
-            self._leave_parked(task)
-
-    def _leave_parked(self, task: Task) -> None:
-        parked = self.parked[task.namespace]
-        parked.pop(task.id, None)
-        if not parked:
-            del self.parked[task.namespace]
+    def is_workflow(self, handler: str) -> bool:
+        declared = self.declaration_of(handler)
+        return declared is not None and declared.is_workflow
 
     def awaits_stop(self, task: Task) -> bool:
         """Return whether a stopping attempt keeps a task from starting. Such a task is not in the ready queue."""
         counts = self.stopping_counts
         return bool(counts) and (task.id in counts or unique_key_of(task) in counts)
 
-    def count_stopping(self, attempt: StoppingAttempt, change: int) -> None:
-        """Add a stopping attempt to the indexes if `change` is 1, or remove it if `change` is -1."""
+    @contextmanager
+    def reorder(self, task: Task) -> Iterator[None]:
+        """Let the caller change what determines an unfinished task's position in the ready queue."""
+        self.tasks.touch(task.id)
+        if task.state is READY:
+            self.leave(task)
+        yield
+        if task.state is READY:
+            self.enter(task)
+
+    # --- leases: a client session ID, or `<task>.<fence>` for an attempt
+
+    def is_alive(self, lease: str) -> bool:
+        task_id, dot, fence = lease.partition(".")
+        if dot:
+            task = self.tasks.records.get(TaskId(task_id))
+            return task is not None and task.state is RUNNING and str(task.fence) == fence
+        session = self.client_sessions.records.get(lease)
+        return session is not None and session.state == "live"
+
+    def check_alive(self, lease: str) -> None:
+        if not self.is_alive(lease):
+            raise Rejection("no_session.client", field="session", session=lease)
+
+    def is_orphaned(self, lease: str) -> bool:
+        """Return whether a lease has lost what it holds. A stopping attempt keeps it, but cannot acquire more."""
+        task_id, _, fence = lease.partition(".")
+        attempt = self.stopping.records.get(TaskId(task_id))
+        return not self.is_alive(lease) and (attempt is None or str(attempt.fence) != fence)
+
+    def lease_in_use(self, lease: str) -> bool:
+        """Return whether a lease owns any locks, barrier arrivals or key-value entries."""
+        return lease in self.lock_index.by_lease or lease in self.value_index.by_lease
+
+    def orphan(self, lease: str) -> None:
+        """Queue the locks, barrier arrivals and key-value entries of an ended lease for removal."""
+        for number in self.lock_index.by_lease.get(lease, ()):
+            self.lock_index.orphans.include(number, True)
+        for key in self.value_index.by_lease.get(lease, ()):
+            self.value_index.orphans.include(key, True)
+
+    def drop_session_if_drained(self, lease: str) -> None:
+        """Delete a closed or expired client session once it owns nothing."""
+        session = self.client_sessions.records.get(lease)
+        if session is not None and session.state != "live" and not self.lease_in_use(lease):
+            self.client_sessions.drop(lease)
+
+    # --- indexes: each method adds a record if `change` is 1, and removes it if `change` is -1
+
+    def _index_task(self, change: int, task: Task) -> None:
+        """Update the indexes that do not depend on a task's state (`attach` and `detach`).
+
+        The idempotency key of an ended task is not removed, because it passes to the task's tombstone.
+        """
+        task.handler, task.namespace, task.queue = intern(task.handler), intern(task.namespace), intern(task.queue)
+        counts = self.namespace_counts.get(task.namespace)
+        if counts is None:
+            counts = self.namespace_counts[task.namespace] = NamespaceCounts()
+        counts.live += change
+        counts.workflows += change * (task.runtime is not None and task.runtime.has_journal)
+        if not counts.live:
+            del self.namespace_counts[task.namespace]
+        if task.key and change > 0:
+            self.keys[task.namespace, task.key] = task.id
+        elif task.key:
+            self.keys.discard_hash(task)
+        self.live_bytes += change * (live_bytes_of(task) if task.options or task.labels else len(task.args))
+        if task.options is not None or REFERENCE_MARKER in task.args:
+            self.blob_index.count(all_arguments(task), change)
+        if task.options is not None:
+            self.throttle_index.adjust(task, change)
+            self.timers.adjust_limits(task, change)
+            if (unique_key := unique_key_of(task)) is not None:
+                self.unique_keys.adjust(unique_key, task.seq, change)
+            if task.options.schedule:
+                self.schedule_index.adjust_task(task.options.schedule, task.seq, self.schedules.records, change)
+        if task.lineage is not None:
+            self.children.adjust(task.lineage.parent, task.seq, change)
+            self.descendants.adjust(task.lineage.root, task.seq, change)
+        for number in self.conflict_index.awaiting.get(task.id, ()):
+            self.conflict_index.due.include(number, change < 0)
+        if task.after:
+            self._index_dependent(task, change)
+
+    def _index_dependent(self, task: Task, change: int) -> None:
+        for dependency in task.after:
+            waiting = self.dependents.get(dependency)
+            if waiting is None:
+                live = self.tasks.records.get(dependency)  # Its ID is the same string as the table's key.
+                self.dependents[dependency if live is None else live.id] = array("q", (task.seq,))
+            elif change > 0:
+                waiting.insert(len(waiting) if waiting[-1] < task.seq else bisect_left(waiting, task.seq), task.seq)
+            elif len(waiting) > 1:
+                del waiting[bisect_left(waiting, task.seq)]
+            else:
+                del self.dependents[dependency]
+
+    def _index_state(self, change: int, task: Task) -> None:
+        """Update the indexes for a task's current state. Call `leave` before changing the state, and `enter` after."""
+        state = task.state
+        name = state + task.queue
+        counts = self.namespace_counts[task.namespace]
+        count = counts.by_queue[name] = counts.by_queue.get(name, 0) + change
+        if not count:
+            del counts.by_queue[name]
+        if state is READY:
+            counts.ready += change
+            is_plain = task.options is None and not self.stopping_counts
+            (self.ready.adjust if is_plain else self._index_ready)(task, change)
+        elif state is RUNNING:
+            counts.running += change
+            _adjust_nested(self.running, task.peer, task.id, task if change > 0 else None)
+            handler = task.handler if task.runtime is None else task.current_handler
+            self.resource_usage.attempts.adjust((task.peer, handler), change)
+            if task.options is not None:
+                self.resource_usage.count_resources(task.peer, task.options.requires, change)
+                self.throttle_index.count(key_of(task), running=change)
+        if state is SCHEDULED or (state is RUNNING and task.due_ms):
+            self.timers.adjust(task, change)
+        if change < 0 and task.namespace in self.parked:
+            _adjust_nested(self.parked, task.namespace, task.id, None)
+        elif change > 0 and task.reason in PARKED_REASONS:
+            is_parked = state is HELD or (task.reason == DIVERGED and state is not RUNNING)
+            _adjust_nested(self.parked, task.namespace, task.id, task.reason if is_parked else None)
+
+    def _index_ready(self, task: Task, change: int) -> None:
+        if self.awaits_stop(task):
+            return
+        if (throttle_key := key_of(task)) is None:
+            self.ready.adjust(task, change)
+        else:
+            self.throttle_index.adjust_ready(task, throttle_key, change)
+
+    def _index_stopping(self, attempt: StoppingAttempt, change: int) -> None:
         seqs = self.unique_keys.get(attempt.unique_key, []) if attempt.unique_key else []
         tasks = [self.by_seq[seq] for seq in seqs] if seqs else [self.tasks.records.get(attempt.task)]
         ready = [task for task in tasks if task is not None and task.state is READY]
         for task in ready:
-            self._leave_ready(task)
-        _add_count(self.stopping_counts, attempt.task, change)
+            self._index_ready(task, -1)
+        self.stopping_counts.adjust(attempt.task, change)
         if attempt.unique_key:
-            _add_count(self.stopping_counts, attempt.unique_key, change)
+            self.stopping_counts.adjust(attempt.unique_key, change)
         for task in ready:
-            self._enter_ready(task)
-        _add_count(self.stopping_in, attempt.namespace, change)
+            self._index_ready(task, 1)
+        self.stopping_in.adjust(attempt.namespace, change)
         self.resource_usage.count_resources(attempt.peer, attempt.requires, change)
-        if attempt.throttle is not None:
-            self.throttle_index.count_stopping((attempt.namespace, attempt.throttle), change)
+        if attempt.throttle is not None:  # The attempt keeps its throttle even if its task has ended.
+            self.throttle_index.count((attempt.namespace, attempt.throttle), running=change, live=change)
 
-    def _enter_ready(self, task: Task) -> None:
-        if self.awaits_stop(task):
-            return
-        throttle_key = key_of(task)
-        if throttle_key is None:
-            self.ready.add(task)
-        else:
-            self.throttle_index.enter_ready(task, throttle_key)
-
-    def _leave_ready(self, task: Task) -> None:
-        if self.awaits_stop(task):
-            return
-        throttle_key = key_of(task)
-        if throttle_key is None:
-            self.ready.remove(task)
-        else:
-            self.throttle_index.leave_ready(task, throttle_key)
-
-    def _enter_running(self, task: Task) -> None:
-        self.resource_usage.count_resources(task.peer, task.options.requires if task.options else {}, 1)
-        throttle_key = key_of(task)
-        if throttle_key is not None:
-            self.throttle_index.enter_running(throttle_key)
-
-    def _leave_running(self, task: Task) -> None:
-        self.resource_usage.count_resources(task.peer, task.options.requires if task.options else {}, -1)
-        throttle_key = key_of(task)
-        if throttle_key is not None:
-            self.throttle_index.leave_running(throttle_key)
-
-    def is_workflow(self, handler: str) -> bool:
-        """Return whether a handler was most recently declared as a workflow."""
-        record = self.handlers.records.get(handler)
-        return record is not None and record.declared is not None and record.declared.is_workflow
-
-    def count_journal(self, record: WorkflowRecord, change: int) -> None:
-        """Add a journal to the indexes if `change` is 1, or remove it if `change` is -1."""
-        if record.until_elapsed:
-            self.retained_journals.count(record, change)
-        else:
-            self.live_bytes += change * record.size_bytes
-
-    def attach_failure(self, failure: PeerFailure) -> None:
-        self.recovering.update(dict.fromkeys(failure.open, failure.number))
-
-    def attach_ticket(self, ticket: LockTicket) -> None:
-        self.live_bytes += len(ticket.data)
-        self.lock_index.attach(ticket, self.primitives.records[ticket.address].limit)
-
-    def detach_ticket(self, ticket: LockTicket) -> None:
-        """Remove a lock holder or waiter from the indexes. Call this before changing the record."""
-        self.live_bytes -= len(ticket.data)
-        self.lock_index.detach(ticket, self.primitives.records[ticket.address].limit)
-
-    def attach_vote(self, vote: VoteRecord) -> None:
-        self.live_bytes += vote.size
-        self.vote_index.add(vote)
-
-    def detach_vote(self, vote: VoteRecord) -> None:
-        """Remove a vote from the indexes. Call this before deleting the record."""
-        self.live_bytes -= vote.size
-        self.vote_index.remove(vote)
-
-    def lease_in_use(self, lease: str) -> bool:
-        """Return whether a client session or attempt owns any locks, barrier arrivals or key-value entries."""
-        return lease in self.lock_index.by_lease or lease in self.value_index.by_lease
-
-    def orphan(self, lease: str) -> bool:
-        """Queue the locks, barrier arrivals and key-value entries of an ended session or attempt for removal.
-
-        Return False if it owns none.
-        """
-        tickets, values = self.lock_index.by_lease.get(lease, ()), self.value_index.by_lease.get(lease, ())
-        self.lock_index.orphans.update(tickets)
-        self.value_index.orphans.update(values)
-        return bool(tickets or values)
-
-    def attach_schedule(self, schedule: ScheduleRecord) -> None:
-        """Index a new or changed schedule."""
-        self.live_bytes += len(schedule.spec.task.args)
-        self.blob_index.count(all_arguments(schedule.spec.task), 1)
-        self.schedule_index.add(schedule)
-
-    def detach_schedule(self, schedule: ScheduleRecord) -> None:
-        """Remove a schedule from the indexes. Call this before changing the record."""
-        self.live_bytes -= len(schedule.spec.task.args)
-        self.blob_index.count(all_arguments(schedule.spec.task), -1)
-        self.schedule_index.remove(schedule)
-
-    def attach_tombstone(self, tombstone: Tombstone) -> None:
+    def _index_tombstone(self, tombstone: Tombstone, change: int) -> None:
         if tombstone.result and REFERENCE_MARKER in tombstone.result:
-            self.blob_index.count(tombstone.result, 1)
-        self.live_bytes += tombstone.size
-        self.tombstone_bytes += tombstone.payload_bytes
-        if self.tombstone_bytes > self.bounds.tombstone_bytes:
-            self.timers.expect(0)  # Older tombstones now expire early.
+            self.blob_index.count(tombstone.result, change)
+        self.live_bytes += change * tombstone.size
+        self.tombstone_bytes += change * tombstone.payload_bytes
+        if tombstone.notify_state is NotifyState.PENDING:
+            self.notify_queue.adjust((tombstone.end_seq, tombstone.id), change)
+        if change < 0:
+            if tombstone.key:
+                del self.keys[tombstone.namespace, tombstone.key]
+            return
         if tombstone.key:
             self.keys[tombstone.namespace, tombstone.key] = tombstone.id
         if tombstone.end_seq:
             self.tombstone_expiry.append((tombstone.until_elapsed, tombstone.id, tombstone.end_seq))
             self.timers.expect(tombstone.until_elapsed)
-        if tombstone.notify_state is NotifyState.PENDING:
-            self.notify_queue.append((tombstone.id, tombstone.end_seq))
+        if self.tombstone_bytes > self.bounds.tombstone_bytes:
+            self.timers.expect(0)  # Older tombstones now expire early.
 
-    def detach_tombstone(self, tombstone: Tombstone) -> None:
-        if tombstone.result and REFERENCE_MARKER in tombstone.result:
-            self.blob_index.count(tombstone.result, -1)
-        self.live_bytes -= tombstone.size
-        self.tombstone_bytes -= tombstone.payload_bytes
-        if tombstone.key:
-            del self.keys[tombstone.namespace, tombstone.key]
+    def _index_schedule(self, schedule: ScheduleRecord, change: int) -> None:
+        self.live_bytes += change * len(schedule.spec.task.args)
+        self.blob_index.count(all_arguments(schedule.spec.task), change)
+        self.schedule_index.adjust(schedule, change)
 
-    def sort_queues(self) -> None:
-        """Sort the FIFO queues after a restore, which loads records in arbitrary order."""
-        self.idempotency_index.sort()
-        self.tombstone_expiry = deque(sorted(self.tombstone_expiry, key=lambda waiting: waiting[2]))
-        self.notify_queue = deque(sorted(self.notify_queue, key=lambda waiting: waiting[1]))
+    def _index_value(self, value: KvRecord, change: int) -> None:
+        index = self.value_index
+        index.size += change * value.size
+        index.keys.adjust(value.namespace, value.key, change)
+        if value.until:
+            index.expiring.adjust((value.until, value.address), change)
+        if value.session:
+            index.by_lease.adjust(value.session, value.address, change)
+            index.orphans.include(value.address, change > 0 and self.is_orphaned(value.session))
+
+    def _index_checkpoints(self, record: TaskCheckpoints, change: int) -> None:
+        self.checkpoint_index.size += change * record.size
+        self.blob_index.count(b"".join([saved.state for saved in record.saved]), change)
+        if record.until_elapsed:
+            self.checkpoint_index.ended.adjust((record.until_elapsed, record.task), change)
+
+    def _index_ticket(self, ticket: LockTicket, change: int) -> None:
+        self.live_bytes += change * len(ticket.data)
+        self.lock_index.adjust_ticket(ticket, self.primitives.records[ticket.address].limit, change)
+        self._index_lease(ticket, change)
+
+    def _index_arrival(self, arrival: BarrierArrival, change: int) -> None:
+        self.barrier_index.adjust_arrival(arrival, change)
+        if arrival.lease:
+            self._index_lease(arrival, change)
+
+    def _index_lease(self, record: LockTicket | BarrierArrival, change: int) -> None:
+        self.lock_index.by_lease.adjust(record.lease, record.number, change)
+        # The lease may have ended earlier in this log entry, or before the snapshot that is being restored.
+        self.lock_index.orphans.include(record.number, change > 0 and self.is_orphaned(record.lease))
+
+    def _index_vote(self, vote: VoteRecord, change: int) -> None:
+        self.live_bytes += change * vote.size
+        self.barrier_index.adjust_current(vote, change)
+        self.barrier_index.vote_timers.adjust((vote.until, vote.number), change)
+
+    def _index_conflict(self, conflict: ConflictRecord, change: int) -> None:
+        self.blob_index.count(conflict.values, change)
+        self.conflict_index.adjust_conflict(conflict, change, is_awaited_live=conflict.awaits in self.tasks.records)
+
+    def _index_failure(self, failure: PeerFailure, change: int) -> None:
+        for task in failure.open:
+            self.recovering.adjust(task, failure.number, change)
+
+    def _index_journal(self, record: WorkflowRecord, change: int) -> None:
+        if record.until_elapsed:
+            self.retained_journals.count(record, change)
+        else:
+            self.live_bytes += change * record.size_bytes
+
+    def _index_chunk(self, chunk: JournalChunk, change: int) -> None:
+        if REFERENCE_MARKER in chunk.data:
+            self.blob_index.count(chunk.data, change)
+
+    def _index_abandoned(self, record: AbandonedChildren, change: int) -> None:
+        if record.to_cancel:
+            self.abandoning.adjust(record.parent, change)
 
 
-def _remove_seq(index: dict[TaskId, SortedInts], key: TaskId, seq: int) -> None:
-    index[key].remove(seq)
-    if not index[key]:
-        del index[key]
+def _adjust_nested(index: dict[str, dict[TaskId, Any]], group: str, task: TaskId, value: object) -> None:
+    """Set a task's value in a group, or remove it if `value` is None. Empty groups are deleted."""
+    if value is not None:
+        index.setdefault(group, {})[task] = value
+    elif index.get(group, {}).pop(task, None) is not None and not index[group]:
+        del index[group]

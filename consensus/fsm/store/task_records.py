@@ -11,7 +11,7 @@ Invariants:
 """
 
 from collections.abc import Collection, Iterator, MutableMapping
-from typing import Any, Protocol
+from typing import Any
 
 from quorate.consensus.fsm.records.core import unpack_task
 from quorate.consensus.fsm.records.sorted_index import IdIndex
@@ -21,14 +21,8 @@ MAX_CACHED = 2_000
 """Number of tasks that stay unpacked after a read. The planner reads the head of the ready queue again and again."""
 
 
-class TaskLookup(Protocol):
-    """Finds an unfinished task by its sequence number."""
-
-    def __getitem__(self, seq: int, /) -> Task: ...
-
-
 class TasksBySeq(dict[int, Task]):
-    """A `TaskLookup` that contains the unpacked tasks, so that it finds them as fast as a plain dict."""
+    """Finds an unfinished task by its sequence number. It contains only the unpacked tasks, but finds all."""
 
     __slots__ = ("_records",)
 

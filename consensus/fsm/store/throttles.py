@@ -10,16 +10,17 @@ Invariants:
   waits to be deleted.
 """
 
+from collections import defaultdict
 from collections.abc import Sequence
+from dataclasses import dataclass, field
 
 from quorate.consensus.fsm.records.resources import ThrottleKey, ThrottleState
 from quorate.consensus.fsm.records.sort_keys import SortedInts, order_key, seq_in
 from quorate.consensus.fsm.records.sorted_index import SortedIndex
 from quorate.consensus.fsm.store.ready_queue import ReadyQueue
 from quorate.consensus.fsm.store.tables import StateTable
-from quorate.consensus.fsm.store.task_records import TaskLookup
-from quorate.consensus.protocol.commands import Refused, reject
-from quorate.scheduling.model.options import Throttle
+from quorate.consensus.fsm.store.task_records import TasksBySeq
+from quorate.consensus.protocol.commands import Rejection
 from quorate.scheduling.model.task import NewTask, Task
 
 MAX_STARTS = 1_000
@@ -39,114 +40,65 @@ window of its rate limit has passed, which can take days.
 """
 
 
+@dataclass(slots=True)
 class ThrottleQueue:
     """The unfinished tasks of one throttle."""
 
-    __slots__ = ("admitted", "due", "live", "running", "waiting")
-
-    def __init__(self) -> None:
-        self.waiting: SortedInts = SortedIndex()
-        """Sort keys of the ready tasks."""
-        self.admitted = 0
-        """Number of tasks at the front of `waiting` that the throttle allows to start and has put in the ready queue.
-        """
-        self.running = 0
-        self.live = 0
-        self.due: int | None = None
-        """Cluster monotonic time (ms) at which the throttle's rate limit must be checked again, or None."""
+    waiting: SortedInts = field(default_factory=SortedIndex)
+    """Sort keys of the ready tasks."""
+    admitted: int = 0
+    """Number of tasks at the front of `waiting` that the throttle allows to start and has put in the ready queue."""
+    running: int = 0
+    live: int = 0
+    due: int | None = None
+    """Cluster monotonic time (ms) at which the throttle's rate limit must be checked again, or None."""
 
 
 class ThrottleIndex:
-    def __init__(self, table: StateTable[ThrottleKey, ThrottleState], ready: ReadyQueue, by_seq: TaskLookup) -> None:
+    def __init__(self, table: StateTable[ThrottleKey, ThrottleState], ready: ReadyQueue, by_seq: TasksBySeq) -> None:
         self._table = table
         self._ready = ready
         self._by_seq = by_seq
-        self._queues: dict[ThrottleKey, ThrottleQueue] = {}
+        self._queues: defaultdict[ThrottleKey, ThrottleQueue] = defaultdict(ThrottleQueue)
         self.timers: SortedIndex[tuple[int, ThrottleKey]] = SortedIndex()
         """(cluster monotonic time in ms, throttle key) for each pending timer."""
         self._loading = False
 
-    def check_capacity(self, tasks: Sequence[NewTask]) -> Refused | None:
-        """Return a rejection if these tasks would exceed the maximum number of throttles."""
-        named = {
-            (task.namespace, task.options.throttle.key) for task in tasks if task.options and task.options.throttle
-        }
-        known = self._table.records
-        new_count = sum([key not in known for key in named])
-        if not new_count or len(known) + new_count <= THROTTLES_MAX:
-            return None
-        return reject("too_many_throttles", field="throttle", count=new_count, limit=THROTTLES_MAX)
+    def check_capacity(self, tasks: Sequence[NewTask]) -> None:
+        """Reject tasks that would exceed the maximum number of throttles."""
+        named = {(new.namespace, new.options.throttle.key) for new in tasks if new.options and new.options.throttle}
+        new_count = sum([key not in self._table.records for key in named])
+        if new_count and len(self._table.records) + new_count > THROTTLES_MAX:
+            raise Rejection("too_many_throttles", field="throttle", count=new_count, limit=THROTTLES_MAX)
 
-    def attach(self, task: Task) -> None:
-        """Register an unfinished task with its throttle.
+    def adjust(self, task: Task, change: int) -> None:
+        """Register an unfinished task with its throttle, or unregister it after `Store.leave`.
 
-        The limits given in the task's options replace the throttle's limits, except while a snapshot is restored.
+        The limits in a new task's options replace the throttle's limits, except while a snapshot is restored.
         """
-        if (throttle := task.throttle) is None:
+        if (limits := task.throttle) is None:
             return
-        key = task.namespace, throttle.key
-        queue = self._queue(key)
-        queue.live += 1
-        if not self._loading:
-            self._set_limits(key, throttle)
-            self._rebalance(key, queue)
+        key = task.namespace, limits.key
+        if change > 0 and not self._loading:
+            starts, old = min(limits.starts, MAX_STARTS) if limits.per_ms else 0, self._table.records.get(key)
+            recent = old.recent if old is not None and starts else []
+            self._table.put(ThrottleState(*key, limits.running, starts, limits.per_ms, recent))
+        self.count(key, live=change)
 
-    def _set_limits(self, key: ThrottleKey, limits: Throttle) -> None:
-        starts = min(limits.starts, MAX_STARTS) if limits.per_ms else 0
-        state = self._table.records.get(key)
-        if state is None:
-            self._table.put(key, ThrottleState(*key, limits.running, starts, limits.per_ms, []))
-        elif (state.running, state.starts, state.per_ms) != (limits.running, starts, limits.per_ms):
-            self._table.touch(key)
-            state.running, state.starts, state.per_ms = limits.running, starts, limits.per_ms
-            if not starts:
-                state.recent.clear()
-
-    def detach(self, task: Task) -> None:
-        """Unregister an ended task from its throttle. The caller must have called `Store.leave` for the task."""
-        key = key_of(task)
-        if key is None:
-            return
-        queue = self._queues[key]
-        queue.live -= 1
-        self._rebalance(key, queue)
-
-    def enter_ready(self, task: Task, key: ThrottleKey) -> None:
-        queue = self._queue(key)
-        sort_key = order_key(task)
-        queue.waiting.add(sort_key)
-        if self._loading:
-            return
+    def adjust_ready(self, task: Task, key: ThrottleKey, change: int) -> None:
+        queue, sort_key = self._queues[key], order_key(task)
         if queue.waiting.bisect_left(sort_key) < queue.admitted:
-            self._ready.add(task)
-            queue.admitted += 1
-        self._rebalance(key, queue)
+            self._ready.adjust(task, change)
+            queue.admitted += change
+        queue.waiting.adjust(sort_key, change)
+        self._rebalance(key)
 
-    def leave_ready(self, task: Task, key: ThrottleKey) -> None:
-        queue = self._queues[key]
-        sort_key = order_key(task)
-        if queue.waiting.bisect_left(sort_key) < queue.admitted:
-            self._ready.remove(task)
-            queue.admitted -= 1
-        queue.waiting.remove(sort_key)
-        self._rebalance(key, queue)
-
-    def enter_running(self, key: ThrottleKey) -> None:
-        queue = self._queue(key)
-        queue.running += 1
-        self._rebalance(key, queue)
-
-    def leave_running(self, key: ThrottleKey) -> None:
-        queue = self._queues[key]
-        queue.running -= 1
-        self._rebalance(key, queue)
-
-    def count_stopping(self, key: ThrottleKey, change: int) -> None:
-        """Count an attempt whose handler has not stopped yet, which keeps the throttle even if its task has ended."""
-        queue = self._queue(key)
-        queue.running += change
-        queue.live += change
-        self._rebalance(key, queue)
+    def count(self, key: ThrottleKey | None, *, running: int = 0, live: int = 0) -> None:
+        """Change the number of attempts and tasks that use a throttle, if there is one."""
+        if key is not None:
+            self._queues[key].running += running
+            self._queues[key].live += live
+            self._rebalance(key)
 
     def start(self, task: Task, elapsed: int) -> None:
         """Record the start of an attempt for rate limiting."""
@@ -169,78 +121,50 @@ class ThrottleIndex:
 
     def ahead_of(self, task: Task) -> int:
         """Return the number of tasks ahead of this one in its throttle's queue."""
-        key = key_of(task)
-        return 0 if key is None else self._queues[key].waiting.bisect_left(order_key(task))
+        return sum([keys.bisect_left(order_key(task)) for keys in self.queued_with(task)])
 
     def queued_with(self, task: Task) -> list[SortedInts]:
         """Return the sort keys of the ready tasks that share a task's throttle, if it has one."""
         key = key_of(task)
         return [] if key is None else [self._queues[key].waiting]
 
-    def wake_one(self, elapsed: int) -> bool:
-        """Update one throttle whose timer is due, dropping the start times that have left its rate limit's window.
-
-        Return False if no timer is due.
-        """
-        timers = self.timers.head
-        if not timers or timers[0][0] > elapsed:
-            return False
-        key = timers[0][1]
+    def wake(self, key: ThrottleKey, elapsed: int) -> None:
+        """Update a throttle whose timer is due, dropping the start times that have left its rate limit's window."""
         self._table.touch(key)
         _drop_old_starts(self._table.records[key], elapsed)
-        self._rebalance(key, self._queue(key))
-        return True
+        self._rebalance(key)
 
-    def _rebalance(self, key: ThrottleKey, queue: ThrottleQueue) -> None:
+    def _rebalance(self, key: ThrottleKey) -> None:
         """Put exactly as many of a throttle's tasks in the ready queue as its limits allow to start.
 
         Also schedule the next check of the rate limit, and delete the throttle if it is no longer in use.
         """
         if self._loading:
             return
-        state = self._table.records[key]
+        state, queue = self._table.records[key], self._queues[key]
         capacity = _capacity(state, queue)
         while queue.admitted > capacity:
             queue.admitted -= 1
-            self._ready.remove(self._by_seq[seq_in(queue.waiting[queue.admitted])])
+            self._ready.adjust(self._by_seq[seq_in(queue.waiting[queue.admitted])], -1)
         while queue.admitted < capacity:
-            self._ready.add(self._by_seq[seq_in(queue.waiting[queue.admitted])])
+            self._ready.adjust(self._by_seq[seq_in(queue.waiting[queue.admitted])], 1)
             queue.admitted += 1
         is_idle = not queue.live
-        due = None
+        if queue.due is not None:
+            self.timers.remove((queue.due, key))
+            queue.due = None
         if state.recent and (is_idle or queue.admitted < len(queue.waiting)):
             # After the limit is lowered, several starts may have to expire before a task is admitted.
             first = 0 if is_idle else max(0, len(state.recent) - state.starts)
-            due = state.recent[first] + state.per_ms
-        if due != queue.due:
-            self._retime(key, queue, due)
+            queue.due = state.recent[first] + state.per_ms
+            self.timers.add((queue.due, key))
         if is_idle and not state.recent:
             self._table.drop(key)
             self._queues.pop(key, None)
 
-    def _retime(self, key: ThrottleKey, queue: ThrottleQueue, due: int | None) -> None:
-        if queue.due is not None:
-            self.timers.remove((queue.due, key))
-        if due is not None:
-            self.timers.add((due, key))
-        queue.due = due
-
-    def _queue(self, key: ThrottleKey) -> ThrottleQueue:
-        queue = self._queues.get(key)
-        if queue is None:
-            queue = self._queues[key] = ThrottleQueue()
-        return queue
-
     def waiting(self) -> int:
         """Return the number of ready tasks held back by throttles."""
         return sum([len(queue.waiting) - queue.admitted for queue in self._queues.values()])
-
-    def dump(self) -> dict[ThrottleKey, tuple[int, int, int, int, int | None]]:
-        """Return each throttle's task counts and timer, so that replicas can be compared."""
-        return {
-            key: (len(queue.waiting), queue.admitted, queue.running, queue.live, queue.due)
-            for key, queue in self._queues.items()
-        }
 
     def begin_loading(self) -> None:
         self._loading = True
@@ -248,7 +172,7 @@ class ThrottleIndex:
     def end_loading(self) -> None:
         self._loading = False
         for key in sorted(self._table.records):
-            self._rebalance(key, self._queue(key))
+            self._rebalance(key)
 
 
 def key_of(task: Task) -> ThrottleKey | None:

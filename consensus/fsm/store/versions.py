@@ -30,12 +30,17 @@ def pinned_version(store: Store, task: Task) -> str:
     return "" if record is None or record.until_elapsed else record.version
 
 
+def handler_rollout(store: Store, handler: str) -> RolloutRecord | None:
+    rollout = store.rollouts.records.get(handler)
+    return rollout if rollout is not None and rollout.kind == "handler" else None
+
+
 def version_for(store: Store, task: Task, peer: str) -> str:
     """Return the handler version that the task must use on a peer, or "" if any version is acceptable."""
     if pinned := pinned_version(store, task):
         return pinned
-    rollout = store.rollouts.records.get(task.current_handler)
-    return "" if rollout is None or rollout.kind != "handler" else select_variant(rollout, task, peer)
+    rollout = handler_rollout(store, task.current_handler)
+    return "" if rollout is None else select_variant(rollout, task, peer)
 
 
 def versions_of(info: PeerDescriptor, handler: str) -> tuple[str, ...]:
@@ -53,8 +58,8 @@ def has_version(store: Store, session: PeerSession, task: Task) -> bool:
 
 def allowed_versions(store: Store, task: Task, session: PeerSession) -> list[str]:
     """Return the peer's versions of a handler that a rollout in progress gives to tasks of the same namespace."""
-    rollout = store.rollouts.records.get(task.current_handler)
-    if rollout is None or rollout.kind != "handler" or rollout.state != "in_progress" or pinned_version(store, task):
+    rollout = handler_rollout(store, task.current_handler)
+    if rollout is None or rollout.state != "in_progress" or pinned_version(store, task):
         return []
     uses_new = rollout.share > 0 and in_scope(rollout, task, session.peer)
     versions = (rollout.old, rollout.new) if uses_new else (rollout.old,)
@@ -80,9 +85,8 @@ def runnable_keys(store: Store, session: PeerSession, keys: SortedInts) -> Itera
     """Filter the sort keys of ready tasks, keeping the tasks whose required handler version the peer provides."""
     by_seq = store.by_seq
     handler = by_seq[keys.head[0] & SEQ_MASK].current_handler
-    rollout = store.rollouts.records.get(handler)
-    needed = {rollout.old, rollout.new} if rollout is not None and rollout.kind == "handler" else None
-    if not store.is_workflow(handler) and (needed is None or needed <= set(versions_of(session.info, handler))):
+    rollout, available = handler_rollout(store, handler), versions_of(session.info, handler)
+    if not store.is_workflow(handler) and (rollout is None or {rollout.old, rollout.new} <= set(available)):
         return keys
     return (key for key in sample_keys(store, keys) if has_version(store, session, by_seq[key & SEQ_MASK]))
 

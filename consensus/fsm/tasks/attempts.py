@@ -6,48 +6,44 @@ Invariant: only the holder of the current fencing token can finish an attempt, s
 from quorate.consensus.fsm.coordination.sessions import release_attempt_locks
 from quorate.consensus.fsm.records.coordination import attempt_lease
 from quorate.consensus.fsm.store import journals
-from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.fsm.store.store import CANCELLED, HELD, Store
 from quorate.consensus.fsm.tasks import effects, failures, transitions, workflows
 from quorate.consensus.fsm.tasks.deadlines import restart_total_timeout
 from quorate.consensus.fsm.tasks.transitions import check_fence
 from quorate.consensus.protocol.commands import (
-    Applied,
     Cancel,
     Done,
     Finish,
     MakeReady,
     OutcomeOp,
-    Refused,
+    Rejection,
     Requeue,
     SetError,
     SetResult,
     SnoozeAttempt,
-    reject,
 )
 from quorate.scheduling.model.journal import Restart, Suspend, WorkflowOutcome
-from quorate.scheduling.model.task import State, Task, TaskError
-
-CANCELLED = State.CANCELLED
-HELD = State.HELD
-
-DONE = Done()
+from quorate.scheduling.model.task import Task, TaskError
 
 
-def finish(store: Store, command: Finish) -> Applied:
+def finish(store: Store, command: Finish) -> Done | None:
     """Commit the outcome of an attempt if its fencing token is still current."""
-    task = check_fence(store, command.task, command.fence)
-    if isinstance(task, Refused):
-        return task
+    task = check_fence(store, command)
     outcomes = [op for op in command.ops if isinstance(op, OutcomeOp)]
     if len(outcomes) != 1:
-        return reject("malformed.outcome_count", field="ops", count=len(outcomes))
-    outcome = outcomes[0]
+        raise Rejection("malformed.outcome_count", field="ops", count=len(outcomes))
+    outcome, failure = outcomes[0], None
     if len(command.ops) > 1:
-        return _finish_staged(store, task, outcome, [op for op in command.ops if not isinstance(op, OutcomeOp)])
-    if command.is_running:
+        if not isinstance(outcome, SetResult):
+            raise Rejection("malformed.effects_without_result", field="ops")
+        failure = effects.commit(store, task, [op for op in command.ops if not isinstance(op, OutcomeOp)])
+    if command.is_running and len(command.ops) == 1:
         transitions.keep_until_stopped(store, task, needs_stack=False)
     elif store.lock_index.by_lease:
         release_attempt_locks(store, attempt_lease(task))
+    if failure is not None:
+        failures.fail_by_policy(store, task, failure)
+        return Done(["staged_refused", failure.code])
     if isinstance(outcome, SetResult):
         failures.succeed(store, task, outcome.result)
     elif isinstance(outcome, SetError):
@@ -58,7 +54,7 @@ def finish(store: Store, command: Finish) -> Applied:
         failures.hand_back(store, task, outcome)
     else:
         _finish_workflow_attempt(store, task, outcome)
-    return DONE
+    return None
 
 
 def _finish_workflow_attempt(store: Store, task: Task, outcome: WorkflowOutcome) -> None:
@@ -75,46 +71,25 @@ def _finish_workflow_attempt(store: Store, task: Task, outcome: WorkflowOutcome)
         transitions.cancel(store, task, (record and record.cancellation) or "", has_stopped=True)
 
 
-def _finish_staged(store: Store, task: Task, outcome: OutcomeOp, staged: list[effects.Operation]) -> Applied:
-    """Commit a result and its staged side effects atomically."""
-    if not isinstance(outcome, SetResult):
-        return reject("malformed.effects_without_result", field="ops")
-    failure = effects.commit(store, task, staged)
-    if isinstance(failure, Refused):
-        return failure
-    if store.lock_index.by_lease:
-        release_attempt_locks(store, attempt_lease(task))
-    if isinstance(failure, TaskError):
-        failures.fail_by_policy(store, task, failure)
-        return Done(["staged_refused", failure.code])
-    failures.succeed(store, task, outcome.result)
-    return DONE
-
-
-def cancel(store: Store, command: Cancel) -> Applied:
+def cancel(store: Store, command: Cancel) -> None:
     """Cancel an unfinished task. Cancelling an already cancelled task succeeds."""
-    task = store.tasks.records.get(command.task)
-    if task is not None:
-        if command.if_unstarted and task.started_attempts:
-            return reject("already_started", task=task.id, state=task.state)
-        (transitions.cancel if command.force else workflows.cancel)(store, task, command.reason)
-        return DONE
     tombstone = store.tombstones.records.get(command.task)
     if tombstone is not None and tombstone.state is CANCELLED:
-        return DONE
-    return transitions.reject_not_live(store, command.task)
+        return
+    task = transitions.live_task(store, command.task)
+    if command.if_unstarted and task.started_attempts:
+        raise Rejection("already_started", task=task.id, state=task.state)
+    (transitions.cancel if command.force else workflows.cancel)(store, task, command.reason)
 
 
-def make_ready(store: Store, command: MakeReady) -> Applied:
+def make_ready(store: Store, command: MakeReady) -> None:
     """Take a task out of the `held` state so that it can run.
 
     This also resets the number of peer crashes blamed on the task, which may have been the reason for the hold.
     """
-    task = store.tasks.records.get(command.task)
-    if task is None:
-        return transitions.reject_not_live(store, command.task)
+    task = transitions.live_task(store, command.task)
     if task.state is not HELD:
-        return reject("not_held.task", task=task.id, state=task.state)
+        raise Rejection("not_held.task", task=task.id, state=task.state)
     store.tasks.touch(task.id)
     store.leave(task)
     task.peer_failures = 0
@@ -127,4 +102,3 @@ def make_ready(store: Store, command: MakeReady) -> Applied:
             task.runtime.delay_until_age = 0
     workflows.release(store, task, skip=command.skip)
     transitions.enqueue(store, task, "made_ready")
-    return DONE

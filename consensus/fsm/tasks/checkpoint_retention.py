@@ -4,8 +4,7 @@ Invariant: a failed task keeps its checkpoints for the history retention period.
 checkpoint committed with its result. A cancelled task keeps none.
 """
 
-from quorate.consensus.fsm.records.kv import TaskCheckpoints
-from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.fsm.store.store import SUCCEEDED, Store
 from quorate.scheduling.model.effects import SavedCheckpoint
 from quorate.scheduling.model.task import State, TaskId
 
@@ -15,48 +14,23 @@ def start_retention(store: Store, task: TaskId, state: State) -> None:
     record = store.checkpoints.records.get(task)
     if record is None:
         return
-    store.checkpoints.touch(task)
-    store.checkpoint_index.remove(record)
-    record.resumable = state is State.FAILED
-    if state is State.CANCELLED:
-        record.saved = []
-    elif state is State.SUCCEEDED:
-        record.saved = [saved for saved in record.saved if saved.number == record.final]
-    record.until_elapsed = store.now.elapsed + store.bounds.history_ms
-    if record.saved:
-        store.checkpoint_index.add(record)
-    else:
+    with store.checkpoints.edit(record):
+        record.resumable, record.until_elapsed = state is State.FAILED, store.now.elapsed + store.bounds.history_ms
+        if not record.resumable:
+            record.saved = [saved for saved in record.saved if state is SUCCEEDED and saved.number == record.final]
+    if not record.saved:
         store.checkpoints.drop(task)
 
 
 def cancel_retention(store: Store, task: TaskId) -> None:
     """Clear the expiry time of a task's checkpoints, so that a manual retry can resume from them."""
-    record = store.checkpoints.records.get(task)
-    if record is not None:
-        store.checkpoints.touch(task)
-        store.checkpoint_index.remove(record)
-        record.until_elapsed = 0
-        store.checkpoint_index.add(record)
-
-
-def expire_one_checkpoint(store: Store) -> bool:
-    """Delete the expired checkpoints of one task. Return False if none are due."""
-    ended = store.checkpoint_index.ended.head
-    if not ended or ended[0][0] > store.now.elapsed:
-        return False
-    drop(store, store.checkpoints.records[ended[0][1]])
-    return True
-
-
-def drop(store: Store, record: TaskCheckpoints) -> None:
-    store.checkpoint_index.remove(record)
-    store.checkpoints.drop(record.task)
+    if (record := store.checkpoints.records.get(task)) is not None:
+        with store.checkpoints.edit(record):
+            record.until_elapsed = 0
 
 
 def describe_resume_point(store: Store, task: TaskId) -> str:
     """Return a note such as "from checkpoint 3" for the task's timeline, or "" if there is no checkpoint to resume."""
-    if task not in store.checkpoints.records:
-        return ""
     candidates = resume_candidates(store, task)
     return f"from checkpoint {candidates[0].number}" if candidates else ""
 
@@ -66,10 +40,5 @@ def resume_candidates(store: Store, task: TaskId) -> tuple[SavedCheckpoint, ...]
     record = store.checkpoints.records.get(task)
     if record is None:
         return ()
-    return tuple(
-        [
-            saved
-            for saved in reversed(record.saved)
-            if not saved.rejected and (not record.chosen or saved.number <= record.chosen)
-        ]
-    )
+    newest = record.chosen or record.last
+    return tuple([saved for saved in reversed(record.saved) if not saved.rejected and saved.number <= newest])

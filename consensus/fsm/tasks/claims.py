@@ -7,7 +7,8 @@ than all earlier ones.
 
 from quorate.consensus.fsm.records.core import PeerSession
 from quorate.consensus.fsm.resources.rollouts import override_version
-from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.fsm.store.indexes import runtime_of
+from quorate.consensus.fsm.store.store import BLOCKED, READY, Store
 from quorate.consensus.fsm.store.versions import allowed_versions, pinned_version
 from quorate.consensus.fsm.tasks import transitions, workflows
 from quorate.consensus.fsm.tasks.deadlines import has_expired
@@ -16,26 +17,18 @@ from quorate.consensus.fsm.tasks.eligibility import blocking_reason, class_block
 from quorate.consensus.fsm.tasks.failures import is_in_failure_handler
 from quorate.consensus.fsm.tasks.transitions import check_fence
 from quorate.consensus.protocol.commands import (
-    Applied,
     Claim,
     Done,
-    Refused,
+    Rejection,
     WithdrawClaim,
-    reject,
 )
-from quorate.scheduling.model.options import TaskOptions, TaskRuntime, Throttle
-from quorate.scheduling.model.task import State, Task
-
-BLOCKED = State.BLOCKED
-READY = State.READY
+from quorate.scheduling.model.options import TaskOptions, Throttle
+from quorate.scheduling.model.task import Task
 
 
-def claim(store: Store, command: Claim) -> Applied:
+def claim(store: Store, command: Claim) -> Done:
     """Grant ready tasks to a peer. The result has one fencing token per task, or "" if that task was not granted."""
-    session = store.sessions.records.get(command.peer)
-    if session is None or session.incarnation != command.incarnation:
-        return reject("no_session.peer", peer=command.peer, incarnation=command.incarnation)
-    tasks = store.tasks.records
+    session, tasks = store.session_of(command), store.tasks.records
     fences = []
     for task_id, attempts in command.tasks:
         task = tasks.get(task_id)
@@ -72,10 +65,9 @@ def _adopt_throttle(store: Store, task: Task, declared: Throttle | None) -> None
         return
     store.tasks.touch(task.id)
     store.leave(task)
-    store.throttle_index.detach(task)
-    task.options, task.runtime = task.options or TaskOptions(), task.runtime or TaskRuntime()
-    task.runtime.throttle = declared
-    store.throttle_index.attach(task)
+    store.throttle_index.adjust(task, -1)
+    task.options, runtime_of(task).throttle = task.options or TaskOptions(), declared
+    store.throttle_index.adjust(task, 1)
     store.enter(task)
 
 
@@ -85,17 +77,14 @@ def _is_blocked(store: Store, task: Task, session: PeerSession, version: str) ->
     return version not in allowed_versions(store, task, session) or bool(class_blocking_reason(store, task, session))
 
 
-def withdraw(store: Store, command: WithdrawClaim) -> Applied:
+def withdraw(store: Store, command: WithdrawClaim) -> None:
     """Undo a delegated claim, and make placement avoid its peer until that peer updates its session."""
-    task = check_fence(store, command.task, command.fence)
-    if isinstance(task, Refused):
-        return task
+    task = check_fence(store, command)
     if not task.delegated:
-        return reject("stale_fence", field="fence", fence=command.fence, task=task.id)
+        raise Rejection("stale_fence", field="fence", fence=command.fence, task=task.id)
     session = store.sessions.records.get(task.peer)
     if session is not None:
         store.sessions.touch(session.peer)
         session.missed_claim = True
     transitions.requeue(store, task, "withdrawn", command.reason)
     task.started_stamp = 0  # `attempt` never decreases. See `Task.started_attempts`.
-    return Done()

@@ -4,13 +4,15 @@ Invariant: housekeeping handles one task per step and continues in the next log 
 retry does not reset a deadline, so a deadline in the past applies again immediately.
 """
 
-from quorate.consensus.fsm.store.indexes import due_seq
+from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import transitions, workflows
 from quorate.consensus.fsm.tasks.failures import decision_for, fail_task, is_in_failure_handler
-from quorate.consensus.fsm.tasks.peer_failures import add_cancellation
-from quorate.scheduling.model.task import State, Task, TaskError, TaskRuntime
+from quorate.consensus.fsm.tasks.peer_failures import add_plan
+from quorate.consensus.protocol.commands import PlannedRecovery
+from quorate.scheduling.model.task import Task, TaskError
 from quorate.scheduling.model.types import MAX_MS
+from quorate.scheduling.policy.recovery import BUILT_IN
 
 DEADLINE = "deadline"
 """The `reason` of a task that was cancelled at its deadline."""
@@ -24,7 +26,7 @@ def start_expiry(store: Store, task: Task, waited_ms: int) -> None:
     options = task.options
     if options is None or not (options.expires_in_ms or options.expires_at_ms):
         return
-    runtime = task.runtime = task.runtime if task.runtime is not None else TaskRuntime()
+    runtime = runtime_of(task)
     runtime.expires_at_ms = options.expires_at_ms
     if options.expires_in_ms:
         left_ms = options.expires_in_ms - waited_ms
@@ -42,22 +44,15 @@ def has_expired(store: Store, task: Task) -> bool:
     return runtime.expires_at_ms <= store.scheduling_ms
 
 
-def expire_one_task(store: Store) -> bool:
-    """Cancel one task that has not started in time. Return False if there is none."""
-    seq = due_seq(store.timers.relative_expiries, store.age) or due_seq(store.timers.expiries, store.scheduling_ms)
-    if seq is None:
-        return False
-    transitions.cancel(store, store.by_seq[seq], EXPIRED)
-    return True
+def expire(store: Store, task: Task) -> None:
+    """Cancel a task that has not started in time."""
+    transitions.cancel(store, task, EXPIRED)
 
 
 def start_total_timeout(store: Store, task: Task) -> None:
     """Start the timeout that covers all attempts of a task and the delays between them."""
-    if task.options is None or not task.options.total_timeout_ms:
-        return
-    runtime = task.runtime if task.runtime is not None else TaskRuntime()
-    runtime.total_due = store.now.elapsed + task.options.total_timeout_ms
-    task.runtime = runtime
+    if task.options is not None and task.options.total_timeout_ms:
+        runtime_of(task).total_due = store.now.elapsed + task.options.total_timeout_ms
 
 
 def restart_total_timeout(store: Store, task: Task) -> None:
@@ -67,53 +62,25 @@ def restart_total_timeout(store: Store, task: Task) -> None:
     """
     if task.runtime is None or task.runtime.total_due or task.runtime.is_cancelling or is_in_failure_handler(task):
         return
-    store.timers.unwatch(task)
-    start_total_timeout(store, task)
-    store.timers.watch(task)
+    with store.timers.edit_limits(task):
+        start_total_timeout(store, task)
 
 
-def enforce_one_total_timeout(store: Store) -> bool:
-    """Fail one task whose total timeout has expired, whether it is running or waiting. Return False if none has."""
-    seq = due_seq(store.timers.totals, store.now.elapsed)
-    if seq is None:
-        return False
-    task = store.by_seq[seq]
+def enforce_total_timeout(store: Store, task: Task) -> None:
+    """Fail a task whose total timeout has expired, whether it is running or waiting."""
     total_ms = task.options.total_timeout_ms if task.options is not None else 0
     error = TaskError("TotalTimeout", f"the task did not finish within {total_ms} ms of submission")
     is_held = decision_for(task, "deadline", "fail").action == "hold"
     if is_held or not workflows.request_cancellation(store, task, "total_timeout", error):
         fail_task(store, task, error, "", "deadline")
-    return True
 
 
-def enforce_one_deadline(store: Store) -> bool:
-    """Cancel one task that has reached its deadline, or give it the highest priority, as its options specify.
-
-    Return False if no deadline has been reached.
-    """
-    seq = due_seq(store.timers.deadlines, store.scheduling_ms)
-    if seq is None:
-        return False
-    task = store.by_seq[seq]
+def enforce_deadline(store: Store, task: Task) -> None:
+    """Cancel a task that has reached its deadline, or give it the highest priority, as its options specify."""
     if task.options is not None and task.options.at_deadline == "cancel":
-        add_cancellation(store, task)
+        add_plan(store, task, PlannedRecovery("deadline", "fail", BUILT_IN), action="cancel")
         workflows.cancel(store, task, DEADLINE)
-    else:
-        _escalate(store, task)
-    return True
-
-
-def _escalate(store: Store, task: Task) -> None:
-    """Give a task the highest priority. For a running task, the new priority applies to later attempts."""
-    store.tasks.touch(task.id)
-    store.timers.unwatch(task)
-    is_ready = task.state is State.READY
-    if is_ready:
-        store.leave(task)
-    task.priority = MAX_PRIORITY
-    task.runtime = task.runtime if task.runtime is not None else TaskRuntime()
-    task.runtime.escalated = True
-    if is_ready:
-        store.enter(task)
-    store.timers.watch(task)
+        return
+    with store.reorder(task), store.timers.edit_limits(task) as runtime:
+        task.priority, runtime.escalated = MAX_PRIORITY, True
     transitions.record_event(store, task, "escalated")

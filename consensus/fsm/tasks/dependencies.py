@@ -8,15 +8,13 @@ state machine. A peer that restores a snapshot continues from the stored progres
 from bisect import bisect_right
 
 from quorate.consensus.fsm.records.core import NotifyState, Tombstone
-from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.fsm.store.store import BLOCKED, SUCCEEDED, Store
 from quorate.consensus.fsm.tasks.failures import fail_task
 from quorate.consensus.fsm.tasks.tombstones import drop_if_unused
 from quorate.consensus.fsm.tasks.transitions import unblock
 from quorate.scheduling.model.lifecycle import DEPENDENCY_FAILED
 from quorate.scheduling.model.task import State, Task, TaskError
 
-BLOCKED = State.BLOCKED
-SUCCEEDED = State.SUCCEEDED
 MAX_EARLY_NOTIFICATIONS = 256
 """The number of notification steps that the claims in one log entry may perform ahead of housekeeping."""
 
@@ -27,42 +25,23 @@ def notify_early(store: Store, task: Task) -> None:
     Housekeeping runs after all commands of a log entry. That is too late for a claim that follows the completion of the
     task's last dependency in the same entry.
     """
-    while task.state is BLOCKED and store.early_notifications < MAX_EARLY_NOTIFICATIONS and notify_one(store):
+    while task.state is BLOCKED and store.early_notifications < MAX_EARLY_NOTIFICATIONS and store.notify_queue.head:
+        notify_next(store, store.tombstones.records[store.notify_queue.head[0][1]])
         store.early_notifications += 1
 
 
-def notify_one(store: Store) -> bool:
-    """Notify the next dependent of an ended task. Return False if no notifications are pending."""
-    tombstone = _next_tombstone(store) if store.notify_queue else None
-    if tombstone is None:
-        return False
-    ended = tombstone.id
-    store.tombstones.touch(ended)
-    waiting = store.dependents.get(ended, ())
-    position = bisect_right(waiting, tombstone.notified_seq)
-    if position == len(waiting):
-        tombstone.notify_state = NotifyState.COMPLETE
-        store.notify_queue.popleft()
-        drop_if_unused(store, ended)
-        return True
-    tombstone.notified_seq = waiting[position]
-    _notify(store, store.by_seq[tombstone.notified_seq], tombstone)
-    return True
-
-
-def _next_tombstone(store: Store) -> Tombstone | None:
-    """Return the record of the next ended task whose dependent tasks must be notified, or None.
-
-    Queue items for tasks that have since been retried are skipped, without using up the log entry's work budget. A peer
-    that was restored from a snapshot does not have these items, so charging for them would make replicas diverge.
-    """
-    while store.notify_queue:
-        ended, end_seq = store.notify_queue[0]
-        tombstone = store.tombstones.records.get(ended)
-        if tombstone is not None and tombstone.end_seq == end_seq:
-            return tombstone
-        store.notify_queue.popleft()
-    return None
+def notify_next(store: Store, ended: Tombstone) -> None:
+    """Notify the next dependent of an ended task, or record that there are no more."""
+    store.tombstones.touch(ended.id)
+    waiting = store.dependents.get(ended.id, ())
+    position = bisect_right(waiting, ended.notified_seq)
+    if position < len(waiting):
+        ended.notified_seq = waiting[position]
+        _notify(store, store.by_seq[ended.notified_seq], ended)
+    else:
+        ended.notify_state = NotifyState.COMPLETE
+        store.notify_queue.remove((ended.end_seq, ended.id))
+        drop_if_unused(store, ended.id)
 
 
 def _notify(store: Store, task: Task, ended: Tombstone) -> None:

@@ -7,6 +7,7 @@ as `paused`. Users see these strings in the task's `reason` field, so they must 
 from collections.abc import Callable
 
 from quorate.consensus.fsm.records.core import PeerSession
+from quorate.consensus.fsm.records.sorted_index import Counts
 from quorate.consensus.fsm.resources import breakers, namespaces, pauses
 from quorate.consensus.fsm.store import capacity, versions
 from quorate.consensus.fsm.store.ownership import is_replaced
@@ -53,24 +54,11 @@ def class_blocking_reason(store: Store, task: Task, session: PeerSession | None)
         return "wrong_shard"
     if store.stopping_counts and store.awaits_stop(task):
         return "attempt_stopping"
-    if task.options is None and session is not None:
-        is_unrestricted = not (store.pauses.records or store.namespaces.records or store.breaker_index.tripped)
-        return "" if is_unrestricted else _plain_blocking_reason(store, task, session)
-    for check in _CHECKS:
-        reason = check(store, task, session)
-        if reason:
+    is_restricted = task.options or store.pauses.records or store.namespaces.records or store.breaker_index.tripped
+    for check in _CHECKS if is_restricted or session is None else ():
+        if reason := check(store, task, session):
             return reason
     return ""
-
-
-def _plain_blocking_reason(store: Store, task: Task, session: PeerSession) -> str:
-    """Check only pauses, quotas and circuit breakers, as a fast path for a task that has no optional settings."""
-    reason = pauses.blocking_reason(store, task, session) if store.pauses.records else ""
-    if not reason and store.namespaces.records:
-        reason = namespaces.blocking_reason(store, task, session)
-    if not reason and store.breaker_index.tripped:
-        reason = breakers.blocking_reason(store, task, session)
-    return reason
 
 
 def count_by_blocking_reason(store: Store, reason_of: Callable[[Task], str]) -> dict[str, int]:
@@ -79,11 +67,8 @@ def count_by_blocking_reason(store: Store, reason_of: Callable[[Task], str]) -> 
     For speed, one task is checked on behalf of all that share its queue, handler and requirements. Tasks that a
     throttle holds back are counted under `throttled`.
     """
-    counts: dict[str, int] = {}
+    counts: Counts[str] = Counts()
     for seq, count in store.ready.class_heads():
-        reason = reason_of(store.by_seq[seq])
-        counts[reason] = counts.get(reason, 0) + count
-    throttled = store.throttle_index.waiting()
-    if throttled:
-        counts["throttled"] = throttled
+        counts.adjust(reason_of(store.by_seq[seq]), count)
+    counts.adjust("throttled", store.throttle_index.waiting())
     return dict(sorted(counts.items()))

@@ -12,12 +12,14 @@ from msgspec.structs import replace
 
 from quorate.consensus.fsm.resources import breakers, rollouts
 from quorate.consensus.fsm.store import journals
+from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.fsm.store.tables import record_from
 from quorate.consensus.fsm.tasks import transitions, workflows
 from quorate.consensus.fsm.tasks.peer_failures import add_plan, close_plan
 from quorate.consensus.protocol.commands import PlannedRecovery, Requeue, SnoozeAttempt
 from quorate.scheduling.model.outcomes import SNOOZES_MAX
-from quorate.scheduling.model.task import Task, TaskError, TaskRuntime
+from quorate.scheduling.model.task import State, Task, TaskError
 from quorate.scheduling.policy.recovery import BUILT_IN, TIMEOUT_ERROR_TYPE, FailureType, RecoveryAction
 from quorate.scheduling.policy.retry import next_failure_handler_retry_ms, next_retry_ms
 
@@ -25,20 +27,17 @@ from quorate.scheduling.policy.retry import next_failure_handler_retry_ms, next_
 def succeed(store: Store, task: Task, result: bytes) -> None:
     """Record that an attempt succeeded. If it ran the task's failure handler, the task still ends as `failed`."""
     if store.breakers.records:
-        breakers.record_success(store, task)
+        breakers.record_attempt(store, task, breakers.SUCCEEDED)
     if store.rollouts.records:
         rollouts.record_outcome(store, task, "succeeded")
-    runtime = task.runtime
-    if runtime is None:
+    if task.runtime is not None:
+        store.tasks.touch(task.id)
+        close_plan(task, "succeeded")
+    if task.runtime is None or not task.runtime.failing:
         transitions.succeed(store, task, result)
-        return
-    store.tasks.touch(task.id)
-    close_plan(task, "succeeded")
-    if not runtime.failing:
-        transitions.succeed(store, task, result)
-        return
-    runtime.handled, runtime.handling_error = result, None
-    _end_failed(store, task)
+    else:
+        task.runtime.handled, task.runtime.handling_error = result, None
+        _end_failed(store, task)
 
 
 def fail_attempt(
@@ -48,27 +47,19 @@ def fail_attempt(
 
     `planned` is the decision of a recovery strategy. If it is None, the default policy decides.
     """
-    failures = task.failures + 1
     if planned is None:
-        if retry_ms is not None and (
-            is_in_failure_handler(task) or (task.retry is not None and failures <= task.retry.max)
-        ):
-            planned = PlannedRecovery("handler_error", "retry", BUILT_IN, retry_ms)
-        else:
-            planned = PlannedRecovery("handler_error", _final_action(task), BUILT_IN)
+        may_retry = is_in_failure_handler(task) or (task.retry is not None and task.failures < task.retry.max)
+        planned = _built_in_plan(task, "handler_error", retry_ms if may_retry else None)
     if (workflow := journals.find_open(store, task.id)) is not None and workflow.version:
         if workflow.obstacle is None and workflows.survive(store, task, workflow, error):
             return
         if workflow.obstacle is not None and planned.action == "retry":
             planned = replace(planned, action=_final_action(task), delay_ms=0)  # A replay would raise the same error.
     if planned.counts:
-        breakers.record_failure(store, task)
-        if store.rollouts.records:
-            rollouts.record_outcome(store, task, "failed")
-    store.tasks.touch(task.id)
-    close_plan(task, "failed again")
-    task.failures = failures
+        breakers.record_attempt(store, task, breakers.FAILED)
+        rollouts.record_outcome(store, task, "failed")
     add_plan(store, task, planned)
+    task.failures += 1
     _apply_decision(store, task, error, planned)
 
 
@@ -79,8 +70,11 @@ def fail_by_policy(store: Store, task: Task, error: TaskError, failure: FailureT
         delay_ms = next_failure_handler_retry_ms(task.id, failures, error)
     else:
         delay_ms = next_retry_ms(task.retry, task.id, failures, error)
-    action: RecoveryAction = _final_action(task) if delay_ms is None else "retry"
-    fail_attempt(store, task, error, None, PlannedRecovery(failure, action, BUILT_IN, delay_ms or 0))
+    fail_attempt(store, task, error, None, _built_in_plan(task, failure, delay_ms))
+
+
+def _built_in_plan(task: Task, failure: FailureType, delay_ms: int | None) -> PlannedRecovery:
+    return PlannedRecovery(failure, _final_action(task) if delay_ms is None else "retry", BUILT_IN, delay_ms or 0)
 
 
 def time_out(store: Store, task: Task) -> None:
@@ -103,15 +97,12 @@ def fail_task(
         add_plan(store, task, planned)
     if is_in_failure_handler(task):
         _end_failed(store, task)
-    elif planned.action == "hold":
-        task.error = error
-        if failure == "deadline":
-            _stop_total_timeout(store, task)
-        transitions.park(store, task, f"{planned.strategy}: {error.type}")
-    elif planned.action == "failure_handler" and _has_failure_handler(task):
-        _start_failure_handler(store, task, error)
-    else:
-        transitions.fail(store, task, error, reason)
+        return
+    if planned.action == "hold" and failure == "deadline":
+        with store.timers.edit_limits(task) as runtime:
+            runtime.total_due = 0  # The timeout must not fire again while the task is held.
+    task.error = error
+    _give_up(store, task, error, planned, reason)
 
 
 def recover_lost_attempt(store: Store, task: Task, failure: FailureType, detail: str) -> None:
@@ -119,12 +110,10 @@ def recover_lost_attempt(store: Store, task: Task, failure: FailureType, detail:
 
     If a recovery strategy chose another action for this case when the task was submitted, that action is taken instead.
     """
-    store.tasks.touch(task.id)
-    close_plan(task, "failed again")
     planned = decision_for(task, failure, "hold" if failure == "poison" else "retry")
     add_plan(store, task, planned)
     if planned.action == "retry" and planned.delay_ms:
-        transitions.requeue_later(store, task, planned.delay_ms, detail)
+        transitions.reschedule(store, task, planned.delay_ms, "requeued", detail)
     elif planned.action == "retry":
         transitions.requeue(store, task, "requeued", detail)
     elif planned.action == "hold" and failure == "poison":
@@ -138,34 +127,27 @@ def decision_for(task: Task, failure: FailureType, default_action: RecoveryActio
     if task.options is not None and not is_in_failure_handler(task):
         for decision in task.options.precomputed_recovery:
             if decision.failure == failure:
-                return PlannedRecovery(
-                    failure,
-                    decision.action or default_action,
-                    decision.strategy,
-                    decision.delay_ms,
-                    decision.recovery_ms,
-                )
+                return record_from(decision, PlannedRecovery, action=decision.action or default_action)
     return PlannedRecovery(failure, default_action, BUILT_IN)
 
 
 def snooze(store: Store, task: Task, outcome: SnoozeAttempt) -> None:
     """Reschedule a task at its handler's request. Fail the attempt if the task has snoozed too often."""
     store.tasks.touch(task.id)
-    runtime = _ensure_runtime(task)
+    runtime = runtime_of(task)
     if runtime.snoozes >= SNOOZES_MAX:
-        fail_by_policy(
-            store, task, TaskError("TooManySnoozes", f"the task reached the limit of {SNOOZES_MAX:,} snoozes")
-        )
+        message = f"the task reached the limit of {SNOOZES_MAX:,} snoozes"
+        fail_by_policy(store, task, TaskError("TooManySnoozes", message))
         return
     runtime.snoozes += 1
-    transitions.snooze(store, task, outcome.delay_ms, outcome.reason)
+    transitions.reschedule(store, task, outcome.delay_ms, "snoozed", outcome.reason)
 
 
 def hand_back(store: Store, task: Task, op: Requeue) -> None:
     """Make a running task ready again without using a retry."""
     transitions.requeue(store, task, "handed_back", op.reason)
     if op.isolate:
-        _ensure_runtime(task).isolated = True
+        runtime_of(task).isolated = True
 
 
 def is_in_failure_handler(task: Task) -> bool:
@@ -183,13 +165,6 @@ def reset_for_retry(task: Task) -> None:
         runtime.island_stamp = runtime.expires_at_ms = runtime.expires_at_age = 0
 
 
-def _stop_total_timeout(store: Store, task: Task) -> None:
-    """Disable an expired total timeout, so that it does not fire again while the task is held."""
-    store.timers.unwatch(task)
-    _ensure_runtime(task).total_due = 0
-    store.timers.watch(task)
-
-
 def _has_failure_handler(task: Task) -> bool:
     return task.options is not None and task.options.on_failure is not None
 
@@ -199,50 +174,39 @@ def _final_action(task: Task) -> RecoveryAction:
 
 
 def _apply_decision(store: Store, task: Task, error: TaskError, planned: PlannedRecovery) -> None:
+    if is_in_failure_handler(task):
+        runtime_of(task).handling_error = error  # It does not replace the task's original error.
+    else:
+        task.error = error
     if planned.action == "retry":
-        _record_error(task, error)
-        transitions.reschedule(store, task, planned.delay_ms, error.type)
-    elif planned.action == "hold":
-        _record_error(task, error)
+        transitions.reschedule(store, task, planned.delay_ms, "retrying", error.type)
+    else:
+        _give_up(store, task, error, planned, "")
+
+
+def _give_up(store: Store, task: Task, error: TaskError, planned: PlannedRecovery, reason: str) -> None:
+    """Hold a task that is not retried, start its failure handler or fail it."""
+    if planned.action == "hold":
         transitions.park(store, task, f"{planned.strategy}: {error.type}")
     elif is_in_failure_handler(task):
-        _record_error(task, error)
         _end_failed(store, task)
     elif planned.action == "failure_handler" and _has_failure_handler(task):
         _start_failure_handler(store, task, error)
     else:
-        transitions.fail(store, task, error, "")
-
-
-def _record_error(task: Task, error: TaskError) -> None:
-    """Store an error. Errors from the failure handler do not replace the task's original error."""
-    if task.runtime is not None and task.runtime.failing:
-        task.runtime.handling_error = error
-    else:
-        task.error = error
+        transitions.fail(store, task, error, reason)
 
 
 def _start_failure_handler(store: Store, task: Task, error: TaskError) -> None:
     """Queue a failed task to run its failure handler, ignoring the task's dependencies, total timeout and expiry."""
     transitions.stop(store, task)
-    store.timers.stop_expiry(task)
-    if task.options is not None:
-        store.timers.unwatch(task)
-    runtime = _ensure_runtime(task)
-    runtime.failing, runtime.total_due = True, 0
+    with store.timers.edit_limits(task) as runtime:
+        runtime.failing = True
+        runtime.total_due = runtime.expires_at_ms = runtime.expires_at_age = 0
     task.failures = task.pending_dependencies = 0
-    task.error = error
-    if task.options is not None:
-        store.timers.watch(task)
-    transitions.start_failure_handler(store, task, error.type)
+    journals.close(store, task, has_succeeded=False)
+    task.state, task.reason = State.READY, ""
+    transitions.end_attempt(store, task, "failing", error.type)
 
 
 def _end_failed(store: Store, task: Task) -> None:
-    error = task.error or TaskError("Failed", "the task failed")
-    transitions.fail(store, task, error, "")
-
-
-def _ensure_runtime(task: Task) -> TaskRuntime:
-    if task.runtime is None:
-        task.runtime = TaskRuntime()
-    return task.runtime
+    transitions.fail(store, task, task.error or TaskError("Failed", "the task failed"), "")

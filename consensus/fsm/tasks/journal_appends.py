@@ -16,13 +16,11 @@ from quorate.consensus.fsm.tasks.failures import is_in_failure_handler
 from quorate.consensus.fsm.tasks.transitions import check_fence
 from quorate.consensus.protocol.commands import (
     AppendJournal,
-    Applied,
     Done,
     FinishedDependency,
-    Refused,
+    Rejection,
     RetryTask,
     StageTasks,
-    reject,
 )
 from quorate.scheduling.model.journal import (
     MAX_DEPTH,
@@ -39,44 +37,36 @@ from quorate.scheduling.model.task import NewTask, State, Task, TaskId, unique_k
 CALL_CANCELLED = "cancelled_by_parent"
 """The `reason` of a child whose call was cancelled by its workflow."""
 NO_TASKS = StageTasks(())
-DONE = Done()
 
 
-def append(store: Store, command: AppendJournal) -> Applied:
-    task = check_fence(store, command.task, command.fence)
-    if isinstance(task, Refused):
-        return task
+def append(store: Store, command: AppendJournal) -> Done:
+    task = check_fence(store, command)
     if is_in_failure_handler(task):
-        return reject("not_a_workflow", task=task.id, handler=task.current_handler)
+        raise Rejection("not_a_workflow", task=task.id, handler=task.current_handler)
     record = journals.find_open(store, task.id) or WorkflowRecord(task.id)
     if command.number < record.next_number:
-        return DONE
+        return Done()
     stage = command.tasks or NO_TASKS
     calls = {event.call: event for event in command.records if isinstance(event, Called)}
     children = [new for new in stage.tasks if new.id in calls and calls[new.id].kind == "task"]
     if calls and journals.used_fraction(store, record) >= 2:
-        return reject("journal_full", task=task.id)
-    if children and (rejection := _check_children(store, record, children)) is not None:
-        return rejection
+        raise Rejection("journal_full", task=task.id)
+    if children:
+        _check_children(store, record, children)
     repeated = _find_repeated(
         store, command, [new.id for new in stage.tasks if new.id in calls and calls[new.id].round]
     )
-    if isinstance(repeated, Refused):
-        return repeated
-    validated = effects.validate_all(store, attempt_lease(task), list(command.effects), task.id)
-    if isinstance(validated, effects.RejectedEffect):
-        return validated.rejection
+    staged = effects.StagedEffects(store, attempt_lease(task), task.id)
+    staged.validate(command.effects)
     if stage.tasks:
-        plan = _plan_tasks(store, stage, repeated, len(children) == len(stage.tasks) == 1 and not record.children)
-        if isinstance(plan, Refused):
-            return plan
-        validated.tasks = plan
+        is_only_child = len(children) == len(stage.tasks) == 1 and not record.children
+        staged.tasks = _plan_tasks(store, stage, repeated, is_only_child)
     record = workflows.start(store, task)
     _append_records(store, task, record, command)
     record.children += [new.id for new in children]
-    effects.apply_all(store, task, validated)
+    staged.apply(task)
     _settle_calls(store, record, command, repeated)
-    return DONE
+    return Done()
 
 
 def _settle_calls(store: Store, record: WorkflowRecord, command: AppendJournal, repeated: dict[TaskId, Task]) -> None:
@@ -89,52 +79,48 @@ def _settle_calls(store: Store, record: WorkflowRecord, command: AppendJournal, 
             workflows.cancel(store, store.tasks.records[event.call], CALL_CANCELLED)
 
 
-def _check_children(store: Store, record: WorkflowRecord, children: list[NewTask]) -> Refused | None:
+def _check_children(store: Store, record: WorkflowRecord, children: list[NewTask]) -> None:
     if len(record.children) + len(children) > MAX_UNFINISHED_CHILDREN:
-        return reject("delayed.children", limit=MAX_UNFINISHED_CHILDREN)
+        raise Rejection("delayed.children", limit=MAX_UNFINISHED_CHILDREN)
     if any(child.key or unique_key_of(child) for child in children):
-        return reject("malformed.child_key")
+        raise Rejection("malformed.child_key")
     if record.depth >= MAX_DEPTH and any(store.is_workflow(child.handler) for child in children):
-        return reject("too_deep", limit=MAX_DEPTH)
-    return None
+        raise Rejection("too_deep", limit=MAX_DEPTH)
 
 
-def _find_repeated(store: Store, command: AppendJournal, calls: list[TaskId]) -> dict[TaskId, Task] | Refused:
+def _find_repeated(store: Store, command: AppendJournal, calls: list[TaskId]) -> dict[TaskId, Task]:
     """Return the ended tasks of the calls that a retried workflow makes again. Omit those that no longer exist."""
     found: dict[TaskId, Task] = {}
     abandoned = store.abandoned.records.get(command.task)
     stopping = () if abandoned is None else {*abandoned.children, *abandoned.to_cancel}
     for call in calls:
         if call in store.tasks.records or call in store.stopping.records or call in stopping:
-            return reject("delayed.unfinished", task=call)
+            raise Rejection("delayed.unfinished", task=call)
         lookup_index = (command.tasks or NO_TASKS).lookup_index
-        task = submit.find_ended(store, RetryTask(call, command.history.get(call, b""), lookup_index))
-        if isinstance(task, Refused):
-            if task.reason != "not_found":
-                return task
-            if lookup_index < store.now.lookup_floor:
-                return submit.STALE_LOOKUP
+        try:
+            task = submit.find_ended(store, RetryTask(call, command.history.get(call, b""), lookup_index))
+        except Rejection as rejection:
+            if rejection.outcome.reason != "not_found":
+                raise
+            store.check_lookup(lookup_index)
             continue
         if task.lineage is None or task.lineage.parent != command.task:
-            return reject("duplicate_id.task", field="id", task=call)
-        if task.state is not State.SUCCEEDED and (rejection := workflows.check_retry(store, task)) is not None:
-            return rejection
+            raise Rejection("duplicate_id.task", field="id", task=call)
+        if task.state is not State.SUCCEEDED:
+            workflows.check_retry(store, task)
         found[call] = task
     return found
 
 
 def _plan_tasks(
     store: Store, stage: StageTasks, repeated: dict[TaskId, Task], is_only_child: bool
-) -> submit.SubmissionPlan | Refused:
+) -> submit.SubmissionPlan:
     succeeded = {call: old for call, old in repeated.items() if old.state is State.SUCCEEDED}
     found = [FinishedDependency(old.id, old.state, old.result, old.producer) for old in succeeded.values()]
+    tasks = tuple([new for new in stage.tasks if new.id not in succeeded])
+    failed = {call: old for call, old in repeated.items() if call not in succeeded}
     return submit.plan_submission(
-        store,
-        tuple([new for new in stage.tasks if new.id not in succeeded]),
-        stage.lookup_index,
-        (*stage.found, *found),
-        repeated={call: old for call, old in repeated.items() if call not in succeeded},
-        is_only_child=is_only_child,
+        store, tasks, stage.lookup_index, (*stage.found, *found), repeated=failed, is_only_child=is_only_child
     )
 
 

@@ -19,8 +19,6 @@ Invariants:
 - When peers fail together, as in a power loss, no task is blamed, and the blame for the first failure is withdrawn.
 """
 
-from typing import NamedTuple
-
 import msgspec
 from msgspec.structs import replace
 
@@ -29,31 +27,29 @@ from quorate.consensus.fsm.coordination.sessions import release_attempt_locks
 from quorate.consensus.fsm.records.core import HandlerRecord, PeerLoss, PeerSession, StoppingAttempt
 from quorate.consensus.fsm.resources import shards
 from quorate.consensus.fsm.resources.rollouts import record_outcome
-from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.fsm.store.retention import is_retained, mark_purged
+from quorate.consensus.fsm.store.store import HELD, READY, Store
 from quorate.consensus.fsm.tasks import schedules
 from quorate.consensus.fsm.tasks.failures import recover_lost_attempt
 from quorate.consensus.fsm.tasks.peer_failures import assess, record_return
-from quorate.consensus.fsm.tasks.transitions import amend_ended, end_call, record_event, requeue
+from quorate.consensus.fsm.tasks.transitions import end_call, record_end, record_event, requeue
 from quorate.consensus.protocol.commands import (
-    Applied,
     CloseSession,
-    Done,
     OpenSession,
     PeerDescriptor,
-    Refused,
+    Rejection,
     ReportStop,
     UpdateSession,
-    reject,
 )
 from quorate.consensus.protocol.commands.entry import Expiry
 from quorate.consensus.protocol.events import SessionEvent
 from quorate.scheduling.model.task import State, Task, TaskError, TaskId, attempt_owner_id
 
 
-def report_stop(store: Store, command: ReportStop) -> Applied:
+def report_stop(store: Store, command: ReportStop) -> None:
     attempt = store.stopping.records.get(command.task)
     if attempt is None or attempt.fence != command.fence:
-        return reject("stale_fence", field="fence", fence=command.fence, task=command.task)
+        raise Rejection("stale_fence", field="fence", fence=command.fence, task=command.task)
     if attempt.needs_stack:
         store.stopping.touch(attempt.task)
         attempt.needs_stack = False
@@ -62,7 +58,6 @@ def report_stop(store: Store, command: ReportStop) -> Applied:
     if command.has_stopped:
         release_attempt_locks(store, attempt_owner_id(attempt.task, attempt.fence))
         _end(store, attempt)
-    return Done()
 
 
 def _record_stack(store: Store, attempt: StoppingAttempt, stack: str) -> None:
@@ -79,26 +74,16 @@ def _record_stack(store: Store, attempt: StoppingAttempt, stack: str) -> None:
         task.error = TaskError("Cancelled", task.reason or "the task was cancelled", traceback=stack)
     elif task.error is not None:
         task.error = replace(task.error, traceback=stack)
-    amend_ended(store, task, tombstone)
-
-
-def end_all_on(store: Store, peer: str) -> None:
-    """End the stopping attempts of a peer whose session has ended."""
-    for task in sorted(store.stopping.records):
-        if store.stopping.records[task].peer == peer:
-            _end(store, store.stopping.records[task])
+    if is_retained(store, task.end_seq):
+        mark_purged(store, task.end_seq)  # Rows of the history never change, so the task gets a new one.
+    record_end(store, task, tombstone.notify_state, tombstone.notified_seq)
 
 
 def _end(store: Store, attempt: StoppingAttempt) -> None:
     store.stopping.drop(attempt.task)
-    store.count_stopping(attempt, -1)
     store.orphan(attempt_owner_id(attempt.task, attempt.fence))
     if attempt.call is not None:
         end_call(store, *attempt.call)
-
-
-HELD = State.HELD
-READY = State.READY
 
 
 def record_peer_loss(store: Store, session: PeerSession, lost: list[Task]) -> bool:
@@ -114,15 +99,12 @@ def record_peer_loss(store: Store, session: PeerSession, lost: list[Task]) -> bo
     for task in lost:
         store.tasks.touch(task.id)
         task.peer_failures += 1
-        if store.rollouts.records:
-            record_outcome(store, task, "lost")
-        recover_lost_attempt(
-            store, task, "poison" if task.peer_failures >= store.bounds.poison_limit else "peer_lost", detail
-        )
+        record_outcome(store, task, "lost")
+        is_poison = task.peer_failures >= store.bounds.poison_limit
+        recover_lost_attempt(store, task, "poison" if is_poison else "peer_lost", detail)
     awaited = sorted([peer for peer in store.sessions.records if peer != session.peer])
     if awaited:
-        loss = PeerLoss(session.peer, session.incarnation, [task.id for task in lost], awaited)
-        store.peer_losses.put(session.peer, loss)
+        store.peer_losses.put(PeerLoss(session.peer, session.incarnation, [task.id for task in lost], awaited))
     return False
 
 
@@ -131,8 +113,12 @@ def record_peer_activity(store: Store, peer: str, incarnation: int) -> None:
     session = store.sessions.records.get(peer)
     if session is None or session.incarnation != incarnation:
         return
-    for name in sorted(store.peer_losses.records):
-        _stop_awaiting(store, store.peer_losses.records[name], peer)
+    for loss in _losses_awaiting(store, peer):
+        _stop_awaiting(store, loss, peer)
+
+
+def _losses_awaiting(store: Store, peer: str) -> list[PeerLoss]:
+    return [loss for _, loss in sorted(store.peer_losses.records.items()) if peer in loss.awaited]
 
 
 def _correlate_with_earlier_losses(store: Store, peer: str) -> bool:
@@ -140,20 +126,15 @@ def _correlate_with_earlier_losses(store: Store, peer: str) -> bool:
 
     These are the failures after which `peer` showed no activity. Return whether there were any.
     """
-    shared = [name for name in sorted(store.peer_losses.records) if peer in store.peer_losses.records[name].awaited]
-    for name in shared:
-        loss = store.peer_losses.records[name]
-        store.peer_losses.touch(name)
-        counted, loss.counted = loss.counted, []
-        for task in counted:
-            _uncount_loss(store, task)
+    shared = _losses_awaiting(store, peer)
+    for loss in shared:
         _stop_awaiting(store, loss, peer)
+        while loss.counted:
+            _uncount_loss(store, loss.counted.pop(0))
     return bool(shared)
 
 
 def _stop_awaiting(store: Store, loss: PeerLoss, peer: str) -> None:
-    if peer not in loss.awaited:
-        return
     store.peer_losses.touch(loss.peer)
     loss.awaited.remove(peer)
     if not loss.awaited:
@@ -176,42 +157,38 @@ def _uncount_loss(store: Store, task_id: TaskId) -> None:
 MAX_SESSIONS = 1_000
 MAX_HANDLERS = 10_000
 
-DONE = Done()
 
-
-def open_session(store: Store, command: OpenSession) -> Applied:
+def open_session(store: Store, command: OpenSession) -> None:
     session = store.sessions.records.get(command.peer)
     if session is not None and session.incarnation > command.incarnation:
-        return reject("superseded", incarnation=command.incarnation, peer=command.peer, current=session.incarnation)
+        raise Rejection("superseded", incarnation=command.incarnation, peer=command.peer, current=session.incarnation)
     if session is None and len(store.sessions.records) >= MAX_SESSIONS:
-        return reject("too_many_sessions.peer", limit=MAX_SESSIONS)
+        raise Rejection("too_many_sessions.peer", limit=MAX_SESSIONS)
     new_handlers = [name for name in dict.fromkeys(command.info.handlers) if name not in store.handlers.records]
     if len(store.handlers.records) + len(new_handlers) > MAX_HANDLERS:
-        return reject("too_many_handlers", field="handlers", limit=MAX_HANDLERS)
-    if (rejection := schedules.check_capacity(store, command.info.schedules)) is not None:
-        return rejection
-    store.changed_peers.append(command.peer)
+        raise Rejection("too_many_handlers", field="handlers", limit=MAX_HANDLERS)
+    schedules.check_capacity(store, command.info.schedules)
+    store.output.changed_peers.append(command.peer)
     store.now.id_key = store.now.id_key or command.id_key
     if command.shard is not None:
         shards.identify(store, command.shard)
     schedules.declare(store, command.peer, command.info.schedules)
     for name in new_handlers:
-        store.handlers.put(name, HandlerRecord(name))
+        store.handlers.put(HandlerRecord(name))
     if session is not None:
         _forget_declarations(store, session)
     info = _extract_declarations(store, command.peer, command.info)
     if session is not None and session.incarnation == command.incarnation:
         _update(store, session, command, info)
-        return DONE
+        return
     loss = None if session is None else _lose_session(store, session, "replaced")
     store.sessions.put(
-        command.peer, PeerSession(command.peer, command.incarnation, command.ttl_ms, store.now.index, info, info.slots)
+        PeerSession(command.peer, command.incarnation, command.ttl_ms, store.now.index, info, info.slots)
     )
-    _emit(store, "opened", command.peer, command.incarnation)
+    _emit(store, "opened", command)
     if session is not None and loss is not None:
-        assess(store, session, "restarted", loss.lost, correlated=loss.correlated)
+        assess(store, session, "restarted", *loss)
     record_return(store, command.peer)
-    return DONE
 
 
 def _extract_declarations(store: Store, peer: str, info: PeerDescriptor) -> PeerDescriptor:
@@ -246,11 +223,14 @@ def _forget_declarations(store: Store, session: PeerSession) -> None:
             del handler.differing[session.peer]
 
 
-def _drop_session(store: Store, session: PeerSession) -> None:
+def _drop_session(store: Store, session: PeerSession, kind: str) -> None:
     _forget_declarations(store, session)
-    end_all_on(store, session.peer)
+    for _, attempt in sorted(store.stopping.records.items()):
+        if attempt.peer == session.peer:
+            _end(store, attempt)
     store.sessions.drop(session.peer)
-    store.changed_peers.append(session.peer)
+    store.output.changed_peers.append(session.peer)
+    _emit(store, kind, session)
 
 
 def _update(store: Store, session: PeerSession, command: OpenSession, info: PeerDescriptor) -> None:
@@ -259,28 +239,21 @@ def _update(store: Store, session: PeerSession, command: OpenSession, info: Peer
     session.ttl_ms, session.info, session.slots = command.ttl_ms, info, info.slots
     session.opened_index = store.now.index
     if changed:
-        _emit(store, "renewed", session.peer, session.incarnation)
+        _emit(store, "renewed", session)
 
 
-def update(store: Store, command: UpdateSession) -> Applied:
-    session = store.sessions.records.get(command.peer)
-    if session is None or session.incarnation != command.incarnation:
-        return _no_session(command)
+def update(store: Store, command: UpdateSession) -> None:
+    session = store.session_of(command)
     store.sessions.touch(session.peer)
     session.slots, session.missed_claim = command.slots, False
-    return DONE
 
 
-def close(store: Store, command: CloseSession) -> Applied:
+def close(store: Store, command: CloseSession) -> None:
     """Close a session gracefully, requeueing its attempts without counting a peer failure."""
-    session = store.sessions.records.get(command.peer)
-    if session is None or session.incarnation != command.incarnation:
-        return _no_session(command)
+    session = store.session_of(command)
     for task in held_by(store, session):
         requeue(store, task, "requeued", f"peer {session.peer} left")
-    _drop_session(store, session)
-    _emit(store, "closed", session.peer, session.incarnation)
-    return DONE
+    _drop_session(store, session, "closed")
 
 
 def expire(store: Store, expiry: Expiry) -> int:
@@ -290,29 +263,23 @@ def expire(store: Store, expiry: Expiry) -> int:
     """
     expire_clients(store, expiry)
     steps = len(expiry.clients) + len(expiry.revoked)
-    if expiry.peer is None:
+    session = None if expiry.peer is None else store.sessions.records.get(expiry.peer.id)
+    if expiry.peer is None or session is None or session.opened_index != expiry.peer.opened_index:
         return steps
-    session = store.sessions.records.get(expiry.peer.id)
-    if session is None or session.opened_index != expiry.peer.opened_index:
-        return steps
-    loss = _lose_session(store, session, "expired")
-    assess(store, session, "silent", loss.lost, correlated=loss.correlated)
-    return steps + 1 + len(loss.lost)
+    lost, is_correlated = _lose_session(store, session, "expired")
+    assess(store, session, "silent", lost, is_correlated)
+    return steps + 1 + len(lost)
 
 
-class _SessionLoss(NamedTuple):
-    lost: list[Task]
-    correlated: bool
-    """Whether the peer probably failed together with another peer."""
+def _lose_session(store: Store, session: PeerSession, kind: str) -> tuple[list[Task], bool]:
+    """Remove a session that ended unexpectedly, and requeue or quarantine its tasks.
 
-
-def _lose_session(store: Store, session: PeerSession, kind: str) -> _SessionLoss:
-    """Remove a session that ended unexpectedly, and requeue or quarantine its tasks."""
+    Return those tasks, and whether the peer probably failed together with another peer.
+    """
     lost = held_by(store, session)
-    correlated = record_peer_loss(store, session, lost)
-    _drop_session(store, session)
-    _emit(store, kind, session.peer, session.incarnation)
-    return _SessionLoss(lost, correlated)
+    is_correlated = record_peer_loss(store, session, lost)
+    _drop_session(store, session, kind)
+    return lost, is_correlated
 
 
 def held_by(store: Store, session: PeerSession) -> list[Task]:
@@ -320,9 +287,5 @@ def held_by(store: Store, session: PeerSession) -> list[Task]:
     return sorted(store.running.get(session.peer, {}).values(), key=lambda task: task.seq)
 
 
-def _emit(store: Store, kind: str, peer: str, incarnation: int) -> None:
-    store.events.append(SessionEvent(kind, peer, incarnation, store.now.stamp))
-
-
-def _no_session(command: UpdateSession | CloseSession) -> Refused:
-    return reject("no_session.peer", peer=command.peer, incarnation=command.incarnation)
+def _emit(store: Store, kind: str, session: PeerSession | OpenSession) -> None:
+    store.output.events.append(SessionEvent(kind, session.peer, session.incarnation, store.now.stamp))

@@ -18,12 +18,13 @@ import msgspec
 
 from quorate.consensus.fsm.records.core import FailoverPlan, PeerFailure, PeerFailureKind, PeerSession
 from quorate.consensus.fsm.resources.priority import expected_ms
+from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.fsm.store.tables import record_from
 from quorate.consensus.protocol.commands import PlannedRecovery
 from quorate.consensus.protocol.events import PeerFailureEvent
 from quorate.scheduling.model.options import RecoveryPlan
-from quorate.scheduling.model.task import State, Task, TaskRuntime
-from quorate.scheduling.policy.recovery import BUILT_IN, FailureType
+from quorate.scheduling.model.task import State, Task
 
 MAX_RECORDS = 100
 REASSIGN_MS = 100
@@ -31,15 +32,13 @@ REASSIGN_MS = 100
 MAX_UNSERVED = 16
 
 
-def assess(
-    store: Store, session: PeerSession, kind: PeerFailureKind, lost: Sequence[Task], *, correlated: bool
-) -> None:
+def assess(store: Store, session: PeerSession, kind: PeerFailureKind, lost: Sequence[Task], correlated: bool) -> None:
     """Create the report on a peer failure. `lost` lists the tasks that the peer was running.
 
     The caller must already have removed the peer's session, and requeued, held or failed those tasks.
     """
     if len(store.failures.records) >= MAX_RECORDS:
-        _drop_oldest(store)
+        store.failures.drop(min(store.failures.records))
     store.now.failures += 1
     requeued = [task for task in lost if task.state in (State.READY, State.SCHEDULED)]
     unserved = _unserved(store, requeued)
@@ -61,8 +60,7 @@ def assess(
         open=sorted(task.id for task in requeued),
         recovered_elapsed=0 if requeued else store.now.elapsed,
     )
-    store.failures.put(failure.number, failure)
-    store.attach_failure(failure)
+    store.failures.put(failure)
     _emit(store, "assessed", failure)
 
 
@@ -88,12 +86,6 @@ def record_return(store: Store, peer: str) -> None:
         _emit(store, "returned", store.failures.records[last])
 
 
-def _drop_oldest(store: Store) -> None:
-    oldest = store.failures.drop(min(store.failures.records))
-    for task in oldest.open:
-        del store.recovering[task]
-
-
 def _unserved(store: Store, tasks: Sequence[Task]) -> list[str]:
     """Return the handlers of `tasks` that no live peer provides."""
     served = {handler for session in store.sessions.records.values() for handler in session.info.handlers}
@@ -111,42 +103,30 @@ def _estimate_recovery_ms(store: Store, tasks: Sequence[Task]) -> int:
 
 
 def _emit(store: Store, kind: str, failure: PeerFailure) -> None:
-    store.events.append(PeerFailureEvent(kind, failure.number, failure.peer, failure.incarnation, store.now.stamp))
+    store.output.events.append(
+        PeerFailureEvent(kind, failure.number, failure.peer, failure.incarnation, store.now.stamp)
+    )
 
 
 MAX_PLANS = 4
 """Number of recent plans retained per task."""
 
 
-def add_plan(store: Store, task: Task, planned: PlannedRecovery) -> None:
-    """Record the recovery decision for the task's latest failure."""
-    _add(store, task, planned.failure, planned.action, planned.strategy, planned.delay_ms, planned.recovery_ms)
-
-
-def add_cancellation(store: Store, task: Task) -> None:
-    """Record that the task is about to be cancelled at its deadline."""
+def add_plan(store: Store, task: Task, planned: PlannedRecovery, action: str = "") -> None:
+    """Record the recovery decision for the task's latest failure. `action` is one that no strategy can choose."""
     store.tasks.touch(task.id)
     close_plan(task, "failed again")
-    _add(store, task, "deadline", "cancel", BUILT_IN, 0, 0)
-
-
-def _add(
-    store: Store, task: Task, failure: FailureType, action: str, strategy: str, delay_ms: int, recovery_ms: int
-) -> None:
-    if task.runtime is None:
-        task.runtime = TaskRuntime()
-    plan = RecoveryPlan(
-        failure=failure,
-        action=action,
-        strategy=strategy,
+    runtime, dependents = runtime_of(task), len(store.dependents.get(task.id, ()))
+    plan = record_from(
+        planned,
+        RecoveryPlan,
+        action=action or planned.action,
         attempt=task.attempt,
-        dependents=len(store.dependents.get(task.id, ())),
+        dependents=dependents,
         at_elapsed=store.now.elapsed,
-        delay_ms=delay_ms,
-        recovery_ms=recovery_ms,
     )
     # Build a new list, because a record passed to history may still reference the old one.
-    task.runtime.plans = [*task.runtime.plans[1 - MAX_PLANS :], plan]
+    runtime.plans = [*runtime.plans[1 - MAX_PLANS :], plan]
 
 
 def close_plan(task: Task, outcome: str) -> None:

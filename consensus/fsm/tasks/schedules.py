@@ -12,32 +12,36 @@ Invariants:
 - No declaration resumes a paused schedule, resets its counters or, unless the timing changes, moves its next run.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Any
+from collections.abc import Iterator, Sequence
+from functools import partial
+from itertools import takewhile
 
 import msgspec
 from msgspec.structs import replace
 
+from quorate.consensus.fsm.codec import reader_of
+from quorate.consensus.fsm.records.conflicts import NO_TASK
 from quorate.consensus.fsm.records.schedules import ScheduleRecord, ScheduleSource, TriggerRecord
 from quorate.consensus.fsm.store.ownership import check_owned, is_replaced
 from quorate.consensus.fsm.store.quotes import summarize
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.tables import encode
 from quorate.consensus.fsm.tasks import workflows
-from quorate.consensus.fsm.tasks.submit import apply_submission, plan_submission
+from quorate.consensus.fsm.tasks.submit import SubmissionPlan, apply_submission, plan_submission
 from quorate.consensus.protocol.commands import (
-    Applied,
     DeleteSchedule,
     Done,
     ExpireDeclarations,
     FireSchedule,
     PauseSchedule,
     Refused,
+    Rejection,
     ResumeSchedule,
     SetSchedule,
     TriggerSchedule,
-    reject,
 )
+from quorate.consensus.protocol.commands.outcomes import rejection_of
+from quorate.consensus.protocol.commands.schedules import ScheduleCommand
 from quorate.consensus.protocol.events import OccurrenceEvent
 from quorate.consensus.protocol.rejections import expand_summary
 from quorate.scheduling.cron.schedule import (
@@ -61,104 +65,95 @@ This bounds the number of tasks that a new run must cancel if the schedule's ove
 """
 MAX_WAITING = 100
 MAX_RECENT_KEYS = 32
-DONE = Done()
 REPLACED = "replaced by the next occurrence"
-NO_TASK = TaskId("")
 
-_decode_retry = msgspec.msgpack.Decoder(Retry).decode
+_read_retry = reader_of(msgspec.msgpack.Decoder(Retry))
 
 
-def set_schedule(store: Store, command: SetSchedule) -> Applied:
-    address = (command.namespace, command.name)
-    old = store.schedules.records.get(address)
-    if old is not None and old.sources:
-        return _declared_in_code(old)
-    if old is None and len(store.schedules.records) >= MAX_SCHEDULES:
-        return reject("too_many_schedules", limit=MAX_SCHEDULES)
+def set_schedule(store: Store, command: SetSchedule) -> None:
+    old = store.schedules.records.get((command.namespace, command.name))
+    if old is not None:
+        _check_not_declared(old)
+    elif len(store.schedules.records) >= MAX_SCHEDULES:
+        raise Rejection("too_many_schedules", limit=MAX_SCHEDULES)
     size = len(command.spec.task.args) - (len(old.spec.task.args) if old is not None else 0)
-    if size > 0 and store.live_bytes + size > store.bounds.live_bytes:
-        return reject("too_many_bytes", limit=store.bounds.live_bytes)
-    if old is None:
-        new = ScheduleRecord(*address, command.spec, store.now.index, 0, store.now.stamp)
-        _set_next(store, new, _checked_next_ms(store, command))
-        store.schedules.put(address, new)
-        store.attach_schedule(new)
-        return DONE
-    store.schedules.touch(address)
-    store.detach_schedule(old)
-    same_timing = (old.spec.rule, old.spec.zone) == (command.spec.rule, command.spec.zone) and old.next_ms
-    old.spec, old.generation, old.set_stamp, old.problem = command.spec, store.now.index, store.now.stamp, ""
-    if not same_timing:
-        _set_next(store, old, _checked_next_ms(store, command))
-    store.attach_schedule(old)
-    return DONE
+    if size > 0:
+        store.check_live_bytes(size)
+    schedule = old or _add(store, command.namespace, command.name, command.spec)
+    with store.schedules.edit(schedule):
+        if _replace_spec(store, schedule, command.spec) or not schedule.next_ms:
+            _set_next(store, schedule, _checked_next_ms(store, command))
 
 
-def drop_schedule(store: Store, command: DeleteSchedule) -> Applied:
+def _add(store: Store, namespace: str, name: str, spec: ScheduleSpec) -> ScheduleRecord:
+    schedule = ScheduleRecord(namespace, name, spec, store.now.index, 0, store.now.stamp, starts_ms=store.wall_ms)
+    store.schedules.put(schedule)
+    return schedule
+
+
+def _replace_spec(store: Store, schedule: ScheduleRecord, spec: ScheduleSpec) -> bool:
+    """Start a new generation of a schedule, and return whether its timing has changed."""
+    old, schedule.spec, schedule.problem = schedule.spec, spec, ""
+    schedule.generation, schedule.set_stamp = store.now.index, store.now.stamp
+    return (old.rule, old.zone) != (spec.rule, spec.zone)
+
+
+def _existing(store: Store, command: ScheduleCommand) -> ScheduleRecord:
     schedule = store.schedules.records.get((command.namespace, command.name))
     if schedule is None:
-        return _not_found(command.namespace, command.name)
+        raise Rejection("not_found.schedule", name=command.name, namespace=command.namespace)
+    return schedule
+
+
+def _check_not_declared(schedule: ScheduleRecord) -> None:
     if schedule.sources:
-        return _declared_in_code(schedule)
-    store.detach_schedule(schedule)
+        raise Rejection("declared_in_code", field="name", schedule=schedule.full_name, peer=schedule.sources[0].peer)
+
+
+def drop_schedule(store: Store, command: DeleteSchedule) -> None:
+    schedule = _existing(store, command)
+    _check_not_declared(schedule)
     store.schedules.drop(schedule.address)
-    return DONE
 
 
-def pause_schedule(store: Store, command: PauseSchedule) -> Applied:
-    schedule = store.schedules.records.get((command.namespace, command.name))
-    if schedule is None:
-        return _not_found(command.namespace, command.name)
+def pause_schedule(store: Store, command: PauseSchedule) -> None:
+    schedule = _existing(store, command)
     if not schedule.paused:
-        _begin_update(store, schedule)
-        schedule.paused, schedule.generation = True, store.now.index
-        store.attach_schedule(schedule)
-    return DONE
+        with store.schedules.edit(schedule):
+            schedule.paused, schedule.generation = True, store.now.index
 
 
-def resume_schedule(store: Store, command: ResumeSchedule) -> Applied:
-    schedule = store.schedules.records.get((command.namespace, command.name))
-    if schedule is None:
-        return _not_found(command.namespace, command.name)
+def resume_schedule(store: Store, command: ResumeSchedule) -> None:
+    schedule = _existing(store, command)
     if not schedule.paused:
-        return DONE
+        return
     if schedule.generation != command.generation:
-        return reject("conflict", schedule=schedule.full_name)
-    _begin_update(store, schedule)
-    schedule.paused, schedule.generation, schedule.problem = False, store.now.index, ""
-    _set_next(store, schedule, _checked_next_ms(store, command))
-    store.attach_schedule(schedule)
-    return DONE
+        raise Rejection("conflict", schedule=schedule.full_name)
+    with store.schedules.edit(schedule):
+        schedule.paused, schedule.generation, schedule.problem = False, store.now.index, ""
+        _set_next(store, schedule, _checked_next_ms(store, command))
 
 
-def fire(store: Store, command: FireSchedule) -> Applied:
+def fire(store: Store, command: FireSchedule) -> None:
     """Start a schedule's due run and advance to the following one. Reject a duplicate or outdated command."""
-    schedule = store.schedules.records.get((command.namespace, command.name))
-    if schedule is None:
-        return _not_found(command.namespace, command.name)
+    schedule, last_ms = _existing(store, command), max(command.due_ms, command.fires_ms)
     if schedule.paused or schedule.generation != command.generation or schedule.next_ms != command.due_ms:
-        return reject("decided.occurrence", schedule=schedule.full_name, next_ms=schedule.next_ms)
-    if not _is_in_order(command):
-        return reject("malformed.occurrence_order", field="next_ms")
-    if max(command.due_ms, command.fires_ms) > store.scheduling_ms:
-        return reject("too_early", fires_ms=command.fires_ms, now_ms=store.scheduling_ms)
-    is_new = command.fires_ms and not fired_until_ms(schedule.fired_spans, command.fires_ms)
-    if is_new:
+        raise Rejection("decided.occurrence", schedule=schedule.full_name, next_ms=schedule.next_ms)
+    if 0 < command.next_ms <= last_ms or 0 < command.fires_ms < command.due_ms:
+        raise Rejection("malformed.occurrence_order", field="next_ms")
+    if last_ms > store.scheduling_ms:
+        raise Rejection("too_early", fires_ms=command.fires_ms, now_ms=store.scheduling_ms)
+    if command.fires_ms and not fired_until_ms(schedule.fired_spans, command.fires_ms):
         occurrence = QueuedOccurrence(command.fires_ms, command.task, command.not_before_ms, command.priority_offset_ms)
-        rejection = _apply_occurrence(store, schedule, occurrence, forced=False)
-        if rejection is not None:
-            return rejection
-    _begin_update(store, schedule)
-    schedule.next_ms, schedule.problem = command.next_ms, command.problem
-    if command.due_ms:
-        _set_next(store, schedule, command.next_ms, max(command.due_ms, command.fires_ms))
-    if is_new:
+        _apply_occurrence(store, schedule, occurrence, schedule.spec.overlap)
         schedule.last_ms, schedule.fired_spans = command.fires_ms, add_fired(schedule.fired_spans, command.fires_ms)
+    with store.schedules.edit(schedule):
+        schedule.next_ms, schedule.problem = command.next_ms, command.problem
+        if command.due_ms:
+            _set_next(store, schedule, command.next_ms, last_ms)
     schedule.missed += command.missed
     if command.missed:
         _emit(store, schedule, "missed", command.due_ms, command.missed)
-    store.attach_schedule(schedule)
-    return DONE
 
 
 def _checked_next_ms(store: Store, command: SetSchedule | ResumeSchedule) -> int:
@@ -175,101 +170,74 @@ def _set_next(store: Store, schedule: ScheduleRecord, next_ms: int, last_ms: int
 def reset_next_occurrences(store: Store) -> None:
     """Make the leader compute every next occurrence again, because the clocks were set back or have returned."""
     for schedule in [schedule for schedule in store.schedules.records.values() if not schedule.paused]:
-        _begin_update(store, schedule)
-        schedule.next_ms, schedule.problem, schedule.generation = 0, "", store.now.index
-        store.attach_schedule(schedule)
+        with store.schedules.edit(schedule):
+            schedule.next_ms, schedule.problem, schedule.generation = 0, "", store.now.index
 
 
-def trigger(store: Store, command: TriggerSchedule) -> Applied:
-    schedule = store.schedules.records.get((command.namespace, command.name))
-    if schedule is None:
-        return _not_found(command.namespace, command.name)
+def trigger(store: Store, command: TriggerSchedule) -> Done:
+    schedule = _existing(store, command)
     for known in schedule.triggers if command.key else ():
         if known.key == command.key:
             return Done([known.task])
-    busy = _check_live_limit(store, schedule) if command.forced else _check_overlap(store, schedule)
-    if busy is not None:
-        return busy
+    live, overlap = live_tasks(store, schedule), "allow" if command.forced else schedule.spec.overlap
+    if overlap == "skip" and live:
+        raise Rejection("overlaps", task=live[0], schedule=schedule.full_name)
+    if len(schedule.waiting) >= MAX_WAITING and not command.forced:
+        raise Rejection("overlaps.queued", schedule=schedule.full_name, limit=MAX_WAITING)
+    if overlap == "allow" and len(live) >= MAX_LIVE:
+        raise Rejection("overlaps.live", schedule=schedule.full_name, limit=MAX_LIVE)
     before = schedule.fired
-    rejection = _apply_occurrence(
-        store, schedule, QueuedOccurrence(0, command.task, 0, command.priority_offset_ms), forced=command.forced
-    )
-    if rejection is not None:
-        return rejection
-    task = command.task if schedule.fired > before else TaskId("")
-    store.schedules.touch(schedule.address)
+    _apply_occurrence(store, schedule, QueuedOccurrence(0, command.task, 0, command.priority_offset_ms), overlap)
+    task = command.task if schedule.fired > before else NO_TASK
     schedule.triggered += 1
     if command.key:
         schedule.triggers = [*schedule.triggers[1 - MAX_RECENT_KEYS :], TriggerRecord(command.key, task)]
     return Done([task])
 
 
-def _check_overlap(store: Store, schedule: ScheduleRecord) -> Refused | None:
-    """Reject a manual run of a schedule if its overlap policy or its limits allow no further run at the moment."""
-    live = store.schedule_index.live.get(schedule.full_name, {})
-    if schedule.spec.overlap == "skip" and live:
-        oldest = _oldest_first(store, live)[0]
-        return reject("overlaps", task=oldest, schedule=schedule.full_name)
-    if len(schedule.waiting) >= MAX_WAITING:
-        return reject("overlaps.queued", schedule=schedule.full_name, limit=MAX_WAITING)
-    return _check_live_limit(store, schedule) if schedule.spec.overlap == "allow" else None
+def live_tasks(store: Store, schedule: ScheduleRecord) -> list[TaskId]:
+    """Return the IDs of a schedule's unfinished tasks, oldest first."""
+    return [store.by_seq[seq].id for seq in store.schedule_index.live.get(schedule.full_name, ())]
 
 
-def _check_live_limit(store: Store, schedule: ScheduleRecord) -> Refused | None:
-    live = store.schedule_index.live.get(schedule.full_name, {})
-    if len(live) < MAX_LIVE:
-        return None
-    return reject("overlaps.live", schedule=schedule.full_name, limit=MAX_LIVE)
-
-
-def _apply_occurrence(
-    store: Store, schedule: ScheduleRecord, occurrence: QueuedOccurrence, *, forced: bool
-) -> Refused | None:
+def _apply_occurrence(store: Store, schedule: ScheduleRecord, occurrence: QueuedOccurrence, overlap: str) -> None:
     """Create a task, queue the occurrence or skip it, according to the overlap policy."""
-    live = store.schedule_index.live.get(schedule.full_name, {})
-    overlap = "allow" if forced else schedule.spec.overlap
+    store.schedules.touch(schedule.address)
+    live = live_tasks(store, schedule)
     if overlap == "queue" and (live or schedule.waiting) and len(schedule.waiting) < MAX_WAITING:
-        _begin_update(store, schedule)
-        schedule.waiting = [*schedule.waiting, occurrence]
-        store.attach_schedule(schedule)
-        return None
-    if (live and overlap in ("skip", "queue")) or (len(live) >= MAX_LIVE and overlap == "allow"):
-        store.schedules.touch(schedule.address)
+        with store.schedules.edit(schedule):
+            schedule.waiting = [*schedule.waiting, occurrence]
+    elif (live and overlap in ("skip", "queue")) or (len(live) >= MAX_LIVE and overlap == "allow"):
         schedule.skipped += 1
         _emit(store, schedule, "skipped", occurrence.occurrence_ms)
-        return None
-    return _create(store, schedule, occurrence, _oldest_first(store, live) if overlap == "replace" else [])
+    else:
+        _create(store, schedule, occurrence, live if overlap == "replace" else [])
 
 
-def _oldest_first(store: Store, live: Iterable[TaskId]) -> list[TaskId]:
-    return sorted(live, key=lambda task: store.tasks.records[task].seq)
-
-
-def _create(
-    store: Store, schedule: ScheduleRecord, occurrence: QueuedOccurrence, replaced: list[TaskId]
-) -> Refused | None:
-    plan = plan_submission(store, (_task_of(store, schedule, occurrence),), store.now.index, ())
-    if isinstance(plan, Refused):
-        return plan
+def _create(store: Store, schedule: ScheduleRecord, occurrence: QueuedOccurrence, replaced: list[TaskId]) -> None:
+    plan = _plan_task(store, schedule, occurrence)
     for task in replaced:
         workflows.cancel(store, store.tasks.records[task], REPLACED)
     apply_submission(store, plan)
-    store.schedules.touch(schedule.address)
     schedule.fired += 1
     schedule.last_task = occurrence.task
-    return None
+
+
+def _plan_task(store: Store, schedule: ScheduleRecord, occurrence: QueuedOccurrence) -> SubmissionPlan:
+    return plan_submission(store, (_task_of(store, schedule, occurrence),), store.now.index, ())
 
 
 def _task_of(store: Store, schedule: ScheduleRecord, occurrence: QueuedOccurrence) -> NewTask:
     spec = schedule.spec
-    options = msgspec.structs.replace(
+    options = replace(
         spec.task.options or TaskOptions(),
         schedule=schedule.full_name,
         occurrence_ms=occurrence.occurrence_ms,
         priority_offset_ms=occurrence.priority_offset_ms,
     )
     since_ms = occurrence.occurrence_ms or store.scheduling_ms
-    task = msgspec.structs.replace(
+    namespace = store.namespaces.records.get(schedule.namespace) if spec.inherits_retry else None
+    task = replace(
         spec.task,
         id=occurrence.task,
         namespace=schedule.namespace,
@@ -279,132 +247,78 @@ def _task_of(store: Store, schedule: ScheduleRecord, occurrence: QueuedOccurrenc
         not_before_ms=occurrence.not_before_ms,
         deadline_ms=min(since_ms + spec.deadline_after_ms, MAX_MS) if spec.deadline_after_ms else 0,
         options=options,
-        retry=(_namespace_retry(store, schedule.namespace) if spec.inherits_retry else None) or spec.task.retry,
+        retry=(namespace and _read_retry(namespace.retry)) or spec.task.retry,
     )
     if not spec.config:
         return task
     known = store.configs.records.get(spec.config)
     if known is None:  # The submission will be rejected with `unknown_config`.
-        return msgspec.structs.replace(task, options=msgspec.structs.replace(options, config=f"{spec.config}@0"))
+        return replace(task, options=replace(options, config=f"{spec.config}@0"))
     return apply_config(task, known, spec.overrides)
-
-
-def _namespace_retry(store: Store, namespace: str) -> Retry | None:
-    known = store.namespaces.records.get(namespace)
-    try:
-        return _decode_retry(known.retry) if known is not None and known.retry else None
-    except (msgspec.MsgspecError, ValueError):
-        return None
 
 
 def validate_next(store: Store, schedule: ScheduleRecord) -> Refused | None:
     """Return why the task for a schedule's due run would be rejected, or None if it would not or no run is due."""
     if schedule.paused or not 0 < schedule.next_ms <= store.scheduling_ms:
         return None
-    task = _task_of(store, schedule, QueuedOccurrence(schedule.next_ms, NO_TASK, 0))
-    plan = plan_submission(store, (task,), store.now.index, ())
-    return plan if isinstance(plan, Refused) else None
+    return rejection_of(_plan_task, store, schedule, QueuedOccurrence(schedule.next_ms, NO_TASK, 0))
 
 
-def release_one(store: Store) -> bool:
-    """Submit one scheduled run that was queued behind an earlier run, now that the earlier run has ended.
+def release_queued(store: Store, schedule: ScheduleRecord) -> None:
+    """Submit a scheduled run that was queued behind an earlier run, now that the earlier run has ended.
 
-    Return False if there is none. If the task is rejected, the run counts as skipped and the next queued run follows.
+    If the task is rejected, the run counts as skipped and the next queued run follows.
     """
-    releasable = store.schedule_index.releasable.head
-    if not releasable:
-        return False
-    _, namespace, name = releasable[0]
-    schedule = store.schedules.records[namespace, name]
-    occurrence = schedule.waiting[0]
-    _begin_update(store, schedule)
-    schedule.waiting = schedule.waiting[1:]
-    store.attach_schedule(schedule)
-    rejection = _create(store, schedule, occurrence, [])
-    if rejection is not None:
-        schedule.skipped += 1
+    with store.schedules.edit(schedule):
+        occurrence, *schedule.waiting = schedule.waiting
+    if (rejection := rejection_of(_create, store, schedule, occurrence, [])) is not None:
+        with store.schedules.edit(schedule):
+            schedule.skipped += 1
+            schedule.problem = summarize(rejection)[:500]
         _emit(store, schedule, "skipped", occurrence.occurrence_ms)
-        schedule.problem = summarize(rejection)[:500]
-    return True
 
 
 def _emit(store: Store, schedule: ScheduleRecord, kind: str, occurrence_ms: int, count: int = 1) -> None:
     event = OccurrenceEvent(kind, schedule.namespace, schedule.name, occurrence_ms, count, store.now.stamp)
-    store.events.append(event)
+    store.output.events.append(event)
 
 
-def _begin_update(store: Store, schedule: ScheduleRecord) -> None:
-    """Prepare a schedule for modification. The caller must call `attach_schedule` afterwards."""
-    store.schedules.touch(schedule.address)
-    store.detach_schedule(schedule)
-
-
-def _is_in_order(command: FireSchedule) -> bool:
-    follows = not command.next_ms or command.next_ms > max(command.due_ms, command.fires_ms)
-    return follows and (not command.fires_ms or command.fires_ms >= command.due_ms)
-
-
-def _declared_in_code(schedule: ScheduleRecord) -> Refused:
-    return reject("declared_in_code", field="name", schedule=schedule.full_name, peer=schedule.sources[0].peer)
-
-
-def _not_found(namespace: str, name: str) -> Refused:
-    return reject("not_found.schedule", name=name, namespace=namespace)
-
-
-APPLY: dict[type, Callable[[Store, Any], Applied]] = {
-    SetSchedule: set_schedule,
-    DeleteSchedule: drop_schedule,
-    PauseSchedule: pause_schedule,
-    ResumeSchedule: resume_schedule,
-    FireSchedule: fire,
-    TriggerSchedule: trigger,
-}
-
-
-def check_capacity(store: Store, declared: Sequence[DeclaredSchedule]) -> Refused | None:
+def check_capacity(store: Store, declared: Sequence[DeclaredSchedule]) -> None:
     """Reject declarations that exceed the limit.
 
     Schedules that clients created do not count, so that clients cannot prevent a peer from opening its session.
     """
-    if not declared:
-        return None
     addresses = {address for address, schedule in store.schedules.records.items() if schedule.sources}
-    addresses.update((schedule.namespace, schedule.name) for schedule in declared)
-    return reject("too_many_schedules", limit=MAX_SCHEDULES) if len(addresses) > MAX_SCHEDULES else None
+    if declared and len(addresses | {(schedule.namespace, schedule.name) for schedule in declared}) > MAX_SCHEDULES:
+        raise Rejection("too_many_schedules", limit=MAX_SCHEDULES)
 
 
 def declare(store: Store, peer: str, declared: Sequence[DeclaredSchedule]) -> None:
     """Replace the set of schedules that a peer declares. Withhold those in namespaces that this shard does not own."""
     if is_replaced(store):
         return  # Keep the schedules, because a recovery can make this group serve them again.
-    owned = [schedule for schedule in declared if check_owned(store, (schedule.namespace,)) is None]
+    owned = [schedule for schedule in declared if not rejection_of(check_owned, store, (schedule.namespace,))]
     specs = {(schedule.namespace, schedule.name): schedule.spec for schedule in owned}
     for schedule in _declared_by(store, peer):
         if schedule.address not in specs:
             _withdraw(store, schedule, peer)
     for address, spec in specs.items():
-        if address not in store.schedules.records:
-            new = ScheduleRecord(*address, spec, store.now.index, 0, store.now.stamp, starts_ms=store.wall_ms)
-            store.schedules.put(address, new)
-            store.attach_schedule(new)
-        _put_source(store, store.schedules.records[address], peer, spec)
+        _put_source(store, store.schedules.records.get(address) or _add(store, *address, spec), peer, spec)
 
 
 def declare_withheld(store: Store) -> None:
     """Create the schedules that peers declared before this shard owned their namespaces."""
     for peer, session in sorted(store.sessions.records.items()):
-        if session.info.schedules and check_capacity(store, session.info.schedules) is None:
+        if session.info.schedules and not rejection_of(check_capacity, store, session.info.schedules):
             declare(store, peer, session.info.schedules)
 
 
-def expire(store: Store, command: ExpireDeclarations) -> Applied:
+def expire(store: Store, command: ExpireDeclarations) -> None:
     """Drop those declarations of an offline peer that no longer count."""
     if command.peer not in store.sessions.records:
         for schedule in _declared_by(store, command.peer):
             if schedule.can_expire(command.peer, is_member=command.is_member):
                 _set_sources(store, schedule, [source for source in schedule.sources if source.peer != command.peer])
-    return Done()
 
 
 def _declared_by(store: Store, peer: str) -> list[ScheduleRecord]:
@@ -436,19 +350,15 @@ def _put_source(store: Store, schedule: ScheduleRecord, peer: str, spec: Schedul
 
 
 def _set_sources(store: Store, schedule: ScheduleRecord, sources: list[ScheduleSource]) -> None:
-    store.schedules.touch(schedule.address)
-    store.detach_schedule(schedule)
     if not sources:
         store.schedules.drop(schedule.address)
         return
-    schedule.sources = sources
     newest = max([source for source in sources if not source.outdated], key=lambda s: s.revision, default=None)
-    if newest is not None and not _is_same(newest.spec, schedule.spec):
-        if (newest.spec.rule, newest.spec.zone) != (schedule.spec.rule, schedule.spec.zone):
+    with store.schedules.edit(schedule):
+        schedule.sources = sources
+        is_new = newest is not None and not _is_same(newest.spec, schedule.spec)
+        if newest is not None and is_new and _replace_spec(store, schedule, newest.spec):
             schedule.next_ms, schedule.starts_ms = 0, store.wall_ms
-        schedule.spec, schedule.problem = newest.spec, ""
-        schedule.generation, schedule.set_stamp = store.now.index, store.now.stamp
-    store.attach_schedule(schedule)
 
 
 def _is_same(first: ScheduleSpec, second: ScheduleSpec) -> bool:
@@ -465,19 +375,18 @@ class ScheduleQueries:
         """Schedules by (namespace, name)."""
         self.uncomputed = store.schedule_index.uncomputed
         """The addresses of the schedules whose next occurrence the leader has yet to compute."""
+        self.live = partial(live_tasks, store)
 
     def get(self, namespace: str, name: str) -> ScheduleRecord | None:
-        return self._store.schedules.records.get((namespace, name))
+        return self.records.get((namespace, name))
 
     def in_namespace(self, namespace: str) -> list[ScheduleRecord]:
         """Return the schedules of a namespace (of all namespaces if empty), sorted by name."""
-        records = self._store.schedules.records
-        return [records[key] for key in sorted(records) if not namespace or key[0] == namespace]
+        return [self.records[key] for key in sorted(self.records) if not namespace or key[0] == namespace]
 
-    def live(self, schedule: ScheduleRecord) -> list[TaskId]:
-        """Return the IDs of a schedule's unfinished tasks, oldest first."""
-        tasks = self._store.tasks.records
-        return sorted(self._store.schedule_index.live.get(schedule.full_name, ()), key=lambda task: tasks[task].seq)
+    def stalled(self) -> list[ScheduleRecord]:
+        """Return the schedules whose next occurrence could not be computed, sorted by name."""
+        return [self.records[address] for address in sorted(self._store.schedule_index.stalled)]
 
     def problem_of(self, schedule: ScheduleRecord) -> str:
         """Return why a schedule is stalled or its last occurrence created no task, or "" if it is healthy."""
@@ -495,15 +404,7 @@ class ScheduleQueries:
         due = self._store.schedule_index.due
         return due[0][0] if due else None
 
-    def stalled(self) -> list[ScheduleRecord]:
-        """Return the schedules whose next occurrence could not be computed, sorted by name."""
-        records = self._store.schedules.records
-        return [records[address] for address in sorted(self._store.schedule_index.stopped) if records[address].problem]
-
     def due(self, now_ms: int) -> Iterator[ScheduleRecord]:
         """Iterate over the schedules that are due at `now_ms`, earliest first."""
-        records = self._store.schedules.records
-        for at_ms, namespace, name in self._store.schedule_index.due:
-            if at_ms > now_ms:
-                return
-            yield records[namespace, name]
+        timers = takewhile(lambda timer: timer[0] <= now_ms, self._store.schedule_index.due)
+        return (self.records[address] for _, address in timers)

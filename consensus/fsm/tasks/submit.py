@@ -12,25 +12,35 @@ Invariants:
 - Debouncing measures the age of the cluster, which a step of the wall clocks does not change.
 """
 
+from collections.abc import Iterable
+
 import msgspec
 from msgspec.structs import replace
 
 from quorate.consensus.fsm.codec import unpack_untrusted
 from quorate.consensus.fsm.idempotency import KeyUse, find_duplicate, record_duplicate
+from quorate.consensus.fsm.records.conflicts import NO_TASK
 from quorate.consensus.fsm.records.core import NotifyState, Tombstone
 from quorate.consensus.fsm.resources import namespaces
-from quorate.consensus.fsm.resources.configs import validate_task_configs
+from quorate.consensus.fsm.resources.configs import validate_config_reference
 from quorate.consensus.fsm.resources.priority import propagate_urgency, update_boost
+from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.ownership import check_owned
 from quorate.consensus.fsm.store.retention import is_purged, is_retained, mark_purged
-from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.fsm.store.store import FAILED, Store
 from quorate.consensus.fsm.tasks import transitions, workflows
 from quorate.consensus.fsm.tasks.checkpoint_retention import cancel_retention
 from quorate.consensus.fsm.tasks.deadlines import start_expiry, start_total_timeout
 from quorate.consensus.fsm.tasks.dependencies import fail_dependent, fails_dependent, retract_notifications
 from quorate.consensus.fsm.tasks.failures import is_in_failure_handler, reset_for_retry
 from quorate.consensus.fsm.tasks.transitions import enqueue, submit_held
-from quorate.consensus.protocol.commands import Applied, Done, FinishedDependency, Refused, RetryTask, Submit, reject
+from quorate.consensus.protocol.commands import (
+    Done,
+    FinishedDependency,
+    Rejection,
+    RetryTask,
+    Submit,
+)
 from quorate.scheduling.model.declaration import apply_declaration
 from quorate.scheduling.model.options import TaskRuntime
 from quorate.scheduling.model.task import (
@@ -47,13 +57,8 @@ from quorate.scheduling.model.task import (
 from quorate.scheduling.model.types import MAX_MS
 from quorate.scheduling.policy.graph import find_cycle
 
-NOTIFIED = NotifyState.COMPLETE
-FAILED = State.FAILED
-NO_TASK = TaskId("")
-
 MAX_EVENT_COUNT = 1 << 32
 """A task record in a command is rejected as corrupt if it claims to have this many timeline events or more."""
-STALE_LOOKUP = reject("stale_lookup")
 
 
 class SubmissionPlan(msgspec.Struct):
@@ -79,10 +84,8 @@ class SubmissionPlan(msgspec.Struct):
     """Whether a workflow without unfinished children submits one."""
 
 
-def submit(store: Store, command: Submit) -> Applied:
+def submit(store: Store, command: Submit) -> Done:
     plan = plan_submission(store, command.tasks, command.lookup_index, command.found)
-    if isinstance(plan, Refused):
-        return plan
     apply_submission(store, plan)
     return Done(plan.ids)
 
@@ -96,26 +99,26 @@ def plan_submission(
     ending: TaskId = NO_TASK,
     repeated: dict[TaskId, Task] | None = None,
     is_only_child: bool = False,
-) -> SubmissionPlan | Refused:
+) -> SubmissionPlan:
     """Validate new tasks without changing the state.
 
     `ending` is the task whose result is committed together with the new tasks, if any. Its unique key counts as free.
     """
     plan = SubmissionPlan(repeated=repeated, is_only_child=is_only_child)
-    stale = lookup_index < store.now.lookup_floor
-    return (
-        (check_owned(store, [task.namespace for task in tasks]) if store.shard.records else None)
-        or _deduplicate(store, plan, tasks, stale, ending)
-        or _resolve_dependencies(store, plan, {finished.id: finished for finished in found}, stale)
-        or _check_limits(store, plan)
-        or (plan.with_options and validate_task_configs(store, plan.with_options))
-        or plan
-    )
+    if store.shard.records:
+        check_owned(store, [task.namespace for task in tasks])
+    _deduplicate(store, plan, tasks, lookup_index, ending)
+    _resolve_dependencies(store, plan, found, lookup_index)
+    _check_limits(store, plan)
+    for task in plan.with_options:
+        if task.options is not None and task.options.config:
+            validate_config_reference(store, task.options.config)
+    return plan
 
 
 def _deduplicate(
-    store: Store, plan: SubmissionPlan, tasks: tuple[NewTask, ...], stale: bool, ending: TaskId
-) -> Refused | None:
+    store: Store, plan: SubmissionPlan, tasks: tuple[NewTask, ...], lookup_index: int, ending: TaskId
+) -> None:
     """Separate new tasks from duplicates, first by idempotency key and then by unique key."""
     keys: dict[tuple[str, str], NewTask | KeyUse] = {}
     unique_keys: dict[UniqueKey, TaskId] = {}
@@ -123,15 +126,15 @@ def _deduplicate(
         first = _first_with_key(store, keys, task) if task.key else None
         if first is not None:
             if first.digest != task.digest:
-                return reject("key_reused.task", field="key", key=task.key, task=first.id)
+                raise Rejection("key_reused.task", field="key", key=task.key, task=first.id)
             _add_alias(plan, task, first.id)
             continue
         has_ended = task.id in store.tombstones.records and task.id not in (plan.repeated or ())
         if task.id in plan.new or task.id in store.tasks.records or has_ended:
-            return reject("duplicate_id.task", field="id", task=task.id)
+            raise Rejection("duplicate_id.task", field="id", task=task.id)
         if task.key:
-            if stale:
-                return STALE_LOOKUP
+            if lookup_index < store.now.lookup_floor:
+                raise Rejection("stale_lookup")
             keys[task.namespace, task.key] = task
         if task.options is not None:
             existing = _first_with_unique_key(store, unique_keys, task, ending)
@@ -148,7 +151,6 @@ def _deduplicate(
             plan.with_options.append(task)
         plan.new[task.id] = task
         plan.ids.append(task.id)
-    return None
 
 
 def _debounce(store: Store, plan: SubmissionPlan, task: NewTask, existing: TaskId) -> bool:
@@ -193,8 +195,8 @@ def _holder_of(store: Store, key: UniqueKey, ending: TaskId = NO_TASK) -> TaskId
 
 
 def _resolve_dependencies(
-    store: Store, plan: SubmissionPlan, found: dict[TaskId, FinishedDependency], stale: bool
-) -> Refused | None:
+    store: Store, plan: SubmissionPlan, found: Iterable[FinishedDependency], lookup_index: int
+) -> None:
     """Check that every dependency of the new tasks exists and that the dependencies form no cycle.
 
     A cycle is possible only if a task depends on itself or on a later task of the request, so the search is skipped
@@ -202,57 +204,51 @@ def _resolve_dependencies(
     """
     earlier: set[TaskId] = set()
     forward = False
+    by_id = {finished.id: finished for finished in found}
     for task in plan.new.values():
         if task.after:
             after = tuple(dict.fromkeys([plan.aliases.get(name, name) for name in task.after]))
             for dependency in after:
                 if dependency in plan.new:
                     forward = forward or dependency not in earlier
-                elif (rejection := _resolve_dependency(store, plan, found, dependency, stale)) is not None:
-                    return rejection
+                else:
+                    _resolve_dependency(store, plan, by_id.get(dependency), dependency, lookup_index)
             plan.after[task.id] = after
         earlier.add(task.id)
-    cycle = find_cycle(plan.after) if forward else []
-    return reject("cycle", field="after", cycle=" -> ".join(cycle[:8])) if cycle else None
+    if forward and (cycle := find_cycle(plan.after)):
+        raise Rejection("cycle", field="after", cycle=" -> ".join(cycle[:8]))
 
 
 def _resolve_dependency(
-    store: Store,
-    plan: SubmissionPlan,
-    found: dict[TaskId, FinishedDependency],
-    dependency: TaskId,
-    stale: bool,
-) -> Refused | None:
-    if dependency in store.tasks.records or dependency in store.tombstones.records:
-        return None
-    if stale:
-        return STALE_LOOKUP
-    known = found.get(dependency)
-    if known is None or known.state not in TERMINAL_STATES:
-        return reject("unknown_dependency", field="after", task=dependency)
-    plan.found[dependency] = known
-    return None
+    store: Store, plan: SubmissionPlan, found: FinishedDependency | None, task: TaskId, lookup_index: int
+) -> None:
+    """Check that a dependency is in the replicated state, or else that the proposer has `found` it in its history."""
+    if task not in store.tasks.records and task not in store.tombstones.records:
+        store.check_lookup(lookup_index)
+        if found is None or found.state not in TERMINAL_STATES:
+            raise Rejection("unknown_dependency", field="after", task=task)
+        plan.found[task] = found
 
 
-def _check_limits(store: Store, plan: SubmissionPlan) -> Refused | None:
+def _check_limits(store: Store, plan: SubmissionPlan) -> None:
     bounds, count = store.bounds, len(store.tasks.records) + len(plan.new)
     if count > bounds.live_tasks and plan.new:
-        return reject("too_many_tasks", count=len(plan.new), limit=bounds.live_tasks)
+        raise Rejection("too_many_tasks", count=len(plan.new), limit=bounds.live_tasks)
     size = sum([live_bytes_of(task) if task.options or task.labels else len(task.args) for task in plan.new.values()])
     size += sum([len(known.result or b"") for known in plan.found.values()])
     for replaced, task in plan.replacements.items():
         size += live_bytes_of(task) - live_bytes_of(plan.new.get(replaced) or store.tasks.records[replaced])
         if (namespace := store.namespaces.records.get(task.namespace)) is not None and namespace.closed:
-            return reject("namespace_closed", field="namespace", namespace=task.namespace)
+            raise Rejection("namespace_closed", field="namespace", namespace=task.namespace)
     if size > 0 and store.live_bytes + size > bounds.live_bytes:
-        return reject("too_many_bytes", limit=bounds.live_bytes)
+        raise Rejection("too_many_bytes", limit=bounds.live_bytes)
     uses_reserve = 2 * (store.live_bytes + size) > bounds.live_bytes or 2 * count > bounds.live_tasks
     if uses_reserve and plan.repeated is None and any(store.is_workflow(task.handler) for task in plan.new.values()):
-        return reject("too_many_bytes.workflows", limit=bounds.live_bytes, tasks=bounds.live_tasks)
-    rejection = store.throttle_index.check_capacity(plan.with_options) if plan.with_options else None
-    if rejection is None and store.namespaces.records:
-        rejection = namespaces.check_quotas(store, plan.new.values(), is_only_child=plan.is_only_child)
-    return rejection
+        raise Rejection("too_many_bytes.workflows", limit=bounds.live_bytes, tasks=bounds.live_tasks)
+    if plan.with_options:
+        store.throttle_index.check_capacity(plan.with_options)
+    if store.namespaces.records:
+        namespaces.check_quotas(store, plan.new.values(), is_only_child=plan.is_only_child)
 
 
 def apply_submission(store: Store, plan: SubmissionPlan, lineage: Lineage | None = None) -> None:
@@ -265,7 +261,7 @@ def apply_submission(store: Store, plan: SubmissionPlan, lineage: Lineage | None
         record_duplicate(store, duplicate, plan.aliases[duplicate.id])
     repeated = {call: old for call, old in (plan.repeated or {}).items() if call in plan.new}
     for ended in repeated.values():
-        revive_task(store, ended, store.tombstones.records.get(ended.id))
+        revive_task(store, ended)
     failing: list[tuple[Task, Tombstone]] = []
     waiting: list[Task] = []
     first = store.now.seq + 1
@@ -284,9 +280,7 @@ def apply_submission(store: Store, plan: SubmissionPlan, lineage: Lineage | None
         elif after and not old:
             waiting.append(task)
     for replaced, new in plan.replacements.items():
-        replace_submission(
-            store, store.tasks.records[replaced], _with_declaration(store, new), _deadline_of(store, new)
-        )
+        replace_submission(store, store.tasks.records[replaced], _with_declaration(store, new))
     if waiting:
         propagate_urgency(store, waiting, first)
     # Fail tasks last, because ending one can delete a tombstone that another new task needs.
@@ -307,8 +301,7 @@ def restore_tombstone(store: Store, found: FinishedDependency) -> None:
     size = len(found.result or b"")
     tombstone = Tombstone(found.id, 0, "", "", b"", found.state, found.result, 0, 0, 0, size, b"", payload_bytes=size)
     tombstone.producer = found.producer
-    store.tombstones.put(found.id, tombstone)
-    store.attach_tombstone(tombstone)
+    store.tombstones.put(tombstone)
 
 
 def _new_record(store: Store, new: NewTask, args: bytes, after: tuple[TaskId, ...], lineage: Lineage | None) -> Task:
@@ -359,14 +352,14 @@ def _begin(store: Store, task: Task, held: bool, kind: str) -> Tombstone | None:
     failed_dependency = None
     for dependency in task.after:
         tombstone = store.tombstones.records.get(dependency)
-        if tombstone is None or (tombstone.notify_state is not NOTIFIED and tombstone.notified_seq < task.seq):
+        if tombstone is None or (tombstone.notify_state is NotifyState.PENDING and tombstone.notified_seq < task.seq):
             task.pending_dependencies += 1  # The task will be notified later.
         elif failed_dependency is None and fails_dependent(task, tombstone):
             failed_dependency = tombstone
             task.pending_dependencies += 1  # Keep the task blocked until the caller fails it.
     if task.options is not None:
         start_total_timeout(store, task)
-    store.tasks.put(task.id, task)
+    store.tasks.put(task)
     store.attach(task)
     if held:
         submit_held(store, task)
@@ -386,50 +379,51 @@ def _fail_immediately(store: Store, task: Task, failed_dependency: Tombstone) ->
     fail_dependent(store, task, failed_dependency)
 
 
-def retry(store: Store, command: RetryTask) -> Applied:
+def retry(store: Store, command: RetryTask) -> Done:
     """Retry a failed task manually. It keeps its ID, sequence number and attempt count."""
     if command.task in store.tasks.records:
-        return reject("not_ended", task=command.task)
+        raise Rejection("not_ended", task=command.task)
     task = find_ended(store, command)
-    if isinstance(task, Refused):
-        return task
     if task.state is not FAILED:
-        return reject("not_failed", task=task.id, state=task.state)
-    return (
-        check_owned(store, (task.namespace,))
-        or _check_unique_key(store, task)
-        or workflows.check_retry(store, task)
-        or _readmit(store, command, task, store.tombstones.records.get(task.id))
-    )
+        raise Rejection("not_failed", task=task.id, state=task.state)
+    check_owned(store, (task.namespace,))
+    _check_unique_key(store, task)
+    workflows.check_retry(store, task)
+    plan = SubmissionPlan(new={task.id: NewTask(task.id, task.handler, task.args, task.namespace)})
+    found = {finished.id: finished for finished in command.found}
+    for dependency in task.after:
+        _resolve_dependency(store, plan, found.get(dependency), dependency, command.lookup_index)
+    _check_limits(store, plan)
+    namespaces.consume_tokens(store, plan.new.values())
+    for finished in plan.found.values():
+        restore_tombstone(store, finished)
+    revive_task(store, task)
+    if (failed_dependency := _begin(store, task, False, "retried")) is not None:
+        _fail_immediately(store, task, failed_dependency)
+    return Done([task.id])
 
 
-def find_ended(store: Store, command: RetryTask) -> Task | Refused:
-    """Return a copy of an ended task, from its tombstone or else from the command."""
-    tombstone = store.tombstones.records.get(command.task)
-    return (tombstone.record if tombstone is not None else None) or _from_history(store, command)
-
-
-def _check_unique_key(store: Store, task: Task) -> Refused | None:
-    """Reject a manual retry if another unfinished task has taken the unique key since the task ended."""
-    key = unique_key_of(task)
-    holder = None if key is None else _holder_of(store, key)
-    return None if holder is None else reject("unique_key_taken", task=task.id, holder=holder)
-
-
-def _from_history(store: Store, command: RetryTask) -> Task | Refused:
-    """Decode and validate the ended task that the proposing peer copied from its task history into a retry command."""
+def find_ended(store: Store, command: RetryTask) -> Task:
+    """Return a copy of an ended task, from its tombstone or else from the record that the proposer has supplied."""
+    if (task := store.find_task(command.task)) is not None:
+        return task
     if not command.record:
-        return reject("not_found.task", task=command.task)
-    if command.lookup_index < store.now.lookup_floor:
-        return STALE_LOOKUP
+        raise Rejection("not_found.task", task=command.task)
+    store.check_lookup(command.lookup_index)
     task = unpack_untrusted(command.record)
     if task is not None and is_purged(store, task.end_seq):
-        return reject("not_found.purged", task=command.task)
+        raise Rejection("not_found.purged", task=command.task)
     if task is None or task.id != command.task or not is_plausible(store, task):
-        return reject("malformed.history_record", field="record", task=command.task)
+        raise Rejection("malformed.history_record", field="record", task=command.task)
     if task.key and (task.namespace, task.key) in store.keys:
-        return reject("key_reused.retry", field="key", key=task.key)
+        raise Rejection("key_reused.retry", field="key", key=task.key)
     return task
+
+
+def _check_unique_key(store: Store, task: Task) -> None:
+    """Reject a manual retry if another unfinished task has taken the unique key since the task ended."""
+    if (key := unique_key_of(task)) is not None and (holder := _holder_of(store, key)) is not None:
+        raise Rejection("unique_key_taken", task=task.id, holder=holder)
 
 
 def is_plausible(store: Store, task: Task) -> bool:
@@ -442,34 +436,10 @@ def is_plausible(store: Store, task: Task) -> bool:
     return is_past and store.seqs.get(task.seq) is None
 
 
-def _readmit(store: Store, command: RetryTask, task: Task, tombstone: Tombstone | None) -> Applied:
-    plan = SubmissionPlan(
-        new={task.id: NewTask(task.id, task.handler, task.args, task.namespace)}, after={task.id: task.after}
-    )
-    found = {finished.id: finished for finished in command.found}
-    for dependency in task.after:
-        rejection = _resolve_dependency(store, plan, found, dependency, command.lookup_index < store.now.lookup_floor)
-        if rejection is not None:
-            return rejection
-    rejection = _check_limits(store, plan)
-    if rejection is not None:
-        return rejection
-    namespaces.consume_tokens(store, plan.new.values())
-    for finished in plan.found.values():
-        restore_tombstone(store, finished)
-    revive_task(store, task, tombstone)
-    failed_dependency = _begin(store, task, False, "retried")
-    if failed_dependency is not None:
-        _fail_immediately(store, task, failed_dependency)
-    return Done([task.id])
-
-
-def revive_task(store: Store, task: Task, tombstone: Tombstone | None) -> None:
+def revive_task(store: Store, task: Task) -> None:
     """Clear an ended task's outcome so that it can run again, and delete the stored records of that outcome."""
-    if tombstone is not None:
-        retract_notifications(store, tombstone)
-        store.tombstones.drop(tombstone.id)
-        store.detach_tombstone(tombstone)
+    if task.id in store.tombstones.records:
+        retract_notifications(store, store.tombstones.drop(task.id))
     cancel_retention(store, task.id)
     workflows.reopen(store, task)
     if is_retained(store, task.end_seq):
@@ -502,7 +472,7 @@ def postpone(store: Store, task: Task, waited_ms: int) -> None:
     options = task.options
     if options is None or not options.debounce_ms:
         return
-    runtime = task.runtime = task.runtime or TaskRuntime()
+    runtime = runtime_of(task)
     if options.debounce_max_ms:
         limit = store.age + options.debounce_max_ms
         runtime.debounce_limit_age = min(limit, runtime.debounce_limit_age or limit)
@@ -513,14 +483,14 @@ def postpone(store: Store, task: Task, waited_ms: int) -> None:
         runtime.debounced_age = store.age
 
 
-def replace_submission(store: Store, task: Task, new: NewTask, deadline_ms: int) -> None:
+def replace_submission(store: Store, task: Task, new: NewTask) -> None:
     """Give a waiting task the contents of a later submission. It keeps its ID, idempotency key, parent and timeline."""
     transitions.stop(store, task)
     store.detach(task)
     task.args, task.options, task.labels, task.retry = new.args, new.options, new.labels, new.retry
     task.queue, task.priority, task.principal, task.trace = new.queue, new.priority, new.principal, new.trace
-    task.timeout_ms, task.deadline_ms = new.timeout_ms, deadline_ms
-    runtime = task.runtime = task.runtime or TaskRuntime()
+    task.timeout_ms, task.deadline_ms = new.timeout_ms, _deadline_of(store, new)
+    runtime = runtime_of(task)
     runtime.expires_at_ms = runtime.expires_at_age = runtime.total_due = 0
     runtime.escalated = False
     start_expiry(store, task, new.waited_ms)

@@ -26,29 +26,23 @@ def _lifetime_reduction_ms(store: Store) -> int:
     return TOMBSTONE_MS - MIN_TOMBSTONE_MS if store.tombstone_bytes > store.bounds.tombstone_bytes else 0
 
 
-def expire_one(store: Store) -> bool:
-    """Delete the oldest expired tombstone. Return False if there is none.
+def expire(store: Store, _item: object) -> bool:
+    """Let the oldest tombstone expire, and return whether it was deleted.
 
-    A tombstone that another task still needs is deleted later, when it is no longer needed.
+    A tombstone that another task still needs is deleted later. That does not count as a housekeeping step, because a
+    peer that has restored a snapshot repeats it.
     """
-    expiry, elapsed = store.tombstone_expiry, store.now.elapsed
-    cutoff = elapsed + _lifetime_reduction_ms(store)
-    while expiry and expiry[0][0] <= cutoff:
-        _, ended, end_seq = expiry.popleft()
-        tombstone = store.tombstones.records.get(ended)
-        if tombstone is None or tombstone.end_seq != end_seq:
-            continue
-        if tombstone.until_elapsed > elapsed:
-            # Record the early expiry, because a peer that restores a snapshot rebuilds the queue from the records.
-            store.tombstones.touch(ended)
-            tombstone.until_elapsed = elapsed
-        if is_unused(store, tombstone):
-            drop(store, tombstone)
-            return True
-    return False
+    tombstone = store.tombstones.records[store.tombstone_expiry.popleft()[1]]
+    if tombstone.until_elapsed > store.now.elapsed:
+        # Record the early expiry, because a peer that restores a snapshot rebuilds the queue from the records.
+        store.tombstones.touch(tombstone.id)
+        tombstone.until_elapsed = store.now.elapsed
+    if is_dropped := is_unused(store, tombstone):
+        drop(store, tombstone)
+    return is_dropped
 
 
-def next_expiry(store: Store) -> int | None:
+def next_expiry(store: Store, _item: object) -> int | None:
     """Return the cluster monotonic time (ms) at which the next tombstone (record of an ended task) expires.
 
     Return None if there is none. The expiry queue can still list tasks that have since been retried or purged. These
@@ -64,13 +58,13 @@ def next_expiry(store: Store) -> int | None:
     return None
 
 
-def idle_expiry(store: Store) -> int | None:
+def idle_expiry(store: Store, item: object) -> int | None:
     """Return the cluster monotonic time (ms) at which an idle leader appends an entry to delete tombstones.
 
     The delay keeps a cluster from writing to disk after every burst of tasks. It does not apply while the tombstones
     exceed their size limit, and it does not keep a task visible beyond the retention period of the history.
     """
-    due = next_expiry(store)
+    due = next_expiry(store, item)
     if due is None or _lifetime_reduction_ms(store):
         return due
     return due + min(IDLE_DELAY_MS, max(0, store.bounds.history_ms - TOMBSTONE_MS))
@@ -84,14 +78,10 @@ def drop_if_unused(store: Store, task: TaskId) -> None:
 
 
 def is_unused(store: Store, tombstone: Tombstone) -> bool:
-    return (
-        tombstone.notify_state is NotifyState.COMPLETE
-        and tombstone.until_elapsed <= store.now.elapsed
-        and tombstone.id not in store.dependents
-    )
+    is_needed = tombstone.notify_state is NotifyState.PENDING or tombstone.id in store.dependents
+    return not is_needed and tombstone.until_elapsed <= store.now.elapsed
 
 
 def drop(store: Store, tombstone: Tombstone) -> None:
     store.tombstones.drop(tombstone.id)
-    store.detach_tombstone(tombstone)
     store.now.lookup_floor = max(store.now.lookup_floor, tombstone.index)

@@ -16,16 +16,28 @@ from quorate.consensus.fsm.records.coordination import attempt_lease
 from quorate.consensus.fsm.records.core import NotifyState, StoppingAttempt, Tombstone
 from quorate.consensus.fsm.records.workflows import AbandonedChildren, WorkflowRecord
 from quorate.consensus.fsm.resources.breakers import end_probe, start_probe
-from quorate.consensus.fsm.resources.priority import find_overtaken, promote, record_run_time, update_boost
+from quorate.consensus.fsm.resources.priority import find_overtaken, record_run_time, update_boost
 from quorate.consensus.fsm.resources.rollouts import assign_variants
 from quorate.consensus.fsm.store import journals
-from quorate.consensus.fsm.store.retention import add_to_history, is_retained, mark_purged, payload_bytes
-from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.fsm.store.indexes import runtime_of
+from quorate.consensus.fsm.store.retention import add_to_history, payload_bytes
+from quorate.consensus.fsm.store.store import (
+    BLOCKED,
+    CANCELLED,
+    FAILED,
+    HELD,
+    READY,
+    RUNNING,
+    SCHEDULED,
+    SUCCEEDED,
+    Store,
+)
 from quorate.consensus.fsm.store.tables import encode
 from quorate.consensus.fsm.tasks.checkpoint_retention import describe_resume_point, start_retention
 from quorate.consensus.fsm.tasks.peer_failures import close_plan, record_recovery
 from quorate.consensus.fsm.tasks.tombstones import TOMBSTONE_MS, drop_if_unused
-from quorate.consensus.protocol.commands import Refused, reject
+from quorate.consensus.protocol.commands import Rejection
+from quorate.consensus.protocol.commands.entry import AttemptCommand
 from quorate.consensus.protocol.events import TaskEvent
 from quorate.scheduling.model.journal import TEXT_MAX, Ended, JournalEvent
 from quorate.scheduling.model.lifecycle import DIVERGED, RETRYING
@@ -49,14 +61,8 @@ CUSTOM_EVENT = "event"
 TOMBSTONE_STEP_MS = 1_000
 """The removal times of ended tasks are rounded up to this interval, so that one log entry removes many tasks."""
 
-HELD, SCHEDULED, BLOCKED, READY, RUNNING, SUCCEEDED, FAILED, CANCELLED = State
 
 _timeline_decoder = msgspec.msgpack.Decoder(list[msgspec.Raw])
-
-
-def record_custom_event(store: Store, task: Task, name: str, data: str) -> None:
-    """Record an event emitted by the task's handler."""
-    record_event(store, task, CUSTOM_EVENT, f"{name} {data}" if data else name)
 
 
 def record_event(store: Store, task: Task, kind: str, detail: str = "") -> None:
@@ -71,7 +77,7 @@ def record_event(store: Store, task: Task, kind: str, detail: str = "") -> None:
         task.timeline = _without_oldest(task.timeline)
     task.timeline += encode(TimelineEvent(kind, stamp, task.attempt, task.peer, detail))
     task.event_count += 1
-    store.events.append(
+    store.output.events.append(
         TaskEvent(
             kind,
             task.id,
@@ -163,7 +169,8 @@ def start(store: Store, task: Task, peer: str, incarnation: int) -> None:
         task.due_ms = now.elapsed + task.timeout_ms + store.bounds.attempt_grace_ms
     store.enter(task)
     if overtaken is not None:
-        promote(store, overtaken)
+        with store.reorder(overtaken):
+            runtime_of(overtaken).promoted = True
     adjust_running(store, peer, 1)
     if store.breaker_index.tripped:
         start_probe(store, task)
@@ -203,8 +210,7 @@ def keep_until_stopped(store: Store, task: Task, *, needs_stack: bool) -> None:
         # While the failure handler runs, the task's error describes an earlier attempt.
         needs_stack and not (task.runtime is not None and task.runtime.failing),
     )
-    store.stopping.put(task.id, attempt)
-    store.count_stopping(attempt, 1)
+    store.stopping.put(attempt)
 
 
 def stop(store: Store, task: Task) -> None:
@@ -240,11 +246,6 @@ def requeue(store: Store, task: Task, kind: str, detail: str) -> None:
     _leave_peer(store, task, kind, detail)
 
 
-def requeue_later(store: Store, task: Task, delay_ms: int, detail: str) -> None:
-    """Schedule a new attempt after `delay_ms` for a task whose peer was lost."""
-    _schedule_attempt(store, task, delay_ms, "requeued", detail)
-
-
 def quarantine(store: Store, task: Task, detail: str) -> None:
     """Hold a running task that is suspected of crashing peers."""
     stop(store, task)
@@ -252,17 +253,8 @@ def quarantine(store: Store, task: Task, detail: str) -> None:
     _leave_peer(store, task, "quarantined", detail)
 
 
-def reschedule(store: Store, task: Task, delay_ms: int, detail: str) -> None:
-    """Schedule a retry of a failed attempt after `delay_ms`."""
-    _schedule_attempt(store, task, delay_ms, "retrying", detail)
-
-
-def snooze(store: Store, task: Task, delay_ms: int, detail: str) -> None:
-    """Schedule another attempt after `delay_ms`, at the handler's request."""
-    _schedule_attempt(store, task, delay_ms, "snoozed", detail)
-
-
-def _schedule_attempt(store: Store, task: Task, delay_ms: int, kind: str, detail: str) -> None:
+def reschedule(store: Store, task: Task, delay_ms: int, kind: str, detail: str) -> None:
+    """Schedule another attempt after `delay_ms`. `kind` is `retrying`, `snoozed` or, if a peer was lost, `requeued`."""
     stop(store, task)
     task.state, task.due_ms, task.due_by_age = SCHEDULED, store.age + delay_ms, True
     task.reason = "" if kind == "snoozed" else RETRYING
@@ -276,8 +268,8 @@ def park(store: Store, task: Task, detail: str) -> None:
     _leave_peer(store, task, "parked", detail)
 
 
-def end_workflow_attempt(store: Store, task: Task, kind: str, detail: str) -> None:
-    """Complete a suspension or restart. The caller must have called `stop` and then set the task's state."""
+def end_attempt(store: Store, task: Task, kind: str, detail: str) -> None:
+    """Complete a suspension, a restart or the change to the failure handler, after `stop` and the change of state."""
     if task.state is READY:
         _mark_ready(store, task)
     _leave_peer(store, task, kind, detail)
@@ -334,26 +326,16 @@ def _forget_abandoned(store: Store, abandoned: AbandonedChildren, child: TaskId)
     """Note that a child has stopped. If it was the last one, return the withheld outcome of its workflow."""
     store.abandoned.touch(abandoned.parent)
     abandoned.children = [each for each in abandoned.children if each != child]
-    if abandoned.children:
-        return None
-    if abandoned.to_cancel:
-        store.abandoning.remove(abandoned.parent)
-    return store.abandoned.drop(abandoned.parent).call
+    return None if abandoned.children else store.abandoned.drop(abandoned.parent).call
 
 
-def reject_not_live(store: Store, task: TaskId) -> Refused:
-    tombstone = store.tombstones.records.get(task)
-    if tombstone is None:
-        return reject("not_found.task", task=task)
-    return reject("already_ended.task", task=task, state=tombstone.state)
-
-
-def start_failure_handler(store: Store, task: Task, detail: str) -> None:
-    """Make a failed task ready to run its failure handler. The caller must have called `stop`."""
-    journals.close(store, task, has_succeeded=False)
-    task.reason = ""
-    _mark_ready(store, task)
-    _leave_peer(store, task, "failing", detail)
+def live_task(store: Store, task: TaskId) -> Task:
+    """Return an unfinished task, or reject the command."""
+    if task in store.tasks.records:
+        return store.tasks.records[task]
+    if task in store.tombstones.records:
+        raise Rejection("already_ended.task", task=task, state=store.tombstones.records[task].state)
+    raise Rejection("not_found.task", task=task)
 
 
 def succeed(store: Store, task: Task, result: bytes) -> None:
@@ -380,12 +362,9 @@ def cancel(store: Store, task: Task, reason: str, *, has_stopped: bool = False) 
 
 def _end(store: Store, task: Task, state: State, detail: str) -> None:
     """Move a task to a terminal state, and queue its final record to be written to the task history."""
-    now = store.now
-    now.end_seq += 1
     if task.runtime is not None:
         close_plan(task, "ended")
-    task.state, task.ended_stamp, task.end_seq = state, now.stamp, now.end_seq
-    task.ended_age = max(0, store.age - now.adjustments.revoked_ms)
+    task.state, task.ended_stamp = state, store.now.stamp
     record_event(store, task, str(state), detail)
     if store.workflows.records or store.abandoned.records:
         journals.close(store, task, has_succeeded=state is SUCCEEDED)
@@ -397,48 +376,23 @@ def _end(store: Store, task: Task, state: State, detail: str) -> None:
         record_recovery(store, task)
     store.tasks.drop(task.id)
     store.detach(task)
-    tombstone = tombstone_of(task, now.index, _tombstone_expiry(store))
-    if task.id in store.dependents:
-        tombstone.notify_state = NotifyState.PENDING
-    store.tombstones.put(task.id, tombstone)
-    store.attach_tombstone(tombstone)
-    store.rows.append(task)
-    add_to_history(store, task, tombstone.payload_bytes)
-    if task.after:
-        store.stale_priorities.update(dict.fromkeys(task.after))
-        for dependency in task.after:
-            drop_if_unused(store, dependency)
+    record_end(store, task, NotifyState.PENDING if task.id in store.dependents else NotifyState.COMPLETE)
+    for dependency in task.after:
+        store.stale_priorities[dependency] = None
+        drop_if_unused(store, dependency)
 
 
-def amend_ended(store: Store, task: Task, old: Tombstone) -> None:
-    """Replace the record of an ended task. Rows of the history never change, so the task gets a new one."""
+def record_end(store: Store, task: Task, notify_state: NotifyState, notified_seq: int = 0) -> None:
+    """Give an ended task a new row in the history, and the tombstone that stays in the replicated state for a while."""
     now = store.now
-    if is_retained(store, task.end_seq):
-        mark_purged(store, task.end_seq)
     now.end_seq += 1
     task.end_seq, task.ended_age = now.end_seq, max(0, store.age - now.adjustments.revoked_ms)
-    tombstone = tombstone_of(task, now.index, _tombstone_expiry(store))
-    tombstone.notify_state, tombstone.notified_seq = old.notify_state, old.notified_seq
-    store.detach_tombstone(old)
-    store.tombstones.put(task.id, tombstone)
-    store.attach_tombstone(tombstone)
-    store.rows.append(task)
-    add_to_history(store, task, tombstone.payload_bytes)
-
-
-def _tombstone_expiry(store: Store) -> int:
-    return (store.now.elapsed + TOMBSTONE_MS) // TOMBSTONE_STEP_MS * TOMBSTONE_STEP_MS + TOMBSTONE_STEP_MS
-
-
-def tombstone_of(task: Task, index: int, until_elapsed: int) -> Tombstone:
-    """Build the compact record (tombstone) that stays in the replicated state for a while after a task ends."""
     result, task.result = task.result, None
     packed = encode(task)
     task.result = result
     handled = task.runtime.handled if task.runtime is not None else None
-    size = len(task.args) if task.options is None else total_args_bytes(task)
-    size += len(result or b"") + len(handled or b"")
-    return Tombstone(
+    args_bytes = len(task.args) if task.options is None else total_args_bytes(task)
+    tombstone = Tombstone(
         task.id,
         task.seq,
         task.namespace,
@@ -446,15 +400,18 @@ def tombstone_of(task: Task, index: int, until_elapsed: int) -> Tombstone:
         task.digest,
         task.state,
         result,
-        index,
+        now.index,
         task.end_seq,
-        until_elapsed,
-        size,
+        ((now.elapsed + TOMBSTONE_MS) // TOMBSTONE_STEP_MS + 1) * TOMBSTONE_STEP_MS,
+        args_bytes + len(result or b"") + len(handled or b""),
         packed,
-        NotifyState.COMPLETE,
-        0,
+        notify_state,
+        notified_seq,
         payload_bytes(task),
     )
+    store.tombstones.put(tombstone)
+    store.output.ended.append(task)
+    add_to_history(store, task, tombstone.payload_bytes)
 
 
 def _without_oldest(timeline: bytes) -> bytes:
@@ -469,12 +426,9 @@ def _without_oldest(timeline: bytes) -> bytes:
     return timeline[len(bytes(events[0])) :]
 
 
-RUNNING = State.RUNNING
-
-
-def check_fence(store: Store, task_id: TaskId, fence: int) -> Task | Refused:
-    """Return the task if `fence` is the token of its running attempt, and otherwise a rejection."""
-    task = store.tasks.records.get(task_id)
-    if task is None or task.state is not RUNNING or task.fence != fence:
-        return reject("stale_fence", field="fence", fence=fence, task=task_id)
+def check_fence(store: Store, command: AttemptCommand) -> Task:
+    """Return the task of a command, or reject the command unless it has the token of the task's running attempt."""
+    task = store.tasks.records.get(command.task)
+    if task is None or task.state is not RUNNING or task.fence != command.fence:
+        raise Rejection("stale_fence", field="fence", fence=command.fence, task=command.task)
     return task

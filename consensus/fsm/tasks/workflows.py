@@ -8,12 +8,13 @@ Invariants:
 
 from hashlib import blake2b
 
-from quorate.consensus.fsm.records.workflows import WorkflowRecord
+from quorate.consensus.fsm.records.workflows import AbandonedChildren, WorkflowRecord
 from quorate.consensus.fsm.store import journals
+from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.versions import versions_of
 from quorate.consensus.fsm.tasks import transitions
-from quorate.consensus.protocol.commands import Applied, Done, Refused, SendSignal, reject
+from quorate.consensus.protocol.commands import Rejection, SendSignal
 from quorate.scheduling.model.journal import (
     CLOCK_RESET_MS,
     TEXT_MAX,
@@ -31,7 +32,7 @@ from quorate.scheduling.model.journal import (
 )
 from quorate.scheduling.model.lifecycle import DIVERGED
 from quorate.scheduling.model.rollout import FIRST_VERSION, oldest_version
-from quorate.scheduling.model.task import State, Task, TaskError, TaskRuntime
+from quorate.scheduling.model.task import State, Task, TaskError
 from quorate.scheduling.model.types import MAX_MS
 from quorate.scheduling.policy.recovery import TIMEOUT_ERROR_TYPE
 
@@ -48,7 +49,7 @@ def start(store: Store, task: Task) -> WorkflowRecord:
     record = journals.open_journal(store, task)
     if not record.version:
         store.tasks.touch(task.id)
-        runtime = task.runtime = task.runtime or TaskRuntime()
+        runtime = runtime_of(task)
         versions = versions_of(store.sessions.records[task.peer].info, task.handler)
         record.version = runtime.version = runtime.version or oldest_version(versions or (FIRST_VERSION,))
         store.namespace_counts[task.namespace].workflows += not runtime.has_journal
@@ -105,7 +106,7 @@ def suspend(store: Store, task: Task, outcome: Suspend) -> None:
         delay_ms = outcome.wake_at_ms - store.scheduling_ms
         task.state, task.due_ms, task.due_by_age = State.SCHEDULED, min(store.age + delay_ms, MAX_MS), True
     record.waiting_for = outcome.reason
-    transitions.end_workflow_attempt(store, task, "suspended", outcome.reason)
+    transitions.end_attempt(store, task, "suspended", outcome.reason)
 
 
 def _diverge(store: Store, task: Task, record: WorkflowRecord, reason: str) -> None:
@@ -117,7 +118,7 @@ def _diverge(store: Store, task: Task, record: WorkflowRecord, reason: str) -> N
     if waited_ms < DIVERGENCE_PATIENCE_MS:
         delay_ms = min(max(waited_ms, MIN_DIVERGENCE_DELAY_MS), MAX_DIVERGENCE_DELAY_MS)
         task.state, task.due_ms, task.due_by_age = State.SCHEDULED, store.age + delay_ms, True
-    transitions.end_workflow_attempt(store, task, "suspended", reason)
+    transitions.end_attempt(store, task, "suspended", reason)
 
 
 def restart(store: Store, task: Task, outcome: Restart) -> None:
@@ -142,7 +143,7 @@ def restart(store: Store, task: Task, outcome: Restart) -> None:
     store.blob_index.count(task.args, -1)
     store.blob_index.count(outcome.args, 1)
     task.state, task.args = State.READY, outcome.args
-    transitions.end_workflow_attempt(store, task, "restarted", "")
+    transitions.end_attempt(store, task, "restarted", "")
 
 
 def survive(store: Store, task: Task, record: WorkflowRecord, error: TaskError) -> bool:
@@ -166,23 +167,19 @@ def survive(store: Store, task: Task, record: WorkflowRecord, error: TaskError) 
     return True
 
 
-def send_signal(store: Store, command: SendSignal) -> Applied:
-    task = store.tasks.records.get(command.task)
-    if task is None:
-        return transitions.reject_not_live(store, command.task)
-    record, handler = journals.find_open(store, task.id), store.handlers.records.get(task.handler)
+def send_signal(store: Store, command: SendSignal) -> None:
+    task = transitions.live_task(store, command.task)
+    record, declared = journals.find_open(store, task.id), store.declaration_of(task.handler)
     if task.runtime is not None and task.runtime.failing:
-        return reject("already_ended.task", task=task.id, state=State.FAILED)
-    if record is None and handler is not None and handler.declared is not None and not handler.declared.is_workflow:
-        return reject("not_a_workflow", task=task.id, handler=task.handler)
+        raise Rejection("already_ended.task", task=task.id, state=State.FAILED)
+    if record is None and declared is not None and not declared.is_workflow:
+        raise Rejection("not_a_workflow", task=task.id, handler=task.handler)
     if record is not None and journals.used_fraction(store, record) >= 1:
-        return reject("journal_full", task=task.id)
-    if store.live_bytes + len(command.value) > store.bounds.live_bytes:
-        return reject("too_many_bytes", limit=store.bounds.live_bytes)
+        raise Rejection("journal_full", task=task.id)
+    store.check_live_bytes(len(command.value))
     record = journals.open_journal(store, task)
     record.signals += 1
     transitions.deliver(store, record, Signalled(command.name, command.value))
-    return Done()
 
 
 def cancel(store: Store, task: Task, reason: str) -> None:
@@ -199,8 +196,8 @@ def request_cancellation(store: Store, task: Task, reason: str, error: TaskError
     if record.cancellation is not None:
         return True
     store.tasks.touch(task.id)
-    store.timers.unwatch(task)
-    task.runtime.is_cancelling, task.runtime.total_due = True, 0
+    with store.timers.edit_limits(task) as runtime:
+        runtime.is_cancelling, runtime.total_due = True, 0
     journals.append(store, record, CancelRequested(reason[:TEXT_MAX]))
     record.cancellation, record.cancellation_error, record.is_cancellation_new = reason[:TEXT_MAX], error, True
     transitions.record_event(store, task, "cancel_requested", reason)
@@ -209,19 +206,12 @@ def request_cancellation(store: Store, task: Task, reason: str, error: TaskError
     return True
 
 
-def cancel_one_abandoned(store: Store) -> bool:
-    """Cancel one child of a workflow that has failed or was cancelled. Return False if there is none."""
-    if not store.abandoning.head:
-        return False
-    parent = store.abandoning.head[0]
-    store.abandoned.touch(parent)
-    children = store.abandoned.records[parent].to_cancel
-    child = store.tasks.records.get(children.pop())
-    if not children:
-        store.abandoning.remove(parent)
+def cancel_one_abandoned(store: Store, abandoned: AbandonedChildren) -> None:
+    """Cancel one child of a workflow that has failed or was cancelled."""
+    with store.abandoned.edit(abandoned):
+        child = store.tasks.records.get(abandoned.to_cancel.pop())
     if child is not None:
         cancel(store, child, PARENT_ENDED)
-    return True
 
 
 def release(store: Store, task: Task, *, skip: bool) -> None:
@@ -232,14 +222,15 @@ def release(store: Store, task: Task, *, skip: bool) -> None:
         record.hold, record.diverged_age, record.waiting_for = "", None, None
 
 
-def check_retry(store: Store, task: Task) -> Refused | None:
+def check_retry(store: Store, task: Task) -> None:
     """Reject the retry of an ended workflow that cannot continue from its journal."""
     if task.runtime is None or not task.runtime.has_journal:
-        return None
+        return
     record = store.workflows.records.get(task.id)
     if record is None:
-        return reject("not_retryable.journal", task=task.id)
-    return reject("not_retryable.obstacle", task=task.id, obstacle=record.obstacle) if record.obstacle else None
+        raise Rejection("not_retryable.journal", task=task.id)
+    if record.obstacle:
+        raise Rejection("not_retryable.obstacle", task=task.id, obstacle=record.obstacle)
 
 
 def reopen(store: Store, task: Task) -> None:
@@ -248,10 +239,8 @@ def reopen(store: Store, task: Task) -> None:
     record = store.workflows.records.get(task.id)
     if record is None:
         return
-    store.workflows.touch(task.id)
-    store.count_journal(record, -1)
-    record.until_elapsed, record.timed_out = 0, False
-    store.count_journal(record, 1)
+    with store.workflows.edit(record):
+        record.until_elapsed, record.timed_out = 0, False
     if record.version or record.cancellation is not None:
         journals.append(store, record, Retried())
     record.obstacle = record.cancellation = record.cancellation_error = record.diverged_age = None

@@ -50,7 +50,7 @@ from quorate.consensus.protocol.commands.coordination import (
     Withdraw,
 )
 from quorate.consensus.protocol.commands.entry import IdempotentCommand, LogEntry, Op
-from quorate.consensus.protocol.commands.outcomes import Applied, Done, Outcome, Refused, Unknown, reject
+from quorate.consensus.protocol.commands.outcomes import Applied, Done, Outcome, Refused, Rejection, Unknown, reject
 from quorate.consensus.protocol.commands.reconciliation import (
     OfflineResult,
     PartitionEpisode,

@@ -7,8 +7,9 @@ from typing import Annotated, Literal
 
 import msgspec
 
-from quorate.consensus.protocol.bounds import Identifier
+from quorate.consensus.protocol.bounds import Identifier, PeerName
 from quorate.consensus.protocol.commands.coordination import Text
+from quorate.consensus.protocol.commands.entry import LogStruct, SessionCommand
 from quorate.scheduling.cron.schedule import DeclaredSchedule
 from quorate.scheduling.model.breaker import DEFAULT_PEER_RULE, BreakerRule
 from quorate.scheduling.model.declaration import Declaration
@@ -21,7 +22,7 @@ from quorate.scheduling.model.ulid import KEY_BYTES
 from quorate.scheduling.placement.resources import MAX_RESOURCES
 
 
-class RaiseLevel(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="level"):
+class RaiseLevel(LogStruct, frozen=True, tag="level"):
     """Raise the cluster's feature level (see `protocol/levels.py`). It never decreases. Result: the new level."""
 
     to: Annotated[int, msgspec.Meta(ge=1, le=1_000_000)]
@@ -30,7 +31,7 @@ class RaiseLevel(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fi
 Limit = Annotated[int, msgspec.Meta(ge=0, le=1 << 46)]
 
 
-class Limits(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class Limits(LogStruct, frozen=True):
     """The limits that the state machine enforces. They are replicated, so `apply` never reads local configuration."""
 
     live_tasks: Limit = 1_000_000
@@ -70,7 +71,7 @@ class Limits(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
     """The maximum total size of the large values, of which every voter has a copy."""
 
 
-class SetLimits(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="set_limits"):
+class SetLimits(LogStruct, frozen=True, tag="set_limits"):
     limits: Limits
 
 
@@ -84,7 +85,7 @@ ShardName = Annotated[str, msgspec.Meta(pattern=r"^[a-z0-9][a-z0-9-]{0,30}\Z")]
 NamespaceName = Annotated[str, msgspec.Meta(pattern=r"^[A-Za-z0-9][A-Za-z0-9._-]{0,62}\Z")]
 
 
-class ShardIdentity(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class ShardIdentity(LogStruct, frozen=True):
     """The shard that a Raft group is, and the default shard of its cluster. Neither can change."""
 
     name: ShardName
@@ -93,7 +94,7 @@ class ShardIdentity(msgspec.Struct, frozen=True, array_like=True, forbid_unknown
     """The root of the group's lineage, which distinguishes it from other groups with the same shard name."""
 
 
-class ShardGroup(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
+class ShardGroup(LogStruct, frozen=True, gc=False):
     """The Raft group that serves a shard. Only a group of a higher generation replaces it."""
 
     shard: ShardName
@@ -105,7 +106,7 @@ class ShardGroup(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fi
         return known is None or self.generation > known.generation
 
 
-class OwnerRecord(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
+class OwnerRecord(LogStruct, frozen=True, gc=False):
     """The latest known transfer of a namespace. A namespace without a record belongs to the default shard."""
 
     namespace: NamespaceName
@@ -120,16 +121,14 @@ class OwnerRecord(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_f
     """The last key-value version of the previous owner."""
 
 
-class ActivateShard(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="shard_activate"):
+class ActivateShard(LogStruct, frozen=True, tag="shard_activate"):
     """Let a new default shard or a recovered shard serve, after the proposer has read the other shards' records."""
 
     recovery_ms: Instant = 0
     """The time of the shard's latest recovery or restore, or 0. A new value makes this group replace all known ones."""
 
 
-class TransferNamespace(
-    msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="namespace_transfer"
-):
+class TransferNamespace(LogStruct, frozen=True, tag="namespace_transfer"):
     """Give up an empty namespace in favor of another shard."""
 
     namespace: NamespaceName
@@ -138,7 +137,7 @@ class TransferNamespace(
     """The log index at which the proposer found no task of the namespace in its history."""
 
 
-class RecordOwners(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="owners"):
+class RecordOwners(LogStruct, frozen=True, tag="owners"):
     """Copy records that another shard has committed. Those that are not newer than this shard's own are ignored."""
 
     owners: Annotated[tuple[OwnerRecord, ...], msgspec.Meta(max_length=MAX_OWNER_RECORDS)]
@@ -163,7 +162,7 @@ Versions = Annotated[tuple[Name, ...], msgspec.Meta(min_length=1, max_length=MAX
 Slots = Annotated[int, msgspec.Meta(ge=0, le=MAX_SLOTS)]
 
 
-class PeerDescriptor(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class PeerDescriptor(LogStruct, frozen=True):
     """The address, handlers and capacity that a peer advertises when it opens its session."""
 
     http: str
@@ -193,16 +192,12 @@ class PeerDescriptor(msgspec.Struct, frozen=True, array_like=True, forbid_unknow
     """How many of the peer's slots are for async handlers only, or 0 if all handlers share the slots."""
 
 
-class OpenSession(
-    msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, forbid_unknown_fields=True, tag="open"
-):
+class OpenSession(SessionCommand, frozen=True, omit_defaults=True, tag="open"):
     """Open a peer's session, or update the handlers and capacity that it advertises.
 
     If the peer has restarted, the tasks that it was running before the restart are requeued.
     """
 
-    peer: str
-    incarnation: Count
     ttl_ms: Ms
     info: PeerDescriptor
     id_key: Annotated[bytes, msgspec.Meta(max_length=KEY_BYTES)] = b""
@@ -211,19 +206,14 @@ class OpenSession(
     """The shard that the peer's cluster file assigns it to. It is ignored if the Raft group already is a shard."""
 
 
-class UpdateSession(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="update"):
+class UpdateSession(SessionCommand, frozen=True, tag="update"):
     """Set a peer's number of slots and record that the peer is responsive. This does not renew the session."""
 
-    peer: str
-    incarnation: Count
     slots: Slots
 
 
-class CloseSession(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="close"):
+class CloseSession(SessionCommand, frozen=True, tag="close"):
     """Close a peer's session gracefully. Its attempts are requeued without counting as a peer failure."""
-
-    peer: str
-    incarnation: Count
 
 
 DIGEST_BYTES = 32
@@ -233,12 +223,9 @@ MAX_TOKEN_TTL_MS = 30 * 24 * 3_600_000
 JoinTokenName = Annotated[str, msgspec.Meta(pattern=r"^[a-z0-9]{6,31}\Z")]
 Digest = Annotated[bytes, msgspec.Meta(min_length=DIGEST_BYTES, max_length=DIGEST_BYTES)]
 """The SHA-256 hash of a random 256-bit secret."""
-PeerName = Annotated[str, msgspec.Meta(pattern=r"^[a-z0-9][a-z0-9-]{0,30}\Z")]
 
 
-class CreateJoinToken(
-    msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="create_join_token"
-):
+class CreateJoinToken(LogStruct, frozen=True, tag="create_join_token"):
     """Create a token that admits up to `uses` peers in the given role for `ttl_ms`.
 
     Result: the expiry time in Unix milliseconds. The command is rejected if the name is in use or too many tokens
@@ -253,16 +240,14 @@ class CreateJoinToken(
     principal: Text = ""
 
 
-class RevokeJoinToken(
-    msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="revoke_join_token"
-):
+class RevokeJoinToken(LogStruct, frozen=True, tag="revoke_join_token"):
     """Revoke a join token, including joins in progress. If `peer` is set, revoke it only for that peer."""
 
     name: JoinTokenName
     peer: Annotated[str, msgspec.Meta(pattern=r"^([a-z0-9][a-z0-9-]{0,30})?\Z")] = ""
 
 
-class Join(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="join"):
+class Join(LogStruct, frozen=True, tag="join"):
     """Redeem a join token for the peer ID `peer`. `joiner` is the hash of the joining peer's own secret.
 
     Result: the assigned ID and role. The same joiner always gets the same result, even after the token has expired, so

@@ -4,6 +4,7 @@ from typing import Annotated, Literal
 
 import msgspec
 
+from quorate.consensus.protocol.commands.entry import LogStruct
 from quorate.scheduling.model.limits import (
     DEFAULT_RETENTION_MS,
     MAX_LOCK_NAMES,
@@ -48,7 +49,7 @@ Data = Annotated[bytes, msgspec.Meta(max_length=DATA_BYTES_MAX)]
 Text = Annotated[str, msgspec.Meta(max_length=256)]
 
 
-class OpenClientSession(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="open_client"):
+class OpenClientSession(LogStruct, frozen=True, tag="open_client"):
     """Open a client session, or renew it if the ID already exists."""
 
     id: SessionId
@@ -60,22 +61,41 @@ class OpenClientSession(msgspec.Struct, frozen=True, array_like=True, forbid_unk
     """The interval between the client's keepalives, or 0 if it is unknown."""
 
 
-class RenewClientSessions(
-    msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="renew_clients"
-):
+class RenewClientSessions(LogStruct, frozen=True, tag="renew_clients"):
     """Give a full TTL to sessions that the log records as silent. Sessions that have ended are skipped."""
 
     ids: Annotated[tuple[SessionId, ...], msgspec.Meta(max_length=MAX_KEEPALIVES)]
 
 
-class CloseClientSession(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="close_client"):
+class CloseClientSession(LogStruct, frozen=True, tag="close_client"):
     """Close a client session and release its locks. With `only_idle`, do so only if the session is not in use."""
 
     id: SessionId
     only_idle: bool = False
 
 
-class Acquire(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="acquire"):
+class RequestCommand(LogStruct, frozen=True):
+    """A command for an owner's request for one or more locks."""
+
+    kind: PrimitiveKind
+    namespace: Text
+    names: Annotated[tuple[Name, ...], msgspec.Meta(min_length=1, max_length=MAX_LOCK_NAMES)]
+    lease: LeaseId
+    owner: Owner
+
+
+class HolderCommand(LogStruct, frozen=True):
+    """A command from the owner that holds a lock with the fencing token `fence`."""
+
+    kind: PrimitiveKind
+    namespace: Text
+    name: Name
+    lease: LeaseId
+    owner: Owner
+    fence: FencingToken
+
+
+class Acquire(RequestCommand, frozen=True, tag="acquire"):
     """Acquire one or more locks for (`lease`, `owner`), queueing if necessary.
 
     Several names are acquired in the given order, all or none. `key` is an idempotency key; a new key from the same
@@ -84,11 +104,6 @@ class Acquire(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_field
     Result: the request number, followed by one fencing token per name once all of them are granted.
     """
 
-    kind: PrimitiveKind
-    namespace: Text
-    names: Annotated[tuple[Name, ...], msgspec.Meta(min_length=1, max_length=MAX_LOCK_NAMES)]
-    lease: LeaseId
-    owner: Owner
     key: Key
     share: Share = EXCLUSIVE
     limit: Annotated[int, msgspec.Meta(ge=1, le=UNLIMITED)] = UNLIMITED
@@ -104,50 +119,33 @@ class Acquire(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_field
     """The time after which the lock is revoked. 0 means no limit."""
 
 
-class Release(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="release"):
+class Release(HolderCommand, frozen=True, tag="release"):
     """Release a lock, given its fencing token.
 
     If the owner acquired the lock several times, `key` selects one acquisition by its idempotency key. An empty `key`
     releases all of them.
     """
 
-    kind: PrimitiveKind
-    namespace: Text
-    name: Name
-    lease: LeaseId
-    owner: Owner
-    fence: FencingToken
     key: Annotated[str, msgspec.Meta(max_length=256)] = ""
 
 
-class Withdraw(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="withdraw"):
+class Withdraw(RequestCommand, frozen=True, tag="withdraw"):
     """Cancel the lock request whose idempotency key is `key`, and release the lock if it was already granted.
 
     An empty `key` cancels all of the owner's requests for the locks in `names`. A missing request is not an error.
     Result: the IDs of the removed holder and waiter records.
     """
 
-    kind: PrimitiveKind
-    namespace: Text
-    names: Annotated[tuple[Name, ...], msgspec.Meta(min_length=1, max_length=MAX_LOCK_NAMES)]
-    lease: LeaseId
-    owner: Owner
     key: Annotated[str, msgspec.Meta(max_length=256)]
 
 
-class Proclaim(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="proclaim"):
+class Proclaim(HolderCommand, frozen=True, tag="proclaim"):
     """Replace the data that the current holder has attached to a lock or election."""
 
-    kind: PrimitiveKind
-    namespace: Text
-    name: Name
-    lease: LeaseId
-    owner: Owner
-    fence: FencingToken
     data: Data
 
 
-class ForceRelease(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="force_release"):
+class ForceRelease(LogStruct, frozen=True, tag="force_release"):
     """Revoke a lock on an operator's request and record the reason.
 
     `fence` is the fencing token of the holder to revoke. If it is 0, up to 100 holders are revoked, oldest first.
@@ -168,15 +166,20 @@ OptionalLeaseId = Annotated[str, msgspec.Meta(max_length=64)]
 """The lease that a barrier arrival is tied to, or "" if the arrival should count even after its client dies."""
 
 
-class Arrive(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="arrive"):
+class NamedCommand(LogStruct, frozen=True):
+    """A command for a barrier or a vote."""
+
+    namespace: Text
+    name: Name
+
+
+class Arrive(NamedCommand, frozen=True, tag="arrive"):
     """Record that `party` has arrived at a barrier.
 
     The first arrival sets the parameters of the barrier's current generation (round), and later arrivals must match
     them. `key` is an idempotency key. Result: the generation's number, state and detail.
     """
 
-    namespace: Text
-    name: Name
     party: Party
     key: Key
     lease: OptionalLeaseId
@@ -189,34 +192,30 @@ class Arrive(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
     principal: Text = ""
 
 
-class Depart(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="depart"):
+class Depart(NamedCommand, frozen=True, tag="depart"):
     """Record that the participant `party` is ready to leave a double barrier, which synchronizes entry and exit.
 
     A participant that departs while it is still waiting to enter is treated as failed. `key` is an idempotency key.
     Result: the number, state and detail message of the barrier's current round.
     """
 
-    namespace: Text
-    name: Name
     party: Party
     key: Key
     timeout_ms: BarrierTimeoutMs
 
 
-class ResolveBarrier(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="resolve_barrier"):
+class ResolveBarrier(NamedCommand, frozen=True, tag="resolve_barrier"):
     """Force a barrier to release its waiters, either successfully or with an error.
 
     If a single-use barrier has already released its waiters, this command instead resets it for reuse.
     """
 
-    namespace: Text
-    name: Name
     outcome: Literal["passed", "broken"]
     reason: Text
     principal: Text
 
 
-class Voter(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
+class Voter(LogStruct, frozen=True, gc=False):
     """A participant in a vote. If `may_veto` is set, its "no" rejects the proposal."""
 
     name: Party
@@ -224,14 +223,12 @@ class Voter(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=
     may_veto: bool = False
 
 
-class OpenVote(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="open_vote"):
+class OpenVote(NamedCommand, frozen=True, tag="open_vote"):
     """Open a vote on a proposed value. Repeating the command returns the existing vote.
 
     Result: the vote's ID number, its state and a detail message.
     """
 
-    namespace: Text
-    name: Name
     value: Data
     """The proposed value, as JSON."""
     voters: Annotated[tuple[Voter, ...], msgspec.Meta(min_length=1, max_length=MAX_VOTERS)]
@@ -244,19 +241,15 @@ class OpenVote(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fiel
     principal: Text = ""
 
 
-class CastVote(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="cast"):
+class CastVote(NamedCommand, frozen=True, tag="cast"):
     """Cast one voter's ballot. An identical repeat has no effect. The result is as in `OpenVote`."""
 
-    namespace: Text
-    name: Name
     voter: Party
     choice: Choice
     principal: Text = ""
 
 
-class CloseVote(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="close_vote"):
+class CloseVote(NamedCommand, frozen=True, tag="close_vote"):
     """Decide a vote now, without the missing ballots. The result is as in `OpenVote`."""
 
-    namespace: Text
-    name: Name
     principal: Text = ""

@@ -4,13 +4,32 @@ from typing import Annotated
 
 import msgspec
 
-from quorate.scheduling.model.task import Count, HlcTimestamp, Ms
+from quorate.scheduling.model.task import Count, HlcTimestamp, Ms, TaskId
+from quorate.scheduling.model.types import FencingToken
 
 MAX_EXPIRED_CLIENTS = 500
 """The maximum number of client sessions that one log entry expires. It is half of the housekeeping budget."""
 
 
-class Op(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class LogStruct(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    """The base of commands and their parts. Unknown fields are rejected, so a command is never partly understood."""
+
+
+class SessionCommand(LogStruct, frozen=True):
+    """A command for the session of one process of a peer."""
+
+    peer: str
+    incarnation: Count
+
+
+class AttemptCommand(LogStruct, frozen=True):
+    """A command for the attempt that has the fencing token `fence`."""
+
+    task: TaskId
+    fence: FencingToken
+
+
+class Op(LogStruct, frozen=True):
     """An operation: an encoded command with a unique ID, by which the state machine detects resent duplicates.
 
     `floor` is the lowest operation number for which the proposing peer still awaits an outcome. The state machine can
@@ -24,21 +43,21 @@ class Op(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=Tru
     command: bytes
 
 
-class SessionRef(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class SessionRef(LogStruct, frozen=True):
     """A session as it was last opened. The reference does not match a session that has been opened again since."""
 
     id: str
     opened_index: Count
 
 
-class Silence(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class Silence(LogStruct, frozen=True):
     """A client session that has missed a keepalive, with the rest of its TTL."""
 
     session: SessionRef
     left_ms: Ms
 
 
-class Expiry(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class Expiry(LogStruct, frozen=True):
     """The sessions whose keepalives have stopped. This is not a command, so only the leader can put it in the log."""
 
     peer: SessionRef | None = None
@@ -48,7 +67,7 @@ class Expiry(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
     """The tickets of the revoked holders whose lease has ended although they still renew their sessions."""
 
 
-class ClockAdjustments(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
+class ClockAdjustments(LogStruct, frozen=True, gc=False):
     """The offsets that derive the cluster's age and its scheduling time from the timestamps of a log entry."""
 
     downtime_ms: Ms = 0
@@ -78,7 +97,7 @@ class LogEntry(msgspec.Struct, frozen=True, array_like=True):
     adjustments: ClockAdjustments = NO_ADJUSTMENTS
 
 
-class RecoveryEntry(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="recovery"):
+class RecoveryEntry(LogStruct, frozen=True, tag="recovery"):
     """The log entry with which `quorate recover` or a restore starts a new cluster at the Unix time `wall_ms`.
 
     It is written to the data directory of a stopped peer. It is not a command, so no peer can propose it.
@@ -87,7 +106,7 @@ class RecoveryEntry(msgspec.Struct, frozen=True, array_like=True, forbid_unknown
     wall_ms: Ms
 
 
-class IdempotentCommand(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="idempotent"):
+class IdempotentCommand(LogStruct, frozen=True, tag="idempotent"):
     """Apply the encoded `command` at most once per key. A repeat returns the first result.
 
     Reusing the key for a different command is rejected with `key_reused`. Rejections are not recorded, because they

@@ -1,8 +1,13 @@
 """The three outcomes of a proposal: applied, rejected or unknown."""
 
+from collections.abc import Callable
+from typing import ParamSpec
+
 import msgspec
 
 from quorate.consensus.protocol.rejections import format_rejection
+
+P = ParamSpec("P")
 
 
 class Done(msgspec.Struct, frozen=True, array_like=True, tag="done"):
@@ -38,6 +43,23 @@ def reject(code: str, *, field: str = "", **arguments: str | int) -> Refused:
     """Build a rejection from a code in `rejections.MESSAGES` and the arguments of its message."""
     reason = code.partition(".")[0]
     return Refused(reason, "", field, code, {name: str(arguments[name]) for name in sorted(arguments)})
+
+
+class Rejection(Exception):
+    """Raised by the state machine to reject a command before it has changed anything. See `reject`."""
+
+    def __init__(self, code: str, *, field: str = "", **arguments: str | int) -> None:
+        super().__init__(code)
+        self.outcome = reject(code, field=field, **arguments)
+
+
+def rejection_of(check: Callable[P, object], *args: P.args, **kwargs: P.kwargs) -> Refused | None:
+    """Call a function, and return the rejection that it raises or None."""
+    try:
+        check(*args, **kwargs)
+    except Rejection as rejection:
+        return rejection.outcome
+    return None
 
 
 class Unknown(msgspec.Struct, frozen=True, array_like=True, tag="unknown"):

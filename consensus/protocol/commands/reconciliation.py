@@ -4,6 +4,7 @@ from typing import Annotated
 
 import msgspec
 
+from quorate.consensus.protocol.commands.entry import LogStruct
 from quorate.consensus.protocol.commands.tasks import FinishOp
 from quorate.scheduling.model.limits import ConflictResolution
 from quorate.scheduling.model.task import NewTask
@@ -15,7 +16,7 @@ ATTEMPTS_MAX = 10_000_000
 """The maximum number of attempts that an uploaded result can report, so that the task's total cannot overflow."""
 
 
-class PartitionEpisode(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class PartitionEpisode(LogStruct, frozen=True):
     """One network partition as observed by one peer."""
 
     peer: str
@@ -29,7 +30,7 @@ class PartitionEpisode(msgspec.Struct, frozen=True, array_like=True, forbid_unkn
     """The sorted IDs of the peers that were reachable during the network partition, including this one."""
 
 
-class OfflineResult(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class OfflineResult(LogStruct, frozen=True):
     """The outcome of a task that ran without a quorum."""
 
     task: TaskId
@@ -52,7 +53,7 @@ class OfflineResult(msgspec.Struct, frozen=True, array_like=True, forbid_unknown
     """
 
 
-class Reconcile(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="reconcile"):
+class Reconcile(LogStruct, frozen=True, tag="reconcile"):
     """Upload the task results that a peer produced during one network partition, in order.
 
     Results that were already uploaded are ignored.
@@ -70,7 +71,7 @@ class Reconcile(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fie
     lookup_index: Count = 0
 
 
-class ResolveConflict(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="resolve"):
+class ResolveConflict(LogStruct, frozen=True, tag="resolve"):
     """Apply an operator's decision to a task that has conflicting results from two sides of a network partition.
 
     Result: the conflict's new phase and its outcome.

@@ -4,6 +4,7 @@ from typing import Annotated, Literal
 
 import msgspec
 
+from quorate.consensus.protocol.commands.entry import AttemptCommand, LogStruct
 from quorate.conversion.blobs import BLOB_PATTERN
 from quorate.scheduling.model.breaker import BreakerRule
 from quorate.scheduling.model.configs import TaskConfig
@@ -11,7 +12,7 @@ from quorate.scheduling.model.effects import Checkpoint, DeleteValue, IncrementV
 from quorate.scheduling.model.limits import MAX_ROLLOUT_TARGETS, MAX_WEIGHT
 from quorate.scheduling.model.rollout import RolloutKind, Share
 from quorate.scheduling.model.task import Count, Ms, Priority, TaskId
-from quorate.scheduling.model.types import FencingToken, KvVersion
+from quorate.scheduling.model.types import KvVersion
 
 MAX_NAMESPACES = 100_000
 MAX_PAUSES = 10_000
@@ -21,7 +22,7 @@ Rate = Annotated[int, msgspec.Meta(ge=0, le=1_000_000)]
 PauseKind = Literal["cluster", "namespace", "queue", "handler", "peer"]
 
 
-class SetNamespace(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="namespace"):
+class SetNamespace(LogStruct, frozen=True, tag="namespace"):
     """Replace all settings of a namespace. A limit of 0 means unlimited."""
 
     name: str
@@ -45,7 +46,7 @@ class SetNamespace(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_
     """The maximum total size of the namespace's large values."""
 
 
-class Pause(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="pause"):
+class Pause(LogStruct, frozen=True, tag="pause"):
     """Stop starting tasks in the whole cluster or for one namespace, queue, handler or peer.
 
     Running attempts continue. `name` identifies what is paused: it is empty for the cluster and has the form
@@ -60,12 +61,12 @@ class Pause(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=
     drain_ms: Ms | None = None
 
 
-class Resume(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="resume"):
+class Resume(LogStruct, frozen=True, tag="resume"):
     kind: PauseKind
     name: str = ""
 
 
-class SetPriority(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="priority"):
+class SetPriority(LogStruct, frozen=True, tag="priority"):
     """Change the priority of an unfinished task.
 
     If the peer that received the request uses a priority plugin, `priority_offset_ms` holds the plugin's decision: the
@@ -78,7 +79,7 @@ class SetPriority(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_f
     priority_offset_ms: Annotated[int, msgspec.Meta(ge=-(1 << 40), le=1 << 40)] | None = None
 
 
-class PutConfig(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="put_config"):
+class PutConfig(LogStruct, frozen=True, tag="put_config"):
     """Create or replace a task config. Result: the new version.
 
     `expect` is the required current version. Use 0 to require that the config does not exist, or None to skip the
@@ -91,11 +92,11 @@ class PutConfig(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fie
     expect: KvVersion | None = None
 
 
-class DeleteConfig(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="drop_config"):
+class DeleteConfig(LogStruct, frozen=True, tag="drop_config"):
     name: str
 
 
-class ResetBreaker(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="breaker_reset"):
+class ResetBreaker(LogStruct, frozen=True, tag="breaker_reset"):
     """Close a circuit breaker and clear its failure counts."""
 
     kind: Literal["handler", "peer"]
@@ -108,7 +109,7 @@ ShortText = Annotated[str, msgspec.Meta(max_length=128)]
 ScopeNames = Annotated[tuple[ShortText, ...], msgspec.Meta(max_length=MAX_ROLLOUT_TARGETS)]
 
 
-class SetRollout(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="rollout"):
+class SetRollout(LogStruct, frozen=True, tag="rollout"):
     """Start or update a rollout, which moves a share of tasks from the variant `old` to the variant `new`.
 
     If a rollout with this name and these two variants already exists, the command updates its share. When the variants
@@ -127,7 +128,7 @@ class SetRollout(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fi
     principal: str = ""
 
 
-class FinishRollout(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="finish_rollout"):
+class FinishRollout(LogStruct, frozen=True, tag="finish_rollout"):
     """End a rollout by promoting it (all tasks use the new variant) or rolling it back (all use the old one)."""
 
     name: str
@@ -136,38 +137,34 @@ class FinishRollout(msgspec.Struct, frozen=True, array_like=True, forbid_unknown
     principal: str = ""
 
 
-class DeleteRollout(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="drop_rollout"):
+class DeleteRollout(LogStruct, frozen=True, tag="drop_rollout"):
     """Delete a rollout, so that it no longer affects which handler version, strategy or flag tasks use."""
 
     name: str
     principal: str = ""
 
 
-class ChangeValue(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="value"):
+class ChangeValue(LogStruct, frozen=True, tag="value"):
     """Put, delete or increment one key. Result: the new version ("" after a delete) and, for a counter, its value."""
 
     change: PutValue | DeleteValue | IncrementValue
     principal: str = ""
 
 
-class SaveCheckpoint(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="save"):
+class SaveCheckpoint(AttemptCommand, frozen=True, tag="save"):
     """Save a checkpoint for a running attempt, given its fencing token. Result: the checkpoint number."""
 
-    task: TaskId
-    fence: FencingToken
     checkpoint: Checkpoint
 
 
-class RejectCheckpoint(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="reject"):
+class RejectCheckpoint(AttemptCommand, frozen=True, tag="reject"):
     """Mark a checkpoint as unusable. `reason` is "checksum" for corrupt data, or else a validation error message."""
 
-    task: TaskId
-    fence: FencingToken
     number: Count
     reason: str
 
 
-class RestoreCheckpoint(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="restore"):
+class RestoreCheckpoint(LogStruct, frozen=True, tag="restore"):
     """Make the next attempt resume from checkpoint `number` instead of the latest one."""
 
     task: TaskId
@@ -177,7 +174,7 @@ class RestoreCheckpoint(msgspec.Struct, frozen=True, array_like=True, forbid_unk
 BlobName = Annotated[str, msgspec.Meta(pattern=rf"^{BLOB_PATTERN}\Z")]
 
 
-class AddBlobs(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="add_blobs"):
+class AddBlobs(LogStruct, frozen=True, tag="add_blobs"):
     """Register blobs that a peer has flushed, and keep them until a command refers to them or the upload expires."""
 
     peer: str
@@ -187,7 +184,7 @@ class AddBlobs(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fiel
     """The voters with their disk IDs. No command can refer to a new blob until a majority of them has reported it."""
 
 
-class ReportBlobs(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="report_blobs"):
+class ReportBlobs(LogStruct, frozen=True, tag="report_blobs"):
     """State for some registered blobs whether a peer has a flushed copy. Other blobs are ignored."""
 
     peer: str

@@ -4,6 +4,7 @@ from typing import Annotated
 
 import msgspec
 
+from quorate.consensus.protocol.commands.entry import LogStruct
 from quorate.scheduling.cron.schedule import ScheduleSpec
 from quorate.scheduling.model.options import PriorityOffset
 from quorate.scheduling.model.schedules import NamePart
@@ -13,49 +14,46 @@ Problem = Annotated[str, msgspec.Meta(max_length=500)]
 Key = Annotated[str, msgspec.Meta(max_length=200)]
 
 
-class SetSchedule(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="schedule_set"):
+class ScheduleCommand(LogStruct, frozen=True):
+    namespace: NamePart
+    name: NamePart
+
+
+class SetSchedule(ScheduleCommand, frozen=True, tag="schedule_set"):
     """Create or update a schedule.
 
     `next_ms` is the time of the next run, computed by the peer that received the request. An update that changes
     neither the schedule's timing rule nor its time zone ignores `next_ms` and keeps the stored time.
     """
 
-    namespace: NamePart
-    name: NamePart
     spec: ScheduleSpec
     next_ms: Ms
     computed_ms: Ms | None = None
     """The time from which `next_ms` was computed. If it is far from the cluster's, the leader computes it again."""
 
 
-class DeleteSchedule(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="schedule_drop"):
+class DeleteSchedule(ScheduleCommand, frozen=True, tag="schedule_drop"):
     """Delete a schedule and its queued occurrences. Tasks that it has already created continue."""
 
-    namespace: NamePart
-    name: NamePart
+
+class PauseSchedule(ScheduleCommand, frozen=True, tag="schedule_pause"):
+    """Pause a schedule until it is resumed."""
 
 
-class PauseSchedule(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="schedule_pause"):
-    namespace: NamePart
-    name: NamePart
-
-
-class ResumeSchedule(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="schedule_resume"):
+class ResumeSchedule(ScheduleCommand, frozen=True, tag="schedule_resume"):
     """Resume a paused schedule, with its next run at `next_ms`.
 
     `generation` is the version of the schedule from which that time was computed. Runs that would have been due during
     the pause do not count as missed.
     """
 
-    namespace: NamePart
-    name: NamePart
     generation: Count
     next_ms: Ms
     computed_ms: Ms | None = None
     """See `SetSchedule.computed_ms`."""
 
 
-class FireSchedule(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="fire"):
+class FireSchedule(ScheduleCommand, frozen=True, tag="fire"):
     """Create the task for a schedule that is due, and advance the schedule to its next run.
 
     The command is accepted only if the schedule still has the version `generation` and the due time `due_ms`, so no run
@@ -63,8 +61,6 @@ class FireSchedule(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_
     the time of the next run. If that cannot be computed, it is 0 and `problem` says why.
     """
 
-    namespace: NamePart
-    name: NamePart
     generation: Count
     due_ms: Ms
     fires_ms: Ms
@@ -77,14 +73,12 @@ class FireSchedule(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_
     """How far a priority plugin moves the new task forward in its queue, or None if no plugin is used."""
 
 
-class TriggerSchedule(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="trigger"):
+class TriggerSchedule(ScheduleCommand, frozen=True, tag="trigger"):
     """Run a schedule once, in addition to its regular occurrences. `forced` ignores the overlap policy.
 
     Result: the task ID, or "" if the run is queued behind an earlier one. `key` is an idempotency key.
     """
 
-    namespace: NamePart
-    name: NamePart
     task: TaskId
     forced: bool = False
     key: Key = ""
@@ -92,7 +86,7 @@ class TriggerSchedule(msgspec.Struct, frozen=True, array_like=True, forbid_unkno
     """How far a priority plugin moves the new task forward in its queue, or None if no plugin is used."""
 
 
-class ExpireDeclarations(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="undeclare"):
+class ExpireDeclarations(LogStruct, frozen=True, tag="undeclare"):
     """Drop the schedule declarations of a peer that has been offline for a while.
 
     If the peer is still a member of the cluster, this affects only schedules that a deploy removed in its absence. The

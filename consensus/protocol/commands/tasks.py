@@ -4,17 +4,17 @@ from typing import Annotated
 
 import msgspec
 
+from quorate.consensus.protocol.commands.entry import AttemptCommand, LogStruct, SessionCommand
 from quorate.scheduling.model.effects import Effect
 from quorate.scheduling.model.journal import WorkflowOutcome
 from quorate.scheduling.model.task import Count, Ms, NewTask, State, TaskError, TaskId
-from quorate.scheduling.model.types import FencingToken
 from quorate.scheduling.policy.recovery import FailureType, RecoveryAction
 
 MAX_PURGE = 1_000
 """The maximum number of tasks per purge command, which keeps the work of applying one log entry small."""
 
 
-class PurgeTasks(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="purge"):
+class PurgeTasks(LogStruct, frozen=True, tag="purge"):
     """Delete finished tasks from the history and free their idempotency keys.
 
     Each task is given as (task ID, completion sequence number) and is processed independently and idempotently. See
@@ -28,7 +28,7 @@ class PurgeTasks(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fi
     lookup_index: Count
 
 
-class FinishedDependency(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class FinishedDependency(LogStruct, frozen=True):
     """A dependency of a new task that had already finished when the new task was submitted."""
 
     id: TaskId
@@ -38,7 +38,13 @@ class FinishedDependency(msgspec.Struct, frozen=True, array_like=True, forbid_un
     """The name and version of the task's handler, whose annotation gives the result its type."""
 
 
-class Submit(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="submit"):
+class Submission(LogStruct, frozen=True):
+    tasks: tuple[NewTask, ...]
+    lookup_index: Count = 0
+    found: tuple[FinishedDependency, ...] = ()
+
+
+class Submit(Submission, frozen=True, tag="submit"):
     """Submit tasks atomically.
 
     `apply` cannot read the history database, so the peer that receives the submission looks up idempotency keys and
@@ -48,12 +54,8 @@ class Submit(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
     Result: the task IDs in order. A repeated idempotency key yields the ID of the original task.
     """
 
-    tasks: tuple[NewTask, ...]
-    lookup_index: Count = 0
-    found: tuple[FinishedDependency, ...] = ()
 
-
-class Claim(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="claim"):
+class Claim(SessionCommand, frozen=True, tag="claim"):
     """Claim tasks for a peer, each given as (task ID, attempts so far).
 
     Each claim is an independent compare-and-set. It succeeds if the task is ready, its attempt count matches and the
@@ -61,8 +63,6 @@ class Claim(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=
     dependency. Result: per task, the fencing token or "" if the claim failed.
     """
 
-    peer: str
-    incarnation: Count
     tasks: tuple[tuple[TaskId, Count], ...]
     delegated: bool = False
     """Whether another peer makes the claim on behalf of `peer` (see `execution/delegation.py`)."""
@@ -70,19 +70,17 @@ class Claim(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=
     """The handler version for each task whose arguments do not fit the version that a rollout selects."""
 
 
-class WithdrawClaim(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="withdraw_claim"):
+class WithdrawClaim(AttemptCommand, frozen=True, tag="withdraw_claim"):
     """Undo a delegated claim whose attempt has not started. The task is ready again and the attempt is not counted."""
 
-    task: TaskId
-    fence: FencingToken
     reason: str
 
 
-class SetResult(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="result"):
+class SetResult(LogStruct, frozen=True, tag="result"):
     result: bytes
 
 
-class PlannedRecovery(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class PlannedRecovery(LogStruct, frozen=True):
     """A recovery strategy's decision on how to handle a failed attempt, for example by retrying after a delay."""
 
     failure: FailureType
@@ -97,7 +95,7 @@ class PlannedRecovery(msgspec.Struct, frozen=True, array_like=True, forbid_unkno
     """
 
 
-class SetError(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="error"):
+class SetError(LogStruct, frozen=True, tag="error"):
     """End an attempt with an error.
 
     `retry_ms` is the delay before the next attempt, or None for no retry. If `plan` holds the decision of a recovery
@@ -109,14 +107,14 @@ class SetError(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fiel
     plan: PlannedRecovery | None = None
 
 
-class SnoozeAttempt(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="snooze"):
+class SnoozeAttempt(LogStruct, frozen=True, tag="snooze"):
     """Run the task again after `delay_ms` without counting a failure. A task can snooze `SNOOZES_MAX` times."""
 
     delay_ms: Ms
     reason: str = ""
 
 
-class Requeue(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="requeue"):
+class Requeue(LogStruct, frozen=True, tag="requeue"):
     """Make the task ready again without counting a failure, because its attempt never started or was interrupted.
 
     With `isolate`, every later attempt of the task gets a worker process of its own, on whichever peer it runs.
@@ -126,22 +124,18 @@ class Requeue(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_field
     isolate: bool = False
 
 
-class StageTasks(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="stage"):
+class StageTasks(Submission, frozen=True, tag="stage"):
     """Create the tasks that a running handler submitted, atomically with the handler's result.
 
     This operation must be accompanied by `SetResult`. Its fields have the same meaning as those of `Submit`.
     """
-
-    tasks: tuple[NewTask, ...]
-    lookup_index: Count = 0
-    found: tuple[FinishedDependency, ...] = ()
 
 
 OutcomeOp = SetResult | SetError | SnoozeAttempt | Requeue | WorkflowOutcome
 FinishOp = OutcomeOp | StageTasks | Effect
 
 
-class Finish(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="finish"):
+class Finish(AttemptCommand, frozen=True, tag="finish"):
     """End an attempt by applying `ops` atomically.
 
     The command is rejected with `stale_fence` if the attempt is no longer current, and with `stale_lookup` if the
@@ -151,23 +145,19 @@ class Finish(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
     Result: empty on success, or `["staged_refused", code]` if one of the operations was rejected.
     """
 
-    task: TaskId
-    fence: FencingToken
     ops: tuple[FinishOp, ...]
     is_running: bool = False
     """Whether the handler is still running. The attempt then keeps what it holds until a `ReportStop`."""
 
 
-class ReportStop(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="report_stop"):
+class ReportStop(AttemptCommand, frozen=True, tag="report_stop"):
     """Report where the handler of a revoked attempt was when it was asked to stop, or that it has stopped."""
 
-    task: TaskId
-    fence: FencingToken
     stack: Annotated[str, msgspec.Meta(max_length=16_384)]
     has_stopped: bool
 
 
-class MakeReady(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="ready"):
+class MakeReady(LogStruct, frozen=True, tag="ready"):
     """Allow a task that was submitted on hold to run, optionally with a new earliest start time (Unix ms)."""
 
     task: TaskId
@@ -176,7 +166,7 @@ class MakeReady(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fie
     """Whether a workflow omits the compensation whose failure caused the hold."""
 
 
-class Cancel(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="cancel"):
+class Cancel(LogStruct, frozen=True, tag="cancel"):
     task: TaskId
     reason: str = ""
     if_unstarted: bool = False
@@ -185,7 +175,7 @@ class Cancel(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
     """Whether a started workflow ends at once, without its cleanup."""
 
 
-class RetryTask(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="retry"):
+class RetryTask(LogStruct, frozen=True, tag="retry"):
     """Manually retry a failed task with a fresh retry budget.
 
     The state machine keeps finished tasks only briefly. For an older task, `record` supplies the task from the history

@@ -1,22 +1,19 @@
 """Commands that write to the journal of a workflow."""
 
-import msgspec
-
+from quorate.consensus.protocol.commands.entry import AttemptCommand, LogStruct
 from quorate.consensus.protocol.commands.tasks import StageTasks
 from quorate.scheduling.model.effects import Effect
 from quorate.scheduling.model.journal import Record, Text, WorkflowStatus
-from quorate.scheduling.model.types import Count, FencingToken, TaskId
+from quorate.scheduling.model.types import Count, TaskId
 
 
-class AppendJournal(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="append_journal"):
+class AppendJournal(AttemptCommand, frozen=True, tag="append_journal"):
     """Append records for the running attempt, atomically with the tasks and side effects that belong to them.
 
     A task in `tasks` is a child if a `Called` record of the kind `task` has its ID. The others are detached, or were
     staged by an inline step, as were the `effects`. `number` increases within an attempt, so a resend changes nothing.
     """
 
-    task: TaskId
-    fence: FencingToken
     number: Count
     status: WorkflowStatus
     records: tuple[Record, ...]
@@ -26,7 +23,7 @@ class AppendJournal(msgspec.Struct, frozen=True, array_like=True, forbid_unknown
     """The ended tasks of the calls whose `round` is above 0, as in `RetryTask.record`. The peer fills this in."""
 
 
-class SendSignal(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="signal"):
+class SendSignal(LogStruct, frozen=True, tag="signal"):
     """Append a signal with a JSON value to the journal of an unfinished workflow, and wake the workflow."""
 
     task: TaskId

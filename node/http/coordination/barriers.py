@@ -40,14 +40,14 @@ async def get_barrier(service: HttpService, request: HttpRequest) -> BarrierInfo
 
 @route(api.LIST)
 async def list_barriers(service: HttpService, _request: HttpRequest, query: ListingQuery) -> BarrierListInfo:
-    addresses, cursor = select_page(query, service.peer.machine.coordination.barrier_addresses, "barrier")
+    addresses, cursor = select_page(query, service.peer.machine.coordination.addresses, "barrier")
     page = [_render_barrier(service, address, 0) for address in addresses]
     return BarrierListInfo(page, cursor)
 
 
 def _render_barrier(service: HttpService, address: Address, max_arrivals: int) -> BarrierInfo:
     machine = service.peer.machine
-    current = machine.coordination.current_generation(address)
+    current = machine.coordination.current_generation(address[1], address[2])
     if current is None:
         return BarrierInfo(address[1], address[2])
     return BarrierInfo(
@@ -137,7 +137,7 @@ async def _propose_and_wait(
             state, detail = result.kind, result.detail
     if state not in ("passed", "open"):
         raise ProblemError(409, state, f"barrier {command.name!r} failed: {detail}")
-    record = service.peer.machine.coordination.generation(number)
+    record = service.peer.machine.coordination.generations.get(number)
     parties = 0 if isinstance(command, Depart) else command.parties
     present, parties = (parties, parties) if record is None else (record.present, record.parties)
     request.status = 202 if state == "open" else 200

@@ -64,7 +64,7 @@ async def list_primitives(service: HttpService, _request: HttpRequest, query: ap
 
 def _render_primitive(service: HttpService, address: Address, max_holders: int, max_waiters: int) -> PrimitiveInfo:
     coordination = service.peer.machine.coordination
-    record = coordination.primitive(address)
+    record = coordination.primitives.get(address)
     limit, delay_until, broken = (0, 0, None) if record is None else (record.limit, record.delayed_until, record.broken)
     holders = coordination.holders(address)
     return PrimitiveInfo(

@@ -87,7 +87,7 @@ async def list_votes(service: HttpService, _request: HttpRequest, query: PrefixQ
     namespace, prefix = query.namespace, query.prefix
     limit, after = query.limit, decode_name_cursor(query.cursor)
     coordination = service.peer.machine.coordination
-    found = list(islice(coordination.vote_addresses(namespace, prefix, after), limit + 1))
+    found = list(islice(coordination.addresses("vote", namespace, prefix, (namespace, after)), limit + 1))
     page = [_render_vote(service, coordination.vote(*address[1:])) for address in found[:limit]]
     cursor = encode_name_cursor(page[-1].name) if len(found) > limit else None
     return VoteListInfo(page, cursor)

@@ -1,15 +1,16 @@
 """A test harness that applies commands to one state machine, and checks for the state's invariants."""
 
+from collections.abc import Collection
 from typing import Any
 
 import msgspec
 from xxhash import xxh3_64_intdigest, xxh3_128_intdigest
 
 from quorate.consensus.fsm import ApplyResult, SnapshotRestore, StateMachine
-from quorate.consensus.fsm.records.blobs import BlobIndex
 from quorate.consensus.fsm.records.core import Tombstone
 from quorate.consensus.fsm.records.sorted_index import SortedIndex
 from quorate.consensus.fsm.store.tables import AnyTable, Tables
+from quorate.consensus.fsm.store.throttles import ThrottleQueue
 from quorate.consensus.protocol.commands import (
     Applied,
     Cancel,
@@ -191,34 +192,61 @@ def copy_of(machine: StateMachine, limit_bytes: int = 500) -> StateMachine:
     return restore.finish()
 
 
-def queued_tombstones(machine: StateMachine, queue: str) -> list[TaskId]:
-    """Return the IDs of the finished tasks whose records wait in the cleanup queue named `queue`.
+def queued_tombstones(machine: StateMachine) -> list[TaskId]:
+    """Return the IDs of the finished tasks whose tombstones wait for their expiry.
 
     A task is left out if its record has since been deleted or replaced, or has already expired.
     """
-    now = machine.elapsed if queue == "tombstone_expiry" else 0
-    entries = [(machine.tombstones.get(entry[-2]), entry[-1]) for entry in getattr(machine._store, queue)]
+    entries = [(machine.tombstones.get(task), end_seq) for _, task, end_seq in machine._store.tombstone_expiry]
     return [
         tombstone.id
         for tombstone, end_seq in entries
-        if tombstone and tombstone.end_seq == end_seq and tombstone.until_elapsed > now
+        if tombstone and tombstone.end_seq == end_seq and tombstone.until_elapsed > machine.elapsed
     ]
 
 
-def dump_lock_index(machine: StateMachine) -> Any:
-    """Return the contents of the state machine's lock index as plain values that can be compared with `==`."""
-    index = machine._store.lock_index
-    return {
-        name: dict(value) if isinstance(value, dict) else list(value)
-        for name, value in vars(index).items()
-        if name != "queues"
-    } | {address: (queue.held, queue.taken, list(queue.waiting or ())) for address, queue in index.queues.items()}
+def ready_head(machine: StateMachine, handlers: Collection[str], limit: int) -> list[Task]:
+    """Return the first `limit` ready tasks for `handlers`, even if a pause or quota keeps them from starting."""
+    store = machine._store
+    return [store.by_seq[seq] for seq in store.ready.head(handlers, limit, lambda keys: keys)]
 
 
-def dump_index(index: object) -> dict[str, Any]:
-    """Return the attributes of an in-memory lookup index as plain values that can be compared with `==`."""
-    values = {name: value for name, value in vars(index).items() if not isinstance(value, BlobIndex)}
-    return {name: list(value) if isinstance(value, SortedIndex) else value for name, value in values.items()}
+def is_due(machine: StateMachine, elapsed: int, scheduling_ms: int) -> bool:
+    """Return whether housekeeping is due at the given times."""
+    by_elapsed, by_wall = machine.next_due()
+    return (by_elapsed is not None and by_elapsed <= elapsed) or (by_wall is not None and by_wall <= scheduling_ms)
+
+
+INDEXES = (
+    "abandoning",
+    "barrier_index",
+    "blob_index",
+    "breaker_index",
+    "checkpoint_index",
+    "children",
+    "conflict_index",
+    "descendants",
+    "idempotency_index",
+    "lock_index",
+    "notify_queue",
+    "resource_usage",
+    "retained_journals",
+    "schedule_index",
+    "value_index",
+)
+
+
+def dump_index(index: object) -> object:
+    """Return the contents of an in-memory index as plain values that can be compared with `==`."""
+    if isinstance(index, SortedIndex):
+        return list(index)
+    if isinstance(index, dict):
+        return {key: dump_index(value) for key, value in index.items()}
+    if isinstance(index, ThrottleQueue):
+        return list(index.waiting), index.admitted, index.running, index.live, index.due
+    return (
+        dump_index(vars(index)) if hasattr(index, "__dict__") and not isinstance(index, msgspec.Struct | str) else index
+    )
 
 
 def hash_of(table: AnyTable, record: msgspec.Struct) -> int:
@@ -227,7 +255,7 @@ def hash_of(table: AnyTable, record: msgspec.Struct) -> int:
 
 
 def hash_of_all(tables: Tables) -> bytes:
-    total = sum([hash_of(table, record) for table in tables.all() for record in table.records.values()])
+    total = sum([hash_of(table, record) for table in tables.tables.values() for record in table.records.values()])
     return (total % (1 << 128)).to_bytes(16, "big")
 
 
@@ -256,9 +284,6 @@ def check_invariants(machine: StateMachine) -> None:
     assert rebuilt.dump() == machine.dump()
     restored = rebuilt._store
     assert list(restored.seqs.above(0)) == list(store.seqs.above(0))
-    for index in ("due", "releasable"):
-        assert list(getattr(restored.schedule_index, index)) == list(getattr(store.schedule_index, index)), index
-    assert restored.schedule_index.live == store.schedule_index.live
     records: list[Task | Tombstone] = [*machine.tasks.values(), *machine.tombstones.values()]
     assert all(task.state == "scheduled" for task in machine.tasks.values() if task.reason == "retrying")
     keyed = [record for record in records if record.key]
@@ -275,40 +300,25 @@ def check_invariants(machine: StateMachine) -> None:
         "tombstone_bytes",
     ):
         assert getattr(restored, derived) == getattr(store, derived), derived
-    for index in ("children", "descendants"):
-        kept, loaded = ({key: list(seqs) for key, seqs in getattr(one, index).items()} for one in (store, restored))
-        assert kept == loaded, index
-    original, copied = dump_index(store.value_index), dump_index(restored.value_index)
-    for values in ("size", "by_lease", "expiring", "orphans"):
-        assert copied[values] == original[values], values
-    assert restored.checkpoint_index.size == store.checkpoint_index.size
-    assert list(restored.checkpoint_index.ended) == list(store.checkpoint_index.ended)
-    assert list(restored.breaker_index.timers) == list(store.breaker_index.timers)
-    assert restored.breaker_index.tripped == store.breaker_index.tripped
-    assert dump_index(rebuilt._store.idempotency_index) == dump_index(machine._store.idempotency_index)
-    assert dump_lock_index(rebuilt) == dump_lock_index(machine)
-    assert dump_index(restored.barrier_index) == dump_index(store.barrier_index)
-    assert dump_index(restored.blob_index) == dump_index(store.blob_index)
-    assert dump_index(restored.vote_index) == dump_index(store.vote_index)
-    assert dump_index(restored.conflict_index) == dump_index(store.conflict_index)
-    assert dump_index(restored.retained_journals) == dump_index(store.retained_journals)
-    assert list(restored.abandoning) == list(store.abandoning)
+    for index in INDEXES:
+        assert dump_index(getattr(restored, index)) == dump_index(getattr(store, index)), index
     check_journals(machine)
     assert restored.parked == store.parked
     assert restored.recovering == store.recovering
-    for queue in ("tombstone_expiry", "notify_queue"):
-        assert queued_tombstones(rebuilt, queue) == queued_tombstones(machine, queue), queue
+    assert queued_tombstones(rebuilt) == queued_tombstones(machine)
     assert {peer: set(held) for peer, held in restored.running.items()} == {
         peer: set(held) for peer, held in store.running.items()
     }
     for timers in ("attempts", "delays", "starts", "deadlines", "totals"):
         assert list(getattr(restored.timers, timers)) == list(getattr(store.timers, timers)), timers
-    first = machine._housekeeper._earliest_due(machine._housekeeper._tracked)
+    first = machine._housekeeper._earliest(
+        (job.due, queue) for job, queue in machine._housekeeper._jobs if job.is_tracked
+    )
     assert first is None or store.timers.quiet_until <= first, "a timer is due before quiet_until"
     handlers = sorted({task.current_handler for task in machine.tasks.values()})
-    heads = [item.ready_head(handlers, 1 << 20) for item in (machine, rebuilt)]
+    heads = [ready_head(item, handlers, 1 << 20) for item in (machine, rebuilt)]
     assert [task.id for task in heads[0]] == [task.id for task in heads[1]]
     assert len(heads[0]) == machine.ready_count
-    assert restored.throttle_index.dump() == store.throttle_index.dump()
+    assert dump_index(restored.throttle_index._queues) == dump_index(store.throttle_index._queues)
     for session in machine.sessions.values():
         assert session.running == len(machine.running_on(session.peer)) <= 999

@@ -29,7 +29,7 @@ from quorate.consensus.protocol.commands import (
     UpdateSession,
 )
 from quorate.scheduling.model.task import TERMINAL_STATES, Retry, Task, TaskError
-from tests.consensus.fsm.harness import LogHarness, check_invariants, encode, id_of, new
+from tests.consensus.fsm.harness import LogHarness, check_invariants, encode, id_of, new, ready_head
 from tests.consensus.fsm.reference_model import LIVE, Model, ModelTask
 
 PEERS = st.sampled_from("abc")
@@ -284,7 +284,7 @@ class ModelComparison(RuleBasedStateMachine):
 
     @invariant()
     def order_matches_model(self) -> None:
-        head = self.log.machine.ready_head(("h",), 1_000)
+        head = ready_head(self.log.machine, ("h",), 1_000)
         assert [task.id for task in head] == [id_of(number) for number in self.model.ready_in_order()]
 
     @precondition(lambda self: len(self.log.entries) % 5 == 0)

@@ -32,7 +32,7 @@ def state_hashes() -> list[bytes]:
 def test_rejection_codes_and_arguments_match_message_templates() -> None:
     used = {
         (ast.literal_eval(call.args[0]), frozenset(keyword.arg for keyword in call.keywords if keyword.arg != "field"))
-        for call in calls_to("reject")
+        for call in calls_to("reject") + calls_to("Rejection")
     }
     defined = {
         (code, frozenset(name for _, name, _, _ in Formatter().parse(message) if name))

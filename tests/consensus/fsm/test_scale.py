@@ -10,7 +10,7 @@ import pytest
 from quorate.consensus.fsm.tasks.tombstones import IDLE_DELAY_MS
 from quorate.consensus.protocol.commands import Claim, Submit
 from quorate.scheduling.model.task import Retry
-from tests.consensus.fsm.harness import TTL_MS, LogHarness, id_of, new
+from tests.consensus.fsm.harness import TTL_MS, LogHarness, id_of, is_due, new, ready_head
 
 BUDGET = 1_000
 
@@ -29,7 +29,7 @@ def test_cleanup_work_per_log_entry_is_bounded(kind: str) -> None:
     prepare[kind]()
     log.wait(60_000 + (IDLE_DELAY_MS if kind == "tombstones" else 0))
     entries = 1
-    while log.machine.due(log.elapsed, log.wall_ms):
+    while is_due(log.machine, log.elapsed, log.wall_ms):
         tasks, tombstones = len(log.machine.tasks), len(log.machine.tombstones)
         log.entry([])
         entries += 1
@@ -81,7 +81,7 @@ def test_million_tasks_can_be_submitted_claimed_and_snapshotted() -> None:
         log.changes[-1].events.clear()
     machine = log.machine
     assert len(machine.tasks) == machine.ready_count == 1_000_000
-    head = machine.ready_head(("h", "other"), 100)
+    head = ready_head(machine, ("h", "other"), 100)
     assert len(log.done(Claim("a", 1, tuple((task.id, 0) for task in head)))) == 100
     assert len(machine.running_on("a")) == 100
     writer = machine.begin_snapshot()

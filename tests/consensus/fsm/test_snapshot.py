@@ -78,7 +78,7 @@ def test_only_one_snapshot_runs_at_a_time_and_closing_it_frees_copied_records() 
     with pytest.raises(RuntimeError, match="in progress"):
         log.machine.begin_snapshot()
     writer.close()
-    assert all(table._saved is None for table in log.machine._store.all())
+    assert all(table._saved is None for table in log.machine._store.tables.values())
     assert writer.chunk(100) is None
     check_invariants(log.machine)
 

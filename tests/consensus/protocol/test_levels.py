@@ -25,11 +25,10 @@ from tests.formats.files import GOLDEN_DIR
 VOCABULARIES = sorted(GOLDEN_DIR.rglob(NAME))
 
 
-def test_every_command_belongs_to_exactly_one_feature_level() -> None:
+def test_no_command_belongs_to_two_feature_levels() -> None:
     listed = [kind for level in LEVELS.values() for kind in level.commands]
     assert len(listed) == len(set(listed))
-    assert set(Command.__args__) - set(listed) == set()
-    assert list(LEVELS) == list(range(OLDEST, NEWEST + 1))
+    assert list(LEVELS) == list(range(OLDEST + 1, NEWEST + 1))
 
 
 @pytest.mark.parametrize("path", VOCABULARIES, ids=lambda path: str(path.parent.name))
@@ -39,7 +38,7 @@ def test_command_schemas_of_existing_feature_levels_match_golden_files(path: Pat
     current = command_schema(recorded.level)
     for name in sorted(recorded.fields.keys() | current.fields.keys()):
         assert current.fields.get(name) == recorded.fields.get(name), (
-            f"assign a feature level to the new fields of {name} in consensus/protocol/levels.py"
+            f"assign a feature level to {name} or its new fields in consensus/protocol/levels.py"
         )
 
 

@@ -7,8 +7,8 @@ import msgspec
 
 from quorate.consensus.fsm import StateMachine
 from quorate.consensus.fsm.records.core import Tombstone
-from quorate.consensus.fsm.tasks.transitions import tombstone_of
 from quorate.consensus.protocol.failpoints import NO_FAILPOINTS
+from quorate.consensus.protocol.levels import canonical
 from quorate.consensus.protocol.members import initial_config
 from quorate.consensus.protocol.messages import HistoryReply, HistoryRequest, Message
 from quorate.consensus.protocol.ports import PeerId, Ports
@@ -33,9 +33,7 @@ class _State:
     def __init__(self, ends: int, tombstones: list[int]) -> None:
         self.end_seq = ends
         self.tasks: dict[TaskId, Task] = {}
-        self.tombstones: dict[TaskId, Tombstone] = {
-            TaskId(f"t{end}"): tombstone_of(row(end), end, 0) for end in tombstones
-        }
+        self.tombstones: dict[TaskId, Tombstone] = {TaskId(f"t{end}"): tombstone(row(end)) for end in tombstones}
 
     def history_floor(self, _wall_ms: int = 0) -> tuple[int, int]:
         return 0, -1
@@ -127,3 +125,9 @@ def test_backfill_pauses_while_too_many_bytes_are_unwritten() -> None:
     replica.backfill.step(0.0)
     assert replica.sent == []
     assert replica.backfill.wake_at() < 1.0
+
+
+def tombstone(task: Task) -> Tombstone:
+    return Tombstone(
+        task.id, task.seq, "", "", b"", task.state, task.result, task.end_seq, task.end_seq, 0, 0, canonical(task)
+    )

@@ -61,7 +61,7 @@ def skip_snapshot_verification(patch: Patcher) -> None:
     patch.setattr(snapshot, "crc32", always(0))
     patch.setattr(SnapshotParser, "_frame", mutated)
     patch.setattr(fsm_snapshot, "CorruptStateError", _IgnoredError)
-    finish = StoreLoader.finish
+    finish = StoreLoader.verified_store
 
     def finish_unverified(self: StoreLoader) -> Store:
         try:
@@ -69,7 +69,7 @@ def skip_snapshot_verification(patch: Patcher) -> None:
         except _IgnoredError:
             return self.store
 
-    patch.setattr(StoreLoader, "finish", finish_unverified)
+    patch.setattr(StoreLoader, "verified_store", finish_unverified)
 
 
 class _IgnoredError(Exception):

@@ -10,7 +10,7 @@ from quorate.consensus.fsm import StateMachine, dispatch
 from quorate.consensus.fsm.store.indexes import TaskTimers
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import attempts, claims, dependencies, effects, failures, leases, submit, transitions
-from quorate.consensus.protocol.commands import Applied, Cancel, Claim, Finish, Refused
+from quorate.consensus.protocol.commands import Applied, Cancel, Claim, Done, Finish, Rejection
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.raft.core.state import RaftState
 from quorate.consensus.raft.raft import Raft
@@ -29,8 +29,8 @@ from tests.mutation.patch import Patcher, override_instance_attribute
 def cancel_despite_started_attempt(patch: Patcher) -> None:
     """Ignore the condition that a task must not have started."""
 
-    def cancel(store: Store, command: Cancel) -> Applied:
-        return attempts.cancel(store, replace(command, if_unstarted=False))
+    def cancel(store: Store, command: Cancel) -> None:
+        attempts.cancel(store, replace(command, if_unstarted=False))
 
     patch.setitem(dispatch.APPLY, Cancel, cancel)
 
@@ -39,7 +39,7 @@ def skip_fence_check(patch: Patcher) -> None:
     """Accept a result without checking its fencing token."""
     finish = attempts.finish
 
-    def finish_any(store: Store, command: Finish) -> Applied:
+    def finish_any(store: Store, command: Finish) -> Done | None:
         task = store.tasks.records.get(command.task)
         return finish(store, replace(command, fence=task.fence) if task is not None else command)
 
@@ -86,8 +86,10 @@ def commit_result_without_staged_tasks(patch: Patcher) -> None:
     examine = submit.plan_submission
 
     def mutated(*args: Any, **options: Any) -> Any:
-        plan = examine(*args, **options)
-        return submit.SubmissionPlan() if isinstance(plan, Refused) else plan
+        try:
+            return examine(*args, **options)
+        except Rejection:
+            return submit.SubmissionPlan()
 
     patch.setattr(effects, "plan_submission", mutated)
 
@@ -124,25 +126,20 @@ def drop_history_row(patch: Patcher) -> None:
 
     def end_without_a_row(store: Store, task: Task, *rest: Any) -> None:
         end(store, task, *rest)
-        store.rows.pop()
+        store.output.ended.pop()
 
     patch.setattr(transitions, "_end", end_without_a_row)
 
 
 def drop_retry_timer(patch: Patcher) -> None:
     """Never fire the backoff timer of a retry."""
-    add, remove = TaskTimers.add, TaskTimers.remove
+    adjust = TaskTimers.adjust
 
-    def add_others(self: TaskTimers, task: Task) -> None:
-        if self._kind(task) is not self.delays:
-            add(self, task)
+    def adjust_others(self: TaskTimers, task: Task, change: int) -> None:
+        if not task.due_by_age:
+            adjust(self, task, change)
 
-    def remove_others(self: TaskTimers, task: Task) -> None:
-        if self._kind(task) is not self.delays:
-            remove(self, task)
-
-    patch.setattr(TaskTimers, "add", add_others)
-    patch.setattr(TaskTimers, "remove", remove_others)
+    patch.setattr(TaskTimers, "adjust", adjust_others)
 
 
 def lose_a_wakeup(patch: Patcher) -> None:

@@ -1,27 +1,20 @@
 """Deliberate bugs in locks, client sessions, barriers, votes and counters."""
 
-from collections.abc import Callable
-
 import msgspec
 
-from quorate.consensus.fsm import housekeeping, idempotency
-from quorate.consensus.fsm.coordination import barriers, locks, sessions, votes, wait_queues
+from quorate.consensus.fsm import idempotency
+from quorate.consensus.fsm.coordination import barriers, locks, votes, wait_queues
 from quorate.consensus.fsm.records.coordination import Address, BarrierArrival, BarrierGeneration, LockTicket, Primitive
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.intake import keepalive
-from quorate.consensus.protocol.commands import Applied, Refused, Release
+from quorate.consensus.protocol.commands import Applied, Rejection, Release
 from quorate.consensus.protocol.commands.coordination import Proclaim
 from quorate.consensus.replica.waiters import CoordinationWaiters
 from quorate.scheduling.policy.votes import Tally, VoteDecision, VoteRule, decide_vote
+from tests.mutation.mutants.scheduler import replace_job
 from tests.mutation.patch import Patcher
 
 FENCE_MODULUS = 7
-
-
-def _replace_housekeeping_step(patch: Patcher, step: Callable[[Store], bool], other: Callable[[Store], bool]) -> None:
-    parts = tuple([part._replace(step=other) if part.step is step else part for part in housekeeping.JOBS])
-    assert parts != housekeeping.JOBS, "no housekeeping job uses this step; update the mutant"
-    patch.setattr(housekeeping, "JOBS", parts)
 
 
 def reuse_lock_fencing_token(patch: Patcher) -> None:
@@ -51,12 +44,11 @@ def wrap_lock_fencing_tokens(patch: Patcher) -> None:
 def release_without_fence_check(patch: Patcher) -> None:
     """Let a delayed release request free a lock that the same owner has since acquired again."""
 
-    def held(store: Store, command: Release | Proclaim) -> LockTicket | Refused:
-        queue = store.lock_index.queues.get((command.kind, command.namespace, command.name))
-        for number in () if queue is None else queue.held:
+    def held(store: Store, command: Release | Proclaim) -> LockTicket:
+        for number in store.lock_index.holders.get((command.kind, command.namespace, command.name), ()):
             if store.tickets.records[number].party == (command.lease, command.owner):
                 return store.tickets.records[number]
-        return Refused("not_held", "the owner does not hold this lock")
+        raise Rejection("not_held.lock", kind=command.kind, name=command.name)
 
     patch.setattr(locks, "_held_ticket", held)
 
@@ -65,11 +57,11 @@ def grant_locks_in_lifo_order(patch: Patcher) -> None:
     """Grant a lock to the newest waiter instead of the oldest."""
 
     def last_waiter(store: Store, address: Address) -> LockTicket | None:
-        queue, primitive = store.lock_index.queues.get(address), store.primitives.records.get(address)
-        if queue is None or primitive is None or queue.waiting is None or primitive.delayed_until:
+        waiters, primitive = store.lock_index.waiters.get(address), store.primitives.records.get(address)
+        if waiters is None or primitive is None or primitive.delayed_until:
             return None
-        ticket = store.tickets.records[queue.waiting[-1][1]]
-        return ticket if wait_queues._fits(primitive, queue, ticket.share) else None
+        ticket = store.tickets.records[waiters[-1][1]]
+        return ticket if wait_queues._fits(store, primitive, ticket.share) else None
 
     patch.setattr(wait_queues, "next_grantable", last_waiter)
 
@@ -80,7 +72,7 @@ def skip_next_waiter_on_release(patch: Patcher) -> None:
 
     def close(store: Store, primitive: Primitive) -> None:
         close_if_idle(store, primitive)
-        store.lock_index.grantable.discard(primitive.address)
+        store.lock_index.grantable.include(primitive.address, False)
 
     patch.setattr(wait_queues, "close_if_idle", close)
 
@@ -88,17 +80,15 @@ def skip_next_waiter_on_release(patch: Patcher) -> None:
 def keep_locks_of_expired_sessions(patch: Patcher) -> None:
     """Keep the locks of a session after it ends."""
 
-    def keep(store: Store) -> bool:
-        if store.lock_index.orphans:
-            store.lock_index.orphans.discard(store.lock_index.orphans[0])
-        return bool(store.lock_index.orphans)
+    def keep(store: Store, number: int) -> None:
+        store.lock_index.orphans.remove(number)
 
-    _replace_housekeeping_step(patch, sessions.remove_one_orphan, keep)
+    replace_job(patch, "lock_index.orphans.head", step=keep)
 
 
 def ignore_lock_capacity(patch: Patcher) -> None:
     """Grant a lock or semaphore however many holders it has."""
-    patch.setattr(wait_queues, "_fits", lambda _primitive, _queue, _share: True)
+    patch.setattr(wait_queues, "_fits", lambda _store, _primitive, _share: True)
 
 
 def skip_idempotency_record(patch: Patcher) -> None:
@@ -113,8 +103,7 @@ def count_duplicate_barrier_arrivals(patch: Patcher) -> None:
     def count_again(store: Store, known: BarrierArrival, key: str) -> Applied:
         generation = store.generations.records[known.generation]
         if generation.state == "open":
-            store.generations.touch(generation.number)
-            barriers._count(store, generation)
+            barriers._count(store, generation, 1)
         return original(store, known, key)
 
     patch.setattr(barriers, "_replay_result", count_again)

@@ -1,6 +1,7 @@
 """Deliberate bugs in checkpoints, the key-value store, purging, and side effects that commit with a task's result."""
 
 from collections.abc import Sequence
+from contextlib import suppress
 
 from msgspec.structs import replace
 
@@ -9,10 +10,11 @@ from quorate.consensus.fsm.records.core import Tombstone
 from quorate.consensus.fsm.resources import kv
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import actions, checkpoint_retention, checkpoints, effects, tombstones, transitions
-from quorate.consensus.protocol.commands import Applied, Refused, SaveCheckpoint
+from quorate.consensus.protocol.commands import Applied, Rejection, SaveCheckpoint
 from quorate.consensus.replica.history import HistoryBackfill
 from quorate.scheduling.model.effects import DeleteValue, PutValue
 from quorate.scheduling.model.task import Lineage, Task, TaskError
+from tests.mutation.mutants.scheduler import replace_job
 from tests.mutation.patch import Patcher
 
 LATE_S = 3.0
@@ -22,9 +24,9 @@ def apply_kv_writes_of_rejected_attempt(patch: Patcher) -> None:
     """Apply a handler's key-value writes before checking that the rest of its atomic commit is valid."""
     commit = effects.commit
 
-    def mutated(store: Store, task: Task, staged: list[effects.Operation]) -> Refused | TaskError | None:
-        changes = kv.plan_changes(store, [item for item in staged if isinstance(item, PutValue | DeleteValue)])
-        if not isinstance(changes, Refused):
+    def mutated(store: Store, task: Task, staged: list[effects.Operation]) -> TaskError | None:
+        with suppress(Rejection):
+            changes = kv.plan_changes(store, [item for item in staged if isinstance(item, PutValue | DeleteValue)])
             kv.apply_changes(store, changes, task.id, task.principal)
         return commit(store, task, staged)
 
@@ -35,10 +37,10 @@ def emit_uncommitted_events(patch: Patcher) -> None:
     """Emit the events that a handler attached to its result, even if the result fails to commit."""
     commit = effects.commit
 
-    def mutated(store: Store, task: Task, staged: list[effects.Operation]) -> Refused | TaskError | None:
+    def mutated(store: Store, task: Task, staged: list[effects.Operation]) -> TaskError | None:
         error = commit(store, task, staged)
         if isinstance(error, TaskError):
-            transitions.record_custom_event(store, task, "staged", "")
+            transitions.record_event(store, task, transitions.CUSTOM_EVENT, "staged")
         return error
 
     patch.setattr(effects, "commit", mutated)
@@ -62,7 +64,7 @@ def keep_reason_after_retry_delay(patch: Patcher) -> None:
         transitions.make_ready(store, task)
         task.reason = reason
 
-    patch.setattr(housekeeping, "make_ready", mutated)
+    replace_job(patch, "timers.delays.head", step=housekeeping._for_task(mutated))
 
 
 def save_checkpoint_without_fence_check(patch: Patcher) -> None:
@@ -108,8 +110,7 @@ def keep_key_of_purged_task(patch: Patcher) -> None:
     def drop_but_for_its_key(store: Store, tombstone: Tombstone) -> None:
         drop(store, tombstone)
         if tombstone.key:
-            store.keys[tombstone.namespace, tombstone.key] = tombstone.id
-            store.tombstones.put(tombstone.id, tombstone)
+            store.tombstones.put(tombstone)
 
     patch.setattr(actions, "drop", drop_but_for_its_key)
 

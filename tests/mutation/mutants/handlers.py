@@ -15,7 +15,7 @@ from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import failures, tombstones, transitions
 from quorate.consensus.protocol.events import Event
 from quorate.consensus.replica.divergence import DivergenceDetector
-from quorate.scheduling.model.task import Task
+from quorate.scheduling.model.task import State, Task
 from tests.mutation.mutants.replication import always
 from tests.mutation.patch import Patcher
 
@@ -75,18 +75,13 @@ def skip_session_loss_signal(patch: Patcher) -> None:
 
 def disable_attempt_timeout(patch: Patcher) -> None:
     """Never time out a running attempt."""
-    add, remove = TaskTimers.add, TaskTimers.remove
+    adjust = TaskTimers.adjust
 
-    def add_others(self: TaskTimers, task: Task) -> None:
-        if self._kind(task) is not self.attempts:
-            add(self, task)
+    def adjust_others(self: TaskTimers, task: Task, change: int) -> None:
+        if task.state is not State.RUNNING:
+            adjust(self, task, change)
 
-    def remove_others(self: TaskTimers, task: Task) -> None:
-        if self._kind(task) is not self.attempts:
-            remove(self, task)
-
-    patch.setattr(TaskTimers, "add", add_others)
-    patch.setattr(TaskTimers, "remove", remove_others)
+    patch.setattr(TaskTimers, "adjust", adjust_others)
 
 
 def expire_result_with_dependents(patch: Patcher) -> None:

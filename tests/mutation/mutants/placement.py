@@ -9,7 +9,7 @@ from quorate.consensus.fsm import StateMachine, dispatch
 from quorate.consensus.fsm.records.core import HandlerRecord
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import claims, leases, transitions
-from quorate.consensus.protocol.commands import Applied, Done, PeerDescriptor, WithdrawClaim
+from quorate.consensus.protocol.commands import PeerDescriptor, WithdrawClaim
 from quorate.scheduling.model.task import NewTask, Task, TaskId
 from tests.mutation.mutants.replication import always
 from tests.mutation.patch import Patcher
@@ -23,12 +23,10 @@ def start_without_confirmation(patch: Patcher) -> None:
 def lower_attempt_on_withdrawal(patch: Patcher) -> None:
     """Take a withdrawn claim off the task's attempt number."""
 
-    def mutated(store: Store, command: WithdrawClaim) -> Applied:
-        result = claims.withdraw(store, command)
-        if isinstance(result, Done):
-            task = store.tasks.records[command.task]
-            task.attempt, task.delegated = task.attempt - 1, False
-        return result
+    def mutated(store: Store, command: WithdrawClaim) -> None:
+        claims.withdraw(store, command)
+        task = store.tasks.records[command.task]
+        task.attempt, task.delegated = task.attempt - 1, False
 
     patch.setitem(dispatch.APPLY, WithdrawClaim, mutated)
 
@@ -75,7 +73,7 @@ def keep_only_latest_declaration(patch: Patcher) -> None:
     def extract_and_forget(store: Store, peer: str, info: PeerDescriptor) -> PeerDescriptor:
         stripped = extract(store, peer, info)
         for name, record in list(store.handlers.records.items()):
-            store.handlers.put(name, HandlerRecord(name, record.declared))
+            store.handlers.put(HandlerRecord(name, record.declared))
         return stripped
 
     patch.setattr(leases, "_extract_declarations", extract_and_forget)

@@ -9,9 +9,10 @@ from msgspec.structs import replace
 from quorate.consensus.execution import placement
 from quorate.consensus.fsm import dispatch, housekeeping
 from quorate.consensus.fsm.records import sort_keys
-from quorate.consensus.fsm.resources import breakers, configs, namespaces, pauses, rollouts
+from quorate.consensus.fsm.records.resources import Breaker
+from quorate.consensus.fsm.resources import breakers, namespaces, pauses, rollouts
 from quorate.consensus.fsm.store import capacity, fair_share, throttles, versions
-from quorate.consensus.fsm.store.indexes import ResourceUsage, TaskTimers, due_seq
+from quorate.consensus.fsm.store.indexes import ResourceUsage, TaskTimers
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.throttles import ThrottleIndex
 from quorate.consensus.fsm.tasks import (
@@ -22,28 +23,28 @@ from quorate.consensus.fsm.tasks import (
     failures,
     leases,
     schedules,
+    submit,
     transitions,
 )
 from quorate.consensus.leader import clock
 from quorate.consensus.leader.clock import LeaderClock, SkewTracker
 from quorate.consensus.leader.cron import CronScheduler
-from quorate.consensus.protocol.commands import Applied, FireSchedule, PlannedRecovery, Refused
+from quorate.consensus.protocol.commands import FireSchedule, PlannedRecovery
 from quorate.scheduling.model.rollout import select_variant
-from quorate.scheduling.model.task import Task, TaskError, TaskId
+from quorate.scheduling.model.task import Task, TaskId
 from quorate.scheduling.policy.recovery import BUILT_IN, FailureType, RecoveryAction
 from tests.mutation.mutants.replication import always
 from tests.mutation.patch import Patcher
-
-Step = Callable[[Store], bool]
 
 
 def _remove_eligibility_check(patch: Patcher, check: Callable[..., str]) -> None:
     patch.setattr(eligibility, "_CHECKS", tuple([item for item in eligibility._CHECKS if item is not check]))
 
 
-def _replace_housekeeping_step(patch: Patcher, old: Step, new: Step) -> None:
-    parts = [part._replace(step=new) if part.step is old else part for part in housekeeping.JOBS]
-    patch.setattr(housekeeping, "JOBS", tuple(parts))
+def replace_job(patch: Patcher, queue: str, **changes: Any) -> None:
+    jobs = tuple([job._replace(**changes) if job.queue == queue else job for job in housekeeping.JOBS])
+    assert jobs != housekeeping.JOBS, "no housekeeping job has this queue; update the mutant"
+    patch.setattr(housekeeping, "JOBS", jobs)
 
 
 # --- order ---
@@ -106,7 +107,12 @@ def ignore_throttle_concurrency(patch: Patcher) -> None:
 
 def leak_throttle_slots(patch: Patcher) -> None:
     """Do not free a throttle slot when an attempt ends."""
-    patch.setattr(ThrottleIndex, "leave_running", always(None))
+    count = ThrottleIndex.count
+
+    def mutated(self: ThrottleIndex, key: Any, *, running: int = 0, live: int = 0) -> None:
+        count(self, key, running=running if live else max(0, running), live=live)
+
+    patch.setattr(ThrottleIndex, "count", mutated)
 
 
 def ignore_throttle_rate(patch: Patcher) -> None:
@@ -194,28 +200,17 @@ def rewind_cluster_time_on_election(patch: Patcher) -> None:
 
 def compare_deadlines_with_monotonic_time(patch: Patcher) -> None:
     """Check task deadlines, which are wall-clock times, against the monotonic clock instead of the wall clock."""
-
-    def by_elapsed(store: Store) -> bool:
-        seq = due_seq(store.timers.deadlines, store.now.elapsed)
-        return seq is not None and deadlines.enforce_one_deadline(store)
-
-    _replace_housekeeping_step(patch, deadlines.enforce_one_deadline, by_elapsed)
+    replace_job(patch, "timers.deadlines.head", by_wall=False)
 
 
 def cancel_a_second_before_the_deadline(patch: Patcher) -> None:
     """Cancel a task one second before its deadline."""
 
-    def early(store: Store) -> bool:
-        seq = due_seq(store.timers.deadlines, store.wall_ms + 1_000)
-        if seq is None or due_seq(store.timers.deadlines, store.wall_ms) is not None:
-            return deadlines.enforce_one_deadline(store)
-        task = store.by_seq[seq]
-        if task.options is not None and task.options.at_deadline == "cancel":
-            transitions.cancel(store, task, deadlines.DEADLINE)
-            return True
-        return False
+    def early(store: Store, timer: int) -> int:
+        options = store.by_seq[sort_keys.seq_in(timer)].options
+        return (timer >> sort_keys.SEQ_BITS) - (1_000 if options is not None and options.at_deadline == "cancel" else 0)
 
-    _replace_housekeeping_step(patch, deadlines.enforce_one_deadline, early)
+    replace_job(patch, "timers.deadlines.head", due=early)
 
 
 def start_expired_tasks(patch: Patcher) -> None:
@@ -230,19 +225,19 @@ def expire_started_tasks(patch: Patcher) -> None:
 
 def never_expire(patch: Patcher) -> None:
     """Leave expired tasks in the queue."""
-    _replace_housekeeping_step(patch, deadlines.expire_one_task, always(False))
+    replace_job(patch, "timers.expiries.head", due=always(None))
+    replace_job(patch, "timers.relative_expiries.head", due=always(None))
 
 
 def reset_total_timeout_on_retry(patch: Patcher) -> None:
     """Restart the total timeout for each retry."""
     reschedule = transitions.reschedule
 
-    def mutated(store: Store, task: Task, delay_ms: int, detail: str) -> None:
-        reschedule(store, task, delay_ms, detail)
-        if task.options is not None and task.runtime is not None and task.runtime.total_due:
-            store.timers.unwatch(task)
-            deadlines.start_total_timeout(store, task)
-            store.timers.watch(task)
+    def mutated(store: Store, task: Task, delay_ms: int, kind: str, detail: str) -> None:
+        reschedule(store, task, delay_ms, kind, detail)
+        if kind == "retrying" and task.runtime is not None and task.runtime.total_due:
+            with store.timers.edit_limits(task):
+                deadlines.start_total_timeout(store, task)
 
     patch.setattr(transitions, "reschedule", mutated)
 
@@ -274,22 +269,19 @@ def fire_without_advancing_schedule(patch: Patcher) -> None:
     """Do not advance a schedule to its next run time after it creates a task."""
     fire = schedules.fire
 
-    def mutated(store: Store, command: FireSchedule) -> Applied:
-        outcome = fire(store, command)
+    def mutated(store: Store, command: FireSchedule) -> None:
+        fire(store, command)
         schedule = store.schedules.records.get((command.namespace, command.name))
-        if schedule is not None and not isinstance(outcome, Refused) and command.fires_ms:
-            store.schedules.touch(schedule.address)
-            store.detach_schedule(schedule)
-            schedule.next_ms, schedule.last_ms = command.due_ms, command.due_ms - 1
-            store.attach_schedule(schedule)
-        return outcome
+        if schedule is not None and command.fires_ms:
+            with store.schedules.edit(schedule):
+                schedule.next_ms, schedule.last_ms = command.due_ms, command.due_ms - 1
 
     patch.setitem(dispatch.APPLY, FireSchedule, mutated)
 
 
 def accept_outdated_task_config(patch: Patcher) -> None:
     """Accept a task that was built from an outdated task config."""
-    patch.setattr(configs, "validate_config_reference", always(None))
+    patch.setattr(submit, "validate_config_reference", always(None))
 
 
 # --- failure handling ---
@@ -299,7 +291,7 @@ def use_failure_handler_result(patch: Patcher) -> None:
     """Mark a task as succeeded when its failure handler returns."""
 
     def succeed(store: Store, task: Task, result: bytes) -> None:
-        breakers.record_success(store, task)
+        breakers.record_attempt(store, task, breakers.SUCCEEDED)
         store.tasks.touch(task.id)
         transitions.succeed(store, task, result)
 
@@ -323,19 +315,13 @@ def ignore_precomputed_recovery(patch: Patcher) -> None:
 def never_half_open(patch: Patcher) -> None:
     """Keep a circuit breaker open forever."""
 
-    def stay_open(store: Store) -> bool:
-        breaking = store.breaker_index.timers.head
-        if not breaking or breaking[0][0] > store.now.elapsed:
-            return False
-        _, kind, name = breaking[0]
-        breaker = store.breakers.records[kind, name]
-        if breaker.state != "open":
-            return breakers.advance_one_breaker(store)
-        store.breakers.touch(breaker.key)
-        breakers._set_due(store, breaker, store.now.elapsed + breaker.rule.open_ms)
-        return True
+    def stay_open(store: Store, breaker: Breaker) -> None:
+        if breaker.state == "open":
+            breakers._set_due(store, breaker, store.now.elapsed + breaker.rule.open_ms)
+        else:
+            breakers.on_timer(store, breaker)
 
-    _replace_housekeeping_step(patch, breakers.advance_one_breaker, stay_open)
+    replace_job(patch, "breaker_index.timers.head", step=housekeeping._for_timer("breakers", stay_open))
 
 
 def grant_while_a_breaker_is_open(patch: Patcher) -> None:
@@ -347,9 +333,8 @@ def succeed_despite_rejected_effects(patch: Patcher) -> None:
     """When one of a handler's side effects is rejected, drop them all but still commit the handler's result."""
     commit = effects.commit
 
-    def mutated(store: Store, task: Task, staged: list[Any]) -> Refused | TaskError | None:
-        error = commit(store, task, staged)
-        return None if isinstance(error, TaskError) else error
+    def mutated(store: Store, task: Task, staged: list[Any]) -> None:
+        commit(store, task, staged)
 
     patch.setattr(effects, "commit", mutated)
 

@@ -4,7 +4,7 @@ from quorate.consensus.fsm import dispatch
 from quorate.consensus.fsm.records.schedules import ScheduleRecord, ScheduleSource
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import schedules
-from quorate.consensus.protocol.commands import Applied, FireSchedule
+from quorate.consensus.protocol.commands import FireSchedule
 from quorate.scheduling.cron.schedule import ScheduleSpec
 from tests.mutation.mutants.replication import always
 from tests.mutation.patch import Patcher
@@ -13,14 +13,12 @@ from tests.mutation.patch import Patcher
 def fire_occurrence_on_every_proposal(patch: Patcher) -> None:
     """Create a task on every request to fire a schedule, even if the requested run is not the next one due."""
 
-    def mutated(store: Store, command: FireSchedule) -> Applied:
+    def mutated(store: Store, command: FireSchedule) -> None:
         schedule = store.schedules.records.get((command.namespace, command.name))
         if schedule is not None:
-            store.schedules.touch(schedule.address)
-            store.detach_schedule(schedule)
-            schedule.next_ms, schedule.last_ms = command.due_ms, 0
-            store.attach_schedule(schedule)
-        return schedules.fire(store, command)
+            with store.schedules.edit(schedule):
+                schedule.next_ms, schedule.last_ms = command.due_ms, 0
+        schedules.fire(store, command)
 
     patch.setitem(dispatch.APPLY, FireSchedule, mutated)
 
@@ -40,10 +38,8 @@ def recreate_schedule_on_restart(patch: Patcher) -> None:
     put_source = schedules._put_source
 
     def mutated(store: Store, schedule: ScheduleRecord, peer: str, spec: ScheduleSpec) -> None:
-        store.schedules.touch(schedule.address)
-        store.detach_schedule(schedule)
-        schedule.paused, schedule.next_ms, schedule.starts_ms = False, 0, store.wall_ms
-        store.attach_schedule(schedule)
+        with store.schedules.edit(schedule):
+            schedule.paused, schedule.next_ms, schedule.starts_ms = False, 0, store.wall_ms
         put_source(store, schedule, peer, spec)
 
     patch.setattr(schedules, "_put_source", mutated)

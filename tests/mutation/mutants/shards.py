@@ -9,9 +9,7 @@ from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import eligibility, submit
 from quorate.consensus.protocol.commands import (
     Acquire,
-    Applied,
     Command,
-    Done,
     RecordOwners,
     SetSchedule,
     TransferNamespace,
@@ -83,11 +81,10 @@ def accept_stale_owner_record(patch: Patcher) -> None:
     """Take over another shard's ownership record without comparing its epoch."""
     record_owners = shards.record_owners
 
-    def mutated(store: Store, command: RecordOwners) -> Applied:
-        result = record_owners(store, command)
+    def mutated(store: Store, command: RecordOwners) -> None:
+        record_owners(store, command)
         for record in command.owners:
-            store.owners.put(record.namespace, record)
-        return result
+            store.owners.put(record)
 
     patch.setattr(shards, "record_owners", mutated)
 
@@ -95,11 +92,10 @@ def accept_stale_owner_record(patch: Patcher) -> None:
 def _ignore_inherited(patch: Patcher, counter: str) -> None:
     record_owners = shards.record_owners
 
-    def mutated(store: Store, command: RecordOwners) -> Applied:
+    def mutated(store: Store, command: RecordOwners) -> None:
         before = getattr(store.now, counter)
-        result = record_owners(store, command)
+        record_owners(store, command)
         setattr(store.now, counter, before)
-        return result
 
     patch.setattr(shards, "record_owners", mutated)
 
@@ -117,11 +113,9 @@ def ignore_inherited_key_version(patch: Patcher) -> None:
 def transfer_without_fencing_token(patch: Patcher) -> None:
     """Omit the last fencing token from the record of a transfer."""
 
-    def mutated(store: Store, command: TransferNamespace) -> Applied:
-        result = shards.transfer(store, command)
-        if isinstance(result, Done):
-            store.owners.put(command.namespace, replace(store.owners.records[command.namespace], fence=0))
-        return result
+    def mutated(store: Store, command: TransferNamespace) -> None:
+        shards.transfer(store, command)
+        store.owners.put(replace(store.owners.records[command.namespace], fence=0))
 
     patch.setitem(dispatch.APPLY, TransferNamespace, mutated)
 
@@ -140,11 +134,11 @@ def accept_unrelated_group(patch: Patcher) -> None:
     """Let a Raft group of the same generation replace the recorded group of a shard."""
     record_owners = shards.record_owners
 
-    def mutated(store: Store, command: RecordOwners) -> Applied:
+    def mutated(store: Store, command: RecordOwners) -> None:
         local = store.shard.records[""]
         if local.groups and command.groups:
-            store.shard.put("", replace(local, groups={}))
+            store.shard.put(replace(local, groups={}))
             command = replace(command, groups=command.groups[-1:])
-        return record_owners(store, command)
+        record_owners(store, command)
 
     patch.setattr(shards, "record_owners", mutated)

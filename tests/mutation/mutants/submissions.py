@@ -28,8 +28,8 @@ def keep_first_debounced_arguments(patch: Patcher) -> None:
     """Postpone a debounced task without replacing its arguments."""
     replace_submission = submit.replace_submission
 
-    def mutated(store: Store, task: Task, new: NewTask, deadline_ms: int) -> None:
-        replace_submission(store, task, replace(new, args=task.args), deadline_ms)
+    def mutated(store: Store, task: Task, new: NewTask) -> None:
+        replace_submission(store, task, replace(new, args=task.args))
 
     patch.setattr(submit, "replace_submission", mutated)
 

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from quorate.consensus.fsm import dispatch
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import journal_appends, workflows
-from quorate.consensus.protocol.commands import AppendJournal, Applied
+from quorate.consensus.protocol.commands import AppendJournal
 from quorate.scheduling.model.journal import Ended, JournalEntry, Restart, Suspend
 from quorate.scheduling.model.task import Task
 from quorate.scheduling.workflows.replay import Call, Replay
@@ -17,11 +17,11 @@ from tests.mutation.patch import Patcher
 def append_without_fence_check(patch: Patcher) -> None:
     """Let a revoked attempt write to the journal of a workflow that is running again."""
 
-    def mutated(store: Store, command: AppendJournal) -> Applied:
+    def mutated(store: Store, command: AppendJournal) -> None:
         task = store.tasks.records.get(command.task)
         if task is not None and task.fence != command.fence:
             command = replace(command, fence=task.fence, number=store.workflows.records[task.id].next_number)
-        return journal_appends.append(store, command)
+        journal_appends.append(store, command)
 
     patch.setitem(dispatch.APPLY, AppendJournal, mutated)
 

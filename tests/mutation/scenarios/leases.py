@@ -180,9 +180,9 @@ def revoked_holder_keeps_renewing() -> None:
     coordination = cluster.peer(follower).machine.coordination
     _keep_alive(cluster, follower, 2)
     cluster.run(0.9)
-    require(coordination.ticket_count, "lease_safety", "the lock was released before its holder's lease ended")
+    require(len(coordination.tickets), "lease_safety", "the lock was released before its holder's lease ended")
     _keep_alive(cluster, follower, 1)
-    require(not coordination.ticket_count, "progress", "the revoked lock was not released")
+    require(not len(coordination.tickets), "progress", "the revoked lock was not released")
     cluster.finish()
 
 

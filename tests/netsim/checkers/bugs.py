@@ -111,7 +111,7 @@ def omit_sessions_from_hash(patch: Patch) -> None:
     rehash = tables.Tables.rehash
 
     def without_sessions(self: tables.Tables) -> None:
-        self.sessions.touched.clear()
+        self.tables["sessions"].touched.clear()
         rehash(self)
 
     patch.setattr(tables.Tables, "rehash", without_sessions)
@@ -133,7 +133,7 @@ def requeue_from_live_session(patch: Patch) -> None:
     """Make every submission requeue a running task as if its session had expired."""
     submit = dispatch.APPLY[Submit]
 
-    def submit_and_requeue(store: Store, command: Submit) -> Applied:
+    def submit_and_requeue(store: Store, command: Submit) -> Done | None:
         for session in list(store.sessions.records.values())[:1]:
             for task in leases.held_by(store, session)[:1]:
                 transitions.requeue(store, task, "requeued", "")

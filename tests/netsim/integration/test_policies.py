@@ -12,6 +12,7 @@ from quorate.scheduling.model.options import Constraint
 from quorate.scheduling.model.task import NewTask, State, TaskId, TaskOptions
 from quorate.scheduling.policy.priority import PriorityInputs, PriorityPolicy
 from quorate.scheduling.policy.recovery import FailureContext, FailureType, RecoveryAction, RecoveryDecision
+from tests.consensus.fsm.harness import ready_head
 from tests.netsim.cluster import ReplyRecorder, has_session, running, submit, wait_for_reply
 
 
@@ -81,7 +82,7 @@ def test_different_or_failing_priority_policies_do_not_cause_divergence() -> Non
     world.run(2.0)
     assert [priority_offsets(world, peer) for peer in world.ids] == [priority_offsets(world, "a")] * 3
     assert priority_offsets(world, "a")[1] is not None, "the receiving peer's policy must apply"
-    order = [[task.id for task in running(world, peer).machine.ready_head(("sim.work",), 9)] for peer in world.ids]
+    order = [[task.id for task in ready_head(running(world, peer).machine, ("sim.work",), 9)] for peer in world.ids]
     assert order[0] == order[1] == order[2]
     assert order[0][0] in (replies[1].task, replies[3].task), "the newest task must be first"
     machines = [running(world, peer).machine for peer in world.ids]

@@ -11,6 +11,7 @@ from quorate.consensus.peer import Peer
 from quorate.errors import NotFoundError
 from quorate.node.http.monitoring.monitor import describe_clock_problem
 from quorate.testing import Cluster
+from tests.consensus.fsm.harness import ready_head
 
 HOUR, DAY, YEAR = 3_600, 86_400, 365 * 86_400
 START = datetime(2027, 3, 1, tzinfo=UTC)
@@ -162,7 +163,7 @@ def test_queue_keeps_its_order_when_the_timestamps_go_back(site: Cluster) -> Non
     site.run(HOUR + 60)
     newer = site.submit(now)
     assert submitted_at(newer) < submitted_at(older)
-    assert [task.id for task in leader_of(site).machine.ready_head([now.name], 2)] == [older.id, newer.id]
+    assert [task.id for task in ready_head(leader_of(site).machine, [now.name], 2)] == [older.id, newer.id]
 
 
 def test_boot_in_1970_keeps_the_cluster_time_and_is_a_health_problem(site: Cluster) -> None:

@@ -15,7 +15,7 @@ from quorate.consensus.protocol.commands import (
     SetResult,
 )
 from tests.consensus.fsm.coordination.builders import begin, end
-from tests.consensus.fsm.harness import LogHarness, check_invariants, id_of, new
+from tests.consensus.fsm.harness import LogHarness, check_invariants, id_of, is_due, new
 
 RETENTION_MS = 60_000
 
@@ -61,7 +61,7 @@ def leave(log: LogHarness, party: str, key: str = "out") -> tuple[int, str]:
 def present(log: LogHarness) -> list[str]:
     """Return the parties that have arrived in the barrier's current generation (round)."""
     coordination = log.machine.coordination
-    current = coordination.current_generation(("barrier", "default", "gate"))
+    current = coordination.current_generation("default", "gate")
     return [] if current is None else [arrival.party for arrival in coordination.arrivals(current.number, 100)]
 
 
@@ -100,7 +100,7 @@ def test_barrier_breaks_when_waiting_party_loses_its_session(log: LogHarness) ->
     end(log, "a")
     assert log.kinds() == ["closed", "broken"]
     assert arrive(log, "b") == (number, "broken")
-    found = log.machine.coordination.generation(number)
+    found = log.machine.coordination.generations.get(number)
     assert found is not None
     assert found.detail == "a lost its session"
     assert arrive(log, "c")[0] > number
@@ -245,7 +245,7 @@ def test_party_is_removed_from_barrier_when_its_task_attempt_ends(log: LogHarnes
     number, _ = arrive(log, "worker", lease=lease)
     log.done(Finish(id_of(1), log.task(1).fence, (SetResult(b"1"),)))
     assert log.kinds()[-1] == "broken"
-    assert log.machine.coordination.generation(number) is None, "a generation without arrivals is deleted"
+    assert log.machine.coordination.generations.get(number) is None, "a generation without arrivals is deleted"
     check_invariants(log.machine)
 
 
@@ -258,7 +258,7 @@ def test_large_barrier_releases_all_parties_at_once_and_is_deleted_in_batches(lo
     log.wait(RETENTION_MS)
     assert left == parties
     assert len(log.machine._store.arrivals.records) >= parties - 1_000
-    assert log.machine.due(log.elapsed, log.wall_ms)
+    assert is_due(log.machine, log.elapsed, log.wall_ms)
     for _ in range(10):
         log.wait(1)
     assert not log.machine._store.generations.records

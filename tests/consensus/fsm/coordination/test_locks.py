@@ -79,7 +79,7 @@ def test_lock_is_reentrant_for_same_owner(log: LogHarness) -> None:
     assert held(log, "door") == ["a"]
     release(log, "a", "door", key="outer")
     assert held(log, "door") == []
-    assert log.machine.coordination.count == 0
+    assert len(log.machine.coordination.primitives) == 0
 
 
 def test_release_rejects_stale_fencing_token(log: LogHarness) -> None:
@@ -368,7 +368,7 @@ def test_audit_record_of_forced_lock_release_is_kept_for_one_week(log: LogHarnes
     assert log.done(ForceRelease("lock", "default", "door", fence, "stuck since noon", "ann", True)) == [str(fence)]
     assert held(log, "door") == ["b"]
     end(log, "b")
-    primitive = log.machine.coordination.primitive(("lock", "default", "door"))
+    primitive = log.machine.coordination.primitives.get(("lock", "default", "door"))
     assert primitive is not None
     assert primitive.broken is not None
     assert (primitive.broken.principal, primitive.broken.reason, primitive.broken.fence) == (
@@ -378,7 +378,7 @@ def test_audit_record_of_forced_lock_release_is_kept_for_one_week(log: LogHarnes
     )
     check_invariants(log.machine)
     log.wait(8 * 24 * 3600 * 1000)
-    assert log.machine.coordination.primitive(("lock", "default", "door")) is None
+    assert log.machine.coordination.primitives.get(("lock", "default", "door")) is None
 
 
 def test_proclaim_updates_leader_value_and_emits_event(log: LogHarness) -> None:
@@ -396,10 +396,10 @@ def test_expired_session_releases_many_locks_in_batches(log: LogHarness) -> None
         acquire(log, "a", f"n{number}", key=str(number))
     acquire(log, "b", "n1499")
     log.wait(9_999)
-    assert 0 < log.machine.coordination.ticket_count < 1_500
+    assert 0 < len(log.machine.coordination.tickets) < 1_500
     log.wait(1)
     log.wait(1)
-    assert log.machine.coordination.ticket_count <= 1
+    assert len(log.machine.coordination.tickets) <= 1
     check_invariants(log.machine)
 
 

@@ -5,7 +5,7 @@ from hypothesis import strategies as st
 
 from quorate.consensus.fsm import TaskFilter
 from quorate.scheduling.model.task import State
-from tests.consensus.fsm.harness import LogHarness, id_of, new
+from tests.consensus.fsm.harness import LogHarness, id_of, is_due, new, ready_head
 
 
 def five() -> LogHarness:
@@ -54,8 +54,8 @@ def test_ready_tasks_of_different_handlers_are_returned_in_one_priority_order(
         keys.append((-priority, number, handler))
     for handlers in (("g",), ("i", "g"), ("g", "h", "i", "g")):
         expected = [id_of(number) for _, number, handler in sorted(keys) if handler in handlers]
-        assert [task.id for task in log.machine.ready_head(handlers, 100)] == expected
-        assert [task.id for task in log.machine.ready_head(handlers, 3)] == expected[:3]
+        assert [task.id for task in ready_head(log.machine, handlers, 100)] == expected
+        assert [task.id for task in ready_head(log.machine, handlers, 3)] == expected[:3]
 
 
 def test_next_due_returns_earliest_monotonic_timer_and_earliest_wall_clock_timer() -> None:
@@ -64,14 +64,14 @@ def test_next_due_returns_earliest_monotonic_timer_and_earliest_wall_clock_timer
     log.submit(new(1, not_before_ms=log.wall_ms + 60_000))
     start_ms = log.task(1).not_before_ms
     assert log.machine.next_due() == (None, start_ms)
-    assert not log.machine.due(1 << 40, start_ms - 1)
-    assert log.machine.due(0, start_ms)
+    assert not is_due(log.machine, 1 << 40, start_ms - 1)
+    assert is_due(log.machine, 0, start_ms)
     log.open()
     log.submit(new(2, timeout_ms=10))
     log.claim(2)
     timeout = log.elapsed + 10 + log.machine.limits.attempt_grace_ms
     assert log.machine.next_due() == (timeout, start_ms)
-    assert log.machine.due(timeout, 0)
+    assert is_due(log.machine, timeout, 0)
 
 
 def test_finished_task_is_found_by_idempotency_key_until_its_in_memory_record_expires() -> None:

@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from quorate.consensus.fsm.records import sorted_index
-from quorate.consensus.fsm.records.sorted_index import SortedIndex, UniqueSortedIndex
+from quorate.consensus.fsm.records.sorted_index import SortedIndex, SortedSet
 
 HIGHEST = 60
 """A small value range, so that removed values are often added again."""
@@ -48,18 +48,17 @@ def test_unique_index_matches_set(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sorted_index, "MAX_HEAD_SIZE", 6)
     monkeypatch.setattr(sorted_index, "REFILL_SIZE", 3)
     random = Random(1)
-    values: UniqueSortedIndex[int] = UniqueSortedIndex()
+    values: SortedSet[int] = SortedSet()
     model: set[int] = set()
     for _ in range(3_000):
-        sample = random.sample(range(HIGHEST), 2)
+        value = random.randrange(HIGHEST)
         if random.random() < 0.5:
-            values.update(sample)
-            model.update(sample)
+            values.include(value, True)
+            model.add(value)
         else:
-            values.discard(sample[0])
-            model.discard(sample[0])
+            values.include(value, False)
+            model.discard(value)
         assert list(values) == sorted(model)
-        assert (sample[1] in values) == (sample[1] in model)
 
 
 def test_large_index_keeps_order_under_fifo_use() -> None:
@@ -74,8 +73,9 @@ def test_large_index_keeps_order_under_fifo_use() -> None:
 
 
 def test_removing_absent_value_raises_and_changes_nothing() -> None:
-    values = UniqueSortedIndex[int]()
-    values.update([1, 3])
+    values = SortedSet[int]()
+    values.add(1)
+    values.add(3)
     with pytest.raises(ValueError, match="not in list"):
         values.remove(2)
     assert list(values) == [1, 3]

@@ -22,7 +22,7 @@ from quorate.consensus.protocol.commands import (
     UpdateSession,
 )
 from quorate.scheduling.model.options import TaskOptions, Throttle
-from tests.consensus.fsm.harness import LogHarness, check_invariants, copy_of, id_of, new
+from tests.consensus.fsm.harness import LogHarness, check_invariants, copy_of, id_of, is_due, new
 from tests.properties import examples
 
 THROTTLES = (
@@ -136,7 +136,7 @@ def test_throttled_task_becomes_claimable_when_rate_window_has_passed() -> None:
     assert log.machine.blocking_reason(log.task(2)) == "throttled"
     by_elapsed, _ = log.machine.next_due()
     assert by_elapsed is not None
-    assert not log.machine.due(log.elapsed + 990, log.wall_ms)
+    assert not is_due(log.machine, log.elapsed + 990, log.wall_ms)
     log.wait(1_000)
     assert log.machine.blocking_reason(log.task(2)) == ""
     log.run(2)

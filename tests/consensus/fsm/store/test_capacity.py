@@ -9,7 +9,7 @@ from quorate.consensus.fsm import StateMachine
 from quorate.consensus.protocol.commands import Claim, CloseSession, OpenSession, PeerDescriptor, UpdateSession
 from quorate.scheduling.model.options import Constraint, TaskOptions
 from quorate.scheduling.model.task import State
-from tests.consensus.fsm.harness import TTL_MS, LogHarness, content, copy_of, id_of, new
+from tests.consensus.fsm.harness import TTL_MS, LogHarness, content, copy_of, id_of, new, ready_head
 
 IN_EU = (Constraint("region", "=", ("eu",)),)
 PEERS = ("a", "b", "c")
@@ -115,7 +115,7 @@ class Traffic:
         self.log.submit(new(self.last, options=TaskOptions(requires=requires, where=self.rng.choice(((), IN_EU)))))
 
     def claim(self, peer: str) -> None:
-        ready = self.log.machine.ready_head(("h",), 5)
+        ready = ready_head(self.log.machine, ("h",), 5)
         before = dict(self.log.machine.held_by(peer))
         claims = tuple([(task.id, task.attempt) for task in ready])
         self.log.do(Claim(peer, self.incarnations[peer], claims), peer, self.incarnations[peer])

@@ -19,7 +19,7 @@ ALWAYS_TOUCHED = "counters"
 def test_touch_is_called_on_every_record_before_it_is_modified(seed: int) -> None:
     traffic = Traffic(seed)
     changed_before: list[tuple[str, Hashable]] = []
-    for table in traffic.log.machine._store.all():
+    for table in traffic.log.machine._store.tables.values():
         if table.name != ALWAYS_TOUCHED:
             watch_touches(table, changed_before)
     for _ in range(300):

@@ -37,7 +37,7 @@ def _always_pack(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def pack_after_every_entry(monkeypatch: pytest.MonkeyPatch, cached: int = 0) -> None:
     monkeypatch.setattr(tables, "PACK_ABOVE", 0)
-    monkeypatch.setattr(tables, "MAX_UNHASHED", 0)
+    monkeypatch.setattr("quorate.consensus.fsm.store.store.MAX_UNHASHED", 0)
     monkeypatch.setattr(task_records, "MAX_CACHED", cached)
 
 
@@ -56,7 +56,7 @@ def test_packing_does_not_change_results(
         expected.append((encode_result(traffic.log.changes[-1]), traffic.log.machine.state_hash))
     assert not count_packed(traffic.log.machine)
     pack_after_every_entry(monkeypatch, cached)
-    monkeypatch.setattr(tables, "MAX_UNHASHED", unhashed)
+    monkeypatch.setattr("quorate.consensus.fsm.store.store.MAX_UNHASHED", unhashed)
     machine, packed = LogHarness().machine, 0
     for index, (entry, (result, state_hash)) in enumerate(zip(traffic.log.entries, expected, strict=True), start=1):
         assert encode_result(machine.apply(index, 1, entry)) == result

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from quorate.scheduling.model.options import HandlerCall
 from quorate.scheduling.model.task import NewTask, Retry, State, Task, TaskOptions
-from tests.consensus.fsm.harness import START_MS, LogHarness, check_invariants, id_of, new
+from tests.consensus.fsm.harness import START_MS, LogHarness, check_invariants, id_of, is_due, new, ready_head
 
 SOON_MS = 5_000
 
@@ -80,8 +80,8 @@ def test_state_machine_schedules_timer_for_task_deadline() -> None:
     log = in_every_state()
     _, by_wall = log.machine.next_due()
     assert by_wall == START_MS + SOON_MS
-    assert not log.machine.due(log.elapsed, START_MS + SOON_MS - 1)
-    assert log.machine.due(log.elapsed, START_MS + SOON_MS)
+    assert not is_due(log.machine, log.elapsed, START_MS + SOON_MS - 1)
+    assert is_due(log.machine, log.elapsed, START_MS + SOON_MS)
 
 
 def test_missed_deadline_can_raise_task_priority_without_stopping_the_running_attempt() -> None:
@@ -92,7 +92,7 @@ def test_missed_deadline_can_raise_task_priority_without_stopping_the_running_at
     log.wait(SOON_MS // 2)
     log.open()
     log.wait(SOON_MS // 2)
-    assert [task.id for task in log.machine.ready_head(["h"], 9)] == [id_of(2), id_of(1)]
+    assert [task.id for task in ready_head(log.machine, ["h"], 9)] == [id_of(2), id_of(1)]
     assert (log.state(3), log.state(4), log.task(4).priority) == ("running", "held", 100)
     log.wait(60_000)
     assert log.kinds().count("escalated") == 0, "a deadline must fire only once"
@@ -198,9 +198,9 @@ def test_simultaneous_deadlines_are_processed_in_batches(at_deadline: str) -> No
     log.submit(*[due(number, at_deadline) for number in range(1, 2_501)])
     log.wait(SOON_MS)
     for _ in range(4):
-        assert log.machine.due(log.elapsed, log.wall_ms)
+        assert is_due(log.machine, log.elapsed, log.wall_ms)
         log.entry([])
-        if not log.machine.due(log.elapsed, log.wall_ms):
+        if not is_due(log.machine, log.elapsed, log.wall_ms):
             break
     kind = "cancelled" if at_deadline == "cancel" else "escalated"
     met = [sum(event.kind == kind for event in change.events) for change in log.changes]

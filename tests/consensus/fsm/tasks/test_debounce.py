@@ -9,7 +9,7 @@ from quorate.consensus.protocol.commands import Claim, Limits, RetryTask, SetLim
 from quorate.consensus.protocol.commands.resources import SetNamespace
 from quorate.scheduling.model.options import HandlerCall, Throttle
 from quorate.scheduling.model.task import NewTask, Retry, TaskOptions
-from tests.consensus.fsm.harness import LogHarness, check_invariants, copy_of, id_of, new
+from tests.consensus.fsm.harness import LogHarness, check_invariants, copy_of, id_of, new, ready_head
 
 OPTIONS = TaskOptions(unique_key="u", debounce_ms=100, debounce_max_ms=300)
 
@@ -76,7 +76,7 @@ def test_overdue_task_keeps_its_place_in_the_queue(log: LogHarness) -> None:
     log.wait(300)
     log.submit(new(2))
     log.submit(debounced(3))
-    assert [task.args for task in log.machine.ready_head(["h"], 2)] == [b"[3]", b"{}"]
+    assert [task.args for task in ready_head(log.machine, ["h"], 2)] == [b"[3]", b"{}"]
 
 
 @pytest.mark.parametrize("end", [LogHarness.succeed, LogHarness.fail, LogHarness.cancel])

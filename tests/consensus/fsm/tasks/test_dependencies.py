@@ -1,7 +1,7 @@
 """Tests for task dependencies."""
 
 from quorate.consensus.protocol.commands import RetryTask, Submit
-from tests.consensus.fsm.harness import LogHarness, check_invariants, content, copy_of, id_of, new
+from tests.consensus.fsm.harness import LogHarness, check_invariants, content, copy_of, id_of, is_due, new
 
 BUDGET = 1_000
 
@@ -86,13 +86,13 @@ def test_many_dependents_are_unblocked_in_ordered_batches() -> None:
     log = wide(2_500)
     log.succeed(1)
     assert log.machine.ready_count == BUDGET
-    assert log.machine.due(log.elapsed, log.wall_ms)
+    assert is_due(log.machine, log.elapsed, log.wall_ms)
     assert log.tasks_of("ready") == [id_of(number) for number in range(2, BUDGET + 2)]
     log.entry([])
     assert log.machine.ready_count == 2 * BUDGET
     log.entry([])
     assert log.machine.ready_count == 2_500
-    assert not log.machine.due(log.elapsed, log.wall_ms)
+    assert not is_due(log.machine, log.elapsed, log.wall_ms)
     check_invariants(log.machine)
 
 
@@ -101,7 +101,7 @@ def test_unblocking_dependents_continues_after_snapshot_restore() -> None:
     log.succeed(1)
     log.submit(new(9_000, after=(1,)))
     other = copy_of(log.machine, 100_000)
-    while log.machine.due(log.elapsed, log.wall_ms):
+    while is_due(log.machine, log.elapsed, log.wall_ms):
         log.entry([])
         other.apply(len(log.entries), 1, log.entries[-1])
         assert other.dump() == log.machine.dump()

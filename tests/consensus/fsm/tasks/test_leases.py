@@ -16,7 +16,7 @@ from quorate.consensus.protocol.commands import (
     UpdateSession,
 )
 from quorate.consensus.protocol.commands.entry import Expiry, SessionRef
-from tests.consensus.fsm.harness import TTL_MS, LogHarness, check_invariants, encode, id_of, new
+from tests.consensus.fsm.harness import TTL_MS, LogHarness, check_invariants, encode, id_of, new, ready_head
 
 PEERS = ("a", "b", "c")
 
@@ -73,10 +73,10 @@ def test_expiry_ignores_session_that_was_opened_again(incarnation: int) -> None:
 
 def test_tasks_of_expired_session_return_to_their_original_queue_position() -> None:
     log = three(4)
-    order = [task.id for task in log.machine.ready_head(("h",), 9)]
+    order = [task.id for task in ready_head(log.machine, ("h",), 9)]
     lose(log, "a")
     assert log.state(1) == "ready"
-    assert [task.id for task in log.machine.ready_head(("h",), 9)] == [id_of(1), *order]
+    assert [task.id for task in ready_head(log.machine, ("h",), 9)] == [id_of(1), *order]
     assert [log.task(2).state, log.task(3).state] == ["running", "running"]
     log.rejected(Finish(id_of(1), 1, (SetResult(b"1"),)), "stale_fence", "fence")
     check_invariants(log.machine)

@@ -8,7 +8,7 @@ from quorate.consensus.fsm.tasks.tombstones import MIN_TOMBSTONE_MS, TOMBSTONE_M
 from quorate.consensus.protocol.commands import FinishedDependency, Limits, SetLimits, Submit
 from quorate.scheduling.model.options import Constraint, TaskOptions
 from quorate.scheduling.model.task import State
-from tests.consensus.fsm.harness import LogHarness, check_invariants, copy_of, id_of, new
+from tests.consensus.fsm.harness import LogHarness, check_invariants, copy_of, id_of, is_due, new
 
 MIB = 1024 * 1024
 LARGE = b'"' + b"x" * 250_000 + b'"'
@@ -32,7 +32,7 @@ def log() -> LogHarness:
 def test_oldest_tombstones_expire_early_above_the_byte_limit(log: LogHarness) -> None:
     run_tasks(log, range(1, 101))
     assert len(log.machine.tombstones) == 100
-    assert log.machine.due(log.elapsed + EARLY_MS, 0)
+    assert is_due(log.machine, log.elapsed + EARLY_MS, 0)
     log.wait(EARLY_MS)
     assert sorted(log.machine.tombstones) == [id_of(number) for number in range(34, 101)]
     assert log.machine.tombstone_bytes <= 16 * MIB

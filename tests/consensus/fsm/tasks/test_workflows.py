@@ -46,7 +46,7 @@ from quorate.scheduling.model.journal import (
 )
 from quorate.scheduling.model.options import HandlerCall, TaskOptions
 from quorate.scheduling.model.task import Retry, TaskError
-from tests.consensus.fsm.harness import START_MS, check_invariants, encode, id_of, new
+from tests.consensus.fsm.harness import START_MS, check_invariants, encode, id_of, is_due, new
 from tests.consensus.fsm.tasks.workflow_harness import WorkflowHarness
 
 DAY_MS = 86_400_000
@@ -112,7 +112,7 @@ def test_append_during_a_snapshot_copies_only_the_last_chunk(log: WorkflowHarnes
     log.done(log.writing(1, *[Ended(id_of(number), b"1" * 100) for number in range(1_000)]))
     snapshot = log.machine.begin_snapshot()
     log.signal()
-    assert sum([len(image) for saved in snapshot._saved for image in saved.values()]) < 2 * CHUNK_BYTES
+    assert sum([len(image) for _, saved, _ in snapshot._unwritten for image in saved.values()]) < 2 * CHUNK_BYTES
     snapshot.close()
 
 
@@ -456,7 +456,7 @@ def test_children_are_cancelled_in_bounded_batches(log: WorkflowHarness) -> None
         log.start(parent)
         log.call(parent, *[new(parent * 1_000 + number) for number in range(700)])
     log.entry([log.op(Cancel(id_of(parent), force=True)) for parent in (1, 2)])
-    assert (len(log.machine.tasks), log.machine.due(log.elapsed, log.wall_ms)) == (400, True)
+    assert (len(log.machine.tasks), is_due(log.machine, log.elapsed, log.wall_ms)) == (400, True)
     check_invariants(log.machine)
     log.wait(0)
     assert not log.machine.tasks

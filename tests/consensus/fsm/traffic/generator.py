@@ -26,7 +26,7 @@ from quorate.consensus.protocol.commands import (
     WithdrawClaim,
 )
 from quorate.scheduling.model.task import NewTask, Retry, State, Task, TaskError, TaskId, TaskOptions
-from tests.consensus.fsm.harness import LogHarness, id_of, new
+from tests.consensus.fsm.harness import LogHarness, id_of, new, ready_head
 from tests.consensus.fsm.traffic import failures
 from tests.consensus.fsm.traffic.configs import config_command
 from tests.consensus.fsm.traffic.kv import kv_command, staged_effects
@@ -222,7 +222,7 @@ class Traffic:
         ready = (
             machine.ready_for(session, 4)
             if session is not None and eligible_only
-            else machine.ready_head(("h", "g"), 4)
+            else ready_head(machine, ("h", "g"), 4)
         )
         return tuple([(task.id, task.started_attempts + (self.rng.random() < 0.1)) for task in ready])
 

@@ -18,7 +18,7 @@ async def wait_for_arrivals(site: Site, count: int) -> None:
     coordination = site.peer.machine.coordination
 
     def count_reached() -> bool:
-        current = coordination.current_generation(("barrier", "default", "gate"))
+        current = coordination.current_generation("default", "gate")
         return current is not None and current.present == count
 
     await wait_until(count_reached)

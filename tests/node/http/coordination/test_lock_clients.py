@@ -94,7 +94,7 @@ async def test_multiple_locks_are_acquired_in_sorted_order(site: Site, client: A
         assert list(grant.fences) == ["a", "b"]
         with pytest.raises(ConflictError):
             await other.lock("c", "b", wait=0).acquire()
-    assert site.peer.machine.coordination.count == 0
+    assert len(site.peer.machine.coordination.primitives) == 0
 
 
 async def test_cancelled_acquire_is_removed_from_wait_queue(

@@ -224,7 +224,7 @@ async def test_session_can_be_renewed_inspected_and_closed(site: Site) -> None:
     assert [(item["kind"], item["name"]) for item in details["acquisitions"]] == [("lock", "door")]
     async with site.http.delete(f"/v1/sessions/{mine}") as raw_response:
         assert raw_response.status == 204
-    await wait_until(lambda: site.peer.machine.coordination.count == 0)
+    await wait_until(lambda: len(site.peer.machine.coordination.primitives) == 0)
     status, problem = await post(site, f"sessions/{mine}/renew")
     assert (status, problem["field"]) == (404, "session")
 

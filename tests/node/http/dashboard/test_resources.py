@@ -172,8 +172,7 @@ async def test_barrier_action_ends_only_the_wait_that_was_shown(site: Site, butt
 async def test_open_breaker_is_listed_and_reset(site: Site) -> None:
     breaker = Breaker("handler", "shop.charge", BreakerRule(), "open", site.peer.machine.elapsed + 30_000)
     store = site.peer.machine._store
-    store.breakers.put(breaker.key, breaker)
-    store.breaker_index.add(breaker)
+    store.breakers.put(breaker)
     visitor = Visitor(site)
     page = await visitor.get("breakers")
     assert "shop.charge handler open next trial in 30 s" in page.text

@@ -87,8 +87,7 @@ async def test_problems_end_when_they_are_fixed(site: Site) -> None:
 async def test_tenant_learns_of_an_open_breaker_only_if_it_blocks_its_tasks(site: Site) -> None:
     breaker = Breaker("handler", "shop.charge", BreakerRule(), "open", site.peer.machine.elapsed + 30_000)
     store = site.peer.machine._store
-    store.breakers.put(breaker.key, breaker)
-    store.breaker_index.add(breaker)
+    store.breakers.put(breaker)
     assert await problems(site) == {"breaker_open": "Attempts are suspended for handler shop.charge."}
     assert await problems(site, as_tenant=True) == {}
     site.peer.put(namespace=OWN)

@@ -228,8 +228,7 @@ async def test_explains_open_circuit_breaker(site: Site) -> None:
     task = site.peer.put()
     breaker = Breaker("handler", "shop.charge", BreakerRule(), "open", site.peer.machine.elapsed + 30_000)
     store = site.peer.machine._store
-    store.breakers.put(breaker.key, breaker)
-    store.breaker_index.add(breaker)
+    store.breakers.put(breaker)
     data = await explain(site, task)
     assert data["reason"] == "circuit_open"
     assert data["blocked_by"]["key"] == "shop.charge"
