@@ -4,196 +4,131 @@ This package exports the public API. Most names are imported on first use, so a 
 loads the consensus engine, and a module that only declares handlers never loads the client.
 """
 
-from typing import TYPE_CHECKING, Any
+# The aliases mark the names as exported. The import sorter would give each one a statement of its own.
+# ruff: noqa: I001
 
-from quorate.conversion.extensions import register_type
-from quorate.conversion.plain import ConversionError
-from quorate.cron import Cron
+import importlib
+from typing import TYPE_CHECKING
+
+from quorate.conversion.extensions import register_type as register_type
+from quorate.conversion.plain import ConversionError as ConversionError
+from quorate.cron import Cron as Cron
 from quorate.errors import (
-    ConflictError,
-    ConnectError,
-    IncompleteListWarning,
-    InvalidResponseError,
-    LeaseLostError,
-    NoQuorumError,
-    NotFoundError,
-    OutcomeUnknownError,
-    PipelineError,
-    QuorateError,
-    RequestRejectedError,
-    TaskCancelledError,
-    TaskFailedError,
+    ConflictError as ConflictError,
+    ConnectError as ConnectError,
+    IncompleteListWarning as IncompleteListWarning,
+    InvalidResponseError as InvalidResponseError,
+    LeaseLostError as LeaseLostError,
+    NoQuorumError as NoQuorumError,
+    NotFoundError as NotFoundError,
+    OutcomeUnknownError as OutcomeUnknownError,
+    PipelineError as PipelineError,
+    QuorateError as QuorateError,
+    RequestRejectedError as RequestRejectedError,
+    TaskCancelledError as TaskCancelledError,
+    TaskFailedError as TaskFailedError,
 )
-from quorate.scheduling.model.breaker import BreakerRule as Breaker
+from quorate.scheduling.model import breaker as _breaker
 from quorate.scheduling.model.hooks import (
-    OutboxDelivery,
-    attempt_middleware,
-    on_outbox_delivery,
-    on_worker_start,
-    on_worker_stop,
-    submit_middleware,
+    OutboxDelivery as OutboxDelivery,
+    attempt_middleware as attempt_middleware,
+    on_outbox_delivery as on_outbox_delivery,
+    on_worker_start as on_worker_start,
+    on_worker_stop as on_worker_stop,
+    submit_middleware as submit_middleware,
 )
-from quorate.scheduling.model.islands import Partition
-from quorate.scheduling.model.outcomes import Cancelled, Fail, Interrupted, RetryAfter, Snooze
-from quorate.scheduling.model.task import Retry, State
-from quorate.tasks import TaskFunction, task
-from quorate.workflows import Signal, patched, restart, saga, sleep, step, workflow
+from quorate.scheduling.model.islands import Partition as Partition
+from quorate.scheduling.model.outcomes import (
+    Cancelled as Cancelled,
+    Fail as Fail,
+    Interrupted as Interrupted,
+    RetryAfter as RetryAfter,
+    Snooze as Snooze,
+)
+from quorate.scheduling.model.task import Retry as Retry, State as State
+from quorate.tasks import TaskFunction as TaskFunction, task as task
+from quorate.workflows import (
+    Signal as Signal,
+    patched as patched,
+    restart as restart,
+    saga as saga,
+    sleep as sleep,
+    step as step,
+    workflow as workflow,
+)
+
+Breaker = _breaker.BreakerRule
+
+_LAZY_MODULES = {
+    "quorate.api.barriers": ["BarrierInfo", "GenerationInfo", "VoteInfo"],
+    "quorate.api.cluster": ["ClusterInfo"],
+    "quorate.api.explain": ["AttemptLogInfo", "LogLineInfo", "ProgressInfo"],
+    "quorate.api.kv": ["KeyValueInfo"],
+    "quorate.api.locks": ["HolderInfo", "PrimitiveInfo"],
+    "quorate.api.namespaces": ["NamespaceInfo"],
+    "quorate.api.pauses": ["BreakerInfo", "PauseInfo"],
+    "quorate.api.rollouts": ["RolloutInfo"],
+    "quorate.api.schedules": ["OccurrenceInfo", "ScheduleInfo"],
+    "quorate.api.tasks": ["CheckpointInfo", "TaskInfo"],
+    "quorate.client.aio": ["AsyncClient"],
+    "quorate.client.aio_handle": ["AsyncHandle"],
+    "quorate.client.coordination.grants": ["AsyncGrant", "AsyncLeadership", "Grant", "Leadership"],
+    "quorate.client.coordination.holders": ["owner_of"],
+    "quorate.client.default": ["configure"],
+    "quorate.client.executor": ["Executor"],
+    "quorate.client.handle": ["Handle", "as_completed", "gather"],
+    "quorate.client.pipelining": ["pipeline"],
+    "quorate.client.protocol.sse": ["Event"],
+    "quorate.client.standby": ["standby"],
+    "quorate.client.sync": ["Client"],
+    "quorate.context": ["Context", "current"],
+    "quorate.node.embedded": ["Peer"],
+}
+_LAZY_EXPORTS = {name: module for module, names in _LAZY_MODULES.items() for name in names}
 
 if TYPE_CHECKING:
-    from quorate.api.barriers import BarrierInfo, GenerationInfo, VoteInfo
-    from quorate.api.cluster import ClusterInfo
-    from quorate.api.explain import AttemptLogInfo, LogLineInfo, ProgressInfo
-    from quorate.api.kv import KeyValueInfo
-    from quorate.api.locks import HolderInfo, PrimitiveInfo
-    from quorate.api.namespaces import NamespaceInfo
-    from quorate.api.pauses import BreakerInfo, PauseInfo
-    from quorate.api.rollouts import RolloutInfo
-    from quorate.api.schedules import OccurrenceInfo, ScheduleInfo
-    from quorate.api.tasks import CheckpointInfo, TaskInfo
-    from quorate.client.aio import AsyncClient
-    from quorate.client.aio_handle import AsyncHandle
-    from quorate.client.coordination.grants import AsyncGrant, AsyncLeadership, Grant, Leadership
-    from quorate.client.coordination.holders import owner_of
-    from quorate.client.default import configure
-    from quorate.client.executor import Executor
-    from quorate.client.handle import Handle, as_completed, gather
-    from quorate.client.pipelining import pipeline
-    from quorate.client.protocol.sse import Event
-    from quorate.client.standby import standby
-    from quorate.client.sync import Client
-    from quorate.context import Context, current
-    from quorate.node.embedded import Peer
+    from quorate.api.barriers import BarrierInfo as BarrierInfo, GenerationInfo as GenerationInfo, VoteInfo as VoteInfo
+    from quorate.api.cluster import ClusterInfo as ClusterInfo
+    from quorate.api.explain import (
+        AttemptLogInfo as AttemptLogInfo,
+        LogLineInfo as LogLineInfo,
+        ProgressInfo as ProgressInfo,
+    )
+    from quorate.api.kv import KeyValueInfo as KeyValueInfo
+    from quorate.api.locks import HolderInfo as HolderInfo, PrimitiveInfo as PrimitiveInfo
+    from quorate.api.namespaces import NamespaceInfo as NamespaceInfo
+    from quorate.api.pauses import BreakerInfo as BreakerInfo, PauseInfo as PauseInfo
+    from quorate.api.rollouts import RolloutInfo as RolloutInfo
+    from quorate.api.schedules import OccurrenceInfo as OccurrenceInfo, ScheduleInfo as ScheduleInfo
+    from quorate.api.tasks import CheckpointInfo as CheckpointInfo, TaskInfo as TaskInfo
+    from quorate.client.aio import AsyncClient as AsyncClient
+    from quorate.client.aio_handle import AsyncHandle as AsyncHandle
+    from quorate.client.coordination.grants import (
+        AsyncGrant as AsyncGrant,
+        AsyncLeadership as AsyncLeadership,
+        Grant as Grant,
+        Leadership as Leadership,
+    )
+    from quorate.client.coordination.holders import owner_of as owner_of
+    from quorate.client.default import configure as configure
+    from quorate.client.executor import Executor as Executor
+    from quorate.client.handle import Handle as Handle, as_completed as as_completed, gather as gather
+    from quorate.client.pipelining import pipeline as pipeline
+    from quorate.client.protocol.sse import Event as Event
+    from quorate.client.standby import standby as standby
+    from quorate.client.sync import Client as Client
+    from quorate.context import Context as Context, current as current
+    from quorate.node.embedded import Peer as Peer
+else:
+    # Type checkers read the imports above, and must report every other name as missing.
+    __all__ = [name for name, value in globals().items() if getattr(value, "__module__", "").startswith("quorate.")]
+    __all__.extend(_LAZY_EXPORTS)
 
-__all__ = [
-    "AsyncClient",
-    "AsyncGrant",
-    "AsyncHandle",
-    "AsyncLeadership",
-    "AttemptLogInfo",
-    "BarrierInfo",
-    "Breaker",
-    "BreakerInfo",
-    "Cancelled",
-    "CheckpointInfo",
-    "Client",
-    "ClusterInfo",
-    "ConflictError",
-    "ConnectError",
-    "Context",
-    "ConversionError",
-    "Cron",
-    "Event",
-    "Executor",
-    "Fail",
-    "GenerationInfo",
-    "Grant",
-    "Handle",
-    "HolderInfo",
-    "IncompleteListWarning",
-    "Interrupted",
-    "InvalidResponseError",
-    "KeyValueInfo",
-    "Leadership",
-    "LeaseLostError",
-    "LogLineInfo",
-    "NamespaceInfo",
-    "NoQuorumError",
-    "NotFoundError",
-    "OccurrenceInfo",
-    "OutboxDelivery",
-    "OutcomeUnknownError",
-    "Partition",
-    "PauseInfo",
-    "Peer",
-    "PipelineError",
-    "PrimitiveInfo",
-    "ProgressInfo",
-    "QuorateError",
-    "RequestRejectedError",
-    "Retry",
-    "RetryAfter",
-    "RolloutInfo",
-    "ScheduleInfo",
-    "Signal",
-    "Snooze",
-    "State",
-    "TaskCancelledError",
-    "TaskFailedError",
-    "TaskFunction",
-    "TaskInfo",
-    "VoteInfo",
-    "as_completed",
-    "attempt_middleware",
-    "configure",
-    "current",
-    "gather",
-    "on_outbox_delivery",
-    "on_worker_start",
-    "on_worker_stop",
-    "owner_of",
-    "patched",
-    "pipeline",
-    "register_type",
-    "restart",
-    "saga",
-    "sleep",
-    "standby",
-    "step",
-    "submit_middleware",
-    "task",
-    "workflow",
-]
+    def __getattr__(name: str) -> object:
+        if name not in _LAZY_EXPORTS:
+            raise AttributeError(f"module 'quorate' has no attribute {name!r}")
+        value = globals()[name] = getattr(importlib.import_module(_LAZY_EXPORTS[name]), name)
+        return value
 
-_LAZY_EXPORTS = {
-    "AsyncClient": "quorate.client.aio",
-    "AsyncGrant": "quorate.client.coordination.grants",
-    "AsyncHandle": "quorate.client.aio_handle",
-    "AsyncLeadership": "quorate.client.coordination.grants",
-    "BarrierInfo": "quorate.api.barriers",
-    "BreakerInfo": "quorate.api.pauses",
-    "CheckpointInfo": "quorate.api.tasks",
-    "AttemptLogInfo": "quorate.api.explain",
-    "LogLineInfo": "quorate.api.explain",
-    "ProgressInfo": "quorate.api.explain",
-    "Client": "quorate.client.sync",
-    "ClusterInfo": "quorate.api.cluster",
-    "Context": "quorate.context",
-    "Event": "quorate.client.protocol.sse",
-    "Executor": "quorate.client.executor",
-    "GenerationInfo": "quorate.api.barriers",
-    "Grant": "quorate.client.coordination.grants",
-    "Handle": "quorate.client.handle",
-    "HolderInfo": "quorate.api.locks",
-    "KeyValueInfo": "quorate.api.kv",
-    "Leadership": "quorate.client.coordination.grants",
-    "NamespaceInfo": "quorate.api.namespaces",
-    "OccurrenceInfo": "quorate.api.schedules",
-    "PauseInfo": "quorate.api.pauses",
-    "Peer": "quorate.node.embedded",
-    "PrimitiveInfo": "quorate.api.locks",
-    "RolloutInfo": "quorate.api.rollouts",
-    "ScheduleInfo": "quorate.api.schedules",
-    "TaskInfo": "quorate.api.tasks",
-    "VoteInfo": "quorate.api.barriers",
-    "as_completed": "quorate.client.handle",
-    "pipeline": "quorate.client.pipelining",
-    "configure": "quorate.client.default",
-    "current": "quorate.context",
-    "gather": "quorate.client.handle",
-    "owner_of": "quorate.client.coordination.holders",
-    "standby": "quorate.client.standby",
-}
-
-
-def __getattr__(name: str) -> Any:
-    if name not in _LAZY_EXPORTS:
-        raise AttributeError(f"module 'quorate' has no attribute {name!r}")
-    import importlib
-
-    value = getattr(importlib.import_module(_LAZY_EXPORTS[name]), name)
-    globals()[name] = value
-    return value
-
-
-def __dir__() -> list[str]:
-    return sorted({*globals(), *__all__})
+    def __dir__() -> list[str]:
+        return sorted({*globals(), *__all__})

@@ -90,6 +90,11 @@ def declare_schedules(handler: str, option: CronOption, request: RequestBuilder)
 
 
 def _declare(handler: str, cron: object, request: RequestBuilder) -> ScheduleDeclaration:
+    # Imported here, so that programs without schedules do not load the cron parser and the time zone database.
+    from quorate.node.system.zones import load_zone
+    from quorate.scheduling.cron.calendar import parse_rule
+    from quorate.scheduling.cron.schedule import MAX_CATCH_UP, fits_window
+
     if not isinstance(cron, Cron):
         raise TypeError(f'got {cron!r}, expected a rule such as "0 9 * * *", a quorate.Cron, or a list of them')
     for field in ("rule", "zone"):
@@ -98,6 +103,7 @@ def _declare(handler: str, cron: object, request: RequestBuilder) -> ScheduleDec
     for field, choices in (("overlap", get_args(Overlap)), ("catch_up", get_args(CatchUp))):
         if getattr(cron, field) not in choices:
             raise ValueError(f"{field} is {getattr(cron, field)!r}, expected one of {', '.join(choices)}")
+    window = cron.catch_up_window
     schedule = ScheduleDeclaration(
         name=_default_name(handler) if cron.name is None else _check_name("name", cron.name),
         rule=" ".join(cron.rule.split()),
@@ -107,26 +113,15 @@ def _declare(handler: str, cron: object, request: RequestBuilder) -> ScheduleDec
         jitter_ms=_to_ms("jitter", cron.jitter, MAX_JITTER_S),
         overlap=cron.overlap,
         catch_up=cron.catch_up,
-        window_ms=None
-        if cron.catch_up_window is None
-        else _to_ms("catch_up_window", cron.catch_up_window, MAX_WINDOW_S),
+        window_ms=None if window is None else _to_ms("catch_up_window", window, MAX_WINDOW_S),
         deadline_after_ms=_to_ms("deadline_after", cron.deadline_after, MAX_DURATION_S),
     )
-    _check_timing(schedule)
-    return schedule
-
-
-def _check_timing(schedule: ScheduleDeclaration) -> None:
-    # Imported here, so that programs without schedules do not load the cron parser and the time zone database.
-    from quorate.node.system.zones import load_zone
-    from quorate.scheduling.cron.calendar import parse_rule
-    from quorate.scheduling.cron.schedule import MAX_CATCH_UP, fits_window
-
     rule = parse_rule(schedule.rule)
     if load_zone(schedule.zone) is None:
         raise ValueError(f"unknown time zone {schedule.zone!r}; expected an IANA name such as Europe/Berlin")
     if schedule.catch_up == "all" and not fits_window(rule, schedule.window_ms):
         raise ValueError(f"catch_up_window contains more than {MAX_CATCH_UP:,} occurrences; shorten it")
+    return schedule
 
 
 def _default_name(handler: str) -> str:

@@ -9,7 +9,8 @@ from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from typing import Any, TypedDict, TypeVar, Unpack, overload
 
 from quorate.client.protocol.tasks import TaskOptions
-from quorate.conversion.converter import Converter, EncodedObject, attach
+from quorate.conversion.converter import Converter, EncodedObject
+from quorate.conversion.references import add_dependencies
 from quorate.conversion.requests import encode_untyped_arguments, find_converter, normalize_request
 from quorate.conversion.untyped import decode_untyped
 from quorate.scheduling.model.handler import Handler
@@ -102,7 +103,8 @@ class _Call(ConfiguredTask[[], Any]):
         return call
 
     def request(self) -> dict[str, Any]:
-        return self._build_request(attach(EncodedObject(self._parts[1]), self.handler.converter))
+        args = EncodedObject(self._parts[1], self.handler.converter)
+        return add_dependencies({**self.to_template(), "args": args})
 
 
 def _describe(task: Task) -> Mapping[str, Any] | str:

@@ -4,11 +4,9 @@ The decorator has no global registry. A handler belongs to the module whose impo
 those of its configured modules.
 """
 
-import dataclasses
 import functools
 import inspect
 import os
-import re
 import sys
 from collections.abc import Callable, Coroutine, Mapping
 from datetime import timedelta
@@ -37,8 +35,8 @@ from quorate.scheduling.model.handler import (
     signature_of,
 )
 from quorate.scheduling.model.islands import PartitionRule
+from quorate.scheduling.model.options import InvalidOptionError
 from quorate.scheduling.model.options import TaskOptions as StoredOptions
-from quorate.scheduling.model.rollout import FIRST_VERSION
 from quorate.scheduling.model.task import Retry
 
 if TYPE_CHECKING:
@@ -52,7 +50,6 @@ R = TypeVar("R")
 R_co = TypeVar("R_co", covariant=True)
 
 RESERVED_PREFIX = "builtin."
-QUEUE_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 WRAPPER_ADVICE = "; if a decorator supplies it, give the parameter a default or set the wrapper's `__signature__`"
 
 
@@ -143,14 +140,20 @@ class ConfiguredTask(Generic[P, R_co]):
         Raises:
             TypeError: The arguments do not match the handler's signature or annotations.
         """
-        return self._build_request(_args_field(self.handler, args, kwargs))
+        arguments = _bind(self.handler, args, kwargs)
+        try:
+            encoded = self.handler.converter.encode_arguments(arguments)
+        except ConversionError as error:
+            raise BadArguments(f"{self.handler.name}: argument {error}") from error.__cause__
+        return add_dependencies({**self.to_template(), "args": encoded})
 
     def to_template(self) -> dict[str, Any]:
         """Build a task request without arguments, to which a ready-made workflow adds them."""
-        return {**_declared_fields(self.handler), **self._options}
-
-    def _build_request(self, args: object) -> dict[str, Any]:
-        return add_dependencies({**self.to_template(), "args": args})
+        handler = self.handler
+        retry = handler.retry and normalize_retry(handler.retry)
+        declared = {"queue": handler.queue, "priority": handler.priority, "timeout": handler.timeout_s, "retry": retry}
+        given = {name: value for name, value in declared.items() if value is not None}
+        return {"handler": handler.name, **given, **self._options}
 
 
 class TaskFunction(ConfiguredTask[P, R_co], HandlerDefinition):
@@ -274,6 +277,9 @@ _OPTION_TYPES: dict[str, tuple[Any, str]] = {
 _REQUEST_OPTIONS = (SharedOptions.__optional_keys__ | {"expires"}) - {"queue", "priority", "timeout", "retry"}
 """The options that are validated as part of a task request."""
 
+_PLAIN_OPTIONS = {"isolation", "queue", "priority", "breaker", "idempotent", "version"}
+"""The options that `Handler` takes unchanged."""
+
 
 @overload
 def task(name: Callable[P, R], /) -> TaskFunction[P, R]: ...
@@ -334,26 +340,23 @@ def declare_handler(
             function,
             parse_retry(given["retry"]) if "retry" in given else None,
             to_seconds(given.get("timeout")),
-            given.get("isolation", "thread"),
-            given.get("queue"),
-            given.get("priority"),
-            given.get("breaker"),
             checkpoint_check=given.get("check"),
             checkpoint_interval_s=to_seconds(given.get("checkpoint_interval")),
-            idempotent=given.get("idempotent", False),
             partition=partition,
             options=task_options,
             labels=labels,
-            version=given.get("version", FIRST_VERSION),
             is_workflow=is_workflow,
             compare_arguments=compare_arguments,
             local_types=find_local_types(caller),
+            **{field: given[field] for field in _PLAIN_OPTIONS & given.keys()},
         )
-        _check_options(declared)
-        if (cron := given.get("cron")) is not None:
-            schedules = declare_schedules(declared.name, cron, TaskFunction(function, declared).request)
-            declared = dataclasses.replace(declared, schedules=schedules)
+        try:  # A peer could not publish a policy or rule that is out of range.
+            rules = {"name": handler_name, "retry": declared.retry, "breaker": declared.breaker}
+            msgspec.convert(msgspec.to_builtins(rules), Declaration)
+        except msgspec.ValidationError as error:
+            raise ValueError(f"invalid option of handler {handler_name!r}: {error}") from None
         definition = TaskFunction(function, declared)
+        declared.schedules = declare_schedules(handler_name, given.get("cron", ()), definition.request)
         record_in_module(definition)
         return definition
 
@@ -383,7 +386,7 @@ def _parse_request_options(
     if not fields:
         return PartitionRule(), None, {}
     # Imported here, so that a module whose handlers have none of these options does not load the HTTP schema.
-    from quorate.api.task_options import InvalidOptionError, parse_declared_options
+    from quorate.api.task_options import parse_declared_options
 
     try:
         return parse_declared_options(handler, fields)
@@ -440,40 +443,6 @@ def _default_name(function: Callable[..., object]) -> str:
             f'cannot derive a handler name from {function!r}; pass one, as in @quorate.task("shop.charge")'
         )
     return f"{module}.{name}"
-
-
-def _check_options(handler: Handler) -> None:
-    """Reject options that a peer could not publish, or with which the cluster would reject every task."""
-    try:
-        options = {"retry": handler.retry, "breaker": handler.breaker}
-        msgspec.convert(msgspec.to_builtins({"name": handler.name, **options}), Declaration)
-    except msgspec.ValidationError as error:
-        raise ValueError(f"invalid option of handler {handler.name!r}: {error}") from None
-    if handler.queue is not None and not QUEUE_PATTERN.fullmatch(handler.queue):
-        raise ValueError(
-            f"queue of handler {handler.name!r} is {handler.queue!r}: expected 1 to 63 letters, digits or `._-`"
-        )
-
-
-def _declared_fields(handler: Handler) -> dict[str, Any]:
-    fields: dict[str, Any] = {"handler": handler.name}
-    if handler.queue is not None:
-        fields["queue"] = handler.queue
-    if handler.priority is not None:
-        fields["priority"] = handler.priority
-    if handler.timeout_s is not None:
-        fields["timeout"] = handler.timeout_s
-    if handler.retry is not None:
-        fields["retry"] = normalize_retry(handler.retry)
-    return fields
-
-
-def _args_field(handler: Handler, args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, Any] | list[Any]:
-    arguments = _bind(handler, args, kwargs)
-    try:
-        return handler.converter.encode_arguments(arguments)
-    except ConversionError as error:
-        raise BadArguments(f"{handler.name}: argument {error}") from error.__cause__
 
 
 def _bind(handler: Handler, args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, Any] | list[Any]:

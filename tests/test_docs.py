@@ -10,7 +10,7 @@ import click
 import pytest
 
 from quorate.cli import app
-from quorate.scheduling.model.lifecycle import TRANSITIONS
+from tests.scheduling.model.transitions import TRANSITIONS
 
 ROOT = Path(__file__).resolve().parent.parent
 DIRECTORIES = (

@@ -30,16 +30,9 @@ MAX_SEARCH_KEYS: Final = 64
 
 
 class _Envelope(msgspec.Struct):
-    """A partial request schema, used only to detect whether a body contains a batch of tasks or a single task."""
+    """A partial request schema, which finds the tasks of a batch without decoding them."""
 
-    tasks: msgspec.Raw | msgspec.UnsetType = msgspec.UNSET
-
-
-class _TaskList(msgspec.Struct):
-    tasks: list[msgspec.Raw] = []
-
-
-_task_list_decoder: Final = msgspec.json.Decoder(_TaskList)
+    tasks: list[msgspec.Raw] | msgspec.UnsetType = msgspec.UNSET
 
 
 @cache
@@ -68,9 +61,8 @@ def decode(body: bytes, request_type: type[T]) -> T:
     except msgspec.DecodeError as error:
         raise ProblemError(400, "bad_request", _describe_malformed(body, str(error))) from None
     except UnicodeDecodeError as error:
-        raise ProblemError(
-            400, "bad_request", f"the body is not UTF-8 ({error.reason}); send JSON encoded as UTF-8"
-        ) from None
+        detail = f"the body is not UTF-8 ({error.reason}); send JSON encoded as UTF-8"
+        raise ProblemError(400, "bad_request", detail) from None
     except RecursionError:
         raise invalid_field("args", f"the value is nested too deeply; expected at most {MAX_DEPTH} levels") from None
     return request
@@ -111,7 +103,7 @@ def count_tasks(body: bytes) -> int:
     if b'"tasks"' not in body:
         return 1
     try:
-        return len(_task_list_decoder.decode(body).tasks) or 1
+        return len(_decoder(_Envelope).decode(body).tasks or ()) or 1
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         return 1  # Decoding the request reports the error.
 
@@ -138,51 +130,31 @@ def _describe_malformed(body: bytes, error: str) -> str:
 
 
 _ERROR_LOCATION: Final = re.compile(r"^(?P<detail>.*?)(?: - at (?:`key` in )?`\$?(?P<path>[^`]*)`)?$", re.DOTALL)
-_UNKNOWN_FIELD: Final = re.compile(r"^Object contains unknown field `(?P<name>.*)`$", re.DOTALL)
-_MISSING_FIELD: Final = re.compile(r"^Object missing required field `(?P<name>.*)`$", re.DOTALL)
 
 
 def _validation_problem(message: str, request_type: type[msgspec.Struct]) -> ProblemError:
     found = _ERROR_LOCATION.match(message)
-    detail = found["detail"] if found else message
-    path = ((found["path"] if found else "") or "").removeprefix(".")
-    unknown = _UNKNOWN_FIELD.match(detail)
-    if unknown:
-        name = unknown["name"][:100]
-        field = _join_path(path, name)
-        return invalid_field(field, f"unknown field `{name}`; see /openapi.json for the supported fields")
-    missing = _MISSING_FIELD.match(detail)
-    if missing:
-        field = _join_path(path, missing["name"])
-        return invalid_field(field, f"the required field `{field}` is missing")
+    assert found is not None  # Every part of the pattern is optional.
+    detail, path = found["detail"], (found["path"] or "").removeprefix(".")
+    prefix = f"{path}." if path else ""
+    if unknown := re.fullmatch(r"Object contains unknown field `(.*)`", detail, re.DOTALL):
+        name = unknown[1][:100]
+        return invalid_field(prefix + name, f"unknown field `{name}`; see /openapi.json for the supported fields")
+    if missing := re.fullmatch(r"Object missing required field `(.*)`", detail, re.DOTALL):
+        return invalid_field(prefix + missing[1], f"the required field `{prefix}{missing[1]}` is missing")
     if named := re.fullmatch(rf"{re.escape(path.rpartition('.')[2])}(\.\w+): (.*)", detail):
         return invalid_field(path + named[1], named[2])  # A struct such as `Retry` has checked itself.
-    inside_args = re.search(r"(^|\.)args[.\[]", path)
     field = re.sub(r"\[[^\]]*\]$", "", path)
-    hint = (
-        None if inside_args else (_field_hints(request_type).get(field) or _COMMON_HINTS.get(field.rpartition(".")[2]))
-    )
-    if detail.lower().startswith("invalid enum value") and (
-        choices := _choices(request_type, field.rpartition(".")[2])
-    ):
+    name = field.rpartition(".")[2]
+    is_argument = re.search(r"(^|\.)args[.\[]", path)
+    hint = None if is_argument else _field_hints(request_type).get(field) or _COMMON_HINTS.get(name)
+    if detail.lower().startswith("invalid enum value") and (choices := _choices(request_type, name)):
         detail = f"invalid{detail[len('invalid') :]}, expected one of {', '.join(choices)}"
     if "matching regex" in detail and hint:
         detail = f"invalid string; expected {hint}"
     elif hint:
         detail = f"{detail[0].lower()}{detail[1:]} ({hint})"
     return invalid_field(path, detail)
-
-
-def _join_path(path: str, name: str) -> str:
-    return f"{path}.{name}" if path else name
-
-
-def _collect_common_hints() -> dict[str, str]:
-    """Map the names of nested request fields to descriptions of their valid values, for use in error messages."""
-    hints: dict[str, str] = {}
-    for request_type in (TaskRequest, Retry, WaitRequest, ReadyRequest, TaskCancelRequest):
-        hints |= _field_hints(request_type)
-    return hints
 
 
 @cache
@@ -209,11 +181,10 @@ def _choices(request_type: type[msgspec.Struct], name: str) -> tuple[str, ...]:
 def _description(schema: dict[str, Any]) -> str:
     if "description" in schema:
         return str(schema["description"])
-    for choice in (*schema.get("anyOf", ()), schema.get("items", {}), schema.get("propertyNames", {})):
-        description = _description(choice) if choice else ""
-        if description:
-            return description
-    return ""
+    choices = (*schema.get("anyOf", ()), schema.get("items"), schema.get("propertyNames"))
+    return next(filter(None, map(_description, filter(None, choices))), "")
 
 
-_COMMON_HINTS: Final = _collect_common_hints()
+_COMMON_TYPES: Final = (TaskRequest, Retry, WaitRequest, ReadyRequest, TaskCancelRequest)
+_COMMON_HINTS: Final = {name: hint for kind in _COMMON_TYPES for name, hint in _field_hints(kind).items()}
+"""The descriptions of the fields that are nested in other requests."""

@@ -39,19 +39,17 @@ def check_signatures(
     handler: str, signatures: Iterable[Signature | None], args: Sequence[Any] | Mapping[str, Any], budget: Budget
 ) -> tuple[str, str] | None:
     """Check that one of a handler's signatures accepts the arguments. If none does, return the field and a message."""
-    first, rejected = None, list[Signature | None]()
+    first: tuple[str, str] | None = None
+    rejected: list[Signature] = []
     for signature in signatures:
         if signature in rejected:
             continue  # Most peers declare the same signature, and checking it again could use up the budget.
-        rejected.append(signature)
-        found = None if signature is None else find_mismatch(signature, args, budget)
-        if found is None:
+        if signature is None or (found := find_mismatch(signature, args, budget)) is None:
             return None
-        first = first or found
-    if first is None:
-        return None
-    separator = "" if first.argument[:1] in ("", "[") else "."
-    return separator + first.argument, f"{handler}: {first.problem}"
+        rejected.append(signature)
+        separator = "" if found.argument[:1] in ("", "[") else "."
+        first = first or (separator + found.argument, f"{handler}: {found.problem}")
+    return first
 
 
 class StoredValue(msgspec.Struct):

@@ -4,6 +4,7 @@ Invariant: every problem has one of two outcomes. `refused` means that the reque
 it may have been applied, and that retrying with the same idempotency key is safe.
 """
 
+from dataclasses import KW_ONLY, dataclass
 from typing import Final
 
 from quorate.api.endpoint import PROBLEM_TYPE_PREFIX
@@ -12,29 +13,25 @@ from quorate.consensus.protocol.commands import Refused, Unknown
 from quorate.node.security.authorization import AccessDeniedError
 
 
+@dataclass(eq=False)
 class ProblemError(Exception):
     """An error that is sent to the client as an RFC 9457 problem response.
 
     A positive `retry_after_s` means that a retry may succeed. It is always positive for status 429.
     """
 
-    def __init__(
-        self,
-        status: int,
-        kind: str,
-        detail: str,
-        *,
-        field: str = "",
-        retry_after_s: int = 0,
-        headers: dict[str, str] | None = None,
-    ) -> None:
-        super().__init__(detail)
-        self.status = status
-        self.kind = kind
-        self.detail = detail
-        self.field = field
-        self.retry_after_s = max(1, retry_after_s) if status == 429 else retry_after_s
-        self.headers = headers
+    status: int
+    kind: str
+    detail: str
+    _: KW_ONLY
+    field: str = ""
+    retry_after_s: int = 0
+    headers: dict[str, str] | None = None
+
+    def __post_init__(self) -> None:
+        super().__init__(self.detail)
+        if self.status == 429:
+            self.retry_after_s = max(1, self.retry_after_s)
 
     def to_info(self) -> ProblemInfo:
         return ProblemInfo(
@@ -89,74 +86,27 @@ def no_quorum() -> ProblemError:
 # Maps a rejection code to its HTTP status and Retry-After seconds. 0 means that retrying will not help, and 60 that an
 # operator must free capacity first.
 _REJECTIONS: Final[dict[str, tuple[int, int]]] = {
-    "malformed": (400, 0),
-    "unknown_handler": (400, 0),
-    "unknown_dependency": (400, 0),
-    "forbidden": (403, 0),
-    "cycle": (400, 0),
-    "cross_shard": (400, 0),
-    "wrong_shard": (503, 1),
-    "unknown_config": (400, 0),
-    "inactive_config": (400, 0),
-    "stale_config": (503, 1),
-    "too_many_configs": (429, 60),
-    "not_found": (404, 0),
-    "unknown_peer": (404, 0),
-    "already_ended": (409, 0),
-    "already_started": (409, 0),
-    "too_large": (413, 0),
-    "key_reused": (422, 0),
-    "version_mismatch": (412, 0),
-    "unknown_checkpoint": (404, 0),
-    "value_too_large": (413, 0),
-    "too_many_values": (429, 5),
-    "too_many_schedules": (429, 60),
-    "too_many_throttles": (429, 5),
-    "too_many_namespaces": (429, 60),
-    "too_many_pauses": (429, 60),
-    "too_many_rollouts": (429, 60),
-    "too_many_tasks": (429, 5),
-    "too_many_bytes": (429, 5),
-    "journal_full": (429, 60),
-    "blobs_full": (429, 60),
-    "unknown_blob": (400, 0),
+    **dict.fromkeys(("malformed", "cycle", "cross_shard", "inactive_config", "too_many_permits"), (400, 0)),
+    **dict.fromkeys(("unknown_handler", "unknown_dependency", "unknown_config", "unknown_blob"), (400, 0)),
+    **dict.fromkeys(("forbidden", "unknown_join_token", "join_token_expired", "join_token_exhausted"), (403, 0)),
+    **dict.fromkeys(("not_found", "unknown_peer", "unknown_checkpoint", "no_session", "unknown_voter"), (404, 0)),
     "blob_lost": (410, 0),
-    "quota": (429, 5),
-    "quota_rate": (429, 1),
-    "quota_burst": (413, 0),
-    "overloaded": (429, 1),
-    "window": (429, 1),
-    "no_quorum": (503, 1),
-    "quarantined": (503, 5),
-    "cluster_superseded": (503, 1),
-    "stopping": (503, 1),
-    "superseded": (503, 1),
-    "stale_lookup": (503, 1),
-    "history_incomplete": (503, 1),
-    "too_many_proposers": (503, 1),
-    "disk_full": (503, 30),
-    "disk_hung": (503, 1),
-    "no_session": (404, 0),
-    "session_closing": (503, 1),
-    "too_many_permits": (400, 0),
-    "too_many_sessions": (429, 5),
-    "too_many_locks": (429, 5),
-    "outbox_full": (429, 5),
-    "too_many_barriers": (429, 5),
-    "too_many_votes": (429, 5),
-    "unknown_voter": (404, 0),
-    "too_many_arrivals": (429, 5),
-    "too_many_waiting": (429, 5),
-    "unknown_join_token": (403, 0),
-    "join_token_expired": (403, 0),
-    "join_token_exhausted": (403, 0),
-    "too_many_join_tokens": (429, 60),
-    "too_many_conflicts": (429, 60),
-    "too_many_episodes": (429, 60),
-    "too_many_handlers": (429, 60),
+    "version_mismatch": (412, 0),
     # These limit one request or attempt, so waiting does not help.
-    "too_many_held": (413, 0),
-    "too_many_queues": (413, 0),
+    **dict.fromkeys(("too_large", "value_too_large", "quota_burst", "too_many_held", "too_many_queues"), (413, 0)),
+    "key_reused": (422, 0),
+    **dict.fromkeys(("quota_rate", "overloaded", "window"), (429, 1)),
+    **dict.fromkeys(("quota", "outbox_full", "too_many_tasks", "too_many_bytes", "too_many_throttles"), (429, 5)),
+    **dict.fromkeys(("too_many_sessions", "too_many_locks", "too_many_waiting", "too_many_values"), (429, 5)),
+    **dict.fromkeys(("too_many_barriers", "too_many_arrivals", "too_many_votes"), (429, 5)),
+    **dict.fromkeys(("journal_full", "blobs_full", "too_many_conflicts", "too_many_episodes"), (429, 60)),
+    **dict.fromkeys(("too_many_configs", "too_many_schedules", "too_many_namespaces", "too_many_pauses"), (429, 60)),
+    **dict.fromkeys(("too_many_rollouts", "too_many_join_tokens", "too_many_handlers"), (429, 60)),
+    **dict.fromkeys(("no_quorum", "superseded", "cluster_superseded", "stopping", "session_closing"), (503, 1)),
+    **dict.fromkeys(("wrong_shard", "stale_config", "stale_lookup", "history_incomplete"), (503, 1)),
+    **dict.fromkeys(("too_many_proposers", "disk_hung"), (503, 1)),
+    "quarantined": (503, 5),
+    "disk_full": (503, 30),
 }
 _DEFAULT_REJECTION: Final = (409, 0)
 """Rejection reasons without a status of their own are reported as 409 Conflict, without `Retry-After`."""

@@ -1,14 +1,13 @@
 """Converts requests for locks, semaphores, elections, memberships and rings to log commands."""
 
-from collections.abc import Callable
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 import msgspec
 
 from quorate.api.locks import AcquireRequest, CampaignRequest, LockRequest, RingRequest, SemaphoreRequest
-from quorate.consensus.fsm.records.coordination import Address, Party
+from quorate.consensus.fsm.records.coordination import Party
 from quorate.consensus.protocol.commands import Acquire
-from quorate.consensus.protocol.commands.coordination import DATA_BYTES_MAX, EXCLUSIVE, MEMBERS_MAX, UNLIMITED
+from quorate.consensus.protocol.commands.coordination import DATA_BYTES_MAX, EXCLUSIVE, MEMBERS_MAX
 from quorate.node.admission.decode import MAX_DEPTH, check_depth, decode
 from quorate.node.admission.errors import invalid_field, too_large
 from quorate.scheduling.model.limits import PrimitiveKind
@@ -17,47 +16,12 @@ READER_SHARE: Final = 1
 """Number of permits that each holder of a shared (read) lock takes. Locks are stored like semaphores."""
 
 
-class AcquireOptions(NamedTuple):
-    """The options of an acquire request that differ between locks, semaphores, elections and the other primitives."""
-
-    share: int = EXCLUSIVE
-    limit: int = UNLIMITED
-    delay_s: float = 0
-    also: tuple[str, ...] = ()
-    data: bytes = b""
-    hold_s: float = 0
-
-
-def _lock_options(body: LockRequest) -> AcquireOptions:
-    return AcquireOptions(READER_SHARE if body.shared else EXCLUSIVE, delay_s=body.delay, also=tuple(body.also))
-
-
-def _semaphore_options(body: SemaphoreRequest) -> AcquireOptions:
-    if body.permits > body.limit:
-        raise invalid_field(
-            "permits", f"the request asks for {body.permits} permits, but the semaphore's limit is {body.limit}"
-        )
-    return AcquireOptions(body.permits, body.limit)
-
-
-def _election_options(body: CampaignRequest) -> AcquireOptions:
-    return AcquireOptions(data=encode_value(body.value))
-
-
-def _membership_options(body: CampaignRequest) -> AcquireOptions:
-    return AcquireOptions(READER_SHARE, MEMBERS_MAX, data=encode_value(body.value))
-
-
-def _ring_options(body: RingRequest) -> AcquireOptions:
-    return AcquireOptions(hold_s=body.hold)
-
-
-REQUEST_TYPES: Final[dict[PrimitiveKind, tuple[type[AcquireRequest], Callable[[Any], AcquireOptions]]]] = {
-    "lock": (LockRequest, _lock_options),
-    "semaphore": (SemaphoreRequest, _semaphore_options),
-    "election": (CampaignRequest, _election_options),
-    "membership": (CampaignRequest, _membership_options),
-    "ring": (RingRequest, _ring_options),
+REQUEST_TYPES: Final[dict[PrimitiveKind, type[AcquireRequest]]] = {
+    "lock": LockRequest,
+    "semaphore": SemaphoreRequest,
+    "election": CampaignRequest,
+    "membership": CampaignRequest,
+    "ring": RingRequest,
 }
 
 
@@ -77,35 +41,38 @@ def encode_value(value: msgspec.Raw | msgspec.UnsetType) -> bytes:
     return encoded
 
 
-def parse_acquire(kind: PrimitiveKind, body: bytes) -> tuple[AcquireRequest, AcquireOptions]:
-    """Decode and validate the body of a request to acquire a lock, semaphore or other coordination primitive."""
-    request_type, to_options = REQUEST_TYPES[kind]
-    request = decode(body, request_type)
-    return request, to_options(request)
+def parse_acquire(kind: PrimitiveKind, body: bytes) -> tuple[AcquireRequest, dict[str, Any]]:
+    """Decode and validate a request. Return it with the fields of `Acquire` that depend on the kind of primitive."""
+    request = decode(body, REQUEST_TYPES[kind])
+    if isinstance(request, LockRequest):
+        share = READER_SHARE if request.shared else EXCLUSIVE
+        return request, {"share": share, "delay_ms": round(request.delay * 1000)}
+    if isinstance(request, SemaphoreRequest):
+        if request.permits > request.limit:
+            detail = f"the request asks for {request.permits} permits, but the semaphore's limit is {request.limit}"
+            raise invalid_field("permits", detail)
+        return request, {"share": request.permits, "limit": request.limit}
+    if isinstance(request, CampaignRequest):
+        sharing = {"share": READER_SHARE, "limit": MEMBERS_MAX} if kind == "membership" else {}
+        return request, {"data": encode_value(request.value), **sharing}
+    assert isinstance(request, RingRequest)
+    return request, {"hold_ms": round(request.hold * 1000)}
 
 
 def build_acquire(
-    kind: PrimitiveKind,
-    address: Address,
-    body: AcquireRequest,
-    options: AcquireOptions,
+    address: tuple[PrimitiveKind, str, str],
+    request: AcquireRequest,
+    options: dict[str, Any],
     owner: Party,
     key: str,
     principal: str,
 ) -> Acquire:
     """Build the Raft log command that acquires a lock or other coordination primitive."""
-    return Acquire(
-        kind,
-        address[1],
-        (address[2], *options.also),
-        *owner,
-        key,
-        options.share,
-        options.limit,
-        body.priority,
-        round(body.wait * 1000),
-        round(options.delay_s * 1000),
-        options.data,
-        principal,
-        round(options.hold_s * 1000),
-    )
+    kind, namespace, name = address
+    names = (name, *request.also) if isinstance(request, LockRequest) else (name,)
+    common: dict[str, Any] = {
+        "priority": request.priority,
+        "wait_ms": round(request.wait * 1000),
+        "principal": principal,
+    }
+    return Acquire(kind, namespace, names, owner[0], owner[1], key, **common, **options)

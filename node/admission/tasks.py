@@ -11,15 +11,16 @@ import asyncio
 import hashlib
 import re
 from collections.abc import Callable, Mapping, Sequence
-from datetime import UTC, datetime
+from datetime import datetime
 from functools import partial
 from typing import Any, Final
 
 import msgspec
 from msgspec import UNSET
 
-from quorate.api.task_options import InvalidOptionError, parse_options
-from quorate.api.tasks import CompensationRequest, FailureHandlerRequest, PartitionRequest, TaskRequest
+from quorate.api.task_options import parse_options
+from quorate.api.tasks import CompensationRequest, PartitionRequest, TaskRequest
+from quorate.api.types import MAX_TIMEOUT_S
 from quorate.conversion.blobs import (
     INLINE_BYTES,
     REFERENCE,
@@ -35,11 +36,8 @@ from quorate.conversion.plain import ConversionError
 from quorate.conversion.untyped import TAG_BYTES, check_tags
 from quorate.node.admission.decode import MAX_DEPTH, check_depth
 from quorate.node.admission.defaults import (
-    NO_DEFAULTS,
-    EffectiveOptions,
     TaskDefaults,
     apply_config,
-    apply_defaults,
     require_config,
 )
 from quorate.node.admission.errors import ProblemError, forbidden, invalid_field, too_large
@@ -48,13 +46,14 @@ from quorate.scheduling.model import hlc
 from quorate.scheduling.model.configs import TaskConfigRecord, attach_config
 from quorate.scheduling.model.declaration import Declaration, apply_declaration
 from quorate.scheduling.model.islands import (
-    InvalidPartitionRuleError,
+    EMPTY_PARTITION_RULE,
     PartitionRule,
     resolve_partition_options,
 )
 from quorate.scheduling.model.options import (
     Compensation,
     HandlerCall,
+    InvalidOptionError,
     PartitionOptions,
     TaskOptions,
     non_default_fields,
@@ -75,7 +74,7 @@ _canonical: Final = msgspec.json.Encoder(order="sorted").encode
 _EMPTY_REQUEST: Final = TaskRequest(handler="")
 _DISPLAYED_REFERENCE: Final = re.compile(rb'(?P<start>%b)(?:,"\w+":(?:"[^"\\]*"|\w+))+\}' % REFERENCE.pattern)
 """A reference with further keys, such as the size and the link that a response adds."""
-_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+_NO_DECLARATION: Final = Declaration("-")
 
 BlobWriter = Callable[[str, bytes], BlobId]
 """Writes a blob in a namespace."""
@@ -87,11 +86,11 @@ class SubmissionContext(msgspec.Struct, frozen=True):
     caller: Caller
     trace: str
     args_bytes: int
+    defaults: TaskDefaults
     region: str = ""
     """Region of the peer that received the request."""
     configs: Mapping[str, TaskConfigRecord] = {}
     """Current task configs, by name."""
-    defaults: TaskDefaults = NO_DEFAULTS
     is_template: bool = False
     """Whether the task is a schedule's template. Each of its tasks gets the options that are declared at the time."""
     write_blob: BlobWriter | None = None
@@ -110,11 +109,8 @@ def admit_task(
     In a streaming submission, `refs` maps the `ref` names of the earlier tasks to their IDs.
     """
     if header_key and request.key and request.key != header_key:
-        detail = (
-            f"the body's key {request.key!r} differs from the Idempotency-Key header {header_key!r}; send "
-            "only one of them"
-        )
-        raise invalid_field("key", detail)
+        detail = f"the body's key {request.key!r} differs from the Idempotency-Key header {header_key!r}"
+        raise invalid_field("key", f"{detail}; send only one of them")
     if request.ref is not None and request.ref in request.after:
         raise ProblemError(400, "cycle", f"the task depends on itself: {request.ref} -> {request.ref}", field="after")
     return build_task(request, new_id(), header_key or request.key or "", context, refs)
@@ -128,71 +124,42 @@ async def admit_batch(
     If the request has an `Idempotency-Key` header, task n (counting from 1) gets the key `<header_key>/n`.
     """
     ids = [new_id() for _ in tasks]
-    refs = _index_refs(tasks, ids)
-    _check_cycles(tasks)
+    positions: dict[str, int] = {}
+    for n, request in enumerate(tasks):
+        if request.ref is not None and positions.setdefault(request.ref, n) != n:
+            detail = f"the ref {request.ref!r} is used twice in this request; refs must be unique"
+            raise invalid_field(f"tasks[{n}].ref", detail)
+    _check_cycles(tasks, positions)
+    refs = {ref: ids[n] for ref, n in positions.items()}
+    keys: dict[tuple[str, str], int] = {}
     submitted = []
     for n, request in enumerate(tasks):
         if n % YIELD_EVERY == YIELD_EVERY - 1:
             await asyncio.sleep(0)
-        key = request.key or ""
-        if header_key:
-            derived = f"{header_key}/{n + 1}"
-            if key not in ("", derived):
-                detail = (
-                    f"the task's key {key!r} differs from the key {derived!r} that the Idempotency-Key "
-                    "header assigns to it; send either per-task keys or the header"
-                )
-                raise invalid_field(f"tasks[{n}].key", detail)
-            key = derived
+        key = f"{header_key}/{n + 1}" if header_key else request.key or ""
+        if request.key and request.key != key:
+            detail = f"the task's key {request.key!r} differs from the key {key!r} that the Idempotency-Key header"
+            raise invalid_field(f"tasks[{n}].key", f"{detail} assigns to it; send either per-task keys or the header")
+        if key and keys.setdefault((request.namespace, key), n) != n:
+            detail = f"the idempotency key {key!r} is used twice in this request; keys must be unique"
+            raise invalid_field(f"tasks[{n}].key", detail)
         try:
             submitted.append(build_task(request, ids[n], key, context, refs))
         except ProblemError as problem:
             raise problem.with_field_prefix(f"tasks[{n}]") from None
-    _check_unique_keys(submitted)
     return submitted
 
 
-def _index_refs(tasks: Sequence[TaskRequest], ids: Sequence[TaskId]) -> dict[str, TaskId]:
-    refs: dict[str, TaskId] = {}
-    for n, request in enumerate(tasks):
-        if request.ref is None:
-            continue
-        if request.ref in refs:
-            raise invalid_field(
-                f"tasks[{n}].ref", f"the ref {request.ref!r} is used twice in this request; refs must be unique"
-            )
-        refs[request.ref] = ids[n]
-    return refs
-
-
-def _check_unique_keys(tasks: Sequence[NewTask]) -> None:
-    seen: dict[tuple[str, str], NewTask] = {}
-    for n, task in enumerate(tasks):
-        if not task.key:
-            continue
-        first = seen.setdefault((task.namespace, task.key), task)
-        if first is not task:
-            raise invalid_field(
-                f"tasks[{n}].key",
-                f"the idempotency key {task.key!r} is used twice in this request; keys must be unique",
-            )
-
-
-def _check_cycles(tasks: Sequence[TaskRequest]) -> None:
+def _check_cycles(tasks: Sequence[TaskRequest], positions: Mapping[str, int]) -> None:
     """Reject dependency cycles among the tasks of one request.
 
     Dependencies given by task ID are not checked, because an existing task cannot depend on a new one.
     """
-    positions = {request.ref: n for n, request in enumerate(tasks) if request.ref is not None}
-    waits_for = {
-        n: [positions[name] for name in request.after if name in positions]
-        for n, request in enumerate(tasks)
-        if request.after
-    }
+    dependent = [(n, task) for n, task in enumerate(tasks) if task.after]
+    waits_for = {n: [positions[name] for name in task.after if name in positions] for n, task in dependent}
     if all(position < n for n, needed in waits_for.items() for position in needed):
         return
-    cycle = find_cycle(waits_for)
-    if cycle:
+    if cycle := find_cycle(waits_for):
         names = " -> ".join(str(tasks[n].ref) for n in (*cycle, cycle[0]))
         raise ProblemError(400, "cycle", f"the dependencies form a cycle: {names}", field=f"tasks[{cycle[0]}].after")
 
@@ -202,20 +169,26 @@ def build_task(
 ) -> NewTask:
     """Check the caller's permission and build the task with the given ID and idempotency key."""
     _check_workflow_options(request, context.defaults)
+    given, config = request, None
     if request.config is not None:
-        return _build_with_config(request, task, key, context, refs)
+        config = require_config(request.config, context.configs)
+        request = apply_config(request, config, context.defaults)
+    has_existing, has_key = not refs.keys() >= set(request.after), request.unique_key is not None
     try:
-        context.caller.check_submission(
-            request.namespace,
-            existing_dependencies=bool(request.after) and any(name not in refs for name in request.after),
-            unique_key=request.unique_key is not None,
-        )
+        context.caller.check_submission(request.namespace, existing_dependencies=has_existing, unique_key=has_key)
     except AccessDeniedError as denial:
         raise forbidden(denial) from None
-    after = _resolve_dependencies(request.after, refs) if request.after else ()
-    args = _encode_args(request.args, "args", frozenset(request.after), refs, request.namespace, context)
-    effective = apply_defaults(request, context.defaults)
-    partition = _build_partition_options(request, task, context, effective)
+    after = _resolve_dependencies(request.after, refs) if request.after else {}
+    args = _encode_args(request.args, "args", after, request.namespace, context)
+    defaults = context.defaults
+    declared = defaults.declaration(request.handler) or _NO_DECLARATION
+    queue = (declared.queue or "default") if request.queue is UNSET else request.queue
+    timeout_ms = defaults.cluster.timeout_ms if declared.timeout_ms is None else declared.timeout_ms
+    timeout_ms = timeout_ms if request.timeout is None else round(request.timeout * 1000)
+    if request.timeout and not timeout_ms:
+        expected = f"0 for no timeout, or 0.001 to {MAX_TIMEOUT_S} seconds"
+        raise invalid_field("timeout", f"invalid timeout: got {request.timeout:g}; expected {expected}")
+    partition = _build_partition_options(request, task, context, declared, queue)
     not_before_ms = to_epoch_ms(request.not_before, "not_before")
     deadline_ms = to_epoch_ms(request.deadline, "deadline") if isinstance(request.deadline, datetime) else 0
     if not_before_ms and request.delay:
@@ -225,26 +198,28 @@ def build_task(
         handler=request.handler,
         args=args,
         namespace=request.namespace,
-        queue=effective.queue,
-        priority=effective.priority,
+        queue=queue,
+        priority=(declared.priority or 0) if request.priority is UNSET else request.priority,
         key=key,
-        digest=context.caller.bind_digest(_compute_digest(request, not_before_ms, deadline_ms)) if key else b"",
+        # Without the config's defaults, a repeated request still matches after the config has changed.
+        digest=context.caller.bind_digest(_compute_digest(given, not_before_ms, deadline_ms)) if key else b"",
         held=request.held,
         not_before_ms=not_before_ms,
         deadline_ms=deadline_ms,
-        timeout_ms=effective.timeout_ms,
-        after=after,
+        timeout_ms=timeout_ms,
+        after=tuple(after.values()),
         run_after_failure=request.on_dependency_failure == "run",
-        retry=effective.retry,
+        retry=request.retry or declared.retry or defaults.namespace_retry(request.namespace) or defaults.cluster.retry,
         labels=request.labels or None,
         principal=context.caller.principal,
         trace=request.traceparent or context.trace,
-        options=_build_options(request, context, partition, effective.declaration),
+        options=_build_options(request, context, partition, declared.options),
         deadline_in_ms=round(request.deadline * 1000) if isinstance(request.deadline, int | float) else 0,
         delay_ms=round(request.delay * 1000),
         dependency_scope=context.caller.dependency_scope if after else None,
     )
-    return new_task if context.is_template else apply_declaration(new_task, effective.declaration)
+    new_task = new_task if context.is_template else apply_declaration(new_task, declared)
+    return new_task if config is None else attach_config(new_task, config)
 
 
 def _check_workflow_options(request: TaskRequest, defaults: TaskDefaults) -> None:
@@ -252,10 +227,8 @@ def _check_workflow_options(request: TaskRequest, defaults: TaskDefaults) -> Non
     if defaults.is_workflow(request.handler):
         for field in ("retry", "throttle", "partition"):
             if getattr(request, field) is not None:
-                detail = (
-                    f"{request.handler!r} is a workflow and cannot have `{field}`; set it on the tasks that it calls"
-                )
-                raise invalid_field(field, detail)
+                detail = f"{request.handler!r} is a workflow and cannot have `{field}`"
+                raise invalid_field(field, f"{detail}; set it on the tasks that it calls")
     partition = request.partition
     for field, handler in (
         ("on_failure.handler", request.on_failure and request.on_failure.handler),
@@ -266,39 +239,19 @@ def _check_workflow_options(request: TaskRequest, defaults: TaskDefaults) -> Non
             raise invalid_field(field, f"{handler!r} is a workflow; expected a task, which can submit the workflow")
 
 
-def _build_with_config(
-    request: TaskRequest, task: TaskId, key: str, context: SubmissionContext, refs: Mapping[str, TaskId]
-) -> NewTask:
-    """Build a task that takes its defaults from a task config.
-
-    The request is hashed without those defaults, so a retry with the same idempotency key still matches after the
-    config has changed.
-    """
-    config = require_config(str(request.config), context.configs)
-    configured = apply_config(request, config, context.defaults)
-    new_task = attach_config(build_task(configured, task, key, context, refs), config)
-    if not key:
-        return new_task
-    digest = _compute_digest(request, new_task.not_before_ms, new_task.deadline_ms)
-    return msgspec.structs.replace(new_task, digest=context.caller.bind_digest(digest))
-
-
 def _build_partition_options(
-    request: TaskRequest, task: TaskId, context: SubmissionContext, effective: EffectiveOptions
+    request: TaskRequest, task: TaskId, context: SubmissionContext, declared: Declaration, queue: str
 ) -> PartitionOptions | None:
     """Resolve how the task behaves in a minority partition. Return None for the default behaviour."""
-    if request.partition is None and not effective.partition_rules:
+    inherited = (declared.partition, context.defaults.cluster.queues.get(queue, EMPTY_PARTITION_RULE))
+    if request.partition is None and inherited == (EMPTY_PARTITION_RULE, EMPTY_PARTITION_RULE):
         return None
     given = request.partition or PartitionRequest()
     rule = PartitionRule(given.on_partition, given.island, given.on_conflict, given.merge)
+    compensation = None if given.compensate is None else _build_compensation(request, given.compensate, task, context)
     try:
-        compensation = _build_compensation(request, given.compensate, task, context)
-        options = resolve_partition_options(
-            rule, effective.partition_rules, compensation, idempotent=effective.idempotent
-        )
-    except ProblemError as problem:
-        raise problem.with_field_prefix("partition") from None
-    except InvalidPartitionRuleError as error:
+        options = resolve_partition_options(rule, inherited, compensation, idempotent=declared.idempotent)
+    except InvalidOptionError as error:
         raise invalid_field(f"partition.{error.field}", str(error)) from None
     if compensation is not None and (options is None or not (options.run or options.on_conflict == "compensate")):
         detail = "the compensation would never run; also set `island: run` or `on_conflict: compensate`"
@@ -307,22 +260,14 @@ def _build_partition_options(
 
 
 def _build_options(
-    request: TaskRequest,
-    context: SubmissionContext,
-    partition: PartitionOptions | None,
-    declaration: Declaration | None,
+    request: TaskRequest, context: SubmissionContext, partition: PartitionOptions | None, declared: TaskOptions | None
 ) -> TaskOptions | None:
     """Build the task's rarely used options. Return None if the request sets none of them, to save memory."""
     try:
         fields = parse_options(request)
     except InvalidOptionError as error:
         raise invalid_field(error.field, str(error)) from None
-    declared = None if declaration is None else declaration.options
-    if (
-        declared is not None
-        and declared.throttle is not None
-        and fields.get("throttle") not in (None, declared.throttle)
-    ):
+    if declared is not None and declared.throttle and fields.get("throttle") not in (None, declared.throttle):
         detail = f"handler {request.handler!r} declares a throttle, which a task cannot replace; remove `throttle`"
         raise invalid_field("throttle", detail)
     if (request.strategy or (declared is not None and declared.strategy)) == GEOGRAPHIC:
@@ -331,26 +276,18 @@ def _build_options(
         fields["expires_at_ms"] = to_epoch_ms(request.expires, "expires")
     if partition is not None:
         fields["partition"] = partition
-    if request.on_failure is not None:
-        fields["on_failure"] = _build_failure_handler(request.on_failure, request.namespace, context)
+    if (call := request.on_failure) is not None:
+        # A failure handler may run after a dependency has failed, so it cannot refer to results.
+        args = _encode_args(call.args, "on_failure.args", {}, request.namespace, context)
+        fields["on_failure"] = HandlerCall(call.handler, args)
     return TaskOptions(**fields) if fields else None
-
-
-def _build_failure_handler(request: FailureHandlerRequest, namespace: str, context: SubmissionContext) -> HandlerCall:
-    """Build the call to the task's `on_failure` handler.
-
-    Its arguments cannot contain `$result` references, because it may run after a dependency failed without a result.
-    """
-    return HandlerCall(
-        request.handler, _encode_args(request.args, "on_failure.args", frozenset(), {}, namespace, context)
-    )
 
 
 def to_epoch_ms(timestamp: datetime | None, field: str) -> int:
     """Convert a timestamp to Unix milliseconds, or None to 0. Raise `ProblemError` if it is out of range."""
     if timestamp is None:
         return 0
-    at_ms = round((timestamp - _EPOCH).total_seconds() * 1000)
+    at_ms = round((timestamp - hlc.EPOCH).total_seconds() * 1000)
     if at_ms <= 0:
         raise invalid_field(field, f"got {timestamp.isoformat()}; expected a time after 1970-01-01T00:00:00Z")
     if at_ms > MAX_MS:
@@ -358,48 +295,27 @@ def to_epoch_ms(timestamp: datetime | None, field: str) -> int:
     return at_ms
 
 
-def _resolve_dependencies(names: Sequence[str], refs: Mapping[str, TaskId]) -> tuple[TaskId, ...]:
-    after: dict[TaskId, None] = {}
+def _resolve_dependencies(names: Sequence[str], refs: Mapping[str, TaskId]) -> dict[str, TaskId]:
+    """Return the ID of each dependency, by the name under which it is listed."""
+    names_by_id: dict[TaskId, str] = {}
     for n, name in enumerate(names):
-        task = refs.get(name)
-        if task is None:
-            if not is_task_id(name):
-                raise invalid_field(
-                    f"after[{n}]",
-                    (f"the dependency {name!r} is neither a task ID nor the `ref` name of a task in this request"),
-                )
-            task = TaskId(name)
-        if task in after:
+        if name not in refs and not is_task_id(name):
+            detail = f"the dependency {name!r} is neither a task ID nor the `ref` name of a task in this request"
+            raise invalid_field(f"after[{n}]", detail)
+        if (task := refs.get(name, TaskId(name))) in names_by_id:
             raise invalid_field(f"after[{n}]", f"the dependency {name!r} is listed twice; remove the duplicate")
-        after[task] = None
-    return tuple(after)
+        names_by_id[task] = name
+    return {name: task for task, name in names_by_id.items()}
 
 
 def _build_compensation(
-    request: TaskRequest, compensation: CompensationRequest | None, task: TaskId, context: SubmissionContext
-) -> Compensation | None:
-    """Build the handler call that undoes the task, if it has one. Its arguments can refer to the task's result."""
-    if compensation is None:
-        return None
-    refs = {request.ref or "self": task}
-    raw_args = request.args if compensation.args is None else compensation.args
-    args = _encode_args(
-        _default_results_to_null(raw_args, MAX_DEPTH),
-        "compensate.args",
-        frozenset(refs),
-        refs,
-        request.namespace,
-        context,
-    )
-    default_ms = context.defaults.cluster.timeout_ms
-    timeout_ms = default_ms if compensation.timeout is None else round(compensation.timeout * 1000)
-    return Compensation(
-        compensation.handler,
-        args,
-        compensation.retries,
-        timeout_ms,
-        "default" if request.queue is UNSET else request.queue,
-    )
+    request: TaskRequest, undo: CompensationRequest, task: TaskId, context: SubmissionContext
+) -> Compensation:
+    """Build the handler call that undoes the task. Its arguments can refer to the task's result."""
+    given = _default_results_to_null(request.args if undo.args is None else undo.args, MAX_DEPTH)
+    args = _encode_args(given, "partition.compensate.args", {request.ref or "self": task}, request.namespace, context)
+    timeout_ms = context.defaults.cluster.timeout_ms if undo.timeout is None else round(undo.timeout * 1000)
+    return Compensation(undo.handler, args, undo.retries, timeout_ms, request.queue or "default")
 
 
 def _default_results_to_null(value: Any, depth: int) -> Any:
@@ -419,19 +335,20 @@ def _default_results_to_null(value: Any, depth: int) -> Any:
 
 
 def _encode_args(
-    args: Any, field: str, after: frozenset[str], refs: Mapping[str, TaskId], namespace: str, context: SubmissionContext
+    args: Any, field: str, after: Mapping[str, TaskId], namespace: str, context: SubmissionContext
 ) -> bytes:
     """Return the stored form of a task's arguments, with task IDs for the task names in `$result` references.
 
-    A reference may name only a task that is listed as a dependency in `after`.
+    A reference may name only a task in `after`, which has the ID of each dependency by its name.
     """
     encoded = _encode(args)
-    if _count_brackets(encoded) > MAX_DEPTH:
+    # The number of opening brackets bounds the depth. On long strings, `replace` is many times as fast as `count`.
+    if len(encoded) - len(encoded.replace(b"[", b"").replace(b"{", b"")) > MAX_DEPTH:
         check_depth(args, MAX_DEPTH, field)
     if TAG_BYTES in encoded:
         check_argument_tags(args, field)
     if RESULT_BYTES in encoded:
-        args = _resolve_result_refs(args, field, after, refs)
+        args = _resolve_result_refs(args, field, after)
         encoded = _encode(args)
     if len(encoded) <= min(INLINE_BYTES, context.args_bytes) and TAG_BYTES not in encoded:
         return encoded
@@ -476,46 +393,29 @@ def check_argument_tags(args: Any, field: str) -> None:
             raise invalid_field((field + error.inside(step).path).lstrip("."), error.problem) from None
 
 
-def _count_brackets(encoded: bytes) -> int:
-    """Count the opening brackets in JSON, which is an upper bound on its depth."""
-    # `replace` searches with memchr, which is many times as fast as `count` on long strings.
-    return len(encoded) - len(encoded.replace(b"[", b"").replace(b"{", b""))
-
-
-def _resolve_result_refs(value: Any, field: str, after: frozenset[str], refs: Mapping[str, TaskId]) -> Any:
+def _resolve_result_refs(value: Any, field: str, after: Mapping[str, TaskId]) -> Any:
     """Recursively replace the task names in `$result` objects with IDs. The caller must limit the nesting depth."""
     if isinstance(value, list):
-        return [_resolve_result_refs(item, f"{field}[{n}]", after, refs) for n, item in enumerate(value)]
+        return [_resolve_result_refs(item, f"{field}[{n}]", after) for n, item in enumerate(value)]
     if not isinstance(value, dict):
         return value
     if RESULT not in value:
-        return {name: _resolve_result_refs(item, f"{field}.{name}", after, refs) for name, item in value.items()}
-    name = value[RESULT]
+        return {name: _resolve_result_refs(item, f"{field}.{name}", after) for name, item in value.items()}
+    name, path = value[RESULT], value.get("path", "")
     if not isinstance(name, str):
-        raise invalid_field(
-            f"{field}.{RESULT}", "`$result` must be a string that identifies a task by its ID or its `ref` name"
-        )
+        detail = "`$result` must be a string that identifies a task by its ID or its `ref` name"
+        raise invalid_field(f"{field}.{RESULT}", detail)
     if name not in after:
-        raise invalid_field(
-            f"{field}.{RESULT}",
-            f"the result of {name!r} is used, but that task is not a dependency; add it to `after` (in data, "
-            "write the key as `$$result`)",
-        )
-    path = value.get("path", "")
+        advice = "add it to `after` (in data, write the key as `$$result`)"
+        detail = f"the result of {name!r} is used, but that task is not a dependency; {advice}"
+        raise invalid_field(f"{field}.{RESULT}", detail)
     if not isinstance(path, str) or len(path) > MAX_PATH or ("path" in value and not all(path.split("."))):
-        raise invalid_field(
-            f"{field}.path",
-            (
-                "`path` selects part of a task's result; expected a dotted path such as a.b, of at most "
-                f"{MAX_PATH} characters"
-            ),
-        )
-    extra = value.keys() - {RESULT, "path", "or"}
-    if extra:
-        raise invalid_field(
-            f"{field}.{min(extra)}", f"a {RESULT} reference supports only the additional fields `path` and `or`"
-        )
-    return {**value, RESULT: refs.get(name, name)}
+        expected = f"a dotted path such as a.b, of at most {MAX_PATH} characters"
+        raise invalid_field(f"{field}.path", f"`path` selects part of a task's result; expected {expected}")
+    if extra := value.keys() - {RESULT, "path", "or"}:
+        detail = f"a {RESULT} reference supports only the additional fields `path` and `or`"
+        raise invalid_field(f"{field}.{min(extra)}", detail)
+    return {**value, RESULT: after[name]}
 
 
 def _compute_digest(request: TaskRequest, not_before_ms: int, deadline_ms: int) -> bytes:

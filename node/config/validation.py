@@ -14,9 +14,10 @@ from quorate.consensus.protocol.commands.cluster import MAX_LABELS
 from quorate.consensus.protocol.members import MAX_VOTERS
 from quorate.node.config.model import Address, ClusterConfig
 from quorate.node.config.source import ConfigProblem, Finding
-from quorate.scheduling.model.islands import InvalidPartitionRuleError, check_queue_rule
+from quorate.scheduling.model.islands import check_partition_rule
+from quorate.scheduling.model.options import InvalidOptionError
 from quorate.scheduling.model.shards import MAX_ASSIGNED_NAMESPACES, MAX_SHARDS, derive_tag
-from quorate.scheduling.placement.resources import MAX_RESOURCES, InvalidAmountError, parse_amount
+from quorate.scheduling.placement.resources import MAX_RESOURCES, parse_amount
 
 ELECTION_MIN_FIX = "raise it or lower `heartbeat_ms`; otherwise one late heartbeat starts an election"
 SESSION_TTL_FIX = "raise it or lower `session_renew_s`; otherwise one lost renewal ends the session"
@@ -49,7 +50,7 @@ def _check_peers(config: ClusterConfig) -> Iterator[Finding]:
         for name, amount in peer.resources.items():
             try:
                 parse_amount(name, amount)
-            except InvalidAmountError as error:
+            except InvalidOptionError as error:
                 fix = "write a number such as 4 or 1.5, or a memory size such as 16GiB"
                 yield f"{key}.resources.{name}", str(error), fix
     for key, pool in {"workers": config.workers, **{f"{key}.workers": peers[key].workers for key in peers}}.items():
@@ -99,8 +100,8 @@ def _check_addresses(config: ClusterConfig) -> Iterator[Finding]:
 def _check_scheduling(config: ClusterConfig) -> Iterator[Finding]:
     for queue, rule in config.queues.items():
         try:
-            check_queue_rule(rule)
-        except InvalidPartitionRuleError as error:
+            check_partition_rule(rule)
+        except InvalidOptionError as error:
             yield f"queues.{queue}.{error.field}", str(error), "see docs/guide/islands.md"
     if not any(astuple(config.placement.weights)):
         message = "all placement weights are 0, so peers cannot be ranked"

@@ -4,12 +4,14 @@ Invariant: they have external effects only where the cluster file allows it. `bu
 `http_allow`, and `builtin.shell` is registered only if `builtin_shell` is true.
 """
 
+import builtins
 import math
 import os
 import signal
 import subprocess
 import tempfile
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from typing import Any
 
 from quorate.node.handlers.builtin_http import HttpCaller
@@ -66,13 +68,9 @@ def fail(message: str = "failed on request", type: str = "Failure", times: objec
         raise ValueError(f"times: got {times!r}, expected a whole number")
     if times is not None and attempt > times:
         return {"attempt": attempt}
-    raise _error_class(type)(message)
-
-
-def _error_class(name: object) -> type[Exception]:
-    if not isinstance(name, str) or not name.isidentifier():
-        raise ValueError(f"type: got {name!r}, expected the name of an error class")
-    return type(name, (Exception,), {})
+    if not type.isidentifier():
+        raise ValueError(f"type: got {type!r}, expected the name of an error class")
+    raise builtins.type(type, (Exception,), {})(message)
 
 
 def run_command(command: str) -> dict[str, Any]:
@@ -89,35 +87,19 @@ def run_command(command: str) -> dict[str, Any]:
             start_new_session=True,
         )
         try:
-            code = _wait(process)
+            while (code := process.poll()) is None:
+                if context.stop_reason:
+                    raise InterruptedError(f"interrupted: {context.stop_reason}")
+                with suppress(subprocess.TimeoutExpired):
+                    process.wait(SHELL_POLL_S)
         finally:
-            _kill_group(process)
-        if code is None:
-            raise InterruptedError(f"interrupted: {context.stop_reason}")
+            with suppress(ProcessLookupError):  # The group may still contain processes that the command has left.
+                os.killpg(process.pid, signal.SIGKILL)
+            process.wait()
         stdout, stderr = _read_tail(out), _read_tail(err)
     if code != 0:
         raise ShellCommandError(code, stderr)
     return {"code": code, "stdout": stdout, "stderr": stderr}
-
-
-def _wait(process: "subprocess.Popen[bytes]") -> int | None:
-    """Wait for the shell command and return its exit code, or None if the handler is asked to stop before it exits."""
-    while True:
-        try:
-            return process.wait(SHELL_POLL_S)
-        except subprocess.TimeoutExpired:
-            if current().stop_reason:
-                return None
-
-
-def _kill_group(process: "subprocess.Popen[bytes]") -> None:
-    """Kill the command and any processes that it left running."""
-    try:
-        os.killpg(process.pid, signal.SIGKILL)
-    except ProcessLookupError:
-        return
-    finally:
-        process.wait()
 
 
 def _read_tail(file: Any) -> str:

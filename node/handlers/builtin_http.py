@@ -103,26 +103,19 @@ class HttpCaller:
             ResponseTooLargeError: The response body exceeds the size limit.
             OSError: The connection failed.
         """
-        target = self._check_allowed(url)
+        target = _parse_url(url)
+        if not any(target[:3] == prefix[:3] and _is_under(target.path, prefix.path) for prefix in self._allow):
+            raise UrlNotAllowedError(f"URL {url!r} is not allowed; add its prefix to `http_allow` in the cluster file")
         if method not in METHODS:
             raise ValueError(f"method: got {method!r}, expected one of {sorted(METHODS)}")
-        context = current()
         # Without `Connection: close`, a server that ignores the body would parse it as another request.
-        defaults = {"Connection": "close", "Idempotency-Key": context.task, "User-Agent": "quorate"}
+        defaults = {"Connection": "close", "Idempotency-Key": current().task, "User-Agent": "quorate"}
         payload = body.encode() if isinstance(body, str) else None if body is None else msgspec.json.encode(body)
         if body is not None and not isinstance(body, str):
             defaults["Content-Type"] = "application/json"
-        request_headers = _merge_headers(defaults, headers or {})
         query = urlsplit(url).query
         path = f"{target.path}?{query}" if query else target.path
-        return _send_request(context, target, (method, path, payload, request_headers))
-
-    def _check_allowed(self, url: str) -> ParsedUrl:
-        target = _parse_url(url)
-        for prefix in self._allow:
-            if target[:3] == prefix[:3] and _is_under(target.path, prefix.path):
-                return target
-        raise UrlNotAllowedError(f"URL {url!r} is not allowed; add its prefix to `http_allow` in the cluster file")
+        return _send_request(target, method, path, payload, _merge_headers(defaults, headers or {}))
 
 
 def _merge_headers(defaults: Mapping[str, str], headers: Mapping[str, str]) -> dict[str, str]:
@@ -140,21 +133,25 @@ def _merge_headers(defaults: Mapping[str, str], headers: Mapping[str, str]) -> d
 
 
 def _send_request(
-    context: Context, target: ParsedUrl, request: tuple[str, str, bytes | None, dict[str, str]]
+    target: ParsedUrl, method: str, path: str, payload: bytes | None, headers: dict[str, str]
 ) -> dict[str, Any]:
+    import http.client  # Most workers never need it.
+
+    context = current()
+    open_connection = http.client.HTTPSConnection if target.scheme == "https" else http.client.HTTPConnection
+    tls: dict[str, Any] = {"context": ssl.create_default_context()} if target.scheme == "https" else {}
     timeout_s = min(context.deadline.remaining_s, MAX_SOCKET_TIMEOUT_S)
-    connection = _create_connection(target, timeout_s)
+    connection = open_connection(target.host, target.port, timeout=timeout_s, **tls)
     try:
         connection.connect()
         sock = connection.sock
         # shutdown() wakes a blocked read. Unlike close(), it keeps the descriptor valid until the read returns.
         context.notifier.set_listener(lambda: _shut_down(sock))
-        method, path, payload, headers = request
         connection.request(method, path, payload, headers)
         response = connection.getresponse()
         body = _read_body(context, response)
     finally:
-        context.notifier.clear_listener()
+        context.notifier.set_listener(None)
         connection.close()
     text = body.decode("utf-8", "replace")
     if response.status >= 400:
@@ -164,15 +161,6 @@ def _send_request(
     return {"status": response.status, "headers": {k.lower(): v for k, v in response.getheaders()}, "body": parsed}
 
 
-def _create_connection(target: ParsedUrl, timeout_s: float) -> "http.client.HTTPConnection":
-    import http.client  # Most workers never need it.
-
-    if target.scheme == "https":
-        tls = ssl.create_default_context()
-        return http.client.HTTPSConnection(target.host, target.port, timeout=timeout_s, context=tls)
-    return http.client.HTTPConnection(target.host, target.port, timeout=timeout_s)
-
-
 def _shut_down(sock: socket.socket) -> None:
     with suppress(OSError):
         sock.shutdown(socket.SHUT_RDWR)
@@ -180,16 +168,14 @@ def _shut_down(sock: socket.socket) -> None:
 
 def _read_body(context: Context, response: "http.client.HTTPResponse") -> bytes:
     """Read the body, checking the deadline after each chunk so that a slow server cannot extend it."""
-    parts: list[bytes] = []
-    size = 0
+    body = bytearray()
     while chunk := response.read1(CHUNK_BYTES):
-        parts.append(chunk)
-        size += len(chunk)
-        if size > BODY_MAX_BYTES:
+        body += chunk
+        if len(body) > BODY_MAX_BYTES:
             raise ResponseTooLargeError(f"the response body exceeds {BODY_MAX_BYTES} bytes")
         if context.stop_reason or context.deadline.remaining_s == 0:
             raise TimeoutError("the attempt timed out or was cancelled while reading the response")
-    return b"".join(parts)
+    return bytes(body)
 
 
 def _parse_url(url: str) -> ParsedUrl:

@@ -201,11 +201,8 @@ def ready_made_workflows() -> Iterator[Handler]:
     ]
     for function in (sequential, parallel, pipelined, map_reduce, worker_pool):
         # With `**settings` in the signature, a submission could contain any keyword.
-        own = [
-            each
-            for each in signature(function).parameters.values()
-            if each.name not in ("settings", *Settings.__annotations__)
-        ]
+        parameters = signature(function).parameters.values()
+        own = [each for each in parameters if each.name not in ("settings", *Settings.__annotations__)]
         vars(function)["__signature__"] = signature(function).replace(parameters=[*own, *settings])
         yield Handler(f"builtin.{function.__name__}", function, is_workflow=True)
     yield Handler("builtin.batch", run_batch, is_workflow=True)

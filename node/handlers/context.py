@@ -14,7 +14,7 @@ import contextvars
 import copy
 import os
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from contextvars import ContextVar
 from datetime import UTC, datetime
 from numbers import Real
@@ -25,7 +25,7 @@ from uuid import UUID
 import msgspec
 
 from quorate.consensus.protocol.commands import RejectCheckpoint, SaveCheckpoint
-from quorate.consensus.protocol.handler_rpc import GetValue
+from quorate.consensus.protocol.handler_rpc import GetValue, ValueReply
 from quorate.consensus.protocol.ports import Clock
 from quorate.consensus.protocol.rejections import expand_message
 from quorate.consensus.protocol.telemetry import MAX_PROGRESS, MAX_PROGRESS_MESSAGE_CHARS, LineLevel, Progress
@@ -39,16 +39,22 @@ from quorate.node.handlers.effects import (
     TaskRequestBuilder,
     build_barrier_arrival,
     build_request,
-    check_identifier,
     check_key,
+    encode_json,
 )
 from quorate.node.handlers.locks import AttemptLock, HeldLock, LockOptions, SemaphoreOptions, build_attempt_acquire
-from quorate.node.handlers.rpc import NullChannel, OperationTimeoutError, RpcChannel, expect_success, expect_value
+from quorate.node.handlers.rpc import (
+    NullChannel,
+    OperationTimeoutError,
+    RpcChannel,
+    expect_success,
+    to_error,
+)
 from quorate.node.handlers.signals import CancellationSignal, Deadline, SignalNotifier
 from quorate.node.handlers.values import NO_FILES, ValueFiles, ValueLostError, ValueStore
 from quorate.node.system.clock import BOOT_CLOCK, THREAD_CLOCK
 from quorate.node.system.logs import get_structured_logger
-from quorate.scheduling.model.effects import Effect, SavedCheckpoint, checksum_of
+from quorate.scheduling.model.effects import DeleteValue, Effect, PutValue, checksum_of
 from quorate.scheduling.model.handler import Arguments, Handler
 from quorate.scheduling.model.hlc import to_datetime, wall_ms_of
 from quorate.scheduling.model.hooks import Hooks
@@ -65,41 +71,7 @@ if TYPE_CHECKING:
 CheckpointValidator = Callable[[Any], bool]
 
 
-class ValidCheckpoint(msgspec.Struct, frozen=True):
-    """A checkpoint's number and decoded state."""
-
-    number: int
-    state: Any
-
-
-def latest_valid_checkpoint(
-    checkpoints: Sequence[SavedCheckpoint],
-    load: Callable[[bytes], Any],
-    check: CheckpointValidator | None,
-    reject: Callable[[int, str], None],
-) -> ValidCheckpoint | None:
-    """Return the newest valid checkpoint, calling `reject(number, reason)` for each newer one that is invalid."""
-    for checkpoint in checkpoints:
-        if checksum_of(checkpoint.state) != checkpoint.checksum:
-            reject(checkpoint.number, "checksum")
-            continue
-        try:
-            state = decode_untyped(load(checkpoint.state))
-        except ValueLostError as error:
-            if not error.is_final:
-                raise
-            reject(checkpoint.number, "checksum")
-            continue
-        if check is None or check(state):
-            return ValidCheckpoint(checkpoint.number, state)
-        reject(checkpoint.number, f"rejected by {getattr(check, '__qualname__', 'the validator')}")
-    return None
-
-
 P = ParamSpec("P")
-
-NULL_CHANNEL = NullChannel()
-NO_HOOKS = Hooks()
 
 
 class NoContextError(QuorateError, RuntimeError):
@@ -160,6 +132,19 @@ class Context:
     Every parameter that takes seconds also accepts a `timedelta`.
 
     Attributes:
+        task: The task ID.
+        handler: The handler name.
+        attempt: The attempt number, starting at 1.
+        fence: The attempt's fencing token, which is higher than that of any earlier attempt of the task. It is None if
+            the attempt started on a peer without a quorum, and the helpers in `quorate.guards` then reject its writes.
+        phase: The phase of the task: "failure" inside its `on_failure` handler, otherwise "main".
+        namespace: The task's namespace.
+        queue: The task's queue.
+        principal: The name of the principal that submitted the task.
+        labels: The task's labels.
+        parent: The ID of the task that created this task, or None if a client or a schedule did.
+        root: The ID of this task's ancestor that has no parent itself, or None if this task has no parent.
+        schedule: The schedule that created this task, as `namespace/name`, or "" if there is none.
         args: The handler's arguments, with the results of dependencies filled in, converted to the annotated types.
         call_id: An idempotency key for this piece of work: the stable ID of an inline step, or else the task ID.
         cancelled: Signal that is set when the task is cancelled, the attempt times out or the peer shuts down.
@@ -167,140 +152,77 @@ class Context:
             writes need the fencing token.
     """
 
-    __slots__ = (
-        "_attempt",
-        "_buffer",
-        "_clock",
-        "_deadline",
-        "_log",
-        "_restore_done",
-        "_restored",
-        "_results",
-        "_saved_at",
-        "_settings",
-        "_staging_pid",
-        "args",
-        "blob_files",
-        "call_id",
-        "cancelled",
-        "channel",
-        "definition",
-        "find_handler",
-        "hooks",
-        "lost",
-        "notifier",
-        "origin",
-        "recorder",
-        "started_at",
-        "workflow",
-    )
-
     loop_factory: Callable[[], asyncio.AbstractEventLoop] | None = None
     """Event loop factory for `async def` handlers. None selects the asyncio default."""
     peer_clock: Clock = BOOT_CLOCK
     """The host clock that the peer uses, to which `Attempt.clock_offset_ms` refers."""
 
+    channel: RpcChannel = NullChannel()
+    """Internal RPC channel to the peer, set by the worker pool."""
+    blob_files: ValueFiles = NO_FILES
+    """Internal access to the peer's blobs, set by the worker pool."""
+    recorder: Recorder | None = None
+    """Internal destination of log lines and progress, set by the worker pool."""
+    definition: Handler | None = None
+    """The handler's `@quorate.task` definition, set just before the handler is called."""
+    find_handler: Callable[[str, str], Handler | None] | None = None
+    """Looks up a handler of this worker by name and version. It is set before the handler is called."""
+    hooks = Hooks()
+    """The worker's hooks, set before the handler is called."""
+    workflow: "Body | None" = None
+    """Internal runtime of the workflow whose body has this context."""
+    origin: "Context | None" = None
+    """Internal link from the context of an inline step to that of its workflow."""
+    _deadline: Deadline | None = None
+    _log: "structlog.stdlib.BoundLogger | None" = None
+    _results: dict[TaskId, Any] | None = None
+    _buffer: EffectBuffer | None = None
+    _restored: Any = msgspec.UNSET
+    _saved_at: float | None = None
+
     def __init__(self, attempt: Attempt, settings: StagingSettings, clock: Clock = THREAD_CLOCK) -> None:
-        self._attempt = attempt
-        self._clock = clock
-        self._settings = settings
-        self._deadline: Deadline | None = None
-        self._log: structlog.stdlib.BoundLogger | None = None
-        self._results: dict[TaskId, Any] | None = None
-        self._buffer: EffectBuffer | None = None
-        self._staging_pid: int | None = os.getpid()
-        self._restore_done = False
-        self._restored: Any = None
-        self._saved_at: float | None = None
-        self.channel: RpcChannel = NULL_CHANNEL
-        """Internal RPC channel to the peer, set by the worker pool."""
-        self.blob_files: ValueFiles = NO_FILES
-        """Internal access to the peer's blobs, set by the worker pool."""
-        self.recorder: Recorder | None = None
-        """Internal destination of log lines and progress, set by the worker pool."""
-        self.definition: Handler | None = None
-        """The handler's `@quorate.task` definition, set just before the handler is called."""
-        self.find_handler: Callable[[str, str], Handler | None] | None = None
-        """Looks up a handler of this worker by name and version. It is set before the handler is called."""
-        self.hooks = NO_HOOKS
-        """The worker's hooks, set before the handler is called."""
+        self.assignment = attempt
+        """Internal description of the attempt, as the peer has sent it."""
+        self.settings = settings
+        """Internal limits and defaults from the cluster file."""
+        self.staging_pid: int | None = os.getpid()
+        """Internal ID of the process that may stage effects, or None once the handler has returned."""
+        self.task = self.call_id = attempt.task
+        self.handler = attempt.handler
+        self.attempt = attempt.attempt
+        self.fence: int | None = attempt.fence or None
+        self.raw_fence = attempt.fence
+        """The fencing token as it is stored in Raft log commands, where 0 means that the attempt has no token."""
+        self.phase = "main" if attempt.failure is None else "failure"
+        self.namespace = attempt.namespace
+        self.queue = attempt.queue
+        self.principal = attempt.principal
+        self.labels: Mapping[str, str] = attempt.labels
+        self.parent: str | None = None if attempt.lineage is None else attempt.lineage.parent
+        self.root: str | None = None if attempt.lineage is None else attempt.lineage.root
+        self.schedule = attempt.schedule
+        self.args: Arguments = {}
         self.notifier = SignalNotifier()
         self.cancelled = CancellationSignal(self.notifier)
         self.lost = CancellationSignal(self.notifier)
         self.started_at = clock.monotonic()
-        self.args: Arguments = {}
-        self.call_id: TaskId = attempt.task
-        self.workflow: Body | None = None
-        """Internal runtime of the workflow whose body has this context."""
-        self.origin: Context | None = None
-        """Internal link from the context of an inline step to that of its workflow."""
+        self._clock = clock
 
-    def for_step(self, call_id: TaskId, attempt: Attempt) -> "Context":
+    def for_step(self, call_id: TaskId, handler: str, args: bytes, number: int) -> "Context":
         """Create the context of an inline step, which shares this one's signals and log. For internal use."""
         step = copy.copy(self)
-        step._attempt = msgspec.structs.replace(attempt, trace=self.trace)
-        step.call_id, step.origin, step.workflow, step._log, step._results = call_id, self, None, None, None
+        step.assignment = msgspec.structs.replace(
+            self.assignment, handler=handler, args=args, attempt=number, results={}, checkpoints=()
+        )
+        step.call_id, step.handler, step.attempt = call_id, handler, number
+        step.origin, step.workflow, step._log, step._results = self, None, None, None
         return step
-
-    @property
-    def task(self) -> TaskId:
-        """The task ID."""
-        return self._attempt.task
-
-    @property
-    def handler(self) -> str:
-        """The handler name."""
-        return self._attempt.handler
-
-    @property
-    def attempt(self) -> int:
-        """The attempt number, starting at 1."""
-        return self._attempt.attempt
-
-    @property
-    def fence(self) -> int | None:
-        """The attempt's fencing token, which is higher than that of any earlier attempt of the task.
-
-        It is None if the attempt started on a peer without a quorum. The helpers in `quorate.guards`, which check
-        fencing tokens for external resources, reject writes from such an attempt.
-        """
-        return self._attempt.fence or None
-
-    @property
-    def raw_fence(self) -> int:
-        """The fencing token as it is stored in Raft log commands, where 0 means that the attempt has no token."""
-        return self._attempt.fence
-
-    @property
-    def phase(self) -> str:
-        """The phase of the task: "failure" inside its `on_failure` handler, otherwise "main"."""
-        return "main" if self._attempt.failure is None else "failure"
 
     @property
     def failure(self) -> TaskError | None:
         """The error that made the task fail, if this is its `on_failure` handler. In any other handler, None."""
-        error = self._attempt.failure
+        error = self.assignment.failure
         return None if error is None else msgspec.structs.replace(error, message=expand_message(error.message))
-
-    @property
-    def namespace(self) -> str:
-        """The task's namespace."""
-        return self._attempt.namespace
-
-    @property
-    def queue(self) -> str:
-        """The task's queue."""
-        return self._attempt.queue
-
-    @property
-    def principal(self) -> str:
-        """The name of the principal that submitted the task."""
-        return self._attempt.principal
-
-    @property
-    def labels(self) -> Mapping[str, str]:
-        """The task's labels."""
-        return self._attempt.labels
 
     @property
     def trace(self) -> str:
@@ -309,13 +231,13 @@ class Context:
         It is the submitter's value until tracing middleware assigns that of the attempt's own span. Assigning an
         invalid value raises `ValueError`.
         """
-        return self._attempt.trace
+        return self.assignment.trace
 
     @trace.setter
     def trace(self, traceparent: str) -> None:
         if traceparent and not re.fullmatch(TRACEPARENT_PATTERN, traceparent):
             raise ValueError(f"trace: got {traceparent!r:.100}, expected a W3C traceparent")
-        self._attempt, self._log = msgspec.structs.replace(self._attempt, trace=traceparent), None
+        self.assignment, self._log = msgspec.structs.replace(self.assignment, trace=traceparent), None
         if self._buffer is not None:
             self._buffer.trace = traceparent
 
@@ -325,11 +247,10 @@ class Context:
 
         It is empty if the attempt started on a peer without a quorum.
         """
+        events = decode_timeline(self.assignment.timeline, self.assignment.event_count)
         return [
-            TimelineEntry(
-                each.kind, to_datetime(wall_ms_of(each.stamp)), each.attempt, each.peer, expand_message(each.detail)
-            )
-            for each in decode_timeline(self._attempt.timeline, self._attempt.event_count)
+            TimelineEntry(kind, to_datetime(wall_ms_of(stamp)), attempt, peer, expand_message(detail))
+            for kind, stamp, attempt, peer, detail in map(msgspec.structs.astuple, events)
         ]
 
     def flag(self, name: str) -> bool:
@@ -341,22 +262,7 @@ class Context:
         Returns:
             True if the rollout includes this task. An unknown flag is disabled.
         """
-        return name in self._attempt.rollouts
-
-    @property
-    def parent(self) -> str | None:
-        """The ID of the task that created this task, or None if a client or a schedule did."""
-        return None if self._attempt.lineage is None else self._attempt.lineage.parent
-
-    @property
-    def root(self) -> str | None:
-        """The ID of this task's ancestor that has no parent itself, or None if this task has no parent."""
-        return None if self._attempt.lineage is None else self._attempt.lineage.root
-
-    @property
-    def schedule(self) -> str:
-        """The schedule that created this task, as `namespace/name`, or "" if there is none."""
-        return self._attempt.schedule
+        return name in self.assignment.rollouts
 
     @property
     def occurrence(self) -> datetime | None:
@@ -364,7 +270,7 @@ class Context:
 
         The value excludes jitter and queueing delay and is the same for every attempt.
         """
-        at_ms = self._attempt.occurrence_ms
+        at_ms = self.assignment.occurrence_ms
         return datetime.fromtimestamp(at_ms / 1000, UTC) if at_ms else None
 
     def now(self) -> datetime:
@@ -401,38 +307,30 @@ class Context:
 
     def cluster_time_ms(self) -> int:
         """Internal form of `now`, in Unix milliseconds. It also advances in the body of a workflow."""
-        clock, offset_ms = self.peer_clock, self._attempt.clock_offset_ms
+        clock, offset_ms = self.peer_clock, self.assignment.clock_offset_ms
         return clock.wall_ms() if offset_ms is None else offset_ms + int(clock.monotonic() * 1000)
 
     @property
     def deadline(self) -> Deadline:
         """The time by which this attempt must finish."""
         if self._deadline is None:
-            self._deadline = Deadline(self._attempt, self.started_at, self._clock, self.cluster_time_ms())
+            self._deadline = Deadline(self.assignment, self.started_at, self._clock, self.cluster_time_ms())
         return self._deadline
 
     @property
     def results(self) -> Mapping[TaskId, Any]:
         """The results of the tasks listed in `after`, keyed by task ID. An annotated result has its JSON form."""
         if self._results is None:
-            values = self.open_values()
-            self._results = {
-                task: decode_untyped(values.load(result)) for task, result in self._attempt.results.items()
-            }
+            load = self.open_values().load
+            self._results = {task: decode_untyped(load(result)) for task, result in self.assignment.results.items()}
         return self._results
 
     @property
     def log(self) -> "structlog.stdlib.BoundLogger":
         """A structlog logger bound to the task ID, attempt, fencing token, handler, namespace and trace."""
         if self._log is None:
-            self._log = get_structured_logger("quorate.handler").bind(
-                task=self.task,
-                attempt=self.attempt,
-                fence=self.fence,
-                handler=self.handler,
-                namespace=self.namespace,
-                **trace_log_fields(self.trace),
-            )
+            fields = {name: getattr(self, name) for name in ("task", "attempt", "fence", "handler", "namespace")}
+            self._log = get_structured_logger("quorate.handler").bind(**fields, **trace_log_fields(self.trace))
         return self._log
 
     def progress(self, done: float, total: float | None = None, message: str = "") -> None:
@@ -474,7 +372,7 @@ class Context:
 
     def find_stop_reason(self) -> str:
         """Internal form of `stop_reason`, which does not count as the handler watching its signals."""
-        return self.cancelled.reason or (self.lost.reason if self._attempt.on_partition == "stop" else "")
+        return self.cancelled.reason or (self.lost.reason if self.assignment.on_partition == "stop" else "")
 
     def sleep(self, seconds: Duration) -> bool:
         """Sleep, but wake up early if the handler should stop.
@@ -513,8 +411,8 @@ class Context:
             InvalidEffectError: The task is invalid, too large or not permitted.
         """
         if self.workflow is not None:
-            return self.workflow.submit(build_request(handler, args, kwargs))
-        return StagedHandle(self._effect_buffer().add(handler, args, kwargs))
+            return self.workflow.prepare(build_request(handler, args, kwargs))()
+        return StagedHandle(self._effect_buffer().add_request(build_request(handler, args, kwargs)))
 
     def event(self, name: str, data: Any = None) -> None:
         """Stage a custom event for the task's timeline and the event stream.
@@ -568,9 +466,8 @@ class Context:
     def _create_lock(
         self, kind: PrimitiveKind, names: tuple[str, ...], scope: str | None, options: Mapping[str, Any]
     ) -> AttemptLock:
-        check_identifier("namespace", namespace := scope or self.namespace)
-        self._effect_buffer().check_permission("submit", namespace)
-        return AttemptLock(self, build_attempt_acquire(kind, names, namespace, self._attempt, options))
+        self._effect_buffer().check_permission("submit", namespace := scope or self.namespace)
+        return AttemptLock(self, build_attempt_acquire(kind, names, namespace, self.assignment, options))
 
     def release(self, held: HeldLock) -> None:
         """Stage the release of a lock, so that the result commits only if the lock is still held.
@@ -583,7 +480,9 @@ class Context:
         Raises:
             InvalidEffectError: The attempt has staged too many effects.
         """
-        self._effect_buffer().release(held.stage_release())
+        buffer = self._effect_buffer()
+        for release in held.stage_release():
+            buffer.stage(release, "locks", len(release.name))
 
     # --- Barriers ---
 
@@ -612,15 +511,12 @@ class Context:
         Raises:
             InvalidEffectError: An argument is invalid, or the namespace is not permitted.
         """
-        check_identifier("namespace", scope := namespace or self.namespace)
-        fields = {
-            "parties": parties,
-            "party": party,
-            "timeout": to_seconds(timeout),
-            "on_death": on_death,
-            "style": style,
-        }
-        self._effect_buffer().arrive(build_barrier_arrival(self._attempt, scope, name, fields))
+        buffer = self._effect_buffer()
+        buffer.check_permission("submit", scope := namespace or self.namespace)
+        arrival = build_barrier_arrival(
+            scope, name, parties=parties, party=party or self.task, timeout=timeout, on_death=on_death, style=style
+        )
+        buffer.stage(arrival, "barriers", len(name))
 
     # --- Key-value store ---
 
@@ -641,9 +537,9 @@ class Context:
             OperationTimeoutError: No quorum responded in time.
         """
         check_key(key)
-        check_identifier("namespace", scope := namespace or self.namespace)
-        self._effect_buffer().check_permission("read", scope)
-        entry = expect_value(self.channel.call(GetValue(scope, key)))
+        self._effect_buffer().check_permission("read", scope := namespace or self.namespace)
+        if not isinstance(entry := self.channel.call(GetValue(scope, key)), ValueReply):
+            raise to_error(entry)
         return VersionedValue(None if entry.value is None else msgspec.json.decode(entry.value), entry.version)
 
     def put(self, key: str, value: Any, *, expect: int | None = None, namespace: str | None = None) -> None:
@@ -659,7 +555,8 @@ class Context:
         Raises:
             InvalidEffectError: An argument is invalid or too large, or the namespace is not permitted.
         """
-        self._effect_buffer().put(namespace or self.namespace, key, value, expect)
+        encoded = encode_json("value", value, self.settings.limits.kv_value_bytes)
+        self._effect_buffer().write(PutValue(namespace or self.namespace, key, encoded, expect))
 
     def delete(self, key: str, *, expect: int | None = None, namespace: str | None = None) -> None:
         """Stage the deletion of a key from the key-value store.
@@ -672,7 +569,7 @@ class Context:
         Raises:
             InvalidEffectError: An argument is invalid, or the namespace is not permitted.
         """
-        self._effect_buffer().delete(namespace or self.namespace, key, expect)
+        self._effect_buffer().write(DeleteValue(namespace or self.namespace, key, expect))
 
     # --- Checkpoints ---
 
@@ -694,10 +591,10 @@ class Context:
         """
         if self.origin is not None:
             raise NoContextError("an inline step cannot save checkpoints; make it a task")
-        if final:
-            self._effect_buffer().checkpoint(state)
-            return 0
         checkpoint = self._effect_buffer().build_checkpoint(state)
+        if final:
+            self._effect_buffer().stage(checkpoint, "state", len(checkpoint.state))
+            return 0
         (number,) = expect_success(self.channel.call(SaveCheckpoint(self.task, self.raw_fence, checkpoint)))
         self._saved_at = self._clock.monotonic()
         return int(number)
@@ -706,17 +603,15 @@ class Context:
     def checkpoint_due(self) -> bool:
         """Whether `checkpoint_interval` has elapsed since the last checkpoint or the start of the attempt."""
         interval_s = None if self.definition is None else self.definition.checkpoint_interval_s
-        if self._attempt.checkpoint_interval_ms:
-            interval_s = self._attempt.checkpoint_interval_ms / 1000
-        if interval_s is None:
-            return False
+        if self.assignment.checkpoint_interval_ms:
+            interval_s = self.assignment.checkpoint_interval_ms / 1000
         since = self.started_at if self._saved_at is None else self._saved_at
-        return self._clock.monotonic() - since >= interval_s
+        return interval_s is not None and self._clock.monotonic() - since >= interval_s
 
     @property
     def restored(self) -> Any:
         """The state of the latest valid checkpoint, or None. The first access calls `restore()`."""
-        return self._restored if self._restore_done else self.restore(None)
+        return self.restore(None) if self._restored is msgspec.UNSET else self._restored
 
     def restore(self, check: CheckpointValidator | None = None) -> Any:
         """Load the latest checkpoint that has a correct checksum and passes validation.
@@ -735,11 +630,26 @@ class Context:
         """
         if check is None and self.definition is not None:
             check = self.definition.checkpoint_check
-        latest = latest_valid_checkpoint(
-            self._attempt.checkpoints, self.open_values().load, check, self._reject_checkpoint
-        )
-        self._restore_done, self._restored = True, None if latest is None else latest.state
+        self._restored = self._read_checkpoint(check)
         return self._restored
+
+    def _read_checkpoint(self, check: CheckpointValidator | None) -> Any:
+        """Return the state of the newest valid checkpoint, or None, and reject the newer ones."""
+        for checkpoint in self.assignment.checkpoints:
+            try:
+                if checksum_of(checkpoint.state) != checkpoint.checksum:
+                    self._reject_checkpoint(checkpoint.number, "checksum")
+                    continue
+                state = decode_untyped(self.open_values().load(checkpoint.state))
+            except ValueLostError as error:
+                if not error.is_final:
+                    raise
+                self._reject_checkpoint(checkpoint.number, "checksum")
+                continue
+            if check is None or check(state):
+                return state
+            self._reject_checkpoint(checkpoint.number, f"rejected by {getattr(check, '__qualname__', 'the validator')}")
+        return None
 
     def _reject_checkpoint(self, number: int, reason: str) -> None:
         try:
@@ -750,28 +660,14 @@ class Context:
 
     # --- Staged effects ---
 
-    def stop_staging(self) -> None:
-        """Reject further effects, because the worker is about to report the result. For internal use."""
-        self._staging_pid = None
-
-    @property
-    def args_max_bytes(self) -> int:
-        """The limit on the arguments of a task. For internal use."""
-        return self._settings.limits.args_bytes
-
     def open_values(self) -> ValueStore:
         """Return the store that reads and writes this attempt's values. For internal use."""
-        is_journaled = self.origin is not None or self._attempt.lineage is not None
-        return ValueStore(
-            self.blob_files, self.namespace, self.channel.call, self.find_stop_reason, is_journaled=is_journaled
-        )
+        return ValueStore(self.blob_files, self.namespace, self.channel.call, self.find_stop_reason)
 
     def create_buffer(self) -> EffectBuffer:
         """Create an empty buffer, whose task IDs derive from `call_id`. For internal use."""
-        attempt = msgspec.structs.replace(self._attempt, task=self.call_id)
-        return EffectBuffer(
-            attempt, self._settings, self.channel.call, self.hooks.submit_middleware, self.open_values()
-        )
+        attempt = msgspec.structs.replace(self.assignment, task=self.call_id)
+        return EffectBuffer(attempt, self.settings, self.hooks.submit_middleware, self.open_values())
 
     def _effect_buffer(self) -> EffectBuffer:
         if self.workflow is not None:
@@ -779,12 +675,12 @@ class Context:
                 "the body of a workflow cannot use locks, barriers, checkpoints, events or the key-value store, "
                 "because a replay would repeat the operation; move it into a @quorate.step or a task"
             )
-        if self._staging_pid is None:
+        if self.staging_pid is None:
             raise NoContextError(
                 f"the handler of task {self.task} has already returned, so nothing more can commit with its result; "
                 "wait for the threads and asyncio tasks that the handler starts, or let them use a `quorate.Client`"
             )
-        if self._staging_pid != os.getpid():
+        if self.staging_pid != os.getpid():
             raise NoContextError(
                 f"a process that task {self.task} forked cannot stage tasks or other effects; do that in the handler"
             )
@@ -805,8 +701,6 @@ class Context:
             return self.submit(handler, *args, **kwargs)
         handle: StagedHandle = self.workflow.prepare(build_request(handler, args, kwargs), is_detached=True)()
         return handle
-
-    """Stage a new task, as `submit` does."""
 
     @property
     def staged(self) -> tuple[NewTask, ...]:

@@ -14,18 +14,21 @@ Invariants:
 import itertools
 import re
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import nullcontext
+from dataclasses import dataclass
 from functools import partial
-from typing import Any, NoReturn, ParamSpec, Protocol
+from typing import Any, NoReturn, ParamSpec, Protocol, TypeVar
 
 import msgspec
 
 from quorate.api.endpoint import Permission
 from quorate.consensus.protocol.commands import Acquire, AppendJournal
 from quorate.consensus.protocol.config import LimitsConfig
-from quorate.consensus.protocol.handler_rpc import DefaultsReply, GetDefaults, GetValue, RpcRequest, RpcResponse
+from quorate.consensus.protocol.handler_rpc import DefaultsReply, GetDefaults, GetValue, RpcRequest
 from quorate.conversion.blobs import INLINE_BYTES, PART_MIN_BYTES, pack
 from quorate.conversion.converter import join_arguments
-from quorate.conversion.plain import ConversionError, require_plain
+from quorate.conversion.durations import convert_durations
+from quorate.conversion.plain import ConversionError, convert_named, to_plain
 from quorate.conversion.references import HasOutput
 from quorate.conversion.requests import encode_untyped_arguments, normalize_request
 from quorate.conversion.untyped import encode_untyped
@@ -44,7 +47,6 @@ from quorate.scheduling.model.effects import (
     IncrementValue,
     PutValue,
     StagedArrival,
-    StagedRelease,
     checksum_of,
 )
 from quorate.scheduling.model.hooks import Hook, apply_submit_middleware
@@ -52,6 +54,7 @@ from quorate.scheduling.model.task import Attempt, NewTask, TaskId, unique_key_o
 from quorate.scheduling.model.types import MAX_TOKEN
 
 P = ParamSpec("P")
+T = TypeVar("T")
 
 STAGED_MAX = 10_000
 """Maximum number of side effects that one attempt can stage. It matches the default task limit of an HTTP request."""
@@ -63,11 +66,7 @@ EVENT_MAX_BYTES = 1_024
 IDENTIFIER_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}", re.ASCII)
 IDENTIFIER_DESCRIPTION = "1 to 63 letters, digits, `.`, `_` and `-`, beginning with a letter or digit"
 
-NO_DEFAULTS = DefaultsReply(None, None, None)
-"""Empty task defaults, used when a handler submits a task and its peer does not answer the request for defaults.
-
-This is harmless, because an unresponsive peer cannot commit the new task either.
-"""
+_NO_DEFAULTS = DefaultsReply(None, None, None)
 
 
 class StagedHandle(HasOutput[Any]):
@@ -129,98 +128,72 @@ class TaskRequestBuilder(Protocol[P]):
     def request(self, /, *args: P.args, **kwargs: P.kwargs) -> dict[str, Any]: ...
 
 
+@dataclass(eq=False)
 class EffectBuffer:
     """Buffers the side effects of one attempt, such as new tasks and key-value writes, until its result is committed.
 
     A call with invalid arguments raises InvalidEffectError and leaves the buffer unchanged.
     """
 
-    def __init__(
-        self,
-        attempt: Attempt,
-        settings: StagingSettings,
-        call_peer: Callable[[GetDefaults], RpcResponse],
-        middleware: Sequence[Hook],
-        values: ValueStore,
-    ) -> None:
+    attempt: Attempt
+    settings: StagingSettings
+    middleware: Sequence[Hook]
+    values: ValueStore
+
+    def __post_init__(self) -> None:
+        attempt = self.attempt
         self.tasks: list[NewTask] = []
         self.effects: list[Effect] = []
         self.trace = attempt.trace
         """The `traceparent` of the tasks that do not set their own."""
-        self._attempt = attempt
-        self._settings = settings
-        self._call_peer = call_peer
-        self._middleware = middleware
-        self._values = values
         self._defaults_cache: dict[GetDefaults, DefaultsReply] = {}
-        self._caller = identify_task(settings.principals, attempt.principal, attempt.namespace)
+        self._caller = identify_task(self.settings.principals, attempt.principal, attempt.namespace)
         self._task_ids: dict[str, TaskId] = {}
         self.size_bytes = 0
-        self._events = 0
+        self._event_count = 0
         # A failure handler commits its tasks, but a manual retry can run the task again, so each needs its own IDs.
         self._sequence = itertools.count(0 if attempt.failure is None else attempt.attempt << 32)
 
-    def add(self, handler: str | TaskRequestBuilder[...], args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskId:
-        """Buffer a new task and return its ID."""
-        return self.add_request(build_request(handler, args, kwargs))
-
     def add_request(self, request: dict[str, Any], task_id: TaskId | None = None) -> TaskId:
         """Buffer a new task, by default with the next ID of the attempt, and return its ID."""
-        if not self._middleware:
-            return self._add_request(request, task_id)
-        with apply_submit_middleware(self._middleware, [request]) as (modified,):
-            return self._add_request(modified, task_id)
+        wrapper = apply_submit_middleware(self.middleware, [request]) if self.middleware else nullcontext([request])
+        with wrapper as (final,):
+            task = self._build_task(self._encode_request(final), task_id)
+            self._reserve("tasks", len(msgspec.msgpack.encode(task)))
+            self.tasks.append(task)
+            self._task_ids[task.id] = task.id
+            return task.id
 
     def take_tasks(self) -> list[NewTask]:
         """Remove and return the tasks, which a workflow submits before its attempt ends."""
         tasks, self.tasks, self._task_ids, self.size_bytes = self.tasks, [], {}, 0
         return tasks
 
-    def _add_request(self, request: dict[str, Any], task_id: TaskId | None) -> TaskId:
-        self._check_count("tasks")
-        body = self._encode_request(request)
-        task = self._build_task(body, self._next_id if task_id is None else lambda: task_id)
-        self._reserve_bytes("tasks", len(msgspec.msgpack.encode(task)))
-        self.tasks.append(task)
-        self._task_ids[task.id] = task.id
-        return task.id
-
     def _encode_request(self, request: dict[str, Any]) -> bytes:
         """Encode a task as an HTTP request body, with its large arguments in blobs."""
         try:
-            body = {"namespace": self._attempt.namespace, **normalize_request(request)}
+            body = {"namespace": self.attempt.namespace, **normalize_request(request)}
             if body.get("args") and IDENTIFIER_PATTERN.fullmatch(str(body["namespace"])):
                 # As the buffer fills, smaller arguments move out of it too.
                 inline_bytes = INLINE_BYTES if self.size_bytes < STAGED_MAX_BYTES // 2 else PART_MIN_BYTES
-                write = partial(self._values.files.write, body["namespace"])
+                write = partial(self.values.files.write, body["namespace"])
                 body["args"] = pack(body["args"], write, is_arguments=True, inline_bytes=inline_bytes)
             return msgspec.json.encode(body)
         except (TypeError, ValueError, OverflowError, RecursionError) as error:
             raise InvalidEffectError("args", f"the task is not JSON-serializable: {error}") from error
 
-    def put(self, namespace: str, key: str, value: Any, expect: int | None) -> None:
-        encoded = encode_json("value", value, self._settings.limits.kv_value_bytes)
-        self._stage_write(PutValue(namespace, key, encoded, expect), len(encoded))
-
-    def delete(self, namespace: str, key: str, expect: int | None) -> None:
-        self._stage_write(DeleteValue(namespace, key, expect), 0)
-
-    def _stage_write(self, change: PutValue | DeleteValue, size: int) -> None:
+    def write(self, change: PutValue | DeleteValue) -> None:
         check_key(change.key)
-        check_identifier("namespace", change.namespace)
-        check_version(change.expect)
         self.check_permission("submit", change.namespace)
-        self._stage(change, "values", size + len(change.key))
-
-    def checkpoint(self, state: Any) -> None:
-        """Set the checkpoint to commit with the handler's result, replacing any that was set earlier."""
-        checkpoint = self.build_checkpoint(state)
-        self._stage(checkpoint, "state", len(checkpoint.state))
+        if change.expect is not None and (type(change.expect) is not int or not 0 <= change.expect <= MAX_TOKEN):
+            expected = "a version, 0 (the key must not exist) or None (any version)"
+            raise InvalidEffectError("expect", f"got {change.expect!r}, expected {expected}")
+        self.stage(change, "values", len(change.key) + (len(change.value) if isinstance(change, PutValue) else 0))
 
     def build_checkpoint(self, state: Any) -> Checkpoint:
-        limit = self._settings.limits.checkpoint_bytes
+        limit = self.settings.limits.checkpoint_bytes
         try:
-            encoded, size = self._values.dump(require_plain("state", state, encode_untyped), limit)
+            encoded, size = self.values.dump(convert_named("state", encode_untyped, state), limit)
         except (TypeError, ValueError, OverflowError, RecursionError) as error:
             raise InvalidEffectError("state", f"the value is not JSON-serializable: {error}") from error
         if size > limit:
@@ -230,53 +203,34 @@ class EffectBuffer:
 
     def event(self, name: str, data: Any) -> None:
         check_identifier("name", name)
-        if self._events >= EVENTS_MAX:
+        if self._event_count >= EVENTS_MAX:
             raise InvalidEffectError("events", f"a handler can emit at most {EVENTS_MAX} events in one attempt")
         encoded = b"" if data is None else encode_json("data", data, EVENT_MAX_BYTES)
-        self._stage(CustomEvent(name, encoded.decode()), "events", len(encoded))
-        self._events += 1
-
-    def release(self, releases: Sequence[StagedRelease]) -> None:
-        for release in releases:
-            self._stage(release, "locks", len(release.name))
-
-    def arrive(self, arrival: StagedArrival) -> None:
-        self.check_permission("submit", arrival.namespace)
-        self._stage(arrival, "barriers", len(arrival.name))
+        self.stage(CustomEvent(name, encoded.decode()), "events", len(encoded))
+        self._event_count += 1
 
     def check_permission(self, permission: Permission, namespace: str) -> None:
+        check_identifier("namespace", namespace)
         try:
             self._caller.check_namespace(permission, namespace)
         except AccessDeniedError as denial:
             raise InvalidEffectError(denial.field, denial.detail) from None
 
-    def _stage(self, effect: Effect, field: str, size: int) -> None:
-        self._check_count(field)
-        self._reserve_bytes(field, size)
+    def stage(self, effect: Effect, field: str, size: int) -> None:
+        self._reserve(field, size)
         self.effects.append(effect)
 
-    def _check_count(self, field: str) -> None:
+    def _reserve(self, field: str, size: int) -> None:
+        examples = "such as new tasks and key-value writes"
         if len(self.tasks) + len(self.effects) >= STAGED_MAX:
-            raise InvalidEffectError(
-                field,
-                (
-                    f"one attempt can have at most {STAGED_MAX:,} side effects, such as new tasks and key-value "
-                    "writes; split the work into several tasks"
-                ),
-            )
-
-    def _reserve_bytes(self, field: str, size: int) -> None:
+            problem = f"one attempt can have at most {STAGED_MAX:,} side effects, {examples}"
+            raise InvalidEffectError(field, f"{problem}; split the work into several tasks")
         if self.size_bytes + size > STAGED_MAX_BYTES:
-            raise InvalidEffectError(
-                field,
-                (
-                    "the side effects of one attempt, such as new tasks and key-value writes, can take at most "
-                    f"{STAGED_MAX_BYTES:,} bytes in total"
-                ),
-            )
+            limit = f"{STAGED_MAX_BYTES:,} bytes in total"
+            raise InvalidEffectError(field, f"the side effects of one attempt, {examples}, can take at most {limit}")
         self.size_bytes += size
 
-    def _build_task(self, body: bytes, next_id: Callable[[], TaskId]) -> NewTask:
+    def _build_task(self, body: bytes, task_id: TaskId | None) -> NewTask:
         # Imported lazily to keep worker startup fast.
         from quorate.api.tasks import TaskRequest
         from quorate.node.admission.decode import decode
@@ -284,32 +238,26 @@ class EffectBuffer:
         from quorate.node.admission.errors import ProblemError
         from quorate.node.admission.tasks import SubmissionContext, admit_task
 
-        settings = self._settings
+        def look_up(handler: str) -> DefaultsReply:
+            return self._get_defaults(GetDefaults(handler, request.namespace, request.config or ""))
+
+        def next_id() -> TaskId:
+            return task_id or ulid.derive(self.attempt.task, next(self._sequence), self.attempt.id_key)
+
         try:
             request = decode(body, TaskRequest)
-
-            def look_up(handler: str) -> DefaultsReply:
-                return self._get_defaults(GetDefaults(handler, request.namespace, request.config or ""))
-
-            defaults = look_up(request.handler)
+            if request.ref is not None:
+                advice = "refer to the task by `handle.id` instead"
+                raise InvalidEffectError("ref", f"a task submitted by a handler cannot have a `ref` name; {advice}")
+            own = look_up(request.handler)
             submitter = SubmissionContext(
                 self._caller,
                 self.trace,
-                settings.limits.args_bytes,
-                write_blob=self._values.files.write,
-                configs={} if defaults.configured is None else {defaults.configured.name: defaults.configured},
-                defaults=TaskDefaults(
-                    lambda name: look_up(name).declared, lambda _: defaults.retry, settings.task_defaults
-                ),
+                self.settings.limits.args_bytes,
+                TaskDefaults(lambda name: look_up(name).declared, lambda _: own.retry, self.settings.task_defaults),
+                configs={} if own.configured is None else {own.configured.name: own.configured},
+                write_blob=self.values.files.write,
             )
-            if request.ref is not None:
-                raise InvalidEffectError(
-                    "ref",
-                    (
-                        "a task submitted by a handler cannot have a `ref` name; refer to the task by "
-                        "`handle.id` instead"
-                    ),
-                )
             return admit_task(request, "", submitter, self._task_ids, next_id)
         except ProblemError as problem:
             raise InvalidEffectError(problem.field, problem.detail) from None
@@ -320,12 +268,10 @@ class EffectBuffer:
         The reply from the peer is cached, so the defaults do not change during an attempt.
         """
         if request not in self._defaults_cache:
-            response = self._call_peer(request)
-            self._defaults_cache[request] = response if isinstance(response, DefaultsReply) else NO_DEFAULTS
+            response = self.values.call_peer(request)
+            # Empty defaults are harmless, because a peer that does not answer cannot commit the new task either.
+            self._defaults_cache[request] = response if isinstance(response, DefaultsReply) else _NO_DEFAULTS
         return self._defaults_cache[request]
-
-    def _next_id(self) -> TaskId:
-        return ulid.derive(self._attempt.task, next(self._sequence), self._attempt.id_key)
 
 
 def build_request(
@@ -341,13 +287,12 @@ def build_request(
 
 def encode_json(field: str, value: Any, max_bytes: int) -> bytes:
     try:
-        encoded = msgspec.json.encode(require_plain(field, value))
+        encoded = msgspec.json.encode(convert_named(field, to_plain, value))
     except (TypeError, ValueError, OverflowError, RecursionError) as error:
         raise InvalidEffectError(field, f"the value is not JSON-serializable: {error}") from error
     if len(encoded) > max_bytes:
-        raise InvalidEffectError(
-            field, f"the value is too large: got {len(encoded):,} bytes as JSON, expected at most {max_bytes:,}"
-        )
+        problem = f"the value is too large: got {len(encoded):,} bytes as JSON, expected at most {max_bytes:,}"
+        raise InvalidEffectError(field, problem)
     return encoded
 
 
@@ -359,13 +304,6 @@ def check_key(key: Any) -> None:
 def check_identifier(field: str, value: Any) -> None:
     if not isinstance(value, str) or not IDENTIFIER_PATTERN.fullmatch(value):
         raise InvalidEffectError(field, f"invalid name: got {str(value)[:100]!r}, expected {IDENTIFIER_DESCRIPTION}")
-
-
-def check_version(expect: Any) -> None:
-    if expect is not None and (isinstance(expect, bool) or not isinstance(expect, int) or not 0 <= expect <= MAX_TOKEN):
-        raise InvalidEffectError(
-            "expect", f"got {expect!r}, expected a version, 0 (the key must not exist) or None (any version)"
-        )
 
 
 def verify_child_effects(
@@ -380,24 +318,16 @@ def verify_child_effects(
     try:
         for task in tasks:
             if task.principal != attempt.principal:
-                raise InvalidEffectError(
-                    "principal",
-                    (
-                        "a task submitted by a handler must keep the principal of the submitting task: got "
-                        f"{task.principal!r}, expected {attempt.principal!r}"
-                    ),
-                )
-            caller.check_submission(
-                task.namespace,
-                existing_dependencies=not staged.issuperset(task.after),
-                unique_key=unique_key_of(task) is not None,
-            )
+                found = f"got {task.principal!r}, expected {attempt.principal!r}"
+                return f"principal: a task submitted by a handler must keep the submitting task's principal: {found}"
+            has_existing, has_key = not staged.issuperset(task.after), unique_key_of(task) is not None
+            caller.check_submission(task.namespace, existing_dependencies=has_existing, unique_key=has_key)
             if task.after and task.dependency_scope != caller.dependency_scope:
-                raise InvalidEffectError("after", "a task submitted by a handler must keep its principal's namespaces")
+                return "after: a task submitted by a handler must keep its principal's namespaces"
         for effect in effects:
             if isinstance(effect, PutValue | DeleteValue | IncrementValue | StagedArrival):
                 caller.check_namespace("submit", effect.namespace)
-    except (InvalidEffectError, AccessDeniedError) as error:
+    except AccessDeniedError as error:
         return str(error)
     return ""
 
@@ -415,40 +345,33 @@ def verify_child_request(attempt: Attempt, settings: StagingSettings, request: R
     return ""
 
 
-def build_barrier_arrival(attempt: Attempt, namespace: str, name: str, fields: Mapping[str, Any]) -> StagedArrival:
-    """Build a barrier arrival to commit with the handler's result. Raises InvalidEffectError if it is invalid."""
+def parse_primitive(subject: str, name: str, fields: Mapping[str, Any], parse: Callable[[bytes], T]) -> T:
+    """Validate the name and the options of a lock or barrier as the HTTP API does, or raise InvalidEffectError."""
     # Imported lazily to keep worker startup fast.
-    from quorate.api.barriers import BarrierArriveRequest
     from quorate.api.types import PrimitiveName
-    from quorate.node.admission.decode import decode
     from quorate.node.admission.errors import ProblemError
 
     try:
         msgspec.convert(name, PrimitiveName)
-        body = msgspec.json.encode({**fields, "party": fields["party"] or attempt.task})
-        request = decode(body, BarrierArriveRequest)
+        return parse(msgspec.json.encode(convert_durations(fields)))
     except msgspec.ValidationError:
-        raise InvalidEffectError(
-            "name", f"invalid barrier name: got {str(name)[:100]!r}, expected 1 to 256 non-control characters"
-        ) from None
-    except ProblemError as problem:
-        raise InvalidEffectError(problem.field, problem.detail) from None
-    if request.style == "double":
+        problem = f"invalid {subject} name: got {str(name)[:100]!r}, expected 1 to 256 non-control characters"
+        raise InvalidEffectError("name", problem) from None
+    except ProblemError as error:
+        raise InvalidEffectError(error.field, error.detail) from None
+
+
+def build_barrier_arrival(namespace: str, name: str, **fields: object) -> StagedArrival:
+    """Build a barrier arrival to commit with the handler's result. Raises InvalidEffectError if it is invalid."""
+    from quorate.api.barriers import BarrierArriveRequest
+    from quorate.node.admission.decode import decode
+
+    body = parse_primitive("barrier", name, fields, partial(decode, request_type=BarrierArriveRequest))
+    if body.style == "double":
         raise InvalidEffectError(
             "style",
-            (
-                "a handler cannot use a double barrier, which each party must enter and later leave, "
-                "because a handler's arrival is committed only after it returns; choose another `style`"
-            ),
+            "a handler cannot use a double barrier, which each party must enter and later leave, because a handler's "
+            "arrival is committed only after it returns; choose another `style`",
         )
-    timeout_ms, retention_ms = round(request.timeout * 1000), round(request.retention * 1000)
-    return StagedArrival(
-        namespace,
-        name,
-        request.party,
-        request.parties,
-        timeout_ms,
-        request.on_death,
-        request.style,
-        retention_ms,
-    )
+    timeout_ms, retention_ms = round(body.timeout * 1000), round(body.retention * 1000)
+    return StagedArrival(namespace, name, body.party, body.parties, timeout_ms, body.on_death, body.style, retention_ms)

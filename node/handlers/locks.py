@@ -11,32 +11,26 @@ import itertools
 import threading
 from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
-from types import TracebackType
-from typing import Any, Protocol, Required, TypedDict
+from dataclasses import dataclass, field
+from functools import partial
+from typing import TYPE_CHECKING, Any, Required, TypedDict
 
 import msgspec
 
-from quorate.consensus.protocol.commands import Acquire, Release, Withdraw
+from quorate.consensus.protocol.commands import Acquire, Refused, Release, Withdraw
 from quorate.consensus.protocol.handler_rpc import AwaitGrant
-from quorate.conversion.durations import Duration, convert_durations
-from quorate.node.handlers.effects import InvalidEffectError
-from quorate.node.handlers.rpc import OperationFailedError, OperationTimeoutError, RpcChannel, expect_success
-from quorate.node.handlers.signals import CancellationSignal
+from quorate.conversion.durations import Duration
+from quorate.node.handlers.effects import parse_primitive
+from quorate.node.handlers.rpc import OperationFailedError, OperationTimeoutError, expect_success
 from quorate.scheduling.model.effects import StagedRelease
 from quorate.scheduling.model.limits import PrimitiveKind
 from quorate.scheduling.model.task import Attempt
 
+if TYPE_CHECKING:
+    from quorate.node.handlers.context import Context
+
 UNLIMITED_WAIT_S = 365 * 24 * 3600
 _request_numbers = itertools.count(1)
-
-
-class LockContext(Protocol):
-    """The part of `Context` that locks use."""
-
-    channel: RpcChannel
-    lost: CancellationSignal
-
-    def find_stop_reason(self) -> str: ...
 
 
 class LockOptions(TypedDict, total=False):
@@ -71,6 +65,7 @@ class SemaphoreOptions(TypedDict, total=False):
     priority: int
 
 
+@dataclass(eq=False)
 class HeldLock:
     """A lock or semaphore that the current attempt holds.
 
@@ -79,12 +74,11 @@ class HeldLock:
             token lower than the highest it has seen.
     """
 
-    def __init__(self, context: LockContext, command: Acquire, fences: Mapping[str, int]) -> None:
-        self.command = command
-        self.fences = fences
-        self._context = context
-        self._is_released = False
-        self._is_staged = False
+    _context: "Context"
+    command: Acquire
+    fences: Mapping[str, int]
+    _is_released = False
+    _is_staged = False
 
     @property
     def fence(self) -> int:
@@ -129,21 +123,19 @@ class HeldLock:
         This method is internal. Handlers call `Context.release`.
         """
         self._is_staged = True
-        return [
-            StagedRelease(self.command.kind, self.command.namespace, name, fence) for name, fence in self.fences.items()
-        ]
+        return [StagedRelease(self.command.kind, self.command.namespace, *held) for held in self.fences.items()]
 
     def __repr__(self) -> str:
         return f"<{self.command.kind} {', '.join(map(repr, self.fences))}, fence {self.fence}>"
 
 
+@dataclass(eq=False, repr=False)
 class AttemptLock:
     """A lock or semaphore request. Use it in a `with` or `async with` statement, or call `acquire`."""
 
-    def __init__(self, context: LockContext, command: Acquire) -> None:
-        self._context = context
-        self._command = command
-        self._entered: list[HeldLock] = []
+    _context: "Context"
+    _command: Acquire
+    _entered: list[HeldLock] = field(default_factory=list)
 
     def acquire(self) -> HeldLock:
         """Block until the lock is granted.
@@ -161,38 +153,22 @@ class AttemptLock:
 
     def _acquire(self, abandoned: threading.Event) -> HeldLock:
         command = msgspec.structs.replace(self._command, key=f"{next(_request_numbers)}")
+        context, subject = self._context, f"{command.kind} {command.names[0]!r}"
         request, fences = 0, list[str]()
         while not fences:
-            if self._context.find_stop_reason() or abandoned.is_set():
-                self._withdraw(command)
-                detail = f"the attempt was stopped while waiting for {command.kind} {command.names[0]!r}"
-                raise OperationFailedError(self._context.find_stop_reason() or "cancelled", detail)
+            if reason := context.find_stop_reason() or ("cancelled" if abandoned.is_set() else ""):
+                # An error can be ignored, because the cluster drops the waiter when the attempt ends.
+                context.channel.call(
+                    Withdraw(command.kind, command.namespace, command.names, command.lease, command.owner, command.key)
+                )
+                raise OperationFailedError(reason, f"the attempt was stopped while waiting for {subject}")
+            response = context.channel.call(AwaitGrant(request) if request else command)
+            if isinstance(response, Refused) and response.reason == "abandoned":
+                raise OperationFailedError("held", f"timed out waiting for {subject}")
             with contextlib.suppress(OperationTimeoutError):  # The request is idempotent, so retry it.
-                if request:
-                    fences = self._await_grant(command, request)
-                else:
-                    number, *fences = expect_success(self._context.channel.call(command))
-                    request = int(number)
-        return HeldLock(self._context, command, dict(zip(command.names, map(int, fences), strict=True)))
-
-    def _await_grant(self, command: Acquire, request: int) -> list[str]:
-        """Wait for the lock and return its fencing tokens, or an empty list if it has not been granted yet."""
-        try:
-            return expect_success(self._context.channel.call(AwaitGrant(request)))
-        except OperationFailedError as error:
-            if error.reason == "abandoned":
-                raise OperationFailedError(
-                    "held", f"timed out waiting for {command.kind} {command.names[0]!r}"
-                ) from None
-            raise
-
-    def _withdraw(self, command: Acquire) -> None:
-        """Stop waiting for the lock.
-
-        Errors are ignored, because the cluster drops the waiter when the attempt ends.
-        """
-        withdraw = Withdraw(command.kind, command.namespace, command.names, command.lease, command.owner, command.key)
-        self._context.channel.call(withdraw)
+                values = expect_success(response)
+                request, fences = (request, values) if request else (int(values[0]), values[1:])
+        return HeldLock(context, command, dict(zip(command.names, map(int, fences), strict=True)))
 
     def __enter__(self) -> HeldLock:
         if asyncio._get_running_loop() is not None:
@@ -203,9 +179,7 @@ class AttemptLock:
         self._entered.append(self.acquire())
         return self._entered[-1]
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         """Release the lock. Raises OperationFailedError if it was revoked, unless the block already raised."""
         try:
             self._entered.pop().release()
@@ -227,9 +201,7 @@ class AttemptLock:
             raise
         return self._entered[-1]
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         await asyncio.to_thread(self.__exit__, kind, error, traceback)
 
 
@@ -253,23 +225,11 @@ def build_attempt_acquire(
     The options must satisfy the same rules as in the HTTP API. Otherwise this raises InvalidEffectError.
     """
     # Imported lazily to keep worker startup fast.
-    from quorate.api.types import PrimitiveName
-    from quorate.node.admission.errors import ProblemError
     from quorate.node.admission.locks import build_acquire, parse_acquire
 
     first, *others = sorted(set(names)) or [""]
-    fields = convert_durations(options) | ({"also": others} if others else {})
+    fields = {**options, "also": others} if others else dict(options)
     if fields.get("wait") is None:
         fields["wait"] = UNLIMITED_WAIT_S
-    try:
-        msgspec.convert(first, PrimitiveName)
-        request, parsed = parse_acquire(kind, msgspec.json.encode(fields))
-    except msgspec.ValidationError:
-        raise InvalidEffectError(
-            "name", f"invalid lock or semaphore name: got {first[:100]!r}, expected 1 to 256 non-control characters"
-        ) from None
-    except ProblemError as problem:
-        raise InvalidEffectError(problem.field, problem.detail) from None
-    return build_acquire(
-        kind, (kind, namespace, first), request, parsed, (attempt.owner_id, ""), "-", attempt.principal
-    )
+    request, parsed = parse_primitive("lock or semaphore", first, fields, partial(parse_acquire, kind))
+    return build_acquire((kind, namespace, first), request, parsed, (attempt.owner_id, ""), "-", attempt.principal)

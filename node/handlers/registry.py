@@ -9,6 +9,7 @@ import importlib
 import sys
 import traceback
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from operator import attrgetter
 from pathlib import Path
 from types import ModuleType
 from typing import TypeVar
@@ -161,15 +162,12 @@ class HandlerRegistry:
             HandlerModuleError: The import failed, or no handlers or hooks were found.
             DuplicateHandlerError: Two handlers have the same name and version.
         """
-        found = _load_definitions(module)
+        found = _import(module, _find_definitions)
         if not found:
-            raise _load_error(
-                module,
-                (
-                    "no handlers found; decorate a function with `@quorate.task(...)` or remove the module "
-                    "from `modules` in the cluster file"
-                ),
+            advice = (
+                "decorate a function with `@quorate.task(...)` or remove the module from the cluster file's `modules`"
             )
+            raise HandlerModuleError(f"cannot load handler module {module!r}: no handlers found; {advice}")
         for declared in found:
             self.add(declared)
 
@@ -182,7 +180,7 @@ class HandlerRegistry:
             self.add(handler)
         for module, name in sources.references:
             on_step(f"importing the module {module!r}")
-            self.add(_load_reference(module, name))
+            self.add(_import(module, attrgetter(name)))
         for module in sources.modules:
             on_step(f"importing the module {module!r}")
             self.load(module)
@@ -197,31 +195,25 @@ class HandlerRegistry:
 
     def declarations(self) -> tuple[Declaration, ...]:
         """Return the `@quorate.task` options that the peer advertises, from the oldest version of each handler."""
-        return tuple(_declare_versions(versions) for _, versions in sorted(self._handlers.items()))
+        return tuple(map(self._declare, self.names()))
+
+    def _declare(self, name: str) -> Declaration:
+        """Declare the oldest version of a handler, and add the schedules that only its other versions declare."""
+        versions = self._handlers[name]
+        oldest = versions[oldest_version(versions)]
+        handlers = [*(versions[version] for version in sorted(versions)), oldest]
+        schedules = {schedule.full_name: schedule for handler in handlers for schedule in handler.schedules}
+        return replace(declare(oldest, versions.values()), schedules=tuple(schedules.values()))
 
     def manifest(self) -> HandlerManifest:
-        traits = {
-            name: {
-                version: HandlerTraits(handler.is_async, handler.isolation == "process", handler.is_workflow)
-                for version, handler in versions.items()
-            }
-            for name, versions in self._handlers.items()
-        }
+        traits: dict[str, dict[str, HandlerTraits]] = {name: {} for name in self._handlers}
+        for each in self:
+            isolated = each.isolation == "process"
+            traits[each.name][each.version] = HandlerTraits(each.is_async, isolated, each.is_workflow)
         return HandlerManifest(self.declarations(), traits, bool(self.hooks.on_outbox_delivery))
 
     def __iter__(self) -> Iterator[Handler]:
         return (handler for versions in self._handlers.values() for handler in versions.values())
-
-    def __len__(self) -> int:
-        return len(self._handlers)
-
-
-def _declare_versions(versions: dict[str, Handler]) -> Declaration:
-    """Declare the oldest version of a handler, and add the schedules that only its other versions declare."""
-    oldest = versions[oldest_version(versions)]
-    handlers = [*(versions[version] for version in sorted(versions)), oldest]
-    schedules = {schedule.full_name: schedule for handler in handlers for schedule in handler.schedules}
-    return replace(declare(oldest, versions.values()), schedules=tuple(schedules.values()))
 
 
 def find_reference(definition: Definition) -> tuple[str, str]:
@@ -242,56 +234,29 @@ def find_reference(definition: Definition) -> tuple[str, str]:
     )
 
 
-def _load_error(module: str, problem: str, file: str = "", line: int = 0) -> HandlerModuleError:
-    location = f" ({file}, line {line})" if file else ""
-    return HandlerModuleError(f"cannot load handler module {module!r}: {problem}{location}")
-
-
-def _load_reference(module: str, name: str) -> Definition:
+def _import(module: str, read: Callable[[ModuleType], T]) -> T:
     try:
-        definition: Definition = getattr(importlib.import_module(module), name)
-    except (Exception, SystemExit) as error:
-        raise _module_error(module, error) from error
-    return definition
-
-
-def _load_definitions(module: str) -> list[Definition]:
-    try:
-        imported = importlib.import_module(module)
-        discover = vars(imported).get("__quorate_discover__")
-        return list(_find_handlers(imported) if discover is None else discover())
+        return read(importlib.import_module(module))
     # Report any failure in user code with its location, including a call to `sys.exit()`.
     except (Exception, SystemExit) as error:
-        raise _module_error(module, error) from error
+        raise HandlerModuleError(f"cannot load handler module {module!r}: {_describe_error(module, error)}") from error
 
 
-def _module_error(module: str, error: BaseException) -> HandlerModuleError:
-    problem = f"{type(error).__name__}: {error}"
+def _describe_error(module: str, error: BaseException) -> str:
     if isinstance(error, ModuleNotFoundError) and error.name is not None and f"{module}.".startswith(f"{error.name}."):
-        return _load_error(
-            module,
-            f"no module {error.name!r} on the import path; put it next to the cluster file or add it to PYTHONPATH",
-        )
-    if isinstance(error, SyntaxError):
-        return _load_error(module, problem, error.filename or "", error.lineno or 0)
-    frames = [
-        frame
-        for frame in traceback.extract_tb(error.__traceback__)
-        if not frame.filename.startswith("<frozen importlib")
-    ]
+        return f"no module {error.name!r} on the import path; put it next to the cluster file or add it to PYTHONPATH"
     # Point to the last frame in user code, skipping Quorate and importlib.
-    user_frames = [frame for frame in frames if not frame.filename.startswith((_PACKAGE_ROOT, importlib.__file__))]
-    if not user_frames:
-        return _load_error(module, problem)
-    return _load_error(module, problem, user_frames[-1].filename, user_frames[-1].lineno or 0)
+    own = (_PACKAGE_ROOT, importlib.__file__, "<frozen importlib")
+    frames = [frame for frame in traceback.extract_tb(error.__traceback__) if not frame.filename.startswith(own)]
+    place = error if isinstance(error, SyntaxError) else frames[-1] if frames else None
+    location = f" ({place.filename}, line {place.lineno or 0})" if place is not None and place.filename else ""
+    return f"{type(error).__name__}: {error}{location}"
 
 
-def _find_handlers(module: ModuleType) -> Iterator[HandlerDefinition | Hook]:
-    prefix = f"{module.__name__}."
-    for name, loaded in sorted(sys.modules.items()):
-        if name != module.__name__ and not name.startswith(prefix):
-            continue
-        for value in module_members(loaded):
-            # `isinstance` would evaluate lazy proxy objects, such as Django's settings.
-            if issubclass(type(value), HandlerDefinition | Hook):
-                yield value
+def _find_definitions(module: ModuleType) -> list[Definition]:
+    if (discover := vars(module).get("__quorate_discover__")) is not None:
+        return list(discover())
+    names = [name for name in sorted(sys.modules) if f"{name}.".startswith(f"{module.__name__}.")]
+    members = [value for name in names for value in module_members(sys.modules[name])]
+    # `isinstance` would evaluate lazy proxy objects, such as Django's settings.
+    return [value for value in members if issubclass(type(value), HandlerDefinition | Hook)]

@@ -6,7 +6,7 @@ Invariant: every call returns one response within a bounded time. A timeout is r
 from typing import Protocol
 
 from quorate.consensus.protocol.commands import Done, Refused, Unknown
-from quorate.consensus.protocol.handler_rpc import RpcRequest, RpcResponse, ValueReply
+from quorate.consensus.protocol.handler_rpc import RpcRequest, RpcResponse
 from quorate.errors import LeaseLostError, QuorateError
 
 
@@ -42,13 +42,6 @@ class NullChannel:
         return Unknown(f"cannot send {type(request).__name__}: the context is not attached to a peer")
 
 
-def expect_value(response: RpcResponse) -> ValueReply:
-    """Return the result of a key-value read, or raise OperationFailedError."""
-    if isinstance(response, ValueReply):
-        return response
-    raise to_error(response)
-
-
 def expect_success(response: RpcResponse) -> list[str]:
     """Return the values of a successful command, or raise OperationFailedError."""
     if isinstance(response, Done):
@@ -66,10 +59,8 @@ def to_error(response: RpcResponse) -> OperationFailedError:
             return OperationFailedError(reason, detail)
         case Unknown(detail):
             return OperationTimeoutError("unknown", detail or "the cluster did not respond in time")
-    return OperationFailedError(
-        "malformed",
-        f"the peer answered the handler's request with the unexpected response type {type(response).__name__}",
-    )
+    detail = f"the peer answered the handler's request with the unexpected response type {type(response).__name__}"
+    return OperationFailedError("malformed", detail)
 
 
 _TRANSIENT_REASONS = frozenset({"disk_hung", "no_quorum", "overloaded", "window", "quarantined", "superseded"})

@@ -72,15 +72,10 @@ class SignalNotifier:
                 self._condition = threading.Condition(self.lock)
             return self._condition.wait_for(predicate, timeout_s)
 
-    def set_listener(self, listener: Callable[[], None]) -> None:
-        """Register a callback for signals. It runs under the lock, so it must not block or set a signal."""
+    def set_listener(self, listener: Callable[[], None] | None) -> None:
+        """Replace the callback for signals. It runs under the lock, so it must not block or set a signal."""
         with self.lock:
             self._listener = listener
-
-    def clear_listener(self) -> None:
-        """Remove the listener. When this returns, the listener is not running and will not run again."""
-        with self.lock:
-            self._listener = None
 
 
 class CancellationSignal:

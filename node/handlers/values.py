@@ -8,12 +8,13 @@ Invariants:
 
 import contextlib
 from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass
 from typing import Any, Protocol
 
 import msgspec
 
 from quorate.consensus.protocol.commands import Done
-from quorate.consensus.protocol.handler_rpc import FetchBlob, RpcResponse
+from quorate.consensus.protocol.handler_rpc import FetchBlob, RpcRequest, RpcResponse
 from quorate.conversion import blobs
 from quorate.conversion.blobs import BlobId
 from quorate.conversion.plain import ConversionError, encode_json
@@ -59,27 +60,16 @@ class DetachedFiles:
 NO_FILES = DetachedFiles({})
 
 
+@dataclass(eq=False)
 class ValueStore:
-    """The values of one attempt. `find_stop_reason` returns why the attempt must stop waiting, or "".
+    """The values of one attempt. `find_stop_reason` returns why the attempt must stop waiting, or ""."""
 
-    `is_journaled` says whether the attempt's result may be copied into the journal of a workflow.
-    """
-
-    def __init__(
-        self,
-        files: ValueFiles,
-        namespace: str,
-        call_peer: Callable[[FetchBlob], RpcResponse],
-        find_stop_reason: Callable[[], str],
-        *,
-        is_journaled: bool = False,
-    ) -> None:
-        self.files = files
-        self.result_inline_bytes = blobs.JOURNALED_INLINE_BYTES if is_journaled else blobs.INLINE_BYTES
-        self._namespace = namespace
-        self._call_peer, self._find_stop_reason = call_peer, find_stop_reason
-        self._latest = ("", b"")
-        """The blob that was read last. The results of many dependencies can share it."""
+    files: ValueFiles
+    namespace: str
+    call_peer: Callable[[RpcRequest], RpcResponse]
+    find_stop_reason: Callable[[], str]
+    _latest = ("", b"")
+    """The blob that was read last. The results of many dependencies can share it."""
 
     def load(self, stored: bytes, decode: Callable[[bytes], Any] = msgspec.json.decode) -> Any:
         """Return the JSON data of a stored value, or raise `ValueLostError`."""
@@ -94,9 +84,9 @@ class ValueStore:
                 if blobs.is_intact(blob, [data := self.files.read(blob)]):
                     self._latest = blob, data
                     return data
-            if not isinstance(response := self._call_peer(FetchBlob(blob)), Done):
+            if not isinstance(response := self.call_peer(FetchBlob(blob)), Done):
                 error = to_error(response)
-                if not isinstance(error, OperationTimeoutError) or self._find_stop_reason():
+                if not isinstance(error, OperationTimeoutError) or self.find_stop_reason():
                     break
         error_type = NoRoomError if error.reason == "disk_full" else ValueLostError
         lost = error_type(f"cannot read a value of {blobs.size_of(blob):,} bytes: {error}")
@@ -109,7 +99,7 @@ class ValueStore:
             try:
                 self.files.read(blob, 0, 0)
             except OSError:
-                self._call_peer(FetchBlob(blob))
+                self.call_peer(FetchBlob(blob))
 
     def dump(
         self, data: Any, max_bytes: int, *, is_arguments: bool = False, inline_bytes: int = blobs.INLINE_BYTES
@@ -121,7 +111,7 @@ class ValueStore:
 
         def write(content: bytes) -> BlobId:
             files = self.files if sum(written.values()) + len(content) <= max_bytes else NO_FILES
-            written[blob := files.write(self._namespace, content)] = len(content)
+            written[blob := files.write(self.namespace, content)] = len(content)
             return blob
 
         stored = encode_json(blobs.pack(data, write, is_arguments=is_arguments, inline_bytes=inline_bytes))

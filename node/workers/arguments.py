@@ -12,12 +12,14 @@ from typing import Any
 
 import msgspec
 
-from quorate.conversion.blobs import find_blobs, holds_bytes, value_size
+from quorate.conversion.blobs import INLINE_BYTES, JOURNALED_INLINE_BYTES, find_blobs, holds_bytes, value_size
 from quorate.conversion.codec import list_parts
 from quorate.conversion.plain import ConversionError, decode_exact, encode_json
 from quorate.conversion.references import is_reference
 from quorate.conversion.untyped import encode_or_keep, encode_untyped, untag_container
+from quorate.node.handlers.context import Context
 from quorate.node.handlers.values import ValueLostError, ValueStore
+from quorate.node.workers.errors import sanitize
 from quorate.scheduling.model.handler import Arguments, BadArguments, Handler
 from quorate.scheduling.model.task import Attempt, TaskError
 from quorate.scheduling.policy.graph import (
@@ -39,12 +41,11 @@ REPEATED_MAX_BYTES = 4 * 1024 * 1024
 HandlerFinder = Callable[[str, str], Handler | None]
 
 
-def prepare_arguments(
-    attempt: Attempt, handler: Handler, values: ValueStore, find_handler: HandlerFinder | None = None
-) -> Arguments | TaskError:
-    """Return the positional arguments (a list) or keyword arguments (a dict) with which to call the handler."""
+def prepare_arguments(handler: Handler, context: Context) -> TaskError | None:
+    """Set the context's handler, and the arguments with which to call it."""
+    context.definition = handler
     try:
-        return _decode_arguments(attempt, handler, values, find_handler)
+        context.args = _decode_arguments(context.assignment, handler, context.open_values(), context.find_handler)
     except ValueLostError:
         raise
     except MissingResult as error:
@@ -56,6 +57,7 @@ def prepare_arguments(
     # Conversion runs user code, such as the `__hash__` method of a key.
     except Exception as error:  # noqa: BLE001
         return _make_error("BadArguments", f"{handler.name}: converting the arguments raised {error!r}")
+    return None
 
 
 def _decode_arguments(
@@ -65,11 +67,8 @@ def _decode_arguments(
     decode = decode_exact if converter.codecs.needs_exact_numbers else msgspec.json.decode
     if RESULT_MARKER in attempt.args:
         # A result that the arguments do not use may be large, or even lost.
-        used = {
-            task: result
-            for task, result in attempt.results.items()
-            if not find_blobs(result) or task.encode() in attempt.args
-        }
+        results = attempt.results.items()
+        used = {task: result for task, result in results if not find_blobs(result) or task.encode() in attempt.args}
         attempt = msgspec.structs.replace(attempt, results=used)
         typed = _decode_results(attempt, values, find_handler) if find_handler else {}
         references = _References(attempt, typed, partial(values.load, decode=decode))
@@ -112,9 +111,9 @@ class _References:
 
     def fill(self, encode: Callable[[Any], Any]) -> Any:
         """Return the arguments with each typed result as `encode` returns it, and the others as they are stored."""
-        left_bytes = REPEATED_MAX_BYTES + sum(
-            [2 * value_size(each) - len(each) for each in self._attempt.results.values()]
-        )  # JSON enlarges bytes.
+        # JSON enlarges bytes, so a blob counts twice.
+        results = self._attempt.results.values()
+        left_bytes = REPEATED_MAX_BYTES + sum([2 * value_size(each) - len(each) for each in results])
 
         def convert(reference: ResultReference, data: Any) -> Any:
             nonlocal left_bytes
@@ -143,11 +142,14 @@ class _References:
         return value
 
 
-def encode_result(value: object, handler: Handler, values: ValueStore, max_bytes: int) -> bytes | TaskError:
-    """Return the stored form of the handler's return value, which may have at most `max_bytes`."""
+def encode_result(value: object, handler: Handler, context: Context) -> bytes | TaskError:
+    """Return the stored form of the handler's return value."""
+    max_bytes = context.settings.limits.result_bytes
+    may_be_journaled = context.origin is not None or context.parent is not None
+    inline_bytes = JOURNALED_INLINE_BYTES if may_be_journaled else INLINE_BYTES
     try:
         data = handler.converter.encode_result(value)
-        result, size = values.dump(data, max_bytes, inline_bytes=values.result_inline_bytes)
+        result, size = context.open_values().dump(data, max_bytes, inline_bytes=inline_bytes)
     except OSError:
         raise
     # Encoding a user-defined value can raise anything.
@@ -161,4 +163,4 @@ def encode_result(value: object, handler: Handler, values: ValueStore, max_bytes
 
 
 def _make_error(kind: str, message: str) -> TaskError:
-    return TaskError(kind, message[:MESSAGE_MAX].encode("utf-8", "backslashreplace").decode())
+    return TaskError(kind, sanitize(message, MESSAGE_MAX))

@@ -58,14 +58,10 @@ class PeerConnection:
     def __init__(self, fd: int) -> None:
         self._socket = socket.socket(fileno=fd)
         self._socket.set_inheritable(False)
-        os.register_at_fork(after_in_child=self._close)
+        os.register_at_fork(after_in_child=lambda: self._socket.close())  # noqa: PLW0108 - `reopen` replaces it
         self._frames: list[bytes] = []
         """Messages that wait to be sent. There is about one for each attempt that the worker holds."""
-        self._write_lock = threading.Lock()
-        self._has_batch = threading.Event()
-
-    def _close(self) -> None:
-        self._socket.close()
+        self.reopen()
 
     def reopen(self) -> None:
         """Create the socket object and the locks again, in case a handler module has patched them, as gevent does."""
@@ -181,15 +177,7 @@ def main(socket_fd: int, memory_fd: int) -> None:
     try:
         registry.load_sources(init.sources, lambda step: connection.send(WorkerStarting(os.getpid(), step), False))
         connection.reopen()
-        runner = AttemptRunner(
-            registry,
-            init.settings,
-            state,
-            connection.send,
-            isolated=init.isolated,
-            is_process=True,
-            is_signalled=lambda: stop_signals.received,
-        )
+        runner = AttemptRunner(registry, init.settings, state, connection.send, init.isolated, stop_signals)
         # An application may configure logging when it is imported or in a start hook.
         configure_worker_logging(init.settings.logging)
         runner.start()

@@ -32,14 +32,9 @@ def to_task_error(exception: BaseException, raised: BaseException | None = None)
     The code is the first string or integer among `CODE_ATTRIBUTES` of the exception or its `response`. An errno is
     converted to its name, such as `ECONNREFUSED`.
     """
-    return TaskError(
-        type=sanitize(type(exception).__name__, CODE_MAX),
-        message=sanitize(_message(exception), MESSAGE_MAX),
-        code=_code(exception),
-        traceback=_traceback(exception if raised is None else raised),
-        classes=_class_names(exception),
-        members=_describe_members(exception) if isinstance(exception, BaseExceptionGroup) else (),
-    )
+    members = _describe_members(exception) if isinstance(exception, BaseExceptionGroup) else ()
+    trace = _traceback(exception if raised is None else raised)
+    return TaskError(*_summarize(exception, MESSAGE_MAX), trace, _class_names(exception), members)
 
 
 def flatten_group(exception: BaseException) -> list[BaseException]:
@@ -58,23 +53,18 @@ def _describe_members(group: BaseException) -> tuple[RaisedError, ...]:
     leaves = flatten_group(group)
     first = {(type(leaf), _code(leaf)): n for n, leaf in reversed(list(enumerate(leaves)))}
     chosen = list(dict.fromkeys([*sorted(first.values()), *range(len(leaves))]))[:MEMBERS_MAX]
-    return tuple(
-        RaisedError(
-            type=sanitize(type(leaf).__name__, CODE_MAX),
-            message=sanitize(_message(leaf), MEMBER_MESSAGE_MAX),
-            code=_code(leaf),
-            classes=_class_names(leaf),
-        )
-        for leaf in (leaves[n] for n in sorted(chosen))
-    )
+    members = [leaves[n] for n in sorted(chosen)]
+    return tuple(RaisedError(*_summarize(leaf, MEMBER_MESSAGE_MAX), "", _class_names(leaf)) for leaf in members)
 
 
-def _message(exception: BaseException) -> str:
+def _summarize(exception: BaseException, message_chars: int) -> tuple[str, str, str]:
+    """Return the type, message and code of an exception."""
     try:
-        return str(exception)
+        message = str(exception)
     # A user-defined `__str__` can raise anything.
     except Exception as error:  # noqa: BLE001
-        return f"(str() of the exception raised {type(error).__name__})"
+        message = f"(str() of the exception raised {type(error).__name__})"
+    return sanitize(type(exception).__name__, CODE_MAX), sanitize(message, message_chars), _code(exception)
 
 
 def _class_names(exception: BaseException) -> tuple[str, ...]:
@@ -115,23 +105,19 @@ def skip_own_frames(trace: TracebackType | None, *own_files: str) -> TracebackTy
 def _traceback(exception: BaseException) -> str:
     """Format an exception and its causes. Long messages and deep stacks are shortened before any cause is dropped."""
     text = ""
-    for frames, message_chars in DETAIL_LEVELS:
+    for frames, limit in DETAIL_LEVELS:
         try:
             parts = traceback.format_exception(exception, limit=-frames)
         # Formatting calls user-defined methods.
         except Exception:  # noqa: BLE001
             parts = traceback.format_tb(exception.__traceback__, limit=-frames)
-        text = _shorten_parts(parts, message_chars)
+        text = "".join([part if len(part) <= limit or _is_frame(part) else f"{part[:limit]}...\n" for part in parts])
         if len(text) <= TRACEBACK_MAX:
             break
     if len(text) > TRACEBACK_MAX:
         # Keep the root cause at the start and the final exception at the end.
         text = f"{text[: TRACEBACK_MAX // 2]}\n...\n{text[-TRACEBACK_MAX // 2 :]}"
     return sanitize(text, TRACEBACK_MAX + 10)
-
-
-def _shorten_parts(parts: list[str], limit: int) -> str:
-    return "".join([part if len(part) <= limit or _is_frame(part) else f"{part[:limit]}...\n" for part in parts])
 
 
 def _is_frame(part: str) -> bool:

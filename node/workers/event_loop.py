@@ -74,13 +74,11 @@ class HandlerLoop:
     def call_soon(self, callback: Callable[[], object]) -> None:
         self._ensure_started().call_soon_threadsafe(callback)
 
-    def spawn(
-        self, function: Callable[[T], Coroutine[Any, Any, None]], argument: T, variables: contextvars.Context
-    ) -> None:
-        """Run `function(argument)` as an asyncio task with the given context variables."""
+    def spawn(self, function: Callable[[], Coroutine[Any, Any, None]], variables: contextvars.Context) -> None:
+        """Run `function()` as an asyncio task with the given context variables."""
 
         def create_task() -> None:
-            task = asyncio.create_task(function(argument), context=variables)
+            task = asyncio.create_task(function(), context=variables)
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
 
@@ -96,16 +94,14 @@ class HandlerLoop:
 
     def close(self) -> None:
         """Cancel the remaining tasks, close the loop and wait for its thread."""
-        if self._started is None:
-            return
-        loop, thread = self._started
+        if self._started is not None:
+            loop, thread = self._started
+            loop.call_soon_threadsafe(self._stop, loop)
+            thread.join()
 
-        def stop() -> None:
-            self._closing = True
-            loop.stop()
-
-        loop.call_soon_threadsafe(stop)
-        thread.join()
+    def _stop(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._closing = True
+        loop.stop()
 
     def _ensure_started(self) -> asyncio.AbstractEventLoop:
         with self._lock:

@@ -40,17 +40,13 @@ CLEANUP_S = 6.0
 """A handler is stuck if it still runs this long after it was asked to stop, and after it was interrupted."""
 STACK_FRAMES = 30
 STACK_HEADER = "Stack of the handler when it was asked to stop (most recent call last):\n"
-_FORWARDERS = frozenset(
-    {
-        ("quorate.tasks", "__call__"),
-        ("quorate.workflows", "__call__"),
-        ("quorate.node.workers.invocation", "_call_async"),
-        ("quorate.contrib.django.discovery", "run"),
-        ("quorate.contrib.django.discovery", "run_async"),
-        ("quorate.contrib.django.discovery", "_call"),
-    }
-)
-"""The functions of Quorate that only call the application's code, as (module, name)."""
+_FORWARDERS = {
+    "quorate.tasks": ("__call__",),
+    "quorate.workflows": ("__call__",),
+    "quorate.node.workers.invocation": ("_call_async",),
+    "quorate.contrib.django.discovery": ("run", "run_async", "_call"),
+}
+"""The functions of Quorate that only call the application's code, by module."""
 
 T = TypeVar("T")
 
@@ -108,38 +104,31 @@ def _without_collection() -> Iterator[None]:
                 gc.enable()
 
 
-def _find_origin(context: Context | None) -> Context | None:
-    return context and (context.origin or context)
+def _find_stack(frame: FrameType | None, *, in_child_task: bool = False) -> tuple[Context | None, list[FrameType]]:
+    """Return the attempt that a thread's innermost frame works for, and the handler's frames, outermost first.
 
-
-def _find_stack(frame: FrameType | None) -> tuple[Context | None, list[FrameType]]:
-    """Return the attempt that a thread's innermost frame works for, and the handler's frames, outermost first."""
+    With `in_child_task`, look for an asyncio task that a handler has started instead, as `gather` and `wait_for` do.
+    """
     frames: list[FrameType] = []
+    context = None
     while frame is not None:
         if frame.f_code is call_interruptibly.__code__ or frame.f_code is await_interruptibly.__code__:
-            return _find_origin(frame.f_locals.get("context")), frames[::-1]
+            context = None if in_child_task else frame.f_locals.get("context")
+            break
+        if in_child_task and frame.f_code is asyncio.Handle._run.__code__:
+            context = current_in(frame.f_locals["self"]._context)
+            break
         frames.append(frame)
         frame = frame.f_back
-    return None, []
-
-
-def _find_child_stack(frame: FrameType | None) -> tuple[Context | None, list[FrameType]]:
-    """Like `_find_stack`, for an asyncio task that a handler has started, as `gather` and `wait_for` do."""
-    frames: list[FrameType] = []
-    while frame is not None:
-        if frame.f_code is asyncio.Handle._run.__code__:
-            return _find_origin(current_in(frame.f_locals["self"]._context)), frames[::-1]
-        frames.append(frame)
-        frame = frame.f_back
-    return None, []
+    return (None, []) if context is None else (context.origin or context, frames[::-1])
 
 
 def find_child_frames(context: Context, loop_thread: int | None) -> list[FrameType]:
     """Return the frames of the attempt's child task that the event loop is running, if there is one."""
     with _without_collection():
         top = sys._current_frames().get(loop_thread or 0)
-    owner, frames = _find_child_stack(top)
-    return frames if owner is context and _find_stack(top)[0] is None else []
+    owner, frames = _find_stack(top, in_child_task=True)
+    return frames if owner is context else []
 
 
 def find_threads(context: Context, greenlet: Any = None) -> dict[int, list[FrameType]]:
@@ -168,11 +157,8 @@ def format_stack(frames: Sequence[FrameType]) -> str:
 
 def join_stack(entries: Sequence[str]) -> str:
     """Join formatted frames, and keep the innermost ones if the text is too long."""
-    return (
-        sanitize(STACK_HEADER + "".join(entries)[-TRACEBACK_MAX:], 2 * TRACEBACK_MAX)[-TRACEBACK_MAX - 100 :]
-        if entries
-        else ""
-    )
+    text = sanitize(STACK_HEADER + "".join(entries)[-TRACEBACK_MAX:], 2 * TRACEBACK_MAX)
+    return text[-TRACEBACK_MAX - 100 :] if entries else ""
 
 
 def _module_of(frame: FrameType) -> str:
@@ -180,7 +166,7 @@ def _module_of(frame: FrameType) -> str:
 
 
 def _is_forwarder(frame: FrameType) -> bool:
-    return (_module_of(frame), frame.f_code.co_name) in _FORWARDERS
+    return frame.f_code.co_name in _FORWARDERS.get(_module_of(frame), ())
 
 
 def _is_protected(frame: FrameType) -> bool:

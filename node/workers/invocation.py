@@ -30,7 +30,6 @@ from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.outcomes import Fail, RetryAfter, Snooze
 from quorate.scheduling.model.task import (
     NO_ROOM,
-    Attempt,
     AttemptOutcome,
     Failed,
     RetryOverride,
@@ -50,31 +49,29 @@ CoroutineRunner = Callable[[Coroutine[Any, Any, Any]], Any]
 log = logging.getLogger("quorate.worker")
 
 
-def invoke_handler(
-    handler: Handler, attempt: Attempt, context: Context, result_max_bytes: int, run: CoroutineRunner | None = None
-) -> AttemptOutcome:
+def invoke_handler(handler: Handler, context: Context, run: CoroutineRunner | None = None) -> AttemptOutcome:
     """Run a handler and block until its outcome is known.
 
     If the handler raises after it was asked to stop, for example at shutdown, the attempt does not count as failed.
     Async code runs through `run`, or by default on a new event loop in this thread.
     """
     if handler.is_async:
-        outcome: AttemptOutcome = _run(invoke_async_handler(handler, attempt, context, result_max_bytes), context, run)
+        outcome: AttemptOutcome = _run(invoke_async_handler(handler, context), context, run)
         return outcome
     token, pid = set_current(context), os.getpid()
     try:
-        if (error := prepare_context(handler, attempt, context)) is not None:
+        if (error := prepare_arguments(handler, context)) is not None:
             return _fail(error, context)
         value = None
         with contextlib.ExitStack() as stack:
             for middleware in context.hooks.attempt_middleware:
                 if not middleware.is_async:
                     stack.enter_context(middleware(context))
-            value = _call(handler, context)
+            value = call_interruptibly(context, handler.function, *split_arguments(context.args))
             # A regular decorator around an `async def` function hides that it is async until it is called.
             if value is not None and inspect.isawaitable(value):
                 value = _run(_await_until_stopped(value, context), context, run)
-        return _succeed(value, handler, context, result_max_bytes)
+        return _succeed(value, handler, context)
     # Also catch SystemExit and similar exceptions, because the worker must survive.
     except BaseException as exception:  # noqa: BLE001
         if os.getpid() != pid:
@@ -85,21 +82,19 @@ def invoke_handler(
         reset_current(token)
 
 
-async def invoke_async_handler(
-    handler: Handler, attempt: Attempt, context: Context, result_max_bytes: int
-) -> AttemptOutcome:
+async def invoke_async_handler(handler: Handler, context: Context) -> AttemptOutcome:
     """Run an `async def` handler in the current asyncio task, which a request to stop cancels."""
     token = set_current(context)
     try:
-        if (error := prepare_context(handler, attempt, context)) is not None:
+        if (error := prepare_arguments(handler, context)) is not None:
             return _fail(error, context)
         value = await _await_until_stopped(_call_async(handler, context), context)
-        return _succeed(value, handler, context, result_max_bytes)
+        return _succeed(value, handler, context)
     except GeneratorExit:
         raise
     # Also catch cancellation and SystemExit, because they are outcomes of the attempt.
     except BaseException as exception:  # noqa: BLE001
-        if _is_foreign_cancellation(exception, context) and attempt.fence and not attempt.isolated:
+        if _is_foreign_cancellation(exception, context) and context.fence and not context.assignment.isolated:
             return Returned("another handler cancelled the attempt's asyncio task", isolate=True)
         return _outcome_from_exception(exception, context)
     finally:
@@ -145,20 +140,6 @@ def _exit_forked_child(exception: BaseException) -> NoReturn:
         os._exit((code or 0) if isinstance(code, int | None) else 1)
 
 
-def prepare_context(handler: Handler, attempt: Attempt, context: Context) -> TaskError | None:
-    context.definition = handler
-    arguments = prepare_arguments(attempt, handler, context.open_values(), context.find_handler)
-    if isinstance(arguments, TaskError):
-        return arguments
-    context.args = arguments
-    return None
-
-
-def _call(handler: Handler, context: Context) -> Any:
-    args, kwargs = split_arguments(context.args)
-    return call_interruptibly(context, handler.function, args, kwargs)
-
-
 async def _call_async(handler: Handler, context: Context) -> Any:
     stack: contextlib.AsyncExitStack[bool] = contextlib.AsyncExitStack()
     async with stack:
@@ -167,7 +148,7 @@ async def _call_async(handler: Handler, context: Context) -> Any:
                 await stack.enter_async_context(middleware(context))
             else:
                 stack.enter_context(middleware(context))
-        return await _call(handler, context)
+        return await call_interruptibly(context, handler.function, *split_arguments(context.args))
     return None  # A middleware suppressed the handler's exception.
 
 
@@ -199,12 +180,12 @@ async def _await_until_stopped(awaitable: Awaitable[Any], context: Context) -> A
         return await await_interruptibly(context, awaitable)
     finally:
         task = None
-        context.notifier.clear_listener()
+        context.notifier.set_listener(None)
 
 
-def _succeed(value: Any, handler: Handler, context: Context, result_max_bytes: int) -> AttemptOutcome:
-    context.stop_staging()
-    result = encode_result(value, handler, context.open_values(), result_max_bytes)
+def _succeed(value: Any, handler: Handler, context: Context) -> AttemptOutcome:
+    context.staging_pid = None
+    result = encode_result(value, handler, context)
     if isinstance(result, TaskError):
         # The handler has done all of its work, which a retry would repeat only to fail in the same way.
         return _fail(result, context, "fail")

@@ -70,6 +70,10 @@ class WorkerSettings(WorkersConfig, frozen=True):
         return self.max_threads + 2 * self.max_processes + NAMESPACE_WORKERS + self.max_draining
 
 
+class _Message(msgspec.Struct, array_like=True, tag=True):
+    """The base class of messages, which are tagged with the name of their class."""
+
+
 # --- From the peer to a worker ---
 
 
@@ -82,20 +86,20 @@ class InitWorker(msgspec.Struct, frozen=True, tag=True):
     isolated: bool
 
 
-class RunAttempt(msgspec.Struct, frozen=True, array_like=True, tag=True):
+class RunAttempt(_Message):
     """Queue an attempt. `slot` is its position in the `SharedState`, which the worker returns in `AttemptFinished`."""
 
     slot: int
     attempt: Attempt
 
 
-class SetThreadLimit(msgspec.Struct, frozen=True, array_like=True, tag=True):
+class SetThreadLimit(_Message):
     """Set how many synchronous attempts the worker may run at once."""
 
     limit: int
 
 
-class SignalAttempt(msgspec.Struct, frozen=True, array_like=True, tag=True):
+class SignalAttempt(_Message):
     """Tell an attempt why it was cancelled, that the peer lost its lease, or both."""
 
     slot: int
@@ -103,12 +107,12 @@ class SignalAttempt(msgspec.Struct, frozen=True, array_like=True, tag=True):
     lost: bool
 
 
-class HandlerResponse(msgspec.Struct, frozen=True, array_like=True, tag=True):
+class HandlerResponse(_Message):
     number: int
     response: RpcResponse
 
 
-class LogFailure(msgspec.Struct, frozen=True, array_like=True, tag=True):
+class LogFailure(_Message):
     """Log a failure that the peer detected, so that the application's log handlers and error trackers receive it."""
 
     task: TaskId
@@ -118,40 +122,40 @@ class LogFailure(msgspec.Struct, frozen=True, array_like=True, tag=True):
     trace: str = ""
 
 
-class StopWorker(msgspec.Struct, frozen=True, array_like=True, tag=True):
+class StopWorker(_Message):
     """Run the stop hooks and exit. The peer sends this only to a worker without running attempts."""
 
 
 # --- From a worker to the peer ---
 
 
-class WorkerStarting(msgspec.Struct, frozen=True, array_like=True, tag=True):
+class WorkerStarting(_Message):
     """The worker begins a step of its startup. `step` continues the sentence "the worker is"."""
 
     pid: int
     step: str
 
 
-class WorkerReady(msgspec.Struct, frozen=True, array_like=True, tag=True):
+class WorkerReady(_Message):
     """The worker has imported its modules and run its start hooks."""
 
     pid: int
     manifest: HandlerManifest
 
 
-class WorkerFailed(msgspec.Struct, frozen=True, array_like=True, tag=True):
+class WorkerFailed(_Message):
     """The worker could not start."""
 
     problem: str
 
 
-class RetireWorker(msgspec.Struct, frozen=True, array_like=True, tag=True):
+class RetireWorker(_Message):
     """The worker asks the peer to replace it when its attempts have finished."""
 
     reason: str
 
 
-class AttemptFinished(msgspec.Struct, frozen=True, array_like=True, tag=True):
+class AttemptFinished(_Message):
     """The outcome of an attempt, and the elapsed and CPU time that a synchronous handler took.
 
     `signalled` is true if the worker has received SIGTERM or SIGINT, which may also have ended the handler's children.
@@ -164,7 +168,7 @@ class AttemptFinished(msgspec.Struct, frozen=True, array_like=True, tag=True):
     signalled: bool = False
 
 
-class AttemptStack(msgspec.Struct, frozen=True, array_like=True, tag=True):
+class AttemptStack(_Message):
     """Where a handler was when it was asked to stop, and the reason, which may be a lease that expired unnoticed."""
 
     slot: int
@@ -172,13 +176,13 @@ class AttemptStack(msgspec.Struct, frozen=True, array_like=True, tag=True):
     stack: str
 
 
-class AttemptInterrupted(msgspec.Struct, frozen=True, array_like=True, tag=True):
+class AttemptInterrupted(_Message):
     """The worker is about to raise `Interrupted` in a handler. A worker process starts no attempts afterwards."""
 
     slot: int
 
 
-class HandlerRequest(msgspec.Struct, frozen=True, array_like=True, tag=True):
+class HandlerRequest(_Message):
     """An RPC request from a running attempt. The `HandlerResponse` has the same `number`."""
 
     number: int
@@ -187,31 +191,22 @@ class HandlerRequest(msgspec.Struct, frozen=True, array_like=True, tag=True):
     request: RpcRequest
 
 
-class LogGrown(msgspec.Struct, frozen=True, array_like=True, tag=True):
+class LogGrown(_Message):
     """The log of an attempt may now occupy up to `size_bytes` of disk space."""
 
     log: LogId
     size_bytes: int
 
 
-class ProgressUpdate(msgspec.Struct, frozen=True, array_like=True, tag=True):
+class ProgressUpdate(_Message):
     task: TaskId
     fence: int
     progress: Progress
 
 
-FromWorker = (
-    WorkerStarting
-    | WorkerReady
-    | WorkerFailed
-    | RetireWorker
-    | AttemptFinished
-    | AttemptStack
-    | AttemptInterrupted
-    | HandlerRequest
-    | LogGrown
-    | ProgressUpdate
-)
+_WorkerReport = WorkerStarting | WorkerReady | WorkerFailed | RetireWorker
+_AttemptReport = AttemptStack | AttemptInterrupted | HandlerRequest | LogGrown | ProgressUpdate
+FromWorker = _WorkerReport | _AttemptReport | AttemptFinished
 ToWorker = RunAttempt | SetThreadLimit | SignalAttempt | HandlerResponse | LogFailure | OutboxDelivery | StopWorker
 
 _encode = msgspec.msgpack.Encoder().encode

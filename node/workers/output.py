@@ -11,6 +11,7 @@ import contextlib
 import functools
 import io
 import logging
+import os
 import sys
 from collections.abc import Callable, Iterable, Mapping
 from contextvars import ContextVar
@@ -25,13 +26,9 @@ from quorate.scheduling.model.types import span_id_of, trace_id_of
 
 LINE_MAX_CHARS = 64 * 1024
 """An unfinished line is written when it reaches this length."""
-_LEVELS: dict[int, LineLevel] = {
-    logging.CRITICAL: "critical",
-    logging.ERROR: "error",
-    logging.WARNING: "warning",
-    logging.INFO: "info",
-    logging.DEBUG: "debug",
-}
+
+_LEVELS: tuple[LineLevel, ...] = ("debug", "debug", "info", "warning", "error", "critical")
+"""The name of each level of `logging`, by its number divided by ten."""
 _IMPLIED_FIELDS = frozenset(
     {"event", "level", "timestamp", "task", "attempt", "fence", "handler", "namespace", "trace_id", "span_id"}
 )
@@ -67,7 +64,7 @@ _IN_LOG_HANDLER = ContextVar("quorate_in_log_handler", default=False)
 
 def _record_text(context: Context, level_number: int, source: str, text: str) -> None:
     if context.recorder is not None and not _IN_LOG_HANDLER.get():
-        level = _LEVELS[max([number for number in _LEVELS if number <= level_number], default=logging.DEBUG)]
+        level = _LEVELS[min(max(level_number, 0), logging.CRITICAL) // 10]
         context.recorder.record_text(context.cluster_time_ms(), level, source, text)
 
 
@@ -126,16 +123,16 @@ class LineBuffer:
     def __init__(self, source: str, on_line: Callable[[str], None] = lambda _line: None) -> None:
         self._source = source
         self._on_line = on_line
-        self._unfinished: dict[tuple[Context, bool], str] = {}
+        self.unfinished: dict[tuple[Context, bool], str] = {}
         """The text after the last newline, by attempt and by whether it may appear in the attempt's log."""
 
     def write(self, context: Context, text: str) -> None:
         key = (context, context.recorder is not None and context.recorder.is_attributable())
-        *lines, rest = (self._unfinished.pop(key, "") + text).split("\n")
+        *lines, rest = (self.unfinished.pop(key, "") + text).split("\n")
         if len(rest) >= LINE_MAX_CHARS:
             lines.append(rest)
         elif rest:
-            self._unfinished[key] = rest
+            self.unfinished[key] = rest
         for line in lines:
             self._emit(context, line)
         # A handler that prints in a loop is rarely seen outside this call, even if it never completes a line.
@@ -143,15 +140,12 @@ class LineBuffer:
             hook()
 
     def finish_line(self, context: Context) -> None:
-        if not self._unfinished:
+        if not self.unfinished:
             return
-        if rest := self._unfinished.pop((context, True), ""):
+        if rest := self.unfinished.pop((context, True), ""):
             self._emit(context, rest)
-        if rest := self._unfinished.pop((context, False), ""):
+        if rest := self.unfinished.pop((context, False), ""):
             self._on_line(rest)
-
-    def clear(self) -> None:
-        self._unfinished.clear()
 
     def _emit(self, context: Context, line: str) -> None:
         _record_text(context, logging.INFO, self._source, line)
@@ -189,7 +183,7 @@ class TaskStream(io.TextIOWrapper):
         self._logger = logger
         self._formatter = formatter
         self.lines = LineBuffer(logger, self._write_line)
-        self._is_forked = False
+        self._pid = os.getpid()
 
     def write(self, text: str, /) -> int:
         context = current_or_none()
@@ -201,13 +195,9 @@ class TaskStream(io.TextIOWrapper):
 
     def flush(self) -> None:
         # No attempt ends in a forked child, but `multiprocessing` flushes the stream before the child exits.
-        if self._is_forked and (context := current_or_none()) is not None:
+        if os.getpid() != self._pid and (context := current_or_none()) is not None:
             self.lines.finish_line(context)
         super().flush()
-
-    def on_fork(self) -> None:
-        self._is_forked = True
-        self.lines.clear()
 
     def close(self) -> None:
         """Only flush the stream, because the other attempts of the worker still use it."""
@@ -222,7 +212,6 @@ class TaskStream(io.TextIOWrapper):
             return  # A closed stream or a full disk must not fail the attempt.
 
 
-_task_streams: list[TaskStream] = []
 _line_buffers: dict[str, LineBuffer] = {}
 
 
@@ -243,21 +232,18 @@ def capture_printed_lines(formatter: logging.Formatter) -> None:
     for name in ("stdout", "stderr"):
         if (stream := getattr(sys, name)) is not None and stream is getattr(sys, f"__{name}__"):
             stream.flush()
-            _task_streams.append(TaskStream(stream, name, formatter))
-            _line_buffers[name] = _task_streams[-1].lines
-            setattr(sys, name, _task_streams[-1])
-    register_at_fork(after_in_child=_reset_buffers)
+            setattr(sys, name, replacement := TaskStream(stream, name, formatter))
+            _line_buffers[name] = replacement.lines
+            register_at_fork(after_in_child=replacement.lines.unfinished.clear)
+            register_at_fork(after_in_child=functools.partial(_reset_buffer, replacement))
+        register_at_fork(after_in_child=functools.partial(_reset_buffer, getattr(sys, f"__{name}__")))
 
 
-def _reset_buffers() -> None:
-    """Give the standard streams of a forked child new locks and empty buffers.
+def _reset_buffer(stream: TextIO | None) -> None:
+    """Give a standard stream of a forked child a new lock and an empty buffer.
 
     Another attempt may have been writing during the fork. Its thread does not exist in the child, which would wait for
     the lock forever when it prints, logs or exits.
     """
-    for task_stream in _task_streams:
-        task_stream.on_fork()
-    for stream in (*_task_streams, sys.__stdout__, sys.__stderr__):
-        buffer = getattr(stream, "buffer", None)
-        if isinstance(buffer, io.BufferedWriter) and not buffer.closed:
-            io.BufferedWriter.__init__(buffer, buffer.raw)
+    if isinstance(buffer := getattr(stream, "buffer", None), io.BufferedWriter) and not buffer.closed:
+        io.BufferedWriter.__init__(buffer, buffer.raw)

@@ -13,8 +13,9 @@ Invariants:
 
 import asyncio
 import time
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable, Iterable
+from dataclasses import dataclass
 
 import msgspec
 import structlog
@@ -41,6 +42,7 @@ from quorate.node.workers.ipc import (
     AttemptFinished,
     AttemptInterrupted,
     AttemptStack,
+    FromWorker,
     HandlerRequest,
     HandlerResponse,
     LogFailure,
@@ -49,7 +51,7 @@ from quorate.node.workers.ipc import (
     SignalAttempt,
     WorkerSettings,
 )
-from quorate.node.workers.supervisor import EXIT_WAIT_S, WorkerSupervisor, wait_for_event
+from quorate.node.workers.supervisor import EXIT_WAIT_S, WorkerSupervisor, wait_until
 from quorate.node.workers.worker import SATURATED_CPU, STALL_S, RegistryLoader, Worker, WorkerJob
 from quorate.scheduling.model.hooks import OutboxDelivery
 from quorate.scheduling.model.task import (
@@ -80,14 +82,12 @@ OVERDUE_MS = 10.0
 """An attempt that exceeds its estimate by this much is long. It is less than the time for which clients hold calls."""
 
 
+@dataclass(slots=True)
 class HandlerEstimate:
     """Exponentially weighted moving averages of elapsed and CPU time, initialized with the first sample."""
 
-    __slots__ = ("cpu_ms", "ran_ms")
-
-    def __init__(self) -> None:
-        self.ran_ms: float | None = None
-        self.cpu_ms = 0.0
+    ran_ms: float | None = None
+    cpu_ms: float = 0.0
 
     def add(self, ran_ms: float, cpu_ms: float) -> None:
         if self.ran_ms is None:
@@ -151,25 +151,22 @@ def _reject_request(_request: RpcRequest, reply: Callable[[RpcResponse], None]) 
     reply(Unknown("the worker pool is not attached to a peer"))
 
 
+@dataclass(eq=False)
 class WorkerPool:
-    def __init__(
-        self,
-        sources: HandlerSources,
-        settings: WorkerSettings,
-        on_done: OnDone,
-        load_local: RegistryLoader | None = None,
-    ) -> None:
-        """Create the pool on the event-loop thread.
+    """The pool of one peer. It must be created on the event-loop thread."""
 
-        Args:
-            sources: What a worker process imports.
-            settings: Limits of the pool and its workers.
-            on_done: Called with the outcome of each attempt.
-            load_local: Imports handlers to run in threads of this process. Only those with `isolation="process"` then
-                use worker processes.
-        """
-        self.settings = settings
-        self.max_jobs = settings.max_threads + settings.max_async + 2 * MAX_PREFETCH
+    sources: HandlerSources
+    """What a worker process imports."""
+    settings: WorkerSettings
+    on_done: OnDone
+    load_local: RegistryLoader | None = None
+    """Imports handlers to run in threads of this process. Only those with `isolation="process"` then use processes."""
+
+    def __post_init__(self) -> None:
+        self.manifest = HandlerManifest()
+        """The handlers of the newest worker. It is empty until a worker has started."""
+        self.is_stopping = False
+        self.max_jobs = self.settings.max_threads + self.settings.max_async + 2 * MAX_PREFETCH
         """Hard limit on queued and running attempts. Further attempts are returned to the cluster."""
         self.request_listener: RpcListener = _reject_request
         """Handles the RPC requests of running handlers."""
@@ -179,9 +176,7 @@ class WorkerPool:
         """Called when a worker has created or extended the log of an attempt."""
         self.activity_listener: Callable[[], None] = lambda: None
         """Called when the pool stops being idle."""
-        self.supervisor = WorkerSupervisor(sources, load_local, settings, self)
-        self._in_process = load_local is not None
-        self._on_done = on_done
+        self.supervisor = WorkerSupervisor(self)
         self._loop = asyncio.get_running_loop()
         self._jobs: dict[tuple[TaskId, int], WorkerJob] = {}
         """Attempts whose outcome has not been reported yet."""
@@ -190,18 +185,13 @@ class WorkerPool:
         self._deliveries: deque[OutboxDelivery] = deque(maxlen=DELIVERIES_MAX)
         """Outbox deliveries that have not been sent to a worker yet."""
         self._async_jobs = 0
-        self._estimates: dict[str, HandlerEstimate] = {}
+        self._estimates: defaultdict[str, HandlerEstimate] = defaultdict(HandlerEstimate)
         self._overall = HandlerEstimate()
         self._progress_at = self._checked_at = time.monotonic()
         self._check_timer: asyncio.TimerHandle | None = None
         self._check_interval_s = RECOVERY_CHECK_S
         self._dispatch_scheduled = False
-        self._stopping = False
-        self._idle = asyncio.Event()
-
-    @property
-    def manifest(self) -> HandlerManifest:
-        return self.supervisor.manifest
+        self._reported = asyncio.Event()
 
     async def open(self, wait_s: float | None = None) -> None:
         """Start the first worker. See `WorkerSupervisor.start`."""
@@ -212,13 +202,10 @@ class WorkerPool:
 
     def start(self, attempt: Attempt) -> None:
         traits = self.manifest.find(attempt.handler, attempt.version)
-        if traits is None:
-            self._loop.call_soon(self._on_done, attempt.task, attempt.fence, self._unknown_handler_outcome(attempt))
+        if traits is None or self._unavailable_reason():
+            self._loop.call_soon(self.on_done, attempt.task, attempt.fence, self._reject(attempt, traits))
             return
-        if reason := self._unavailable_reason():
-            self._loop.call_soon(self._on_done, attempt.task, attempt.fence, Returned(reason))
-            return
-        isolated = traits.isolated or (attempt.isolated and not self._in_process)
+        isolated = traits.isolated or (attempt.isolated and self.load_local is None)
         shares_threads = not (isolated or traits.is_async)
         may_need_core = shares_threads and self._estimates.get(attempt.handler, NO_ESTIMATE).may_need_core
         job = WorkerJob(attempt, is_async=traits.is_async, isolated=isolated, may_need_core=may_need_core)
@@ -231,7 +218,9 @@ class WorkerPool:
         if self._check_interval_s != BUSY_CHECK_S:
             self._schedule_check()
 
-    def _unknown_handler_outcome(self, attempt: Attempt) -> AttemptOutcome:
+    def _reject(self, attempt: Attempt, traits: HandlerTraits | None) -> AttemptOutcome:
+        if traits is not None:
+            return Returned(self._unavailable_reason())
         if self.manifest.find(attempt.handler) is not None:
             # The cluster may have an outdated list of this peer's handler versions.
             return Returned(f"this peer has no version {attempt.version} of {attempt.handler}")
@@ -239,8 +228,7 @@ class WorkerPool:
         return self._fail(attempt, TaskError("UnknownHandler", message))
 
     def cancel(self, task: TaskId, fence: int) -> None:
-        job = self._jobs.get((task, fence))
-        if job is not None:
+        if (job := self._jobs.get((task, fence))) is not None:
             self._signal(job, cancelled="cancelled")
 
     def find_progress(self, task: TaskId, fence: int) -> Progress | None:
@@ -308,7 +296,7 @@ class WorkerPool:
         return prefetch_count(threads, estimate.ran_ms, stalled_ms)
 
     def _unavailable_reason(self) -> str:
-        if self._stopping:
+        if self.is_stopping:
             return "draining"
         if len(self._jobs) >= self.max_jobs:
             return "full"
@@ -333,8 +321,9 @@ class WorkerPool:
             free_threads -= granted
         if self._queue:
             self._assign_queue(free_threads)
-        if self._deliveries:
-            self._send_deliveries()
+        if self._deliveries and (receiver := _choose_shared(self.supervisor.serving(isolated=False))):
+            while self._deliveries:
+                receiver.send(self._deliveries.popleft())
         for worker in workers:
             worker.flush()
 
@@ -357,11 +346,7 @@ class WorkerPool:
                 free_async -= 1
             elif free_threads > 0:
                 wants_own_core = job.may_need_core and self.supervisor.can_grow(len(shared))
-                worker = (
-                    self.supervisor.find_isolated(job)
-                    if job.isolated
-                    else _choose_shared(shared, wants_own_core=wants_own_core)
-                )
+                worker = self.supervisor.find_isolated(job) if job.isolated else _choose_shared(shared, wants_own_core)
                 # An attempt that waits for an isolated worker keeps its thread, so that others cannot starve it.
                 free_threads -= worker is not None or job.isolated
                 waiting_for_isolated += worker is None and job.isolated
@@ -402,10 +387,12 @@ class WorkerPool:
     # --- Events from the supervisor ---
 
     def on_workers_changed(self) -> None:
-        self._end_idle_period()
+        if self._check_interval_s == IDLE_INTERVAL_S and not self.is_stopping and not self.is_idle:
+            self._schedule_check()
         self._dispatch()
 
-    def on_manifest(self, _manifest: HandlerManifest) -> None:
+    def on_manifest(self, manifest: HandlerManifest) -> None:
+        self.manifest = manifest
         self._estimates.clear()
         self.manifest_listener()
 
@@ -421,10 +408,9 @@ class WorkerPool:
             denial = verify_child_effects(job.attempt, self.settings.staging, outcome.staged, outcome.effects)
             if denial:
                 outcome = self._fail(job.attempt, TaskError("StagedRefused", denial, "forbidden"), outcome.ran_ms)
-        self.supervisor.on_attempt_finished()
         if job.cancelled or not (message.signalled and isinstance(outcome, Failed)):
             self._report(job, outcome)
-        elif self._stopping:
+        elif self.is_stopping:
             self._report(job, Returned("draining"))
         else:
             # If the peer begins to stop in the meantime, `drain` requeues the attempt.
@@ -445,15 +431,13 @@ class WorkerPool:
                 self._stop_waiting_for_core(handler)
         self._progress_at = time.monotonic()
         self._overall.add(ran_ms, cpu_ms)
-        if handler not in self._estimates:
-            self._estimates[handler] = HandlerEstimate()
         self._estimates[handler].add(ran_ms, cpu_ms)
 
     def _stop_waiting_for_core(self, handler: str) -> None:
         for waiting in self._queue:
             waiting.may_need_core &= waiting.attempt.handler != handler
 
-    def on_request(self, worker: Worker, message: HandlerRequest) -> None:
+    def _on_request(self, worker: Worker, message: HandlerRequest) -> None:
         def reply(response: RpcResponse) -> None:
             worker.send(HandlerResponse(message.number, response))
             self._schedule_dispatch()
@@ -469,24 +453,23 @@ class WorkerPool:
         else:
             self.request_listener(_bind_to_attempt(job.attempt, message.request), reply)
 
-    def on_telemetry(self, worker: Worker, message: LogGrown | ProgressUpdate) -> None:
-        if isinstance(message, LogGrown):
-            self.log_size_listener(message.log, message.size_bytes)
-        elif (job := self._jobs.get((message.task, message.fence))) is not None and job.worker is worker:
-            job.progress = message.progress
-
-    def on_stopping(self, worker: Worker, message: AttemptStack | AttemptInterrupted) -> None:
-        job = worker.jobs.get(message.slot) or worker.stopping.get(message.slot)
-        if isinstance(message, AttemptInterrupted):
-            self.supervisor.drain(worker, "a handler was interrupted")
-            if job is not None:
-                job.stuck_at = time.monotonic() + CLEANUP_S
-            for waiting in list(worker.jobs.values()) if worker.is_draining else ():
-                self._take_back(waiting)
-        elif job is not None and job.worker is worker:
-            job.cancelled, job.stack = job.cancelled or message.reason, message.stack
-            job.stuck_at = time.monotonic() + CLEANUP_S
-            self._report_stopping(worker, job)
+    def on_attempt_message(self, worker: Worker, message: FromWorker) -> None:
+        match message:
+            case HandlerRequest():
+                self._on_request(worker, message)
+            case LogGrown(log_id, size_bytes):
+                self.log_size_listener(log_id, size_bytes)
+            case ProgressUpdate(task, fence) if (job := self._jobs.get((task, fence))) and job.worker is worker:
+                job.progress = message.progress
+            case AttemptStack(slot, reason, stack) if job := worker.jobs.get(slot):
+                job.cancelled, job.stack, job.stuck_at = job.cancelled or reason, stack, time.monotonic() + CLEANUP_S
+                self._report_stopping(worker, job)
+            case AttemptInterrupted(slot):
+                self.supervisor.drain(worker, "a handler was interrupted")
+                if job := worker.jobs.get(slot) or worker.stopping.get(slot):
+                    job.stuck_at = time.monotonic() + CLEANUP_S
+                for waiting in list(worker.jobs.values()) if worker.is_draining else ():
+                    self._take_back(waiting)
 
     def on_worker_lost(self, worker: Worker, description: str) -> None:
         reason = f"the worker process {description}"
@@ -500,7 +483,7 @@ class WorkerPool:
                 self._report(job, self._time_out(job))
             elif job.stop_reason and job.cancelled != "timeout":
                 self._report(job, Returned(job.stop_reason))
-            elif self._stopping:
+            elif self.is_stopping:
                 self._report(job, Returned("draining"))
             elif job.isolated:
                 self._report(job, self._fail(job.attempt, TaskError("ProcessDied", reason), ran_ms))
@@ -521,18 +504,14 @@ class WorkerPool:
 
     def _report(self, job: WorkerJob, outcome: AttemptOutcome) -> None:
         self._forget(job)
-        self._on_done(job.attempt.task, job.attempt.fence, outcome)
-        if self._stopping and not self._jobs and not self._has_stopping:
-            self._idle.set()
+        self.on_done(job.attempt.task, job.attempt.fence, outcome)
+        if self.is_stopping:
+            self._reported.set()
 
     def _forget(self, job: WorkerJob) -> None:
         if self._jobs.get(key := job.key) is job:
             del self._jobs[key]
             self._async_jobs -= not job.needs_thread
-
-    @property
-    def _has_stopping(self) -> bool:
-        return any(worker.stopping for worker in self.supervisor.workers)
 
     def _report_stopping(self, worker: Worker, job: WorkerJob) -> None:
         """Give up the slot of an attempt whose handler is still running, and report its timeout or its stack."""
@@ -541,7 +520,7 @@ class WorkerPool:
         self._forget(job)
         if job.cancelled == "timeout":
             job.timeout = self._time_out(job)
-        self._on_done(job.attempt.task, job.attempt.fence, Stopping(job.stack, job.timeout))
+        self.on_done(job.attempt.task, job.attempt.fence, Stopping(job.stack, job.timeout))
 
     def _time_out(self, job: WorkerJob) -> Failed:
         return job.timeout or self._fail(job.attempt, timeout_error(job.attempt, job.stack), job.attempt.timeout_ms)
@@ -558,25 +537,14 @@ class WorkerPool:
             self._schedule_dispatch()
         else:
             error = f"{failure.error.type}: {failure.error.message}"
-            log.error(
-                "attempt_failed",
-                task=failure.task,
-                handler=failure.handler,
-                attempt=failure.attempt,
-                error=error,
-                **trace_log_fields(failure.trace),
-            )
+            fields = {"task": failure.task, "handler": failure.handler, "attempt": failure.attempt, "error": error}
+            log.error("attempt_failed", **fields, **trace_log_fields(failure.trace))
 
     def report_outbox_delivery(self, delivery: OutboxDelivery) -> None:
         """Have a shared worker run the `on_outbox_delivery` hooks, as soon as one is available."""
         if self.manifest.has_outbox_hooks:
             self._deliveries.append(delivery)
             self._schedule_dispatch()
-
-    def _send_deliveries(self) -> None:
-        worker = next((each for each in self.supervisor.serving(isolated=False) if each.has_room), None)
-        while worker is not None and self._deliveries:
-            worker.send(self._deliveries.popleft())
 
     # --- Periodic checks ---
 
@@ -598,10 +566,6 @@ class WorkerPool:
             self._check_interval_s = delay_s = BUSY_CHECK_S if self._jobs else RECOVERY_CHECK_S
         self._check_timer = self._loop.call_later(delay_s, self._check)
 
-    def _end_idle_period(self) -> None:
-        if self._check_interval_s == IDLE_INTERVAL_S and not self._stopping and not self.is_idle:
-            self._schedule_check()
-
     def _check(self) -> None:
         self._schedule_check()
         now = time.monotonic()
@@ -613,14 +577,10 @@ class WorkerPool:
         if self.problem or self.supervisor.is_backed_up:
             self._return_waiting(self._jobs.values(), "no_worker")
         elif self._thread_jobs > self.settings.max_threads and now - self._progress_at >= NO_PROGRESS_S:
-            self._return_surplus()
+            waiting = [job for job in self._jobs.values() if job.needs_thread and not job.started_at]
+            self._return_waiting(waiting[self.settings.max_threads - self._thread_jobs :], "no_free_thread")
         self._return_waiting([job for job in self._queue if _has_waited_too_long(job, now)], "no_worker")
         self.on_workers_changed()
-
-    def _return_surplus(self) -> None:
-        """Return the newest waiting attempts for which there is no thread."""
-        waiting = [job for job in self._jobs.values() if job.needs_thread and not job.started_at]
-        self._return_waiting(waiting[self.settings.max_threads - self._thread_jobs :], "no_free_thread")
 
     def _check_jobs(self, worker: Worker, now: float) -> None:
         is_stalled = worker.silent_s >= STALL_S
@@ -660,20 +620,17 @@ class WorkerPool:
         Attempts that have not started are returned immediately. Running attempts may finish for `grace_s` seconds and
         are then cancelled. The workers of any that still do not stop are killed.
         """
-        self._stopping = True
-        self.supervisor.stop_replacing()
+        self.is_stopping = True
         self._return_waiting(self._jobs.values(), "draining")
-        if not await self._wait_until_idle(grace_s):
-            for job in self._jobs.values():
-                self._signal(job, cancelled="draining")
-            await self._wait_until_idle(CANCEL_GRACE_S)
+        await wait_until(self._reported, self._is_drained, grace_s)
+        for job in self._jobs.values():
+            self._signal(job, cancelled="draining")
+        await wait_until(self._reported, self._is_drained, CANCEL_GRACE_S)
         self._return_waiting(self._jobs.values(), "draining")
         busy = [worker for worker in self.supervisor.workers if worker.jobs or worker.stopping]
-        for worker in busy:
-            if worker.is_process:
-                worker.kill("the peer is stopping")
-        if any(worker.is_process for worker in busy):
-            await self._wait_until_idle(EXIT_WAIT_S)
+        for worker in (processes := [worker for worker in busy if worker.is_process]):
+            worker.kill("the peer is stopping")
+        await wait_until(self._reported, self._is_drained, EXIT_WAIT_S if processes else 0.0)
         for worker in busy:
             self._release_stopping(worker)
         for job in list(self._jobs.values()):
@@ -683,17 +640,16 @@ class WorkerPool:
 
     async def close(self, timeout_s: float) -> None:
         """Stop the workers after `drain`, and allow their stop hooks `timeout_s` seconds."""
-        self._stopping = True
+        self.is_stopping = True
         if self._check_timer is not None:
             self._check_timer.cancel()
         await self.supervisor.stop(timeout_s)
 
-    async def _wait_until_idle(self, timeout_s: float) -> bool:
-        self._idle.clear()
-        return not (self._jobs or self._has_stopping) or await wait_for_event(self._idle, timeout_s)
+    def _is_drained(self) -> bool:
+        return not self._jobs and not any(worker.stopping for worker in self.supervisor.workers)
 
 
-def _choose_shared(workers: list[Worker], *, wants_own_core: bool = False) -> Worker | None:
+def _choose_shared(workers: list[Worker], wants_own_core: bool = False) -> Worker | None:
     """Choose the shared worker with the least CPU-bound work. Ties go to the oldest, so that the others can stop.
 
     While another worker could be started, two attempts that may be CPU-bound do not share a worker, because an attempt

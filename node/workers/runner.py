@@ -25,10 +25,11 @@ import threading
 import time
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from types import FrameType
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 
@@ -85,6 +86,9 @@ from quorate.node.workers.workflows.run import invoke_workflow
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.hooks import Hook, OutboxDelivery
 from quorate.scheduling.model.task import Attempt, Failed, Returned, TaskError, TaskId
+
+if TYPE_CHECKING:
+    from quorate.node.workers.child import StopSignals
 
 HEARTBEAT_S = 0.2
 IDLE_HEARTBEAT_S = 0.8
@@ -168,13 +172,19 @@ class AttemptChannel:
             self._has_withheld, level, source, text = True, "warning", log.name, WITHHELD_NOTICE
         if self._runner.is_forked:
             return  # A child would repeat the parent's line numbers, and could inherit the writer's lock.
-        if self._writer is None and (writer := self._runner.create_log_writer(self._attempt)) is not None:
+        attempt, settings = self._attempt, self._runner.settings
+        if self._writer is None and settings.task_log_directory:
+            log_id = LogId(attempt.task, *((attempt.seq, attempt.attempt) if attempt.fence else (OFFLINE, OFFLINE)))
+            writer = LogWriter(settings.task_log_directory, settings.staging.limits, log_id, self._report_size)
             vars(self).setdefault("_writer", writer)  # Two threads of a handler may log their first line at once.
         if self._writer is not None:
             self._writer.write(at_ms, level, source, text)
 
+    def _report_size(self, log_id: LogId, size_bytes: int) -> None:
+        self._runner.send(LogGrown(log_id, size_bytes), False)
+
     def record_progress(self, progress: Progress) -> None:
-        self._runner.set_progress(self._attempt, progress)
+        self._runner.unsent_progress[self._attempt.task, self._attempt.fence] = progress
 
 
 def _interrupt_client_caller() -> None:
@@ -193,30 +203,22 @@ async def _prefetch(attempt: Attempt, context: Context) -> None:
             await asyncio.to_thread(context.open_values().prefetch, values)
 
 
+@dataclass(eq=False)
 class AttemptRunner:
-    def __init__(
-        self,
-        registry: HandlerRegistry,
-        settings: WorkerSettings,
-        state: SharedState,
-        send: Send,
-        *,
-        isolated: bool,
-        is_process: bool = False,
-        is_signalled: Callable[[], bool] = lambda: False,
-    ) -> None:
-        """Create a runner. If it is `isolated`, synchronous handlers run on the thread that calls `serve`.
+    """Runs the attempts of one worker."""
 
-        `is_signalled` returns whether the process has received SIGTERM or SIGINT.
-        """
+    registry: HandlerRegistry
+    settings: WorkerSettings
+    state: SharedState
+    send: Send
+    isolated: bool = False
+    """Whether synchronous handlers run on the thread that calls `serve`."""
+    signals: "StopSignals | None" = None
+    """The handler of SIGTERM and SIGINT, if the worker has a process of its own."""
+
+    def __post_init__(self) -> None:
         track_handler_threads()
-        self._is_signalled = is_signalled
-        self._registry = registry
-        self._settings = settings
-        self._state = state
-        self._send = send
-        self._isolated = isolated
-        self._is_process = is_process
+        settings = self.settings
         self._is_draining = False
         self._stopping: dict[int, ActiveAttempt] = {}
         """The attempts that are still to be interrupted, by slot."""
@@ -229,14 +231,15 @@ class AttemptRunner:
         monkey = sys.modules.get("gevent.monkey")
         self._gevent = sys.modules["gevent"] if monkey is not None and monkey.is_module_patched("threading") else None
         self._pid = os.getpid()
-        self._threads = ThreadPool(self._run, settings.min, start_threads=not isolated)
+        self._threads = ThreadPool(self._run, settings.min, start_threads=not self.isolated)
         self._loop = HandlerLoop(settings.max_threads)
         self._active: dict[int, ActiveAttempt] = {}
         self._async_slots: set[int] = set()
         self._beat_pending = False
         self._requests: dict[int, Future[RpcResponse]] = {}
         self._request_numbers = itertools.count()
-        self._unsent_progress: dict[tuple[TaskId, int], Progress] = {}
+        self.unsent_progress: dict[tuple[TaskId, int], Progress] = {}
+        """The values for the next heartbeat, which limits the rate of messages however often a handler reports."""
         self._variables = contextvars.Context()
         self._blob_files = BlobDirectory(Path(settings.blob_directory), settings.staging.limits.free_disk_bytes)
         self.startup_threads: frozenset[threading.Thread] | None = None
@@ -249,37 +252,35 @@ class AttemptRunner:
 
     def start(self) -> None:
         """Run the start hooks and start the heartbeat. Raises HandlerModuleError if a hook fails."""
-        for hook in self._registry.hooks.on_worker_start:
-            self._send(WorkerStarting(self._pid, f"running the start hook {hook.name}"), False)
+        for hook in self.registry.hooks.on_worker_start:
+            self.send(WorkerStarting(self._pid, f"running the start hook {hook.name}"), False)
             try:
                 self._run_hook(hook)
             except BaseException as error:
                 log.exception("The start hook %s failed", hook.name)
                 self._loop.close()
-                raise HandlerModuleError(
-                    f"the start hook {hook.name} failed: {type(error).__name__}: {error}"
-                ) from error
+                problem = f"{type(error).__name__}: {error}"
+                raise HandlerModuleError(f"the start hook {hook.name} failed: {problem}") from error
         self._variables = copy_variables()
         TASK_FINDERS.append(self._find_calling_task)
         threading.Thread(target=self._monitor, name="quorate-monitor", daemon=True).start()
 
     def serve(self) -> None:
         """Run the outbox hooks until the peer sends `StopWorker`, then run the stop hooks."""
-        if self._isolated:
+        if self.isolated:
             self._threads.serve()
         while (delivery := self._deliveries.get()) is not None:
-            for hook in self._registry.hooks.on_outbox_delivery:
-                try:
-                    self._run_hook(hook, delivery)
-                except (Exception, SystemExit):
-                    log.exception("The outbox hook %s failed", hook.name)
-        for hook in reversed(self._registry.hooks.on_worker_stop):
-            try:
-                self._run_hook(hook)
-            except (Exception, SystemExit):
-                log.exception("The stop hook %s failed", hook.name)
+            self._try_hooks("outbox", self.registry.hooks.on_outbox_delivery, delivery)
+        self._try_hooks("stop", self.registry.hooks.on_worker_stop[::-1])
         self._loop.close()
         TASK_FINDERS.remove(self._find_calling_task)
+
+    def _try_hooks(self, kind: str, hooks: list[Hook], *args: object) -> None:
+        for hook in hooks:
+            try:
+                self._run_hook(hook, *args)
+            except (Exception, SystemExit):
+                log.exception("The %s hook %s failed", kind, hook.name)
 
     def _run_hook(self, hook: Hook, *args: object) -> None:
         result = hook(*args)
@@ -313,7 +314,7 @@ class AttemptRunner:
                 future.set_result(response)
             case LogFailure(task, handler, number, error, trace):
                 attempt = Attempt(task, handler, b"", number, 0, 0, 0, {}, "", "", "", {}, trace)
-                context = Context(attempt, self._settings.staging)
+                context = Context(attempt, self.settings.staging)
                 variables = contextvars.Context()
                 variables.run(set_current, context)
                 # The application's log handlers may block.
@@ -327,48 +328,43 @@ class AttemptRunner:
                 self._deliveries.put(None)
 
     def _accept(self, slot: int, attempt: Attempt) -> None:
-        handler = self._registry.get(attempt.handler, attempt.version)
+        handler = self.registry.get(attempt.handler, attempt.version)
         if handler is None:
             # This worker imported other code than the worker whose handlers the peer advertises.
-            self._send(AttemptFinished(slot, Returned(f"the worker has no handler {attempt.handler}")), True)
+            self.send(AttemptFinished(slot, Returned(f"the worker has no handler {attempt.handler}")), True)
             return
-        context = Context(attempt, self._settings.staging)
+        context = Context(attempt, self.settings.staging)
         if len(_namespaces) < 2:
             _namespaces.add(attempt.namespace)
         context.channel = context.recorder = channel = AttemptChannel(self, attempt)
         context.blob_files = AttemptFiles(self._blob_files, attempt.task)
-        context.hooks = self._registry.hooks
-        context.find_handler = self._registry.get
+        context.hooks = self.registry.hooks
+        context.find_handler = self.registry.get
         if attempt.fence:  # An attempt without a fencing token started without a lease.
-            context.lost = LeaseSignal(context.notifier, self._state.lease_remaining_s)
+            context.lost = LeaseSignal(context.notifier, self.state.lease_remaining_s)
         active = self._active[slot] = ActiveAttempt(slot, attempt, handler, context, channel)
         self._is_idle = False
         if self._monitor_is_idle:
             self._wake_monitor.set()
         if handler.is_async:
             self._async_slots.add(slot)
-            self._loop.spawn(self._run_async, active, copy_variables(self._variables))
+            self._loop.spawn(partial(self._run_async, active), copy_variables(self._variables))
         else:
             self._threads.put(active, attempt.priority)
 
     # --- Attempts ---
 
     def _run(self, active: ActiveAttempt) -> None:
-        slot, attempt, handler, context, channel = active
+        slot, _, handler, context, channel = active
         if not self._begin(active):
             return
         channel.thread = threading.get_ident()
         if self._gevent is not None:
             channel.greenlet = self._gevent.getcurrent()
         cpu_s = time.thread_time()
-        outcome = copy_variables(self._variables).run(
-            invoke_workflow if handler.is_workflow else invoke_handler,
-            handler,
-            attempt,
-            context,
-            self._settings.staging.limits.result_bytes,
-            lambda coroutine: self._loop.run(channel.adopt(coroutine)),
-        )
+        invoke = invoke_workflow if handler.is_workflow else invoke_handler
+        variables = copy_variables(self._variables)
+        outcome = variables.run(invoke, handler, context, lambda coroutine: self._loop.run(channel.adopt(coroutine)))
         ran_ms, cpu_ms = (time.monotonic() - context.started_at) * 1000, (time.thread_time() - cpu_s) * 1000
         self._finish(AttemptFinished(slot, outcome, ran_ms, cpu_ms, self._is_signalled()), self._threads.has_queued)
 
@@ -378,7 +374,7 @@ class AttemptRunner:
             channel.task = asyncio.current_task()
             if REFERENCE_MARKER in attempt.args or attempt.results:
                 await _prefetch(attempt, context)
-            outcome = await invoke_async_handler(handler, attempt, context, self._settings.staging.limits.result_bytes)
+            outcome = await invoke_async_handler(handler, context)
             # Cancelling `asyncio.to_thread` does not stop its thread, which is still a part of the attempt.
             while context.cancelled.reason and self._loop.has_calls(context):
                 context.notifier.is_interrupted &= channel.is_announced
@@ -389,7 +385,7 @@ class AttemptRunner:
     def _begin(self, active: ActiveAttempt) -> bool:
         """Start an attempt, or return it to the peer if it was revoked or stopped while it was queued."""
         reason = active.context.find_stop_reason() or (
-            "" if not self._is_draining and self._state.begin(active.slot) else "no_free_thread"
+            "" if not self._is_draining and self.state.begin(active.slot) else "no_free_thread"
         )
         if reason:
             self._finish(AttemptFinished(active.slot, Returned(reason)), True)
@@ -406,10 +402,10 @@ class AttemptRunner:
             files.close()
         self._async_slots.discard(message.slot)
         try:
-            self._send(message, batch)
+            self.send(message, batch)
         except (msgspec.EncodeError, OverflowError, TypeError, UnicodeError) as error:
             problem = TaskError("ResultNotSerializable", f"cannot send the attempt's outcome: {type(error).__name__}")
-            self._send(AttemptFinished(message.slot, Failed(problem, retry_override="fail")), batch)
+            self.send(AttemptFinished(message.slot, Failed(problem, retry_override="fail")), batch)
 
     def call_peer(self, attempt: Attempt, request: RpcRequest) -> RpcResponse:
         """Send a handler's request to the peer and wait for the response."""
@@ -417,7 +413,7 @@ class AttemptRunner:
             return Refused("forked", "the context cannot reach the cluster from a forked process; use it in the parent")
         number, response = next(self._request_numbers), Future[RpcResponse]()
         self._requests[number] = response
-        self._send(HandlerRequest(number, attempt.task, attempt.fence, request), False)
+        self.send(HandlerRequest(number, attempt.task, attempt.fence, request), False)
         try:
             return response.result(RPC_TIMEOUT_S + RPC_GRACE_S)
         except TimeoutError:
@@ -439,10 +435,10 @@ class AttemptRunner:
             awaiting = awaiting_frames(task.get_coro())
             frames = frames if set(frames) & set(awaiting) else awaiting + frames
         # An attempt that waits for a blocked loop is not at fault, so the peer waits for it or for the worker's end.
-        if self._state.started_at(slot) and not is_starved:
-            self._send(AttemptStack(slot, reason, format_stack(frames)), True)
+        if self.state.started_at(slot) and not is_starved:
+            self.send(AttemptStack(slot, reason, format_stack(frames)), True)
         context.cancelled.set(reason)
-        if self._is_process or self._settings.interrupt_in_process:
+        if self.signals is not None or self.settings.interrupt_in_process:
             self._stopping[slot] = active
             self._wake_monitor.set()
 
@@ -460,15 +456,15 @@ class AttemptRunner:
             elif now - channel.stopped_at >= grace_s(context) and not context.notifier.is_interrupted:
                 if channel.interruption is None:
                     channel.interruption = Interruption(context, partial(self._announce, active), channel.greenlet)
-                channel.interruption.try_from_outside(signals_main_thread=self._isolated)
+                channel.interruption.try_from_outside(signals_main_thread=self.isolated)
                 if self._is_loop_blocked:
                     channel.interruption.try_child_task(self._loop.thread)
 
     def _announce(self, active: ActiveAttempt) -> None:
         if not active.channel.is_announced and self._active.get(active.slot) is active:
             active.channel.is_announced = True
-            self._send(AttemptInterrupted(active.slot), True)
-            self._is_draining = self._is_process
+            self.send(AttemptInterrupted(active.slot), True)
+            self._is_draining = self.signals is not None
 
     def on_interrupt_signal(self, frame: FrameType | None) -> None:
         """Raise `Interrupted` on the main thread of an isolated worker, if it is due."""
@@ -476,30 +472,12 @@ class AttemptRunner:
             if active.channel.interruption is not None and not self.is_forked:
                 active.channel.interruption.raise_in(frame)
 
-    # --- Logs and progress ---
-
     @property
     def is_forked(self) -> bool:
         return os.getpid() != self._pid
 
-    def create_log_writer(self, attempt: Attempt) -> LogWriter | None:
-        if not (directory := self._settings.task_log_directory):
-            return None
-        numbers = (attempt.seq, attempt.attempt) if attempt.fence else (OFFLINE, OFFLINE)
-        return LogWriter(directory, self._settings.staging.limits, LogId(attempt.task, *numbers), self._report_log_size)
-
-    def _report_log_size(self, log_id: LogId, size_bytes: int) -> None:
-        self._send(LogGrown(log_id, size_bytes), False)
-
-    def set_progress(self, attempt: Attempt, progress: Progress) -> None:
-        """Keep a value for the next heartbeat, which limits the rate of messages however often a handler reports."""
-        self._unsent_progress[attempt.task, attempt.fence] = progress
-
-    def _send_progress(self, *, has_lease: bool) -> None:
-        for key in list(self._unsent_progress):
-            progress = self._unsent_progress.pop(key)
-            if has_lease:  # Otherwise the peer may be frozen, and the messages would pile up.
-                self._send(ProgressUpdate(*key, progress), True)
+    def _is_signalled(self) -> bool:
+        return self.signals is not None and self.signals.received
 
     # --- Heartbeat and lease ---
 
@@ -509,22 +487,24 @@ class AttemptRunner:
             self._wake_monitor.clear()
             if not retire_reason and (retire_reason := self._find_retire_reason()):
                 # This thread watches the lease, so it must not wait for a frozen peer.
-                self._send(RetireWorker(retire_reason), True)
-            remaining_s = self._state.lease_remaining_s()
-            self._send_progress(has_lease=remaining_s > 0)
+                self.send(RetireWorker(retire_reason), True)
+            remaining_s = self.state.lease_remaining_s()
+            progress = {key: self.unsent_progress.pop(key) for key in list(self.unsent_progress)}
             if remaining_s > 0:
                 valid_at = time.monotonic()
+                for key, value in progress.items():  # Without a lease, the peer may be frozen and not read them.
+                    self.send(ProgressUpdate(*key, value), True)
             else:
-                is_overdue = self._isolated or time.monotonic() - valid_at >= LOST_GRACE_S
+                is_overdue = self.isolated or time.monotonic() - valid_at >= LOST_GRACE_S
                 for active in list(self._active.values()):
                     if active.attempt.fence:
                         active.context.lost.set("lost")
                         if is_overdue and active.attempt.on_partition == "stop":
                             self._stop(active, "lost")
             self._interrupt_overdue()
-            self._state.beat_from_thread()
+            self.state.beat_from_thread()
             if not self._async_slots:
-                self._state.beat()
+                self.state.beat()
             elif not self._beat_pending:
                 self._beat_pending, self._loop_beat_at = True, time.monotonic()
                 self._loop.call_soon(self._beat_on_loop)
@@ -548,4 +528,4 @@ class AttemptRunner:
 
     def _beat_on_loop(self) -> None:
         self._beat_pending = False
-        self._state.beat()
+        self.state.beat()

@@ -13,14 +13,15 @@ Invariants:
 """
 
 import asyncio
+import contextlib
 import sys
 import time
 from collections.abc import Callable
-from typing import Protocol
+from typing import TYPE_CHECKING
 
 import structlog
 
-from quorate.node.handlers.registry import HandlerManifest, HandlerModuleError, HandlerSources
+from quorate.node.handlers.registry import HandlerModuleError
 from quorate.node.system.host import host_idle_s, is_process_stopped, process_memory_bytes
 from quorate.node.workers.ipc import (
     NAMESPACE_WORKERS,
@@ -28,16 +29,18 @@ from quorate.node.workers.ipc import (
     AttemptInterrupted,
     AttemptStack,
     FromWorker,
-    HandlerRequest,
     InitWorker,
     LogGrown,
     ProgressUpdate,
+    RetireWorker,
     WorkerFailed,
     WorkerReady,
-    WorkerSettings,
     WorkerStarting,
 )
-from quorate.node.workers.worker import STALL_S, LocalWorker, ProcessWorker, RegistryLoader, Worker, WorkerJob
+from quorate.node.workers.worker import STALL_S, LocalWorker, ProcessWorker, Worker, WorkerJob
+
+if TYPE_CHECKING:
+    from quorate.node.workers.pool import WorkerPool
 
 MIN_IDLE_CORES = 0.5
 """The number of cores that must be idle on average for a worker to be added promptly."""
@@ -100,44 +103,15 @@ Stopping an idle worker is not a restart.
 log = structlog.get_logger("quorate.workers")
 
 
-class SupervisorListener(Protocol):
-    def on_finished(self, worker: Worker, message: AttemptFinished) -> None: ...
-
-    def on_request(self, worker: Worker, message: HandlerRequest) -> None: ...
-
-    def on_telemetry(self, worker: Worker, message: LogGrown | ProgressUpdate) -> None: ...
-
-    def on_stopping(self, worker: Worker, message: AttemptStack | AttemptInterrupted) -> None: ...
-
-    def on_worker_lost(self, worker: Worker, description: str) -> None:
-        """Resolve the attempts of a worker that has exited."""
-
-    def on_workers_changed(self) -> None:
-        """Assign waiting attempts, because a worker may have become available."""
-
-    def on_manifest(self, manifest: HandlerManifest) -> None: ...
-
-
 class WorkerSupervisor:
-    def __init__(
-        self,
-        sources: HandlerSources,
-        load_local: RegistryLoader | None,
-        settings: WorkerSettings,
-        listener: SupervisorListener,
-    ) -> None:
-        """Create a supervisor. With `load_local`, the shared worker runs in this process."""
+    def __init__(self, pool: "WorkerPool") -> None:
         self.workers: list[Worker] = []
-        self.manifest = HandlerManifest()
-        """The handlers of the newest worker. It is empty until a worker has started."""
         self.restarts = dict.fromkeys(RESTART_REASONS, 0)
         """The number of workers that had to be replaced since the peer started, by reason."""
-        self._sources = sources
-        self._load_local = load_local
-        self._settings = settings
-        self._listener = listener
-        self._max_shared = settings.max_processes if load_local is None else 1
-        self._max_draining = settings.max_draining
+        self._pool = pool
+        self._settings = pool.settings
+        self._max_shared = pool.settings.max_processes if pool.load_local is None else 1
+        self._max_draining = pool.settings.max_draining
         self._scale_up = ScaleUpTimer(host_idle_s)
         self._lease_until = float("-inf")
         self._first_result = asyncio.Event()
@@ -150,8 +124,7 @@ class WorkerSupervisor:
         self._restart_at = 0.0
         self._served_at = float("-inf")
         """The last time at which a shared worker was serving."""
-        self._stopping = False
-        self._all_exited = asyncio.Event()
+        self._changed = asyncio.Event()
 
     async def start(self, wait_s: float | None) -> None:
         """Start the first worker, and wait up to `wait_s` for it. `check` retries a start that fails or hangs.
@@ -167,29 +140,19 @@ class WorkerSupervisor:
 
     async def wait_for_first_start(self, wait_s: float | None) -> None:
         """Wait until the first worker has started or failed, but at most `wait_s`."""
-        await wait_for_event(self._first_result, wait_s)
-
-    def stop_replacing(self) -> None:
-        """Start no more workers, because the peer is shutting down."""
-        self._stopping = True
+        await wait_until(self._first_result, self._first_result.is_set, wait_s)
 
     async def stop(self, timeout_s: float) -> None:
         """Stop all workers. Kill those that still run a handler, or whose stop hooks take longer than `timeout_s`."""
-        self.stop_replacing()
         for worker in self.workers:
             if not worker.ready or (worker.is_process and (worker.jobs or worker.stopping)):
                 worker.kill("the peer is stopping")
             elif worker.stop_deadline is None:
                 worker.stop(time.monotonic() + timeout_s)
-        await self._wait_for_exits(timeout_s)
+        await wait_until(self._changed, lambda: not self.workers, timeout_s)
         for worker in self.workers:
             self._kill(worker, "its stop hooks or other threads did not finish in time")
-        await self._wait_for_exits(EXIT_WAIT_S)
-
-    async def _wait_for_exits(self, timeout_s: float) -> None:
-        if self.workers:
-            self._all_exited.clear()
-            await wait_for_event(self._all_exited, timeout_s)
+        await wait_until(self._changed, lambda: not self.workers, EXIT_WAIT_S)
 
     def set_lease(self, valid_until: float) -> None:
         self._lease_until = valid_until
@@ -243,7 +206,7 @@ class WorkerSupervisor:
 
     @property
     def _spare_shared(self) -> int:
-        limit = self._max_shared + (NAMESPACE_WORKERS if self._load_local is None else 0)
+        limit = self._max_shared + (NAMESPACE_WORKERS if self._pool.load_local is None else 0)
         return limit - len(self.serving(isolated=False))
 
     def select_shared(self, job: WorkerJob, serving: list[Worker]) -> list[Worker]:
@@ -294,17 +257,21 @@ class WorkerSupervisor:
         return sum([not worker.ready and worker.isolated == isolated for worker in self.workers])
 
     def _spawn(self, *, isolated: bool) -> Worker | None:
-        if self._stopping or time.monotonic() < self._restart_at or len(self.workers) >= self._settings.max_workers:
+        if (
+            self._pool.is_stopping
+            or time.monotonic() < self._restart_at
+            or len(self.workers) >= self._settings.max_workers
+        ):
             return None
         if not isolated and self.draining >= self._max_draining:
             return None
         worker: Worker
-        if self._load_local is not None and not isolated:
-            worker = LocalWorker(self._load_local, self._settings, self)
+        if self._pool.load_local is not None and not isolated:
+            worker = LocalWorker(self._pool.load_local, self._settings, self)
         else:
             import_path = [str(entry) for entry in sys.path]
             try:
-                worker = ProcessWorker(InitWorker(import_path, self._sources, self._settings, isolated), self)
+                worker = ProcessWorker(InitWorker(import_path, self._pool.sources, self._settings, isolated), self)
             except OSError as error:
                 self._on_start_failed(f"cannot start a worker process: {error}", isolated=isolated)
                 return None
@@ -321,8 +288,10 @@ class WorkerSupervisor:
                 continue
             if not worker.ready:
                 self._check_start(worker, now, elapsed_s)
-            elif worker.is_process:
+            elif worker.is_process and worker.stop_deadline is None:
                 self._check_process(worker, now, elapsed_s)
+            elif worker.is_process and now >= (worker.stop_deadline or now):
+                self._kill(worker, "its stop hooks or other threads did not finish in time")
         shared = self.serving(isolated=False)
         if shared or self.is_backed_up:
             self._served_at = now
@@ -355,40 +324,28 @@ class WorkerSupervisor:
         worker.kill("it failed to start")
 
     def _check_process(self, worker: Worker, now: float, elapsed_s: float) -> None:
-        if worker.stop_deadline is not None:
-            if now >= worker.stop_deadline:
-                self._kill(worker, "its stop hooks or other threads did not finish in time")
-        else:
-            worker.sample(now, elapsed_s)
-            self._check_memory(worker)
-            reason = self._check_stuck(worker, now) or self._check_heartbeat(worker)
-            if reason:
+        worker.sample(now, elapsed_s)
+        self._check_memory(worker)
+        if stuck := [job for job in worker.stopping.values() if now >= job.stuck_at]:
+            self.drain(worker, reason := f"the handler of task {stuck[0].attempt.task} did not stop")
+            if not worker.jobs and len(stuck) == len(worker.stopping):
                 self._kill(worker, reason)
-            elif worker.retired and not worker.jobs and not worker.stopping:
-                worker.stop(now + STOP_TIMEOUT_S)
+        if self._is_unresponsive(worker):
+            self._kill(worker, f"it did not respond for {worker.silent_s:.0f} s")
+        elif worker.retired and not worker.jobs and not worker.stopping:
+            worker.stop(now + STOP_TIMEOUT_S)
 
-    def _check_stuck(self, worker: Worker, now: float) -> str:
-        """Return a reason to kill the worker if all of its remaining handlers have failed to stop."""
-        stuck = [job for job in worker.stopping.values() if now >= job.stuck_at]
-        if not stuck:
-            return ""
-        reason = f"the handler of task {stuck[0].attempt.task} did not stop"
-        self.drain(worker, reason)
-        return "" if worker.jobs or len(stuck) < len(worker.stopping) else reason
-
-    def _check_heartbeat(self, worker: Worker) -> str:
-        """Return a reason to kill the worker if it has been unresponsive for too long.
+    def _is_unresponsive(self, worker: Worker) -> bool:
+        """Return whether the worker has been silent for so long that it must be killed.
 
         An attempt that runs alone delays no other attempt, so it may hold the GIL until it times out or is cancelled.
         """
         if worker.silent_s < self._settings.unresponsive_s:
-            return ""
+            return False
         running = worker.running_jobs
         if time.monotonic() - worker.state.thread_beat_at < STALL_S and any(not job.is_async for job in running):
-            return ""  # Only the event loop is blocked, which does not affect synchronous handlers.
-        if len(running) == 1 and not worker.stopping and not is_process_stopped(worker.pid):
-            return ""
-        return f"it did not respond for {worker.silent_s:.0f} s"
+            return False  # Only the event loop is blocked, which does not affect synchronous handlers.
+        return len(running) != 1 or bool(worker.stopping) or is_process_stopped(worker.pid)
 
     def _check_memory(self, worker: Worker) -> None:
         limit = self._settings.recycle_above_bytes
@@ -426,28 +383,26 @@ class WorkerSupervisor:
 
     def on_messages(self, worker: Worker, messages: list[FromWorker]) -> None:
         for message in messages:
-            if isinstance(message, (LogGrown, ProgressUpdate)):
-                # These do not count as heartbeats, because a handler that blocks the event loop can keep logging.
-                self._listener.on_telemetry(worker, message)
-                continue
-            if isinstance(message, (AttemptStack, AttemptInterrupted)):
-                self._listener.on_stopping(worker, message)
-                continue
-            worker.silent_s = 0.0
-            if isinstance(message, AttemptFinished):
-                self._listener.on_finished(worker, message)
-            elif isinstance(message, HandlerRequest):
-                self._listener.on_request(worker, message)
-            elif isinstance(message, WorkerStarting):
-                worker.pid, worker.start_step = message.pid, message.step
-            elif isinstance(message, WorkerReady):
-                self._on_ready(worker, message)
-            elif isinstance(message, WorkerFailed):
-                self._abort_start(worker, message.problem)
-            elif worker.is_process:
-                self._retire(worker, message.reason)
+            # A handler that blocks the event loop can still cause these messages, so they are no heartbeats.
+            if not isinstance(message, (LogGrown, ProgressUpdate, AttemptStack, AttemptInterrupted)):
+                worker.silent_s = 0.0
+            match message:
+                case AttemptFinished():
+                    # Workers can run attempts, so the delay between failed starts begins anew.
+                    self._restart_delay_s = self._restart_delay_s if self._start_problem else 0.0
+                    self._pool.on_finished(worker, message)
+                case WorkerStarting(pid, step):
+                    worker.pid, worker.start_step = pid, step
+                case WorkerReady():
+                    self._on_ready(worker, message)
+                case WorkerFailed(problem):
+                    self._abort_start(worker, problem)
+                case RetireWorker(reason) if worker.is_process:
+                    self._retire(worker, reason)
+                case _:
+                    self._pool.on_attempt_message(worker, message)
         self._check_memory(worker)
-        self._listener.on_workers_changed()
+        self._pool.on_workers_changed()
 
     def _on_ready(self, worker: Worker, message: WorkerReady) -> None:
         if worker.kill_reason:
@@ -460,20 +415,19 @@ class WorkerSupervisor:
         self._served_at = self._served_at if worker.isolated else worker.active_at
         self._extend_start_timeout(3 * worker.start_waited_s)
         self._first_result.set()
-        if worker.isolated and self._load_local is not None:
+        if worker.isolated and self._pool.load_local is not None:
             return  # This worker has only the handlers that cannot run in the application's process.
-        if message.manifest != self.manifest:
+        if message.manifest != self._pool.manifest:
             for other in self.workers:
                 if other.ready and other is not worker:
                     self._retire(other, "the handler modules have changed")
-            self.manifest = message.manifest
-            self._listener.on_manifest(self.manifest)
+            self._pool.on_manifest(message.manifest)
 
     def on_exit(self, worker: Worker, description: str) -> None:
+        """Handle the end of a worker. `description` continues a sentence that begins with "the worker process"."""
         self.workers.remove(worker)
-        if not self.workers:
-            self._all_exited.set()
-        if worker.stop_deadline is None and not self._stopping:
+        self._changed.set()
+        if worker.stop_deadline is None and not self._pool.is_stopping:
             if not worker.ready or (not worker.assigned_count and self._restart_delay_s):
                 self._on_start_failed(f"the worker process {description} during startup", isolated=worker.isolated)
             elif not worker.kill_reason:
@@ -481,14 +435,9 @@ class WorkerSupervisor:
                 log.warning("worker_died", pid=worker.pid, reason=f"the worker process {description}")
                 # A second worker that dies before it has run anything counts as a failed start.
                 self._restart_delay_s = 0.0 if worker.assigned_count else RESTART_DELAY_S[0]
-        self._listener.on_worker_lost(worker, description)
+        self._pool.on_worker_lost(worker, description)
         self._ensure_shared()
-        self._listener.on_workers_changed()
-
-    def on_attempt_finished(self) -> None:
-        """Record that workers can run attempts, which resets the delay between failed starts."""
-        if not self._start_problem:
-            self._restart_delay_s = 0.0
+        self._pool.on_workers_changed()
 
     def _on_start_failed(self, problem: str, *, isolated: bool, is_hung: bool = False) -> None:
         first_s, longest_s = RESTART_DELAY_S
@@ -503,11 +452,10 @@ class WorkerSupervisor:
             self._first_result.set()
 
 
-async def wait_for_event(event: asyncio.Event, timeout_s: float | None) -> bool:
-    """Wait for an event, and return whether it was set in time."""
-    try:
+async def wait_until(changed: asyncio.Event, is_done: Callable[[], bool], timeout_s: float | None) -> None:
+    """Wait for a condition, but at most `timeout_s`. `changed` must be set whenever the condition may have changed."""
+    with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(timeout_s):
-            await event.wait()
-    except TimeoutError:
-        return False
-    return True
+            while not is_done():
+                changed.clear()
+                await changed.wait()

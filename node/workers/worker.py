@@ -2,13 +2,14 @@
 
 Invariants:
 - All methods run on the event-loop thread and never block.
-- The listener learns of a worker's exit exactly once, after its last message.
+- The supervisor learns of a worker's exit exactly once, after its last message.
 """
 
 import asyncio
 import contextlib
 import contextvars
 import importlib
+import math
 import os
 import signal
 import socket
@@ -18,7 +19,8 @@ import threading
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from typing import Protocol, cast
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, cast
 
 import msgspec
 
@@ -49,6 +51,9 @@ from quorate.node.workers.runner import AttemptRunner
 from quorate.platforms.streams import child_output
 from quorate.scheduling.model.task import Attempt, Failed, TaskId
 
+if TYPE_CHECKING:
+    from quorate.node.workers.supervisor import WorkerSupervisor
+
 STALL_S = 1.0
 """A worker without a heartbeat for this long receives no attempts until it responds again."""
 SATURATED_CPU = 0.5
@@ -67,46 +72,29 @@ RegistryLoader = Callable[[Callable[[str], None]], HandlerRegistry]
 """Imports the handlers of an in-process worker. It passes a description of each step to its argument."""
 
 
+@dataclass(eq=False, slots=True)
 class WorkerJob:
     """An attempt, from the time the pool receives it until its outcome is reported."""
 
-    __slots__ = (
-        "attempt",
-        "cancelled",
-        "is_async",
-        "isolated",
-        "lost",
-        "may_need_core",
-        "progress",
-        "queued_at",
-        "slot",
-        "stack",
-        "stopped_at",
-        "stuck_at",
-        "timeout",
-        "worker",
-    )
-
-    def __init__(self, attempt: Attempt, *, is_async: bool, isolated: bool, may_need_core: bool) -> None:
-        self.attempt = attempt
-        self.is_async = is_async
-        self.isolated = isolated
-        """Whether the attempt must have a worker process to itself."""
-        self.may_need_core = may_need_core
-        """Whether the attempt is known or presumed to be CPU-bound."""
-        self.queued_at = time.monotonic()
-        self.worker: Worker | None = None
-        self.slot = 0
-        self.cancelled = ""
-        self.lost = False
-        self.progress: Progress | None = None
-        self.stopped_at = float("inf")
-        """The monotonic time at which the attempt was asked to stop."""
-        self.stuck_at = float("inf")
-        """The time after which the handler is no longer expected to stop."""
-        self.timeout: Failed | None = None
-        self.stack = ""
-        """Where the handler was when it was asked to stop."""
+    attempt: Attempt
+    is_async: bool
+    isolated: bool
+    """Whether the attempt must have a worker process to itself."""
+    may_need_core: bool
+    """Whether the attempt is known or presumed to be CPU-bound."""
+    queued_at: float = field(default_factory=time.monotonic)
+    worker: "Worker | None" = None
+    slot: int = 0
+    cancelled: str = ""
+    lost: bool = False
+    progress: Progress | None = None
+    stopped_at: float = math.inf
+    """The monotonic time at which the attempt was asked to stop."""
+    stuck_at: float = math.inf
+    """The time after which the handler is no longer expected to stop."""
+    timeout: Failed | None = None
+    stack: str = ""
+    """Where the handler was when it was asked to stop."""
 
     @property
     def key(self) -> tuple[TaskId, int]:
@@ -127,19 +115,12 @@ class WorkerJob:
         return self.cancelled or ("lost" if self.lost and self.attempt.on_partition == "stop" else "")
 
 
-class WorkerListener(Protocol):
-    def on_messages(self, worker: "Worker", messages: list[FromWorker]) -> None: ...
-
-    def on_exit(self, worker: "Worker", description: str) -> None:
-        """Handle the end of a worker. `description` continues a sentence that begins with "the worker process"."""
-
-
 class Worker(ABC):
     """A worker is starting until it is `ready`, and serves attempts until it is `retired`."""
 
     is_process: bool
 
-    def __init__(self, state: SharedState, listener: WorkerListener, *, isolated: bool) -> None:
+    def __init__(self, state: SharedState, supervisor: "WorkerSupervisor", *, isolated: bool) -> None:
         self.state = state
         self.isolated = isolated
         self.pid = 0
@@ -178,7 +159,7 @@ class Worker(ABC):
         self.saturated = False
         self.cpu_window = (0.0, 0.0)
         """The monotonic times between which `saturated` was measured."""
-        self._listener = listener
+        self._supervisor = supervisor
         self._loop = asyncio.get_running_loop()
         self._free_slots: list[int] = []
         self._next_slot = 0
@@ -309,12 +290,12 @@ class ProcessWorker(Worker, asyncio.Protocol):
 
     is_process = True
 
-    def __init__(self, init: InitWorker, listener: WorkerListener) -> None:
+    def __init__(self, init: InitWorker, supervisor: "WorkerSupervisor") -> None:
         """Start the process. Raises OSError."""
         with contextlib.ExitStack() as stack, contextlib.ExitStack() as on_error:
             memory_fd = create_memory_file()
             stack.callback(os.close, memory_fd)
-            super().__init__(SharedState(memory_fd), listener, isolated=init.isolated)
+            super().__init__(SharedState(memory_fd), supervisor, isolated=init.isolated)
             own_end, worker_end = socket.socketpair()
             stack.enter_context(worker_end)
             on_error.enter_context(own_end)
@@ -340,7 +321,7 @@ class ProcessWorker(Worker, asyncio.Protocol):
 
     def resume_writing(self) -> None:
         self._congested = False
-        self._listener.on_messages(self, [])
+        self._supervisor.on_messages(self, [])
 
     def data_received(self, data: bytes) -> None:
         try:
@@ -350,7 +331,7 @@ class ProcessWorker(Worker, asyncio.Protocol):
             assert self._transport is not None
             self._transport.abort()
         else:
-            self._listener.on_messages(self, messages)
+            self._supervisor.on_messages(self, messages)
 
     def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002 - the exit code says more
         # The reaper keeps the socket open, so the worker and its descendants have normally exited by now.
@@ -369,7 +350,7 @@ class ProcessWorker(Worker, asyncio.Protocol):
             with contextlib.suppress(OSError):
                 os.killpg(self._reaper.pid, signal.SIGKILL)
         description = f"was killed because {self.kill_reason}" if self.kill_reason else _describe_exit(code)
-        self._listener.on_exit(self, description)
+        self._supervisor.on_exit(self, description)
         self.state.close()
 
     def _transmit(self, messages: list[ToWorker]) -> None:
@@ -386,8 +367,8 @@ class LocalWorker(Worker):
 
     is_process = False
 
-    def __init__(self, load: RegistryLoader, settings: WorkerSettings, listener: WorkerListener) -> None:
-        super().__init__(SharedState(), listener, isolated=False)
+    def __init__(self, load: RegistryLoader, settings: WorkerSettings, supervisor: "WorkerSupervisor") -> None:
+        super().__init__(SharedState(), supervisor, isolated=False)
         install_record_factory()
         capture_log_records()
         copy_printed_lines()
@@ -397,9 +378,8 @@ class LocalWorker(Worker):
         """The context of calls into the peer. With a handler's context, the peer would log as part of its task."""
         self._drain_scheduled = False
         self._exited = False
-        threading.Thread(
-            target=copy_variables().run, args=(self._serve, load, settings), name="quorate-hooks", daemon=True
-        ).start()
+        arguments = (self._serve, load, settings)
+        threading.Thread(target=copy_variables().run, args=arguments, name="quorate-hooks", daemon=True).start()
 
     def sample(self, now: float, elapsed_s: float) -> None:
         """Do nothing, because the peer can neither replace this worker nor add another."""
@@ -408,7 +388,7 @@ class LocalWorker(Worker):
         try:
             importlib.invalidate_caches()  # A module that an earlier worker did not find may exist by now.
             registry = load(lambda step: self._send_to_peer(WorkerStarting(os.getpid(), step), False))
-            runner = AttemptRunner(registry, settings, self.state, self._send_to_peer, isolated=False)
+            runner = AttemptRunner(registry, settings, self.state, self._send_to_peer)
             runner.start()
         except BaseException as error:  # noqa: BLE001 - the peer reports it and tries again
             self._send_to_peer(WorkerFailed(str(error) or type(error).__name__), False)
@@ -435,7 +415,7 @@ class LocalWorker(Worker):
         messages = self._inbox[:]
         del self._inbox[: len(messages)]
         if not self._exited:
-            self._listener.on_messages(self, messages)
+            self._supervisor.on_messages(self, messages)
 
     def _transmit(self, messages: list[ToWorker]) -> None:
         if self._runner is not None:
@@ -449,7 +429,7 @@ class LocalWorker(Worker):
     def _exit(self) -> None:
         if not self._exited:
             self._exited = True
-            self._listener.on_exit(self, "stopped")
+            self._supervisor.on_exit(self, "stopped")
 
 
 def _spawn(socket_fd: int, memory_fd: int) -> "subprocess.Popen[bytes]":

@@ -20,20 +20,19 @@ from quorate.api.tasks import (
 from quorate.conversion.plain import parse_exact_number, round_numbers
 from quorate.conversion.requests import normalize_request
 from quorate.scheduling.model.islands import PartitionRule
-from quorate.scheduling.model.options import Constraint, HandlerCall, PartitionOptions, TaskOptions, Throttle
+from quorate.scheduling.model.options import (
+    Constraint,
+    HandlerCall,
+    InvalidOptionError,
+    PartitionOptions,
+    TaskOptions,
+    Throttle,
+)
 from quorate.scheduling.model.schedules import MAX_DECLARED_ARGS_BYTES
-from quorate.scheduling.placement.constraints import InvalidConstraintError, dump_constraints, parse_constraints
-from quorate.scheduling.placement.resources import InvalidAmountError, parse_amount, to_units
+from quorate.scheduling.placement.constraints import dump_constraints, parse_constraints
+from quorate.scheduling.placement.resources import parse_amount, to_units
 
 _FIELD_TYPES = TaskRequest.__annotations__
-
-
-class InvalidOptionError(ValueError):
-    """A task option is invalid. `field` is its path, such as `throttle.per`."""
-
-    def __init__(self, field: str, problem: str) -> None:
-        super().__init__(problem)
-        self.field = field
 
 
 def parse_options(request: TaskRequest) -> dict[str, Any]:
@@ -137,22 +136,14 @@ def _parse_throttle(throttle: ThrottleRequest, handler: str) -> Throttle:
 
 def _parse_resources(requested: Mapping[str, float | str]) -> dict[str, int]:
     """Convert resource requests to exact thousandths of a unit, omitting zero amounts."""
-    amounts: dict[str, int] = {}
-    for name in sorted(requested):
-        try:
-            amount = parse_amount(name, requested[name])
-        except InvalidAmountError as error:
-            raise InvalidOptionError(f"requires.{name}", str(error)) from None
-        if amount:
-            amounts[name] = amount
-    return amounts
+    return {name: amount for name in sorted(requested) if (amount := parse_amount(name, requested[name]))}
 
 
 def _parse_constraint_field(field: str, requested: Mapping[str, Any]) -> tuple[Constraint, ...]:
     try:
         return parse_constraints(round_numbers(requested))
-    except InvalidConstraintError as error:
-        raise InvalidOptionError(f"{field}.{error.field}" if error.field else field, error.message) from None
+    except InvalidOptionError as error:
+        raise InvalidOptionError(f"{field}.{error.field}" if error.field else field, str(error)) from None
 
 
 def _parse_debounce(request: TaskRequest) -> tuple[int, int]:

@@ -31,8 +31,8 @@ from quorate.api.types import (
     WaitSeconds,
 )
 from quorate.scheduling.model.options import DeadlineAction, OnConflict, OnPartition
-from quorate.scheduling.model.task import Count, Retry, State, TaskId
-from quorate.scheduling.model.types import PATTERN_END, TERMINAL_STATES
+from quorate.scheduling.model.task import TERMINAL_STATES, Count, Retry, State, TaskId
+from quorate.scheduling.model.types import PATTERN_END
 from quorate.scheduling.placement.constraints import ATTRIBUTE_DESCRIPTION
 from quorate.scheduling.placement.resources import AMOUNT_DESCRIPTION, MAX_RESOURCES, NAME_PATTERN
 

@@ -29,7 +29,7 @@ from quorate.client.transport.deadlocks import DeadlockGuard
 from quorate.client.transport.http import LONG_POLL_S, HttpTransport
 from quorate.client.transport.waiter import MAX_STREAMS, CompletionListener, TaskWaiter, WaitOutcome
 from quorate.conversion.blobs import INLINE_BYTES
-from quorate.conversion.plain import encode_json, require_plain
+from quorate.conversion.plain import convert_named, encode_json
 from quorate.conversion.untyped import encode_untyped
 from quorate.conversion.uploads import PendingBlobs
 from quorate.errors import ConflictError, OutcomeUnknownError, QuorateError, RequestRejectedError
@@ -217,7 +217,10 @@ class ClientCore:
 
     async def signal(self, task: str, signal: TypedSignal[Any] | str, value: Any, key: str) -> TaskInfo:
         if isinstance(signal, str):
-            name, data = signal, require_plain("value", value, encode_untyped, "pass a `quorate.Signal` of its type")
+            name, data = (
+                signal,
+                convert_named("value", encode_untyped, value, advice="pass a `quorate.Signal` of its type"),
+            )
         else:
             name, data = signal.name, signal.encode(value)
         body, blobs = {"value": data}, PendingBlobs()

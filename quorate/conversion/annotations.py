@@ -5,7 +5,8 @@ import importlib
 import inspect
 import sys
 import typing
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
 from types import SimpleNamespace
 from typing import Any
 
@@ -18,60 +19,54 @@ class UnresolvedNameError(UnsupportedTypeError):
     """An annotation uses a name that is not defined, or not yet."""
 
 
+@dataclass(eq=False)
 class Scope:
     """The names that a handler's annotations can use.
 
-    Args:
+    Attributes:
         global_names: The globals of the handler's module.
         local_names: The variables of the function or class body that declares the handler.
         may_import: Whether to run imports under `if TYPE_CHECKING:`. They are often circular, so they are safe only
             after the handler's module has been loaded.
     """
 
-    def __init__(self, global_names: dict[str, Any], local_names: Mapping[str, Any], *, may_import: bool) -> None:
-        self._globals = global_names
-        self._locals = local_names
-        self._may_import = may_import
+    global_names: dict[str, Any]
+    local_names: Mapping[str, Any]
+    may_import: bool
 
     def enter_class(self, cls: type) -> "Scope":
         """Return the scope of the annotations in a class body."""
         module = sys.modules.get(cls.__module__)
-        is_own = module is None or cls.__module__ == self._globals.get("__name__")
+        is_own = module is None or cls.__module__ == self.global_names.get("__name__")
         nested = {name: value for name, value in vars(cls).items() if isinstance(value, type)}
         parameters = {parameter.__name__: parameter for parameter in getattr(cls, "__type_params__", ())}
-        names = {**(self._locals if is_own else {}), cls.__name__: cls, **nested, **parameters}
-        return Scope(self._globals if is_own else vars(module), names, may_import=self._may_import)
+        names = {**(self.local_names if is_own else {}), cls.__name__: cls, **nested, **parameters}
+        return Scope(self.global_names if is_own else vars(module), names, may_import=self.may_import)
 
     def evaluate(self, annotation: Any) -> Any:
         holder = SimpleNamespace(__annotations__={"value": annotation})
-        return self._retry(
-            lambda names: typing.get_type_hints(holder, self._globals, {**self._locals, **names}, include_extras=True),
-            [self._globals.get("__name__", "")],
-        )["value"]
+        return self._get_hints(holder, self.global_names, [self.global_names.get("__name__", "")])["value"]
 
     def evaluate_fields(self, cls: type) -> dict[str, Any]:
         """Return the annotations of a class and its bases. Call this method on the scope of that class."""
         # `get_type_hints` needs the globals of a module that is not in `sys.modules`, such as one run with `runpy`.
-        global_names = None if cls.__module__ in sys.modules else self._globals
-        return self._retry(
-            lambda names: typing.get_type_hints(cls, global_names, {**self._locals, **names}, include_extras=True),
-            [base.__module__ for base in cls.__mro__],
-        )
+        global_names = None if cls.__module__ in sys.modules else self.global_names
+        return self._get_hints(cls, global_names, [base.__module__ for base in cls.__mro__])
 
-    def _retry(self, evaluate: Callable[[dict[str, Any]], dict[str, Any]], modules: Sequence[str]) -> dict[str, Any]:
-        imported: dict[str, Any] = {}
+    def _get_hints(self, holder: Any, global_names: dict[str, Any] | None, modules: Sequence[str]) -> dict[str, Any]:
+        names = dict(self.local_names)
         while True:
             try:
-                return evaluate(imported)
+                return typing.get_type_hints(holder, global_names, names, include_extras=True)
             except NameError as error:
                 name = error.name or ""
-                found = _import_name(modules, name) if self._may_import and name not in imported else {}
+                found = _import_name(modules, name) if self.may_import and name not in names else {}
                 if not found:
                     raise UnresolvedNameError(
                         f"the annotation uses the name {name!r}, which is not defined at run time; define or import it "
                         "at the top level of the module"
                     ) from None
-                imported |= found
+                names |= found
             except AttributeError as error:
                 # The attribute may belong to a module that is still being imported.
                 raise UnresolvedNameError(f"the annotation cannot be evaluated: {error}") from None

@@ -23,11 +23,13 @@ class Codec(ABC):
 
     Attributes:
         name: Name of the type, for error messages.
+        kind: The `TypeNode.kind` of a type without parts, or "" for any other type.
         json_types: The types of JSON data that `decode` may accept.
         unchanged: The types whose values are their own JSON form and need no check.
     """
 
     name = "Any"
+    kind = ""
     json_types: frozenset[type] = frozenset(JSON_NAMES)
     unchanged: frozenset[type] = frozenset()
 
@@ -59,7 +61,7 @@ class Codec(ABC):
 
     def describe(self, builder: "SchemaBuilder") -> TypeNode | None:  # noqa: ARG002 - used by subclasses
         """Return a node that accepts at least what `decode` accepts, or None to accept everything."""
-        return None
+        return TypeNode(self.kind) if self.kind else None
 
     def _wrong_value(self, value: object) -> ConversionError:
         return ConversionError(f"expected {self.name}, got {'None' if value is None else type(value).__name__}")
@@ -106,7 +108,7 @@ class SchemaBuilder:
         """Describe a codec's type and return the index of its node."""
         if codec in self._indexes:
             return self._indexes[codec]
-        if len(self.nodes) == NODES_MAX or type(codec).describe is Codec.describe:
+        if len(self.nodes) == NODES_MAX or (type(codec).describe is Codec.describe and not codec.kind):
             return ANY
         index = self._indexes[codec] = len(self.nodes)
         self.nodes.append(TypeNode("any"))

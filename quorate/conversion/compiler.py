@@ -13,14 +13,13 @@ import msgspec
 
 from quorate.conversion.annotations import Scope, UnresolvedNameError, UnsupportedTypeError
 from quorate.conversion.codec import Codec, RecursiveCodec, UnusableCodec
-from quorate.conversion.containers import CollectionCodec, MappingCodec, RecordCodec, TupleCodec, UnionCodec
+from quorate.conversion.containers import CollectionCodec, Field, MappingCodec, RecordCodec, TupleCodec, UnionCodec
 from quorate.conversion.extensions import REGISTERED, ConstrainedCodec, PathCodec, PydanticCodec, uses_pydantic
 from quorate.conversion.formats import FORMATS
 from quorate.conversion.plain import SCALARS, NoneType
 from quorate.conversion.records import RecordReader, find_reader
 from quorate.conversion.scalars import (
     ChoiceCodec,
-    DatetimeCodec,
     FloatCodec,
     FormatCodec,
     OpenEnumCodec,
@@ -28,13 +27,13 @@ from quorate.conversion.scalars import (
     SubclassCodec,
     enum_to_json,
 )
-from quorate.conversion.untyped import AnyCodec
+from quorate.conversion.untyped import FORMAT_CODECS, AnyCodec
 
 Bindings = Mapping[Any, Codec]
 """The codecs of the type variables of the enclosing generic class or alias."""
 
 _SCALARS: Final[dict[Any, Codec]] = {
-    **{item.cls: DatetimeCodec() if kind == "datetime" else FormatCodec(kind) for kind, item in FORMATS.items()},
+    **{FORMATS[kind].cls: codec for kind, codec in FORMAT_CODECS.items()},
     bytearray: FormatCodec("bytes", bytearray),
     str: PrimitiveCodec(str, "str"),
     int: PrimitiveCodec(int, "int"),
@@ -87,17 +86,15 @@ class Compiler:
             return self.compile(annotation.__supertype__, scope, bindings)
         if annotation is None or annotation is typing.LiteralString:
             return _SCALARS[NoneType if annotation is None else str]
-        origin = typing.get_origin(annotation) or annotation
-        return self._compile_generic(annotation, origin, typing.get_args(annotation), scope, bindings)
+        return self._compile_generic(annotation, scope, bindings)
 
     def compile_with_default(self, annotation: Any, default: Any, scope: Scope, bindings: Bindings) -> Codec:
         """Like `compile`, but also accept None if that is the default, as in `x: int = None`."""
         codec = self.compile(annotation, scope, bindings)
         return UnionCodec([codec, _SCALARS[NoneType]]) if default is None and NoneType not in codec.unchanged else codec
 
-    def _compile_generic(
-        self, annotation: Any, origin: Any, args: tuple[Any, ...], scope: Scope, bindings: Bindings
-    ) -> Codec:
+    def _compile_generic(self, annotation: Any, scope: Scope, bindings: Bindings) -> Codec:
+        origin, args = typing.get_origin(annotation) or annotation, typing.get_args(annotation)
         if origin is typing.Annotated:
             return self._compile_annotated(annotation, scope, bindings)
         if origin is typing.Union or origin is types.UnionType:
@@ -118,7 +115,7 @@ class Compiler:
             return REGISTERED[origin]
         if uses_pydantic(origin):
             return self._compile_pydantic(annotation)
-        return self._compile_container(origin, args, annotation, scope, bindings) or self._compile_scalar(origin)
+        return self._compile_class(origin, annotation, scope, bindings)
 
     def _compile_annotated(self, annotation: Any, scope: Scope, bindings: Bindings) -> Codec:
         base, *metadata = typing.get_args(annotation)
@@ -160,12 +157,10 @@ class Compiler:
         inner = dict(zip(alias.__type_params__, codecs, strict=False))
         return self._define((alias, codecs), lambda: self.compile(value, scope, inner))
 
-    def _compile_container(
-        self, cls: type, args: tuple[Any, ...], annotation: Any, scope: Scope, bindings: Bindings
-    ) -> Codec | None:
-        reader = find_reader(cls)
+    def _compile_class(self, cls: type, annotation: Any, scope: Scope, bindings: Bindings) -> Codec:
+        reader, args = find_reader(cls), typing.get_args(annotation)
         if reader is None and cls is not tuple and cls not in _COLLECTIONS and cls not in _MAPPINGS:
-            return None
+            return self._compile_scalar(cls)
         codecs = [self.compile(arg, scope, bindings) for arg in args if arg is not ...]
         first, second = (*codecs, self.untyped, self.untyped)[:2]
         if reader is not None:
@@ -183,16 +178,16 @@ class Compiler:
         hints = scope.evaluate_fields(cls)
         bindings = dict(zip(getattr(cls, "__parameters__", ()), codecs, strict=False))
         for base in (base for parent in cls.__mro__ for base in vars(parent).get("__orig_bases__", ())):
-            for variable, arg in zip(
-                getattr(typing.get_origin(base), "__parameters__", ()), typing.get_args(base), strict=False
-            ):
+            variables = getattr(typing.get_origin(base), "__parameters__", ())
+            for variable, arg in zip(variables, typing.get_args(base), strict=False):
                 bindings.setdefault(variable, self.compile(arg, scope, bindings))
 
-        def compile_field(name: str, default: Any) -> Codec:
+        def compile_field(name: str, default: Any, required: bool) -> Field:
             try:
-                return self.compile_with_default(hints.get(name, Any), default, scope, bindings)
+                codec = self.compile_with_default(hints.get(name, Any), default, scope, bindings)
             except UnsupportedTypeError as error:
                 raise type(error)(f"field {cls.__name__}.{name}: {error}") from None
+            return Field(name, name, codec, required)
 
         return RecordCodec(cls.__name__, reader(cls, hints, compile_field))
 

@@ -39,7 +39,7 @@ class CollectionCodec(Codec):
         if self._item.unchanged.issuperset(map(type, items)):
             data = list(items)
         else:
-            data = convert_items(lambda item: self._item.encode(item, references), items)
+            data = convert_items(self._item.encode, items, references)
         # The order of a set differs between processes, but a repeated request must have the same body.
         return sorted(data, key=encode_json) if isinstance(value, set | frozenset) else data
 
@@ -128,7 +128,8 @@ class MappingCodec(Codec):
 
     def decode(self, data: Any) -> Any:
         if get_tag(data) == "dict":
-            pairs = convert_items(self._decode_pair, read_tagged(data)[1])
+            _, items = read_tagged(data)
+            pairs = convert_items(lambda pair: (self._key.decode(pair[0]), self._item.decode(pair[1])), items)
             return self._build(call_user_code(self.name, dict, pairs))
         require_json(data, dict)
         decoded = {}
@@ -141,9 +142,6 @@ class MappingCodec(Codec):
         if len(decoded) != len(data):
             raise ConversionError("two keys stand for the same value")
         return decoded if self._build is dict else self._build(decoded)
-
-    def _decode_pair(self, pair: list[Any]) -> tuple[Any, Any]:
-        return self._key.decode(pair[0]), self._item.decode(pair[1])
 
     def _decode_key(self, name: str) -> Any:
         try:
@@ -182,19 +180,13 @@ class UnionCodec(Codec):
                 errors.append(error)
                 continue
             if len(self._find_candidates(data)) > 1 and not (references and _has_reference(data)):
-                self._check_unambiguous(value, data, member)
+                decoded = self.decode(data)
+                if type(data) not in member.unchanged and (change := find_change(value, decoded)):
+                    cause = f"because JSON cannot distinguish the members of {self.name}"
+                    advice = "annotate it with one type, or give each class a field with its own Literal value"
+                    raise ConversionError(f"{change.problem}, {cause}; {advice}", change.path)
             return data
         raise merge_errors(errors) if errors else self._wrong_value(value)
-
-    def _check_unambiguous(self, value: Any, data: Any, member: Codec) -> None:
-        decoded = self.decode(data)
-        if type(data) in member.unchanged or (change := find_change(value, decoded)) is None:
-            return
-        raise ConversionError(
-            f"{change.problem}, because JSON cannot distinguish the members of {self.name}; annotate it with one type, "
-            "or give each class a field with its own Literal value",
-            change.path,
-        )
 
     def decode(self, data: Any) -> Any:
         if type(data) in self.unchanged:
@@ -260,19 +252,14 @@ class RecordCodec(Codec):
         if not isinstance(value, record.cls):
             raise self._wrong_value(value)
         if record.cls is not dict and type(value) is not record.cls:
-            raise ConversionError(
-                f"an instance of the subclass {type(value).__name__} would arrive as {self.name}; annotate it with the "
-                "subclass, or with a union of the subclasses"
-            )
+            advice = "annotate it with the subclass, or with a union of the subclasses"
+            subclass = type(value).__name__
+            raise ConversionError(f"an instance of the subclass {subclass} would arrive as {self.name}; {advice}")
         data = self._encode_fields(value, references)
-        if record.has_hooks and not (references and _has_reference(data)):
-            change = find_change(data, self._encode_fields(self._decode_fields(data), False))
-            if change is not None:
-                raise ConversionError(
-                    f"creating the {self.name} again changes this field; make its initialization repeatable, or use "
-                    "quorate.register_type",
-                    change.path,
-                )
+        may_change = record.has_hooks and not (references and _has_reference(data))
+        if may_change and (change := find_change(data, self._encode_fields(self._decode_fields(data), False))):
+            advice = "make its initialization repeatable, or use quorate.register_type"
+            raise ConversionError(f"creating the {self.name} again changes this field; {advice}", change.path)
         return list(data.values()) if record.is_array else data
 
     def _encode_fields(self, value: Any, references: bool) -> dict[str, Any]:

@@ -7,12 +7,12 @@ import sys
 import typing
 from collections import abc
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple, NoReturn, Self
 
 from quorate.conversion.annotations import Scope, UnresolvedNameError, UnsupportedTypeError
 from quorate.conversion.codec import Codec
 from quorate.conversion.compiler import Compiler, make_unusable
-from quorate.conversion.plain import ConversionError, UntypedValueError, require_plain
+from quorate.conversion.plain import ConversionError, UntypedValueError, convert_named, to_plain
 from quorate.conversion.references import is_reference
 from quorate.conversion.untyped import decode_tags
 
@@ -20,7 +20,7 @@ POSITIONAL_KEY = "$args"
 """Positional arguments are stored as an array, and keywords as an object. With both, this member holds the array."""
 
 Parameter = inspect.Parameter
-EncodedT = TypeVar("EncodedT", "EncodedObject", "EncodedArray")
+_ADVICE = "annotate it with its exact type, or convert it to plain JSON"
 
 
 class Codecs(NamedTuple):
@@ -89,7 +89,8 @@ class Converter:
                 codec = compiler.compile_with_default(annotation, parameter.default, scope, {})
             except UnsupportedTypeError as error:
                 # A parameter with a default may exist only for direct calls, such as a clock that tests replace.
-                self._check_deferrable(error, f"parameter {name!r}", is_final, parameter.default is not Parameter.empty)
+                if not is_final and (parameter.default is Parameter.empty or isinstance(error, UnresolvedNameError)):
+                    self._reject(error, f"parameter {name!r}")
                 codec = make_unusable(error, parameter.default)
             if parameter.kind in (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD):
                 positional.append((name, codec))
@@ -113,38 +114,33 @@ class Converter:
                 annotation = (Any, *typing.get_args(annotation))[-1]
             return compiler.compile(annotation, scope, {})
         except UnsupportedTypeError as error:
-            self._check_deferrable(error, "the result", is_final, False)
+            if not is_final:
+                self._reject(error, "the result")
             # A result of a basic type needs no annotation to arrive unchanged.
             return compiler.untyped
 
-    def _check_deferrable(self, error: UnsupportedTypeError, subject: str, is_final: bool, is_optional: bool) -> None:
-        """Raise an error at the declaration, unless it can wait until a task uses the parameter."""
-        if is_final:
-            return
+    def _reject(self, error: UnsupportedTypeError, subject: str) -> NoReturn:
         if isinstance(error, UnresolvedNameError):
-            raise error
-        if not is_optional:
-            raise TypeError(f"{subject} of handler {self.name!r}: {error}") from None
+            raise error  # The annotations are evaluated again on first use.
+        raise TypeError(f"{subject} of handler {self.name!r}: {error}") from None
 
     def encode_arguments(self, arguments: list[Any] | dict[str, Any]) -> "EncodedObject | EncodedArray":
         """Return the JSON form of positional or keyword arguments. They may contain handles."""
         if isinstance(arguments, list):
-            return attach(EncodedArray(self.encode_positional(n, value) for n, value in enumerate(arguments)), self)
+            return EncodedArray([self.encode_positional(n, value) for n, value in enumerate(arguments)], self)
         if is_reference(arguments):
-            return attach(EncodedObject(require_plain("args", arguments)), self)
-        return attach(
-            EncodedObject({name: self.encode_keyword(name, value) for name, value in arguments.items()}), self
-        )
+            return EncodedObject(convert_named("args", to_plain, arguments), self)
+        return EncodedObject({name: self.encode_keyword(name, value) for name, value in arguments.items()}, self)
 
     def encode_keyword(self, name: str, value: Any) -> Any:
         if name == POSITIONAL_KEY and isinstance(value, list):
             return [self.encode_positional(n, item) for n, item in enumerate(value)]
         codecs = self.codecs
-        return _encode(codecs.named.get(name, codecs.var_keyword), name, value, True)
+        return convert_named(name, codecs.named.get(name, codecs.var_keyword).encode, value, True, advice=_ADVICE)
 
     def encode_positional(self, position: int, value: Any) -> Any:
         name, codec = self._find_positional(position)
-        return _encode(codec, name, value, True)
+        return convert_named(name, codec.encode, value, True, advice=_ADVICE)
 
     def decode_arguments(self, arguments: list[Any] | dict[str, Any]) -> None:
         """Replace JSON arguments in place with values of the annotated types."""
@@ -155,11 +151,11 @@ class Converter:
                 if name == POSITIONAL_KEY and isinstance(data, list):
                     self.decode_arguments(data)
                 elif type(data) not in codec.unchanged:
-                    arguments[name] = _decode(codec, name, data)
+                    arguments[name] = convert_named(name, codec.decode, data)
             return
         for position, data in enumerate(arguments):
             name, codec = self._find_positional(position)
-            arguments[position] = _decode(codec, name, data)
+            arguments[position] = convert_named(name, codec.decode, data)
 
     def restore_results(self, arguments: Any, data: Any, kept: Any) -> None:
         """Restore the types of results, such as dataclasses, that no annotation has converted from their JSON form.
@@ -169,14 +165,11 @@ class Converter:
             data: The JSON data that they were decoded from.
             kept: The same data, with each result as `encode_or_keep` returns it.
         """
-        codecs = self.codecs
         for key in kept if isinstance(kept, dict) else range(len(kept)):
             if key == POSITIONAL_KEY and isinstance(kept[key], list):
                 self.restore_results(arguments[key], data[key], kept[key])
                 continue
-            name, codec = (
-                self._find_positional(key) if isinstance(key, int) else (key, codecs.named.get(key, codecs.var_keyword))
-            )
+            name, codec = self._find_positional(key) if isinstance(key, int) else (key, self._find_keyword(key))
             try:
                 codec.encode(decode_tags(kept[key]), False)
             except UntypedValueError as error:
@@ -193,79 +186,50 @@ class Converter:
             return codecs.positional[position]
         return f"args[{position}]", codecs.var_positional
 
+    def _find_keyword(self, name: str) -> Codec:
+        return self.codecs.named.get(name, self.codecs.var_keyword)
+
     def encode_result(self, value: Any) -> Any:
-        return _encode(self.codecs.result, "result", value, False)
+        return convert_named("result", self.codecs.result.encode, value, False, advice=_ADVICE)
 
     def decode_result(self, data: Any) -> Any:
         try:
-            return _decode(self.codecs.result, "result", data)
+            return convert_named("result", self.codecs.result.decode, data)
         except ConversionError as error:
-            raise ConversionError(
-                f"{error.problem}; the worker may run another version of {self.name}, and `info().result` has the JSON",
-                error.path,
-            ) from None
+            advice = f"the worker may run another version of {self.name}, and `info().result` has the JSON"
+            raise ConversionError(f"{error.problem}; {advice}", error.path) from None
 
 
-class EncodedObject(dict[str, Any]):
-    """Keyword arguments in JSON form.
+class Encoded:
+    """Arguments in JSON form.
 
     They carry their converter, if the handler is known, so a client can decode the result even if the request that
     contains them was copied.
     """
 
-    __slots__ = ("converter",)
-    converter: Converter | None
+    plain: Any
+    """The type of the JSON form."""
+
+    def __init__(self, data: Any, converter: Converter | None = None) -> None:
+        self.plain.__init__(self, data)
+        self.converter = converter
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return dict, (dict(self),)
+        return self.plain, (self.plain(self),)
 
-    def __copy__(self) -> "EncodedObject":
-        return attach(EncodedObject(self), self.converter)
+    def __copy__(self) -> Self:
+        return type(self)(self, self.converter)
 
-    def __deepcopy__(self, memo: dict[int, Any]) -> "EncodedObject":
-        return attach(EncodedObject(copy.deepcopy(dict(self), memo)), self.converter)
-
-
-class EncodedArray(list[Any]):
-    """Positional arguments in JSON form. See `EncodedObject`."""
-
-    __slots__ = ("converter",)
-    converter: Converter | None
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        return list, (list(self),)
-
-    def __copy__(self) -> "EncodedArray":
-        return attach(EncodedArray(self), self.converter)
-
-    def __deepcopy__(self, memo: dict[int, Any]) -> "EncodedArray":
-        return attach(EncodedArray(copy.deepcopy(list(self), memo)), self.converter)
+    def __deepcopy__(self, memo: dict[int, Any]) -> Self:
+        return type(self)(copy.deepcopy(self.plain(self), memo), self.converter)
 
 
-def attach(encoded: EncodedT, converter: Converter | None) -> EncodedT:
-    encoded.converter = converter
-    return encoded
+class EncodedObject(Encoded, dict[str, Any]):
+    plain = dict
 
 
-def _encode(codec: Codec, name: str, value: Any, references: bool) -> Any:
-    try:
-        return codec.encode(value, references)
-    except UntypedValueError as error:
-        advice = "annotate it with its exact type, or convert it to plain JSON"
-        raise ConversionError(f"{error.problem}; {advice}", name + error.path) from None
-    except ConversionError as error:
-        raise ConversionError(error.problem, name + error.path) from error.__cause__
-    except RecursionError:
-        raise ConversionError("the value is nested too deeply or contains itself", name) from None
-
-
-def _decode(codec: Codec, name: str, data: Any) -> Any:
-    try:
-        return codec.decode(data)
-    except ConversionError as error:
-        raise ConversionError(error.problem, name + error.path) from error.__cause__
-    except RecursionError:
-        raise ConversionError("the value is nested too deeply", name) from None
+class EncodedArray(Encoded, list[Any]):
+    plain = list
 
 
 def _find_definition(function: Any) -> Any:
@@ -278,10 +242,8 @@ def _find_definition(function: Any) -> Any:
 
 def _is_unpacked(annotation: Any) -> bool:
     """Return whether the annotation of `*args` or `**kwargs` describes all of the arguments instead of each one."""
-    return (
-        getattr(typing.get_origin(annotation), "_name", None) == "Unpack"
-        or getattr(annotation, "__unpacked__", False) is True
-    )
+    is_starred = getattr(annotation, "__unpacked__", False) is True
+    return is_starred or getattr(typing.get_origin(annotation), "_name", None) == "Unpack"
 
 
 def _compile_keywords(compiler: Compiler, annotation: Any, scope: Scope) -> dict[str, Codec]:

@@ -14,10 +14,10 @@ from quorate.conversion.codec import Codec, SchemaBuilder, call_user_code, find_
 from quorate.conversion.plain import (
     SCALARS,
     ConversionError,
+    convert_named,
     encode_json,
     format_step,
     get_tag,
-    require_plain,
     round_numbers,
 )
 from quorate.conversion.schema import ANY, TypeNode
@@ -42,7 +42,7 @@ class CustomCodec(Codec):
         if not isinstance(value, self._cls):
             raise self._wrong_value(value)
         advice = f"the `encode` function registered for {self.name} must return plain JSON"
-        data = require_plain("", call_user_code(self.name, self._to_json, value), encode_untyped, advice)
+        data = convert_named("", encode_untyped, call_user_code(self.name, self._to_json, value), advice=advice)
         if type(value) is not self._cls and type(self.decode(data)) is not type(value):
             raise ConversionError(f"an instance of the subclass {type(value).__name__} would not keep its type")
         return data
@@ -58,9 +58,7 @@ class PathCodec(CustomCodec):
     """Converts a path, whose JSON form is known to be a string."""
 
     json_types = frozenset[type]({str})
-
-    def describe(self, builder: SchemaBuilder) -> TypeNode:
-        return TypeNode("str")
+    kind = "str"
 
 
 REGISTERED: dict[type, Codec] = {}
@@ -116,13 +114,9 @@ class ConstrainedCodec(Codec):
 
 def uses_pydantic(annotation: object) -> bool:
     """Return whether a class or an item of `Annotated` metadata needs Pydantic, without importing Pydantic."""
-    if "pydantic" not in sys.modules:
-        return False
-    return (
-        hasattr(annotation, "__get_pydantic_core_schema__")
-        or hasattr(annotation, "__pydantic_validator__")
-        or type(annotation).__module__.partition(".")[0] in ("pydantic", "annotated_types")
-    )
+    has_schema = hasattr(annotation, "__get_pydantic_core_schema__") or hasattr(annotation, "__pydantic_validator__")
+    package = type(annotation).__module__.partition(".")[0]
+    return "pydantic" in sys.modules and (has_schema or package in ("pydantic", "annotated_types"))
 
 
 def _find_unset(value: Any) -> dict[str, Any]:
@@ -172,9 +166,8 @@ class PydanticCodec(Codec):
         self.name = getattr(annotation, "__name__", "value")
         self._adapter = sys.modules["pydantic"].TypeAdapter(annotation)
         # Since version 2.11, Pydantic can accept the names of fields in addition to their aliases.
-        self._options = (
-            {"by_name": True} if "by_name" in inspect.signature(self._adapter.validate_json).parameters else {}
-        )
+        parameters = inspect.signature(self._adapter.validate_json).parameters
+        self._options = {"by_name": True} if "by_name" in parameters else {}
 
     def _encode(self, value: Any, references: bool) -> Any:
         data = self._serialize(value)
@@ -203,13 +196,10 @@ class PydanticCodec(Codec):
             raise ConversionError(f"Pydantic cannot serialize this {type(value).__name__} as {self.name}") from None
         if keeps_bytes or TAG_BYTES in encode_json(data):
             data = encode_untyped(data)
-        change = find_change(value, self.decode(data))
-        if change is not None:
-            raise ConversionError(
-                f"{change.problem} when Pydantic serializes and validates it as {self.name}; change the value or its "
-                "annotation, or use quorate.register_type",
-                change.path,
-            )
+        if change := find_change(value, self.decode(data)):
+            advice = "change the value or its annotation, or use quorate.register_type"
+            problem = f"{change.problem} when Pydantic serializes and validates it as {self.name}; {advice}"
+            raise ConversionError(problem, change.path)
         return data
 
     def decode(self, data: Any) -> Any:

@@ -29,6 +29,7 @@ JSON_NAMES: Final[dict[type, str]] = {
 NAME_MAX: Final = 100
 TAG: Final = "$quorate"
 """The key that names the type of a value that has no annotation and is not plain JSON."""
+_ADVICE: Final = "convert it first, for example with msgspec.to_builtins"
 _STRINGS: Final = frozenset({str})
 
 Tagger = Callable[[Any, bool], Any]
@@ -108,19 +109,16 @@ def to_plain(value: Any, references: bool = False, tag: Tagger | None = None) ->
     if kind is dict:
         return _to_plain_object(value, references, tag)
     if kind is list:
-        return _to_plain_array(value, references, tag)
-    return _convert_other(value, references, tag)
-
-
-def _convert_other(value: Any, references: bool, tag: Tagger | None) -> Any:
+        is_flat = SCALARS.issuperset(map(type, value))
+        return value.copy() if is_flat else convert_items(to_plain, value, references, tag)
     if isinstance(value, Placeholder | Reference):
         if not references:
             raise ConversionError("a handle can only be an argument of a task; use its `id` or its result instead")
         return value if isinstance(value, Reference) else Reference({"$result": value.id})
-    if type(unwrapped := unwrap_numpy(value)) is not type(value):
+    if type(unwrapped := unwrap_numpy(value)) is not kind:
         return to_plain(unwrapped)
     if tag is None:
-        raise UntypedValueError(f"a value of type {type(value).__name__} is not plain JSON and would not keep its type")
+        raise UntypedValueError(f"a value of type {kind.__name__} is not plain JSON and would not keep its type")
     return tag(value, references)
 
 
@@ -139,41 +137,25 @@ def _to_plain_object(value: dict[Any, Any], references: bool, tag: Tagger | None
     return data
 
 
-def _to_plain_array(value: list[Any], references: bool, tag: Tagger | None) -> list[Any]:
-    if SCALARS.issuperset(map(type, value)):
-        return value.copy()
-    data: list[Any] = []
-    try:
-        for item in value:
-            data.append(to_plain(item, references, tag))  # noqa: PERF401 - the error needs the index
-    except ConversionError as error:
-        raise error.inside(len(data)) from None
-    return data
-
-
-def convert_items(convert: Callable[[Any], Any], items: Iterable[Any]) -> list[Any]:
+def convert_items(convert: Callable[..., Any], items: Iterable[Any], *args: object) -> list[Any]:
+    """Return `convert(item, *args)` for each item, and add the item's index to an error."""
     converted: list[Any] = []
     try:
         for item in items:
-            converted.append(convert(item))  # noqa: PERF401 - the error needs the index
+            converted.append(convert(item, *args))  # noqa: PERF401 - the error needs the index
     except ConversionError as error:
         raise error.inside(len(converted)) from None
     return converted
 
 
-def require_plain(
-    name: str,
-    value: Any,
-    encode: Callable[[Any], Any] = to_plain,
-    advice: str = "convert it first, for example with msgspec.to_builtins",
-) -> Any:
-    """Return `encode(value)`. An error calls the value `name`, and ends with `advice` if its type is unsupported."""
+def convert_named(name: str, convert: Callable[..., Any], *args: object, advice: str = _ADVICE) -> Any:
+    """Return `convert(*args)`. An error calls the value `name`, and ends with `advice` if its type is unsupported."""
     try:
-        return encode(value)
+        return convert(*args)
     except UntypedValueError as error:
         raise ConversionError(f"{error.problem}; {advice}", name + error.path) from None
     except ConversionError as error:
-        raise ConversionError(error.problem, name + error.path) from None
+        raise ConversionError(error.problem, name + error.path) from error.__cause__
     except RecursionError:
         raise ConversionError("the value is nested too deeply or contains itself", name) from None
 

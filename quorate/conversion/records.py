@@ -3,17 +3,17 @@
 import dataclasses
 import typing
 from collections.abc import Callable, Mapping
+from dataclasses import MISSING
 from typing import Any
 
 import msgspec
 
 from quorate.conversion.annotations import UnsupportedTypeError
-from quorate.conversion.codec import Codec
 from quorate.conversion.containers import Field, Record
 from quorate.conversion.scalars import ChoiceCodec
 
-FieldCompiler = Callable[[str, Any], Codec]
-"""Returns the codec of a field, given its name and its default value."""
+FieldCompiler = Callable[[str, Any, bool], Field]
+"""Compiles a field, given its name, its default value and whether it is required."""
 RecordReader = Callable[[Any, Mapping[str, Any], FieldCompiler], Record]
 """Describes a class, given its evaluated annotations."""
 
@@ -51,14 +51,12 @@ def _read_dataclass(cls: Any, hints: Mapping[str, Any], compile_field: FieldComp
             raise UnsupportedTypeError(
                 f"{cls.__name__} does not store its InitVar {name!r}; give it a default, or use quorate.register_type"
             )
-    fields, parameters = [], {}
-    for field in dataclasses.fields(cls):
-        has_default = field.default is not dataclasses.MISSING or field.default_factory is not dataclasses.MISSING
-        fields.append(
-            Field(field.name, field.name, compile_field(field.name, field.default), field.init and not has_default)
-        )
-        if field.init:
-            parameters[field.name] = field.name
+    declared = dataclasses.fields(cls)
+    fields = [
+        compile_field(each.name, each.default, each.init and each.default is each.default_factory is MISSING)
+        for each in declared
+    ]
+    parameters = {each.name: each.name for each in declared if each.init}
     # The code of a generated `__init__` has no source file.
     is_generated = getattr(getattr(cls.__init__, "__code__", None), "co_filename", "").startswith("<")
     has_hooks = hasattr(cls, "__post_init__") or not is_generated
@@ -69,10 +67,7 @@ def _read_attrs(cls: Any, _hints: Mapping[str, Any], compile_field: FieldCompile
     from attr import NOTHING
 
     attributes = cls.__attrs_attrs__
-    fields = [
-        Field(item.name, item.name, compile_field(item.name, item.default), item.init and item.default is NOTHING)
-        for item in attributes
-    ]
+    fields = [compile_field(item.name, item.default, item.init and item.default is NOTHING) for item in attributes]
     parameters = {item.name: item.alias for item in attributes if item.init}
     return Record(cls, fields, _make_builder(cls, parameters), has_hooks=True)
 
@@ -83,7 +78,7 @@ def _read_struct(cls: Any, _hints: Mapping[str, Any], compile_field: FieldCompil
     fields = []
     for name, key in zip(names, cls.__struct_encode_fields__, strict=True):
         default = defaults.get(name, msgspec.NODEFAULT)
-        fields.append(Field(name, key, compile_field(name, default), default is msgspec.NODEFAULT))
+        fields.append(compile_field(name, default, default is msgspec.NODEFAULT)._replace(key=key))
     tag = None
     if config.tag is not None:
         tag = (config.tag_field, config.tag)
@@ -94,9 +89,7 @@ def _read_struct(cls: Any, _hints: Mapping[str, Any], compile_field: FieldCompil
 
 def _read_named_tuple(cls: Any, _hints: Mapping[str, Any], compile_field: FieldCompiler) -> Record:
     defaults = cls._field_defaults
-    fields = [
-        Field(name, name, compile_field(name, defaults.get(name, ...)), name not in defaults) for name in cls._fields
-    ]
+    fields = [compile_field(name, defaults.get(name, ...), name not in defaults) for name in cls._fields]
     return Record(cls, fields, lambda values: cls(**values), is_array=True)
 
 
@@ -106,5 +99,5 @@ def read_typed_dict(cls: Any, hints: Mapping[str, Any], compile_field: FieldComp
         # `__required_keys__` misses these markers if the annotations are strings.
         marker = typing.get_origin(hint)
         required = marker is typing.Required or (marker is not typing.NotRequired and name in cls.__required_keys__)
-        fields.append(Field(name, name, compile_field(name, ...), required))
+        fields.append(compile_field(name, ..., required))
     return Record(dict, fields, dict)

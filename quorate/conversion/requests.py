@@ -9,9 +9,9 @@ from typing import Any, Final
 
 import msgspec
 
-from quorate.conversion.converter import Converter, EncodedArray, EncodedObject, attach
+from quorate.conversion.converter import Converter, Encoded, EncodedArray, EncodedObject
 from quorate.conversion.durations import convert_durations, to_seconds
-from quorate.conversion.plain import ConversionError, get_tag, require_plain
+from quorate.conversion.plain import ConversionError, convert_named, get_tag
 from quorate.conversion.references import (
     add_dependencies,
     escape_data,
@@ -70,12 +70,9 @@ def normalize_retry(retry: object) -> object:
     """Convert a `Retry`, or a mapping with its fields, to the JSON form of a retry policy."""
     if isinstance(retry, msgspec.Struct):
         fields = msgspec.to_builtins(retry)
-        omitted = "schedule" if "preset" in fields else ""
-        return {
-            name: list(value) if isinstance(value, tuple) else value
-            for name, value in fields.items()
-            if name != omitted
-        }
+        if "preset" in fields:
+            del fields["schedule"]
+        return {name: list(value) if isinstance(value, tuple) else value for name, value in fields.items()}
     if isinstance(retry, Mapping) and isinstance(retry.get("schedule"), list | tuple):
         return {**retry, "schedule": [to_seconds(delay) for delay in retry["schedule"]]}
     return retry
@@ -91,7 +88,7 @@ def _normalize_partition(partition: object) -> object:
 
 def _check_arguments(request: Mapping[str, Any], field: str) -> Mapping[str, Any]:
     args = request.get("args")
-    if not args or isinstance(args, EncodedObject | EncodedArray):
+    if not args or isinstance(args, Encoded):
         return request
     return {**request, "args": _encode_arguments(field, args, complete_json)}
 
@@ -99,12 +96,12 @@ def _check_arguments(request: Mapping[str, Any], field: str) -> Mapping[str, Any
 def encode_untyped_arguments(args: Sequence[Any] | Mapping[str, Any]) -> Any:
     """Return the JSON form of the positional or keyword arguments of a handler that is called by its name."""
     data = _encode_arguments("args", args, encode_untyped)
-    return attach(EncodedArray(data), None) if isinstance(data, list) else attach(EncodedObject(data), None)
+    return EncodedArray(data) if isinstance(data, list) else EncodedObject(data)
 
 
 def _encode_arguments(field: str, args: Any, encode: Callable[[Any, bool], Any]) -> Any:
     container = dict(args) if isinstance(args, Mapping) else list(args) if isinstance(args, tuple) else args
-    data = require_plain(field, container, lambda value: encode(value, True), BY_NAME_ADVICE)
+    data = convert_named(field, encode, container, True, advice=BY_NAME_ADVICE)
     if get_tag(data) != "dict":
         return data
     # The names of keyword arguments are never read as a tag.

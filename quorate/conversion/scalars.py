@@ -45,7 +45,7 @@ class PrimitiveCodec(Codec):
         self.name = "None" if cls is NoneType else cls.__name__
         self.json_types = self.unchanged = PRIMITIVES[kind]
         self._cls = cls
-        self._kind = kind
+        self.kind = kind
 
     def _encode(self, value: Any, references: bool) -> Any:
         value = unwrap_numpy(value)
@@ -62,12 +62,9 @@ class PrimitiveCodec(Codec):
         require_json(data, self._cls)
         return data
 
-    def describe(self, builder: SchemaBuilder) -> TypeNode:
-        return TypeNode(self._kind)
-
 
 class FloatCodec(Codec):
-    name = "float"
+    name = kind = "float"
     json_types = PRIMITIVES["float"]
 
     def _encode(self, value: Any, references: bool) -> float:
@@ -89,15 +86,12 @@ class FloatCodec(Codec):
             raise ConversionError("a float cannot hold this integer exactly; annotate it as `int | float`")
         return float(data)
 
-    def describe(self, builder: SchemaBuilder) -> TypeNode:
-        return TypeNode("float")
-
 
 class FormatCodec(Codec):
     """Converts one of the `FORMATS`, or `bytearray`."""
 
     def __init__(self, kind: str, cls: type | None = None) -> None:
-        self._kind = kind
+        self.kind = kind
         self._cls = cls or FORMATS[kind].cls
         self.name = self._cls.__name__
         self.json_types = frozenset({str, *_OTHER_JSON_TYPES.get(kind, ())})
@@ -105,11 +99,11 @@ class FormatCodec(Codec):
     def _encode(self, value: Any, references: bool) -> Any:
         if self._cls is Decimal and type(value) is int:
             return str(value)
-        if self._kind == "bytes" and isinstance(value, bytes | bytearray | memoryview):
+        if self.kind == "bytes" and isinstance(value, bytes | bytearray | memoryview):
             data = bytes(value)
             # msgspec would encode large data as base64 too, but it normally becomes a blob.
             return data if len(data) >= INLINE_BYTES else str(msgspec.to_builtins(data))
-        if not isinstance(value, self._cls) or (self._kind == "date" and isinstance(value, datetime)):
+        if not isinstance(value, self._cls) or (self.kind == "date" and isinstance(value, datetime)):
             raise self._wrong_value(value)
         text = self._format(value)
         # msgspec rounds UTC offsets to minutes, and a subclass can have a higher resolution.
@@ -124,11 +118,8 @@ class FormatCodec(Codec):
         return str(msgspec.to_builtins(value if type(value) is self._cls else _TO_BASE_CLASS[self._cls](value)))
 
     def decode(self, data: Any) -> Any:
-        value = parse_formatted(self._kind, data)
+        value = parse_formatted(self.kind, data)
         return bytearray(value) if self._cls is bytearray else value
-
-    def describe(self, builder: SchemaBuilder) -> TypeNode:
-        return TypeNode(self._kind)
 
 
 class DatetimeCodec(FormatCodec):

@@ -96,17 +96,23 @@ def check_value(schema: Sequence[TypeNode], index: int, data: Any, budget: Budge
     elif needs_blobs(data):
         return
     if primitive is not None and not (node.kind == "str" and is_tagged_text(data)):
-        raise ConversionError(f"expected {_describe(node)}, got {describe_json(data)}")
+        expected = "a number" if node.kind == "float" else JSON_NAMES[next(iter(primitive))]
+        raise ConversionError(f"expected {expected}, got {describe_json(data)}")
     budget.steps -= len(node.names) // 8 + (len(data) // 1024 if type(data) is str else 0)
     if node.kind in FORMATS:
         parse_formatted(node.kind, data)
-    elif node.kind == "choice":
-        if type(data) in (list, dict) or encode_json(data).decode() not in node.names:
-            raise ConversionError(describe_choices(node.names))
-    elif node.kind == "union":
+    if node.kind == "choice" and (type(data) in (list, dict) or encode_json(data).decode() not in node.names):
+        raise ConversionError(describe_choices(node.names))
+    if node.kind == "union":
         _check_union(schema, node, data, budget, depth - 1)
-    else:
-        _check_children(schema, _list_children(schema, node, data), budget, depth - 1)
+    for step, child, item in _list_children(schema, node, data) if node.kind in _CONTAINERS else ():
+        if budget.steps < 0:
+            return
+        budget.steps -= 1
+        try:
+            check_value(schema, child, item, budget, depth - 1)
+        except ConversionError as error:
+            raise error.inside(step) from None
 
 
 def _check_union(schema: Sequence[TypeNode], node: TypeNode, data: Any, budget: Budget, depth: int) -> None:
@@ -129,24 +135,10 @@ def merge_errors(errors: Sequence[ConversionError]) -> ConversionError:
     return ConversionError(f"matches no member of the union ({'; '.join(str(error)[:200] for error in errors[:4])})")
 
 
-def _check_children(
-    schema: Sequence[TypeNode], children: Iterable[tuple[str | int, int, Any]], budget: Budget, depth: int
-) -> None:
-    for step, index, item in children:
-        if budget.steps < 0:
-            return
-        budget.steps -= 1
-        try:
-            check_value(schema, index, item, budget, depth)
-        except ConversionError as error:
-            raise error.inside(step) from None
-
-
 def _list_children(schema: Sequence[TypeNode], node: TypeNode, data: Any) -> Iterable[tuple[str | int, int, Any]]:
     """Check a container itself, and return the key, type and value of each item that still needs a check."""
-    expected = _CONTAINERS.get(node.kind)
-    kind = get_tag(data)
-    if expected is None or (kind == "dict" and expected is dict):
+    expected, kind = _CONTAINERS[node.kind], get_tag(data)
+    if kind == "dict" and expected is dict:
         return ()
     if kind in ("tuple", "set", "frozenset") and expected is list:
         data = data.get("value")
@@ -178,7 +170,3 @@ def check_fields(data: Any, required: Iterable[str], allowed: Sequence[str] | No
 
 
 _CONTAINERS: Final[dict[str, type]] = {"array": list, "tuple": list, "map": dict, "record": dict, "open_record": dict}
-
-
-def _describe(node: TypeNode) -> str:
-    return "a number" if node.kind == "float" else JSON_NAMES[next(iter(PRIMITIVES[node.kind]))]

@@ -31,25 +31,20 @@ class SettingsConverter:
         fields = {field.name: field for field in structs.fields(kind) if field.name not in self._internal}
         if not isinstance(data, dict):
             keys = ", ".join(f"`{name}`" for name in fields)
-            return self._report(
-                key_path, f"got {format_value(data)}, expected `key: value` lines", f"use the keys {keys}"
-            )
+            return self._reject(key_path, data, "`key: value` lines", f"use the keys {keys}")
         values: dict[str, object] = {}
         for name, value in data.items():
             key = f"{key_path}.{name}" if key_path else name
             field = fields.get(name)
             if field is None:
-                self._report_unknown_key(key, str(name), list(fields))
-            elif value is None and not field.required:
-                continue  # An empty value selects the default.
-            else:
+                self._report(key, f"unknown key `{name}`", _suggest_key(str(name), list(fields)))
+            elif value is not None or field.required:  # An empty value selects the default.
                 values[name] = self._convert(_without_none(field.type), value, key)
         for name, field in fields.items():
             key = f"{key_path}.{name}" if key_path else name
             if field.required and name not in data:
-                values[name] = self._report(
-                    key, "required key is missing", f"add `{name}: ...` as shown in {self._example}"
-                )
+                fix = f"add `{name}: ...` as shown in {self._example}"
+                values[name] = self._report(key, "required key is missing", fix)
             elif values.get(name) is _INVALID and not field.required:
                 del values[name]
         try:
@@ -69,42 +64,36 @@ class SettingsConverter:
         try:
             return msgspec.convert(data, kind)
         except msgspec.ValidationError:
-            return self._report(
-                key, f"got {format_value(data)}, expected {_describe_type(kind)}", f"write {_describe_type(kind)}"
-            )
+            return self._reject(key, data, _describe_type(kind), f"write {_describe_type(kind)}")
 
     def _convert_list(self, kind: object, data: object, key: str) -> object:
         if not isinstance(data, list):
-            return self._report(key, f"got {format_value(data)}, expected a list", "write one `- item` per line")
+            return self._reject(key, data, "a list", "write one `- item` per line")
         items = [self._convert(kind, item, f"{key}[{index}]") for index, item in enumerate(data)]
         self.valid_items[key] = [index for index, item in enumerate(items) if item is not _INVALID]
         return tuple(item for item in items if item is not _INVALID)
 
     def _convert_mapping(self, name_kind: object, kind: object, data: object, key: str) -> object:
         if not isinstance(data, dict):
-            return self._report(
-                key, f"got {format_value(data)}, expected `name: value` lines", "write one entry per line"
-            )
+            return self._reject(key, data, "`name: value` lines", "write one entry per line")
         items: dict[object, object] = {}
         for name, item in data.items():
-            key_path = f"{key}.{name}"
-            items[self._convert(name_kind, name, key_path)] = self._convert(
-                kind, {} if item is None else item, key_path
-            )
+            value = self._convert(kind, {} if item is None else item, f"{key}.{name}")
+            items[self._convert(name_kind, name, f"{key}.{name}")] = value
         return {name: item for name, item in items.items() if name is not _INVALID and item is not _INVALID}
 
-    def _report_unknown_key(self, key: str, name: str, known: list[str]) -> None:
-        suggestions = difflib.get_close_matches(name, known, n=1)
-        fix = (
-            f"did you mean `{suggestions[0]}`? Otherwise remove the line"
-            if suggestions
-            else f"remove it; valid keys: {', '.join(known)}"
-        )
-        self._report(key, f"unknown key `{name}`", fix)
+    def _reject(self, key: str, data: object, expected: str, fix: str) -> object:
+        return self._report(key, f"got {format_value(data)}, expected {expected}", fix)
 
     def _report(self, key: str, message: str, fix: str) -> object:
         self.problems.append((key, message, fix))
         return _INVALID
+
+
+def _suggest_key(name: str, known: list[str]) -> str:
+    if similar := difflib.get_close_matches(name, known, n=1):
+        return f"did you mean `{similar[0]}`? Otherwise remove the line"
+    return f"remove it; valid keys: {', '.join(known)}"
 
 
 def _without_none(kind: object) -> object:

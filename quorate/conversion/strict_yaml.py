@@ -10,7 +10,7 @@ Invariants:
 """
 
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import NamedTuple
 
@@ -27,6 +27,14 @@ _RESOLVERS = (
     ("int", r"^[-+]?[0-9][0-9_]{0,17}$", list("-+0123456789")),
     ("float", r"^[-+]?(?=[0-9.]{1,40}(?:[eE]|$))[0-9]*\.?[0-9]+(?:[eE][-+]?[0-9]{1,3})?$", list("-+.0123456789")),
 )
+
+_PARSERS: dict[str, Callable[[str], YamlValue]] = {
+    "str": str,
+    "int": int,
+    "float": float,
+    "bool": lambda text: {"true": True, "false": False}[text.lower()],
+    "null": lambda text: {"": None, "~": None, "null": None}[text],
+}
 _TOO_DEEP = ("the document is nested too deeply", f"use at most {MAX_DEPTH} levels")
 
 
@@ -194,10 +202,10 @@ class _NodeConverter:
             return self.convert_mapping(node, path, depth)
         if isinstance(node, yaml.SequenceNode) and kind == "seq":
             return self._convert_sequence(node, path, depth)
-        if isinstance(node, yaml.ScalarNode) and kind in ("str", "int", "float", "bool", "null"):
+        if isinstance(node, yaml.ScalarNode) and kind in _PARSERS:
             try:
-                return _convert_scalar(kind, node.value)
-            except ValueError:
+                return _PARSERS[kind](node.value)
+            except (ValueError, KeyError):
                 self._reject(node, path, f"{node.value!r} is not a valid {kind}", "correct the value")
         else:
             self._reject(node, path, f"got the tag {node.tag}, expected plain data", "remove the tag")
@@ -214,21 +222,6 @@ class _NodeConverter:
 
     def _reject(self, node: yaml.Node, key: str, message: str, hint: str) -> None:
         self.problems.append(YamlProblem(_line(node), key, message, hint))
-
-
-def _convert_scalar(kind: str, text: str) -> YamlValue:
-    match kind:
-        case "str":
-            return text
-        case "int":
-            return int(text)
-        case "float":
-            return float(text)
-        case "bool" if text.lower() in ("true", "false"):
-            return text.lower() == "true"
-        case "null" if text in ("", "~", "null"):
-            return None
-    raise ValueError(text)
 
 
 def _line(node: yaml.Node) -> int:

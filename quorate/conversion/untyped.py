@@ -30,7 +30,7 @@ from quorate.conversion.scalars import DatetimeCodec, FormatCodec
 
 TAG_BYTES: Final = b'"$quorate"'
 COLLECTIONS: Final[dict[str, type]] = {"tuple": tuple, "set": set, "frozenset": frozenset}
-_FORMAT_CODECS: Final = {kind: DatetimeCodec() if kind == "datetime" else FormatCodec(kind) for kind in FORMATS}
+FORMAT_CODECS: Final = {kind: DatetimeCodec() if kind == "datetime" else FormatCodec(kind) for kind in FORMATS}
 _KINDS: Final = (*FORMATS, *COLLECTIONS, "dict")
 
 
@@ -96,12 +96,12 @@ def _tag(value: Any, references: bool, encode: Callable[[Any, bool], Any] = enco
     if cls is dict:
         return encode_pairs(value, lambda key: encode(key, False), lambda item: encode(item, references))
     if cls in COLLECTIONS.values():
-        items = convert_items(lambda item: encode(item, references), value)
+        items = convert_items(encode, value, references)
         # The order of a set differs between processes, but a repeated request must have the same body.
         return make_tagged(cls.__name__, items if cls is tuple else sorted(items, key=encode_json))
     for kind, item in FORMATS.items():
         if isinstance(value, item.cls):
-            return make_tagged(kind, _FORMAT_CODECS[kind].encode(value, False))
+            return make_tagged(kind, FORMAT_CODECS[kind].encode(value, False))
     raise UntypedValueError(f"a value of type {cls.__name__} is not plain JSON and would not keep its type")
 
 
@@ -136,7 +136,7 @@ def decode_tags(data: Any) -> Any:
         return _convert_fields(decode_tags, data)
     kind, payload = read_tagged(data)
     if kind in FORMATS:
-        return _FORMAT_CODECS[kind].decode(data)
+        return FORMAT_CODECS[kind].decode(data)
     return call_user_code(kind, COLLECTIONS.get(kind, dict), convert_items(decode_tags, payload))
 
 
@@ -180,7 +180,7 @@ def check_tags(data: Any, is_key: bool = False) -> None:
     elif type(payload) is dict:
         _convert_fields(check_tags, payload)
     else:
-        convert_items(lambda item: check_tags(item, is_key or kind in ("set", "frozenset")), payload)
+        convert_items(check_tags, payload, is_key or kind in ("set", "frozenset"))
 
 
 def untag_collection(data: Any) -> Any:

@@ -13,9 +13,10 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
+from itertools import chain
 from pathlib import Path
-from typing import Any, Protocol, Self
+from typing import Any, Self
 
 from quorate.platforms import query_psutil
 
@@ -48,20 +49,7 @@ def python_path(first: Path) -> str:
     return os.pathsep.join(filter(None, [str(first), os.environ.get("PYTHONPATH")]))
 
 
-class ChildProcess(Protocol):
-    """The part of `subprocess.Popen` that a launcher needs."""
-
-    @property
-    def pid(self) -> int: ...
-    @property
-    def returncode(self) -> int | None: ...
-    def poll(self) -> int | None: ...
-    def wait(self, timeout: float | None = None) -> int: ...
-    def send_signal(self, sig: int) -> None: ...
-    def kill(self) -> None: ...
-
-
-class ProcessLauncher(Mapping[str, ChildProcess]):
+class ProcessLauncher(dict[str, subprocess.Popen[bytes]]):
     """Starts child processes and tracks them by name. Leaving the `with` block, or calling `close`, stops them all.
 
     Args:
@@ -73,17 +61,7 @@ class ProcessLauncher(Mapping[str, ChildProcess]):
     def __init__(self, log_dir: Path | None = None, *, grace_s: float = 0.0) -> None:
         self._log_dir = log_dir
         self._grace_s = grace_s
-        self._children: dict[str, ChildProcess] = {}
         self._reaper = _OrphanReaper()
-
-    def __getitem__(self, name: str) -> ChildProcess:
-        return self._children[name]
-
-    def __iter__(self) -> Iterator[str]:
-        return iter(self._children)
-
-    def __len__(self) -> int:
-        return len(self._children)
 
     def __enter__(self) -> Self:
         return self
@@ -126,18 +104,11 @@ class ProcessLauncher(Mapping[str, ChildProcess]):
                 pass_fds=pass_fds,
                 start_new_session=True,
             )
-        self.adopt(name, child)
-        self._reaper.watch(child.pid)
-        return child
-
-    def adopt(self, name: str, child: ChildProcess) -> None:
-        """Take over a process that this launcher did not start, so that `close` stops it too.
-
-        Unlike the launcher's own children, it keeps running if the launcher's process is killed.
-        """
         if name in self:
             self.exit_code(name)  # Unregisters the previous process if it has exited.
-        self._children[name] = child
+        self[name] = child
+        self._reaper.watch(child.pid)
+        return child
 
     def exit_code(self, name: str) -> int | None:
         """Return the exit code, the negated number of the fatal signal, or None if the process is running."""
@@ -166,12 +137,10 @@ class ProcessLauncher(Mapping[str, ChildProcess]):
 
     def _signal_workers(self, name: str, signum: int) -> None:
         """Signal the descendants of a peer, except its own children, which end the workers if the peer is killed."""
-        peer = self[name]
-        if peer.poll() is None:
-            for pid, parent in list_descendants(peer.pid).items():
-                if parent != peer.pid:
-                    with contextlib.suppress(ProcessLookupError):
-                        os.kill(pid, signum)
+        reapers = list_descendants(self[name].pid, recursive=False) if self[name].poll() is None else []
+        for pid in chain.from_iterable(map(list_descendants, reapers)):
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, signum)
 
     def kill(self, *names: str) -> None:
         """Send SIGKILL to all the named processes, and then wait for them to exit."""
@@ -252,19 +221,10 @@ class _OrphanReaper:
                 self._process.stdin.write(line)
 
 
-def list_descendants(pid: int) -> dict[int, int]:
-    """Return the ID of each descendant of a process, mapped to the ID of its parent. Parents come first."""
-    children: dict[int, list[int]] = {}
-    processes: list[Any] = query_psutil(lambda psutil: [each.info for each in psutil.process_iter(["pid", "ppid"])], [])
-    for process in processes:
-        children.setdefault(process["ppid"], []).append(process["pid"])
-    found, pending = {}, [pid]
-    while pending:
-        parent = pending.pop()
-        for child in children.pop(parent, ()):
-            found[child] = parent
-            pending.append(child)
-    return found
+def list_descendants(pid: int, *, recursive: bool = True) -> list[int]:
+    """Return the IDs of the descendants of a process, or only those of its children. Parents come first."""
+    children: list[Any] = query_psutil(lambda psutil: psutil.Process(pid).children(recursive), [])
+    return [child.pid for child in children]
 
 
 def remove_attempt_failures(log: str) -> str:

@@ -15,7 +15,6 @@ from functools import partial
 from msgspec.structs import replace
 
 from quorate.consensus.protocol.handler_rpc import AwaitGrant, ReadJournal, RpcRequest, RpcResponse
-from quorate.conversion.blobs import VALUE_MAX_BYTES
 from quorate.netsim.world.clock import ContinuousClock
 from quorate.netsim.world.cluster import SimProcess
 from quorate.netsim.world.workers import SLOTS
@@ -138,9 +137,7 @@ class _Run(VirtualAttempt):
             capture_log_records()
             copy_printed_lines()
         invoke = invoke_workflow if handler.is_workflow else invoke_handler
-        self._outcome = copy_variables(self._pool.variables).run(
-            invoke, handler, self.attempt, context, VALUE_MAX_BYTES
-        )
+        self._outcome = copy_variables(self._pool.variables).run(invoke, handler, context)
 
     def _finish(self, outcome: AttemptOutcome) -> None:
         self._pool.runs.pop((self.attempt.task, self.attempt.fence), None)

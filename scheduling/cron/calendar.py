@@ -20,7 +20,7 @@ may have different versions of cronsim and of the time zone database.
 import re
 from bisect import bisect_right
 from collections.abc import Iterator
-from datetime import UTC, datetime, timedelta, tzinfo
+from datetime import datetime, timedelta, tzinfo
 from enum import StrEnum
 from hashlib import blake2b
 from itertools import islice
@@ -53,7 +53,6 @@ _NAMES: Final = {
 }
 _RANGE: Final = re.compile(r"(\w+)-(\w+)(?:/(\d+))?", re.ASCII)
 _LAST_WEEKDAY: Final = re.compile(r"l(\d|[a-z]{3})|([a-z]{3})l", re.ASCII)
-_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _INTERVAL: Final = re.compile(r"every ((?:\d{1,9}[smhdw])+)(?: from (\S+))?", re.ASCII)
 _DURATION_PART: Final = re.compile(r"(\d+)([smhdw])", re.ASCII)
 _UNIT_S: Final = {"s": 1, "m": 60, "h": 3600, "d": 86_400, "w": 604_800}
@@ -199,7 +198,7 @@ def _parse_cron(text: str) -> Cron:
         raise ValueError(f"cron expression {text!r} has {len(fields)} fields, expected 5: {_CRON_FIELDS}")
     fields = [",".join(_translate(item, n) for item in field.split(",")) for n, field in enumerate(fields)]
     try:
-        parsed = CronSim(" ".join(fields), _EPOCH)
+        parsed = CronSim(" ".join(fields), hlc.EPOCH)
     except CronSimError as error:
         raise ValueError(
             f"invalid cron expression {text!r}: {str(error).lower()}; the fields are {_CRON_FIELDS}. "

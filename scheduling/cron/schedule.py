@@ -4,14 +4,15 @@ Invariant: each occurrence is decided once, oldest first. The leader proposes th
 machine accepts it only if that occurrence is still the next one.
 """
 
+from bisect import bisect_left
 from datetime import tzinfo
 from fractions import Fraction
-from itertools import pairwise
+from itertools import chain, islice, pairwise, takewhile
 from typing import Annotated, Final, NamedTuple
 
 import msgspec
 
-from quorate.scheduling.cron.calendar import Interval, ScheduleRule, next_ms
+from quorate.scheduling.cron.calendar import Interval, ScheduleRule, next_ms, occurrences
 from quorate.scheduling.model.configs import NAME_CHARS_MAX, ConfigOverride
 from quorate.scheduling.model.declaration import ClusterDefaults, Declaration
 from quorate.scheduling.model.islands import EMPTY_PARTITION_RULE, resolve_partition_options
@@ -141,24 +142,15 @@ def _skip_until(rule: ScheduleRule, zone: tzinfo, due_ms: int, until_ms: int) ->
 
 def _count_occurrences(rule: ScheduleRule, zone: tzinfo, due_ms: int, before_ms: int) -> int:
     """Count the occurrences in the interval [`due_ms`, `before_ms`)."""
-    count, at_ms = 0, due_ms
-    while 0 < at_ms < before_ms and count < MAX_MISSED_COUNT:
-        count += 1
-        at_ms = next_ms(rule, zone, at_ms) or 0
-    return count
+    missed = takewhile(lambda at_ms: 0 < at_ms < before_ms, chain([due_ms], occurrences(rule, zone, due_ms)))
+    return len(list(islice(missed, MAX_MISSED_COUNT)))
 
 
 def _last_due(rule: ScheduleRule, zone: tzinfo, due_ms: int, now_ms: int) -> int:
     """Find the latest due occurrence by bisection, which works because `next_ms` is monotonic."""
-    low_ms, high_ms = due_ms - 1, now_ms
-    while high_ms - low_ms > 1:
-        middle_ms = (low_ms + high_ms) // 2
-        follows_ms = next_ms(rule, zone, middle_ms)
-        if follows_ms is not None and follows_ms <= now_ms:
-            low_ms = middle_ms
-        else:
-            high_ms = middle_ms
-    return next_ms(rule, zone, low_ms) or due_ms
+    times_ms = range(due_ms, now_ms)
+    count = bisect_left(times_ms, True, key=lambda at_ms: (next_ms(rule, zone, at_ms) or now_ms + 1) > now_ms)
+    return next_ms(rule, zone, due_ms - 1 + count) or due_ms
 
 
 class DeclaredSchedule(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -171,39 +163,26 @@ class DeclaredSchedule(msgspec.Struct, frozen=True, array_like=True, forbid_unkn
 
 def define_schedules(declaration: Declaration, defaults: ClusterDefaults) -> list[DeclaredSchedule]:
     """Build the definitions of a handler's schedules, with the defaults that a submission of the handler would get."""
-    return [
-        DeclaredSchedule(
-            schedule.namespace,
-            schedule.name,
-            ScheduleSpec(
-                schedule.rule,
-                schedule.zone,
-                _build_template(declaration, schedule.namespace, schedule.args, defaults),
-                schedule.jitter_ms,
-                schedule.overlap,
-                schedule.catch_up,
-                schedule.window_ms,
-                schedule.deadline_after_ms,
-                inherits_retry=declaration.retry is None,
-            ),
-        )
-        for schedule in declaration.schedules
-    ]
-
-
-def _build_template(declaration: Declaration, namespace: str, args: bytes, defaults: ClusterDefaults) -> NewTask:
+    if not declaration.schedules:
+        return []
     queue = declaration.queue or "default"
     rules = (declaration.partition, defaults.queues.get(queue, EMPTY_PARTITION_RULE))
     partition = resolve_partition_options(EMPTY_PARTITION_RULE, rules, None, idempotent=declaration.idempotent)
-    return NewTask(
-        TaskId(""),
-        declaration.name,
-        args,
-        namespace,
-        queue,
-        declaration.priority or 0,
-        timeout_ms=defaults.timeout_ms if declaration.timeout_ms is None else declaration.timeout_ms,
-        retry=declaration.retry or defaults.retry,
-        principal=DECLARED_SCHEDULE_PRINCIPAL,
-        options=None if partition is None else TaskOptions(partition=partition),
-    )
+    defined = []
+    for each in declaration.schedules:
+        task = NewTask(
+            TaskId(""),
+            declaration.name,
+            each.args,
+            each.namespace,
+            queue,
+            declaration.priority or 0,
+            timeout_ms=defaults.timeout_ms if declaration.timeout_ms is None else declaration.timeout_ms,
+            retry=declaration.retry or defaults.retry,
+            principal=DECLARED_SCHEDULE_PRINCIPAL,
+            options=None if partition is None else TaskOptions(partition=partition),
+        )
+        timing = (each.jitter_ms, each.overlap, each.catch_up, each.window_ms, each.deadline_after_ms)
+        spec = ScheduleSpec(each.rule, each.zone, task, *timing, inherits_retry=declaration.retry is None)
+        defined.append(DeclaredSchedule(each.namespace, each.name, spec))
+    return defined

@@ -5,6 +5,7 @@ window no longer count. See M. Nygard, "Release It!", 2007, chapter 5.
 """
 
 from datetime import timedelta
+from itertools import dropwhile
 from typing import TYPE_CHECKING, Annotated, NamedTuple
 
 import msgspec
@@ -58,7 +59,7 @@ DEFAULT_PEER_RULE = BreakerRule(failures=20, percent=80)
 
 
 class WindowBucket(msgspec.Struct, array_like=True, gc=False):
-    """Outcome counts for one tenth of the window. `number` is computed by `bucket_number`."""
+    """Outcome counts for one tenth of the window. `number` counts such tenths since the cluster's start."""
 
     number: int
     succeeded: int = 0
@@ -70,28 +71,18 @@ class WindowTotals(NamedTuple):
     failed: int
 
 
-def bucket_number(rule: BreakerRule, elapsed: int) -> int:
-    return elapsed * WINDOW_BUCKETS // rule.window_ms
-
-
 def record_outcomes(buckets: list[WindowBucket], rule: BreakerRule, elapsed: int, succeeded: int, failed: int) -> None:
     """Add outcomes to the window in place, and drop expired buckets."""
-    number = bucket_number(rule, elapsed)
+    number = elapsed * WINDOW_BUCKETS // rule.window_ms
     if not buckets or buckets[-1].number != number:
-        drop_expired_buckets(buckets, number)
+        buckets[:] = dropwhile(lambda bucket: bucket.number <= number - WINDOW_BUCKETS, buckets)
         buckets.append(WindowBucket(number))
-    latest = buckets[-1]
-    latest.succeeded += succeeded
-    latest.failed += failed
-
-
-def drop_expired_buckets(buckets: list[WindowBucket], number: int) -> None:
-    while buckets and buckets[0].number <= number - WINDOW_BUCKETS:
-        del buckets[0]
+    buckets[-1].succeeded += succeeded
+    buckets[-1].failed += failed
 
 
 def window_totals(buckets: list[WindowBucket], rule: BreakerRule, elapsed: int) -> WindowTotals:
-    since = bucket_number(rule, elapsed) - WINDOW_BUCKETS
+    since = elapsed * WINDOW_BUCKETS // rule.window_ms - WINDOW_BUCKETS
     recent = [bucket for bucket in buckets if bucket.number > since]
     return WindowTotals(sum([bucket.succeeded for bucket in recent]), sum([bucket.failed for bucket in recent]))
 

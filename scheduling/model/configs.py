@@ -9,6 +9,7 @@ from collections.abc import Collection
 from typing import Annotated, Literal, get_args
 
 import msgspec
+from msgspec.structs import replace
 
 from quorate.scheduling.model.options import Throttle
 from quorate.scheduling.model.task import NewTask, Retry, TaskOptions
@@ -63,19 +64,12 @@ class TaskConfigRecord(msgspec.Struct, array_like=True):
 
 def attach_config(task: NewTask, record: TaskConfigRecord) -> NewTask:
     """Return a copy of the task with the config's `name@version`, concurrency limit and checkpoint interval set."""
-    options = task.options or TaskOptions()
-    config = record.config
-    throttle = options.throttle
-    if throttle is None and config.max_parallel and task.handler not in MODE_BY_HANDLER:
-        throttle = Throttle(f"config:{record.name}", config.max_parallel)
-    options = msgspec.structs.replace(
-        options,
-        config=record.reference,
-        throttle=throttle,
-        checkpoint_interval_ms=config.checkpoint_interval_ms,
-    )
+    config, options = record.config, task.options or TaskOptions()
+    if options.throttle is None and config.max_parallel and task.handler not in MODE_BY_HANDLER:
+        options = replace(options, throttle=Throttle(f"config:{record.name}", config.max_parallel))
+    options = replace(options, config=record.reference, checkpoint_interval_ms=config.checkpoint_interval_ms)
     args = _add_settings(task.args, config) if task.handler in MODE_BY_HANDLER else task.args
-    return msgspec.structs.replace(task, args=args, options=options)
+    return replace(task, args=args, options=options)
 
 
 def _add_settings(args: bytes, config: TaskConfig) -> bytes:
@@ -95,9 +89,9 @@ def apply_config(task: NewTask, record: TaskConfigRecord, overrides: Collection[
     """Return the task with the config applied to every option that is not listed in `overrides`."""
     config, options = record.config, task.options or TaskOptions()
     if config.strategy and "strategy" not in overrides:
-        options = msgspec.structs.replace(options, strategy=config.strategy)
+        options = replace(options, strategy=config.strategy)
     timeout_ms = config.timeout_ms if config.timeout_ms and "timeout" not in overrides else task.timeout_ms
     retry = task.retry
     if config.retries is not None and "retry" not in overrides and task.handler not in MODE_BY_HANDLER:
         retry = Retry(config.retries) if config.retries else None
-    return attach_config(msgspec.structs.replace(task, timeout_ms=timeout_ms, retry=retry, options=options), record)
+    return attach_config(replace(task, timeout_ms=timeout_ms, retry=retry, options=options), record)

@@ -5,8 +5,8 @@ names, its signature is omitted, and task arguments are not validated at submiss
 checks the arguments against the real function.
 """
 
-import inspect
 from collections.abc import Iterable, Mapping, Sequence
+from inspect import Parameter
 from itertools import chain, count, repeat
 from typing import Annotated, Any
 
@@ -94,31 +94,15 @@ class ClusterDefaults(msgspec.Struct, frozen=True):
 
 def declare(handler: Handler, versions: Iterable[Handler] = ()) -> Declaration:
     """Build the declaration that a peer publishes for `handler`, the oldest of the peer's `versions` of it."""
-    declaration = _declare_version(handler)
-    signatures = {other.version: _declare_version(other).signature for other in versions if other is not handler}
-    differing = {version: found for version, found in sorted(signatures.items()) if found != declaration.signature}
-    return msgspec.structs.replace(declaration, signatures=differing) if differing else declaration
-
-
-def _declare_version(handler: Handler) -> Declaration:
-    timeout_s = handler.timeout_s
-    return Declaration(
-        name=handler.name,
-        signature=_convert_signature(handler),
-        retry=handler.retry,
-        timeout_ms=None if timeout_s is None else round(timeout_s * 1000),
-        queue=handler.queue,
-        priority=handler.priority,
-        isolation=handler.isolation,
-        breaker=handler.breaker,
-        idempotent=handler.idempotent,
-        partition=handler.partition,
-        schedules=handler.schedules,
-        is_async=handler.is_async,
-        options=handler.options,
-        labels=handler.labels,
-        is_workflow=handler.is_workflow,
-    )
+    signature = _convert_signature(handler)
+    others = {other.version: _convert_signature(other) for other in versions if other is not handler}
+    derived: dict[str, Any] = {
+        "signature": signature,
+        "signatures": {version: found for version, found in sorted(others.items()) if found != signature},
+        "timeout_ms": None if handler.timeout_s is None else round(handler.timeout_s * 1000),
+    }
+    names = Declaration.__struct_fields__  # The other fields are the handler's attributes of the same name.
+    return Declaration(*[derived[name] if name in derived else getattr(handler, name) for name in names])
 
 
 def apply_declaration(task: NewTask, declaration: Declaration | None) -> NewTask:
@@ -163,27 +147,18 @@ def _subject_of(constraint: Constraint) -> object:
 
 
 def _convert_signature(handler: Handler) -> Signature | None:
-    parameters = list(handler.signature.parameters.values())
-    if len(parameters) > PARAMETERS_MAX or any(len(parameter.name) > NAME_MAX for parameter in parameters):
+    names = handler.signature.parameters
+    if len(names) > PARAMETERS_MAX or any(len(name) > NAME_MAX for name in names):
         return None
-    by_position = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
-    by_name = (inspect.Parameter.POSITIONAL_OR_KEYWORD, inspect.Parameter.KEYWORD_ONLY)
-    variadic = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
     codecs, builder = handler.converter.codecs, SchemaBuilder()
     return Signature(
-        positional=tuple(parameter.name for parameter in parameters if parameter.kind in by_position),
-        named=tuple(parameter.name for parameter in parameters if parameter.kind in by_name),
-        required=tuple(
-            parameter.name
-            for parameter in parameters
-            if parameter.default is inspect.Parameter.empty and parameter.kind not in variadic
-        ),
-        var_positional=any(parameter.kind is inspect.Parameter.VAR_POSITIONAL for parameter in parameters),
-        var_keyword=any(parameter.kind is inspect.Parameter.VAR_KEYWORD for parameter in parameters),
+        positional=handler.list_parameters(Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD),
+        named=handler.named,
+        required=handler.required,
+        var_positional=bool(handler.list_parameters(Parameter.VAR_POSITIONAL)),
+        var_keyword=bool(handler.list_parameters(Parameter.VAR_KEYWORD)),
         positional_types=tuple(builder.add(codec) for _, codec in codecs.positional),
-        named_types=tuple(
-            builder.add(codecs.named[parameter.name]) for parameter in parameters if parameter.kind in by_name
-        ),
+        named_types=tuple(builder.add(codecs.named[name]) for name in handler.named),
         var_positional_type=builder.add(codecs.var_positional),
         var_keyword_type=builder.add(codecs.var_keyword),
         schema=tuple(builder.nodes),
@@ -237,12 +212,7 @@ def find_mismatch(
     mismatch = _find_binding_mismatch(signature, len(positions), keywords)
     if mismatch is not None or not signature.schema:
         return mismatch
-    return _find_type_mismatch(signature, positions, keywords, budget or Budget())
-
-
-def _find_type_mismatch(
-    signature: Signature, positions: Sequence[Any], keywords: Mapping[str, Any], budget: Budget
-) -> ArgumentMismatch | None:
+    budget = budget or Budget()
     names = chain(signature.positional, (f"[{n}]" for n in count(len(signature.positional))))
     types = dict(zip(signature.named, signature.named_types, strict=False))
     typed = chain(
@@ -268,15 +238,12 @@ def _find_binding_mismatch(signature: Signature, given: int, keywords: Mapping[s
     if repeated := [name for name in filled if name in named]:
         return ArgumentMismatch(repeated[0], f"got {repeated[0]!r} both by position and by keyword")
     if missing := [name for name in signature.required if name not in named and name not in filled]:
-        return ArgumentMismatch(missing[0], _describe_missing(signature, missing))
+        listed = ", ".join(map(repr, missing[:8]))
+        return ArgumentMismatch(missing[0], f"missing {listed}; expected {_describe_parameters(signature)}")
     unknown = [name for name in keywords if name not in signature.named]
     if unknown and not signature.var_keyword:
         return ArgumentMismatch(unknown[0], f"no parameter {unknown[0]!r}; expected {_describe_parameters(signature)}")
     return None
-
-
-def _describe_missing(signature: Signature, missing: list[str]) -> str:
-    return f"missing {', '.join(map(repr, missing[:8]))}; expected {_describe_parameters(signature)}"
 
 
 def _describe_parameters(signature: Signature) -> str:

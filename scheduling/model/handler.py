@@ -9,6 +9,7 @@ import re
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from inspect import Parameter
 from types import FrameType, ModuleType
 from typing import Any, Literal, get_args
 
@@ -17,10 +18,10 @@ from quorate.conversion.plain import ConversionError
 from quorate.scheduling.model.breaker import BreakerRule
 from quorate.scheduling.model.islands import (
     EMPTY_PARTITION_RULE,
-    InvalidPartitionRuleError,
     PartitionRule,
-    check_handler_rule,
+    check_partition_rule,
 )
+from quorate.scheduling.model.options import InvalidOptionError
 from quorate.scheduling.model.rollout import FIRST_VERSION, VERSION_DESCRIPTION, VERSION_PATTERN
 from quorate.scheduling.model.schedules import ScheduleDeclaration
 from quorate.scheduling.model.task import Retry, TaskOptions
@@ -28,10 +29,12 @@ from quorate.scheduling.model.types import MAX_DURATION_S
 
 NAME_PATTERN = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.:/-]{0,127}")
 NAME_DESCRIPTION = "1 to 128 letters, digits or `_.:/-`, starting with a letter, a digit or `_`"
+QUEUE_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 PRIORITY_LIMIT = 100
 _DECLARED = "__quorate_declared__"
 
 Isolation = Literal["thread", "process"]
+ISOLATIONS = get_args(Isolation)
 
 Arguments = Sequence[Any] | Mapping[str, Any]
 """Decoded task arguments: an array of positional arguments or an object of keyword arguments."""
@@ -41,7 +44,7 @@ class BadArguments(ConversionError):
     """A task's arguments do not match its handler's signature or annotations."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(eq=False)
 class Handler:
     """A task function and its default options. None means that an option is unset.
 
@@ -81,64 +84,47 @@ class Handler:
     is_workflow: bool = False
     compare_arguments: bool = True
     """Whether a replay of the workflow must repeat the arguments of the recorded calls."""
-    local_types: Mapping[str, Any] = field(default_factory=dict, compare=False, repr=False)
+    local_types: Mapping[str, Any] = field(default_factory=dict, repr=False)
     """The types defined in an enclosing function, which annotations written as strings may refer to."""
-    converter: Converter = field(init=False, compare=False, repr=False)
-    is_async: bool = field(init=False, compare=False, repr=False)
-    """Whether attempts run on the worker's event loop. An async workflow runs on a thread, with a loop of its own."""
-    signature: inspect.Signature = field(init=False, compare=False, repr=False)
-    _positional_names: tuple[str, ...] = field(init=False, compare=False, repr=False)
-    """The parameters that take positional arguments, or none if any of them cannot be passed by name."""
-    _required: frozenset[str] = field(init=False, compare=False, repr=False)
-    _allowed: frozenset[str] = field(init=False, compare=False, repr=False)
 
     def __post_init__(self) -> None:
         if not NAME_PATTERN.fullmatch(self.name):
             raise ValueError(f"handler name {self.name!r}: expected {NAME_DESCRIPTION}")
-        if not VERSION_PATTERN.fullmatch(self.version):
-            raise ValueError(f"version of handler {self.name!r} is {self.version!r}: expected {VERSION_DESCRIPTION}")
+        self._require("version", self.version, VERSION_PATTERN.fullmatch(self.version), VERSION_DESCRIPTION)
         if not callable(self.function):
             raise ValueError(f"handler {self.name!r}: expected a function, got {type(self.function).__name__}")
         if inspect.isgeneratorfunction(self.function) or inspect.isasyncgenfunction(self.function):
             raise ValueError(f"handler {self.name!r} is a generator, which is not supported; return a list instead")
-        if self.timeout_s is not None and not 0 <= self.timeout_s <= MAX_DURATION_S:
-            raise ValueError(f"timeout of handler {self.name!r} is {self.timeout_s!r}: expected seconds, or 0 for none")
-        if self.isolation not in get_args(Isolation):
-            raise ValueError(
-                f"isolation of handler {self.name!r} is {self.isolation!r}: expected one of {get_args(Isolation)}"
-            )
-        if self.priority is not None and abs(self.priority) > PRIORITY_LIMIT:
-            raise ValueError(f"priority of handler {self.name!r} is {self.priority}: expected -100 to 100")
-        self._check_checkpoints()
-        try:
-            check_handler_rule(self.partition, idempotent=self.idempotent)
-        except InvalidPartitionRuleError as error:
-            raise ValueError(f"partition.{error.field} of handler {self.name!r}: {error}") from None
-        signature = signature_of(self.function)
-        by_name = {inspect.Parameter.POSITIONAL_OR_KEYWORD, inspect.Parameter.KEYWORD_ONLY}
-        named = [parameter for parameter in signature.parameters.values() if parameter.kind in by_name]
-        object.__setattr__(self, "is_async", inspect.iscoroutinefunction(self.function) and not self.is_workflow)
-        object.__setattr__(self, "signature", signature)
-        object.__setattr__(self, "converter", Converter(self.name, self.function, signature, self.local_types))
-        object.__setattr__(self, "_allowed", frozenset(parameter.name for parameter in named))
-        kinds = {name: parameter.kind for name, parameter in signature.parameters.items()}
-        names = tuple(name for name, kind in kinds.items() if kind is inspect.Parameter.POSITIONAL_OR_KEYWORD)
-        has_unnamed = inspect.Parameter.POSITIONAL_ONLY in kinds.values()
-        object.__setattr__(self, "_positional_names", () if has_unnamed else names)
-        # Required positional-only parameters count too, so that keyword arguments never pass the fast check.
-        variadic = {inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD}
-        fixed = (parameter for parameter in signature.parameters.values() if parameter.kind not in variadic)
-        required = (parameter.name for parameter in fixed if parameter.default is inspect.Parameter.empty)
-        object.__setattr__(self, "_required", frozenset(required))
-
-    def _check_checkpoints(self) -> None:
-        if self.checkpoint_check is not None and not callable(self.checkpoint_check):
-            raise ValueError(f"check of handler {self.name!r} is {self.checkpoint_check!r}: expected a function")
         interval_s = self.checkpoint_interval_s
-        if interval_s is not None and not 0 < interval_s <= MAX_DURATION_S:
-            raise ValueError(
-                f"checkpoint_interval of handler {self.name!r} is {interval_s!r}: expected a positive number"
-            )
+        self._require("timeout", self.timeout_s, 0 <= (self.timeout_s or 0) <= MAX_DURATION_S, "seconds, or 0 for none")
+        self._require("isolation", self.isolation, self.isolation in ISOLATIONS, f"one of {ISOLATIONS}")
+        self._require("priority", self.priority, abs(self.priority or 0) <= PRIORITY_LIMIT, "-100 to 100")
+        self._require("check", self.checkpoint_check, callable(self.checkpoint_check), "a function")
+        self._require("checkpoint_interval", interval_s, 0 < (interval_s or 0) <= MAX_DURATION_S, "a positive number")
+        is_valid_queue = QUEUE_PATTERN.fullmatch(self.queue or "")
+        self._require("queue", self.queue, is_valid_queue, "1 to 63 letters, digits or `._-`")
+        try:
+            check_partition_rule(self.partition, may_run_twice=self.idempotent)
+        except InvalidOptionError as error:
+            raise ValueError(f"partition.{error.field} of handler {self.name!r}: {error}") from None
+        self.is_async = inspect.iscoroutinefunction(self.function) and not self.is_workflow
+        """Whether attempts run on the worker's event loop. An async workflow runs on a thread, with its own loop."""
+        self.signature = signature_of(self.function)
+        self.converter = Converter(self.name, self.function, self.signature, self.local_types)
+        self.named = self.list_parameters(Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
+        unnamed, parameters = self.list_parameters(Parameter.POSITIONAL_ONLY), self.signature.parameters
+        self.required = tuple(name for name in unnamed + self.named if parameters[name].default is Parameter.empty)
+        self._required, self._allowed = frozenset(self.required), frozenset(self.named)
+        self._positional_names = () if unnamed else self.list_parameters(Parameter.POSITIONAL_OR_KEYWORD)
+        """The parameters that take positional arguments, or none if any of them cannot be passed by name."""
+
+    def _require(self, option: str, value: object, is_valid: object, expected: str) -> None:
+        if value is not None and not is_valid:
+            raise ValueError(f"{option} of handler {self.name!r} is {value!r}: expected {expected}")
+
+    def list_parameters(self, *kinds: object) -> tuple[str, ...]:
+        """Return the names of the function's parameters that have one of the kinds, in order."""
+        return tuple(name for name, parameter in self.signature.parameters.items() if parameter.kind in kinds)
 
     @property
     def source_location(self) -> str:
@@ -183,9 +169,8 @@ def signature_of(function: Callable[..., object]) -> inspect.Signature:
 
 def _is_explicit(function: object) -> bool:
     """Return whether a callable is a function without `*args` and `**kwargs`."""
-    return inspect.isfunction(function) and not function.__code__.co_flags & (
-        inspect.CO_VARARGS | inspect.CO_VARKEYWORDS
-    )
+    variadic = inspect.CO_VARARGS | inspect.CO_VARKEYWORDS
+    return inspect.isfunction(function) and not function.__code__.co_flags & variadic
 
 
 class HandlerDefinition:

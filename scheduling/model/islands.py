@@ -7,13 +7,18 @@ option is ignored when it is inherited from the handler or queue, and is an erro
 """
 
 from collections.abc import Mapping, Sequence
-from typing import Annotated, Any, Literal, TypeVar
+from typing import Annotated, Any, Literal
 
 import msgspec
 
-from quorate.scheduling.model.options import Compensation, OnConflict, OnPartition, PartitionOptions
-
-T = TypeVar("T")
+from quorate.scheduling.model.options import (
+    Compensation,
+    InvalidOptionError,
+    OnConflict,
+    OnPartition,
+    PartitionOptions,
+    non_default_fields,
+)
 
 Name = Annotated[str, msgspec.Meta(min_length=1, max_length=128)]
 
@@ -53,14 +58,6 @@ class Partition(PartitionRule, frozen=True):
 EMPTY_PARTITION_RULE = PartitionRule()
 
 
-class InvalidPartitionRuleError(ValueError):
-    """The network partition options contradict each other. `field` names the offending option."""
-
-    def __init__(self, field: str, problem: str) -> None:
-        super().__init__(problem)
-        self.field = field
-
-
 def resolve_partition_options(
     task_rule: PartitionRule, defaults: Sequence[PartitionRule], compensation: Compensation | None, *, idempotent: bool
 ) -> PartitionOptions | None:
@@ -76,57 +73,38 @@ def resolve_partition_options(
         The merged options, or None if all of them have their built-in values.
 
     Raises:
-        InvalidPartitionRuleError: The options contradict each other.
+        InvalidOptionError: The options contradict each other.
     """
-    rules = (task_rule, *defaults)
+    rule = EMPTY_PARTITION_RULE
+    for given in reversed((task_rule, *defaults)):
+        rule = msgspec.structs.replace(rule, **non_default_fields(given, EMPTY_PARTITION_RULE))
     may_run_twice = idempotent or compensation is not None
     if task_rule.island == "run" and not may_run_twice:
-        problem = (
-            "`run` can execute the task on both sides of a partition, but its handler is not declared "
-            "idempotent; declare `idempotent=True` or set `compensate`"
-        )
-        raise InvalidPartitionRuleError("island", problem)
-    merge = _first_set([rule.merge for rule in rules])
-    on_conflict: OnConflict = _first_set([rule.on_conflict for rule in rules]) or "keep_majority"
-    if on_conflict == "merge" and merge is None:
-        raise InvalidPartitionRuleError("merge", "a merge handler is required when `on_conflict` is `merge`")
+        problem = "`run` can execute the task on both sides of a partition, but its handler is not declared idempotent"
+        raise InvalidOptionError("island", f"{problem}; declare `idempotent=True` or set `compensate`")
+    on_conflict = rule.on_conflict or "keep_majority"
+    if on_conflict == "merge" and rule.merge is None:
+        raise InvalidOptionError("merge", "a merge handler is required when `on_conflict` is `merge`")
     if on_conflict == "compensate" and compensation is None:
-        raise InvalidPartitionRuleError("compensate", "a compensation is required when `on_conflict` is `compensate`")
+        raise InvalidOptionError("compensate", "a compensation is required when `on_conflict` is `compensate`")
     if task_rule.merge is not None and on_conflict != "merge":
-        raise InvalidPartitionRuleError("merge", f"a merge handler requires `on_conflict: merge`, got `{on_conflict}`")
-    options = PartitionOptions(
-        on_partition=_first_set([rule.on_partition for rule in rules]) or "stop",
-        run=may_run_twice and _first_set([rule.island for rule in rules]) == "run",
-        on_conflict=on_conflict,
-        merge=merge or "" if on_conflict == "merge" else "",
-        compensation=compensation,
-    )
-    return None if options == _DEFAULT_OPTIONS else options
+        raise InvalidOptionError("merge", f"a merge handler requires `on_conflict: merge`, got `{on_conflict}`")
+    may_run, merge = may_run_twice and rule.island == "run", rule.merge if on_conflict == "merge" else None
+    options = PartitionOptions(rule.on_partition or "stop", may_run, on_conflict, merge or "", compensation)
+    return None if options == PartitionOptions() else options
 
 
-def check_handler_rule(rule: PartitionRule, *, idempotent: bool) -> None:
-    """Raise `InvalidPartitionRuleError` if a handler's network partition options are inconsistent."""
-    if rule.island == "run" and not idempotent:
-        raise InvalidPartitionRuleError("island", "`run` requires `idempotent=True`, because the task may run twice")
-    check_queue_rule(rule)
-
-
-def check_queue_rule(rule: PartitionRule) -> None:
-    """Validate a queue's options for network partitions.
+def check_partition_rule(rule: PartitionRule, *, may_run_twice: bool = True) -> None:
+    """Raise `InvalidOptionError` if the partition options of a handler or queue are inconsistent.
 
     Unlike a handler, a queue can set `island="run"` (run without a quorum) without being declared idempotent. The
     setting is ignored for any task in the queue that is unsafe to run twice.
     """
+    if rule.island == "run" and not may_run_twice:
+        raise InvalidOptionError("island", "`run` requires `idempotent=True`, because the task may run twice")
     if rule.on_conflict == "compensate":
-        raise InvalidPartitionRuleError(
+        raise InvalidOptionError(
             "on_conflict", "`compensate` can be set only on a task, together with its compensation"
         )
     if (rule.on_conflict == "merge") != (rule.merge is not None):
-        raise InvalidPartitionRuleError("merge", "`on_conflict: merge` and a `merge` handler must be set together")
-
-
-def _first_set(values: Sequence[T | None]) -> T | None:
-    return next((value for value in values if value is not None), None)
-
-
-_DEFAULT_OPTIONS = PartitionOptions()
+        raise InvalidOptionError("merge", "`on_conflict: merge` and a `merge` handler must be set together")

@@ -21,6 +21,14 @@ DeadlineAction = Literal["nothing", "cancel", "escalate"]
 Operator = Literal["=", "!=", "in", "not in", "<", "<=", ">", ">="]
 
 
+class InvalidOptionError(ValueError):
+    """An option of a task, handler or queue is invalid. `field` is its path, such as `throttle.per`."""
+
+    def __init__(self, field: str, problem: str) -> None:
+        super().__init__(problem)
+        self.field = field
+
+
 class HandlerCall(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
     """A handler name and its JSON arguments."""
 

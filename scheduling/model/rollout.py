@@ -12,6 +12,8 @@ from typing import Annotated, Final, Literal, Protocol
 
 import msgspec
 
+from quorate.scheduling.model.task import NewTask, Task
+
 RolloutKind = Literal["handler", "strategy", "policy", "flag"]
 RolloutState = Literal["in_progress", "promoted", "rolled_back"]
 
@@ -33,56 +35,30 @@ class RolloutView(Protocol):
     An empty `namespaces` or `peers` means that the rollout applies to all namespaces or all peers.
     """
 
-    @property
-    def name(self) -> str: ...
-    @property
-    def old(self) -> str: ...
-    @property
-    def new(self) -> str: ...
-    @property
-    def share(self) -> int: ...
-    @property
-    def namespaces(self) -> tuple[str, ...]: ...
-    @property
-    def peers(self) -> tuple[str, ...]: ...
-    @property
-    def state(self) -> str: ...
+    name: str
+    old: str
+    new: str
+    share: int
+    namespaces: tuple[str, ...]
+    peers: tuple[str, ...]
+    state: RolloutState
 
 
-class TaskIdentity(Protocol):
-    """The fields of a task that determine whether it gets a rollout's old or new variant."""
-
-    @property
-    def id(self) -> str: ...
-    @property
-    def key(self) -> str: ...
-    @property
-    def namespace(self) -> str: ...
-
-
-def rollout_bucket(rollout: RolloutView, task: TaskIdentity) -> int:
-    """Hash a task to a number from 0 to 9,999. The task gets the new variant if this is below `rollout.share`.
-
-    The idempotency key is hashed if there is one, so that resubmitting a task does not change its variant.
-    """
-    text = f"{rollout.name}\0{rollout.new}\0{task.key or task.id}"
-    return int.from_bytes(blake2b(text.encode(), digest_size=8).digest(), "big") % FULL_SHARE
-
-
-def in_scope(rollout: RolloutView, task: TaskIdentity, peer: str) -> bool:
+def in_scope(rollout: RolloutView, task: Task | NewTask, peer: str) -> bool:
     """Return whether the rollout covers this peer and the task's namespace."""
-    if rollout.namespaces and task.namespace not in rollout.namespaces:
-        return False
-    return not rollout.peers or peer in rollout.peers
+    is_in_namespace = not rollout.namespaces or task.namespace in rollout.namespaces
+    return is_in_namespace and (not rollout.peers or peer in rollout.peers)
 
 
-def select_variant(rollout: RolloutView, task: TaskIdentity, peer: str) -> str:
+def select_variant(rollout: RolloutView, task: Task | NewTask, peer: str) -> str:
     """Return the variant that the task gets on this peer."""
     if rollout.state != "in_progress":
         return rollout.new if rollout.state == "promoted" else rollout.old
     if not rollout.share or not in_scope(rollout, task, peer):
         return rollout.old
-    return rollout.new if rollout_bucket(rollout, task) < rollout.share else rollout.old
+    # The idempotency key is hashed if there is one, so that resubmitting a task does not change its variant.
+    digest = blake2b(f"{rollout.name}\0{rollout.new}\0{task.key or task.id}".encode(), digest_size=8).digest()
+    return rollout.new if int.from_bytes(digest) % FULL_SHARE < rollout.share else rollout.old
 
 
 def active_variants(rollout: RolloutView) -> tuple[str, ...]:

@@ -22,7 +22,6 @@ from quorate.scheduling.model.options import HandlerCall, OnPartition, TaskOptio
 from quorate.scheduling.model.types import (
     ERROR_PATTERN,
     MAX_DURATION_S,
-    TERMINAL_STATES,
     Count,
     ErrorName,
     FencingToken,
@@ -35,40 +34,7 @@ from quorate.scheduling.model.types import (
     TaskId,
 )
 
-__all__ = [
-    "MAX_TIMELINE_EVENTS",
-    "TERMINAL_STATES",
-    "Attempt",
-    "AttemptOutcome",
-    "Count",
-    "Failed",
-    "HlcTimestamp",
-    "Instant",
-    "Lineage",
-    "Ms",
-    "NewTask",
-    "Priority",
-    "Retry",
-    "RetryOverride",
-    "Returned",
-    "Snoozed",
-    "State",
-    "Stopping",
-    "Succeeded",
-    "Task",
-    "TaskError",
-    "TaskId",
-    "TaskOptions",
-    "TaskRuntime",
-    "TimelineEvent",
-    "UniqueKey",
-    "all_arguments",
-    "decode_timeline",
-    "lineage_below",
-    "live_bytes_of",
-    "total_args_bytes",
-    "unique_key_of",
-]
+TERMINAL_STATES = frozenset({State.SUCCEEDED, State.FAILED, State.CANCELLED})
 
 
 RetryOverride = Literal["", "fail", "retry"]

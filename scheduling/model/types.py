@@ -59,9 +59,6 @@ class State(StrEnum):
     """Use the hash function of `str`, which is faster than that of `Enum`. States are hashed very often."""
 
 
-TERMINAL_STATES = frozenset({State.SUCCEEDED, State.FAILED, State.CANCELLED})
-
-
 class RaisedError(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
     """The description of one exception."""
 

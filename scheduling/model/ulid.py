@@ -13,7 +13,6 @@ from hashlib import blake2b
 from quorate.scheduling.model.task import TaskId
 
 ALPHABET = "0123456789ABCDEFGHJKMNPQRSTVWXYZ"
-VALUES = {character: value for value, character in enumerate(ALPHABET)}
 ID_BITS = 128
 RANDOM_BITS = 80
 KEY_BYTES = 16
@@ -65,13 +64,3 @@ def tag_of(task: str) -> str:
 def is_task_id(text: str) -> bool:
     """Return whether the text is an uppercase ULID."""
     return PATTERN.fullmatch(text) is not None
-
-
-def wall_ms_of(task: TaskId) -> int:
-    """Return the Unix milliseconds in an ID. Raises `ValueError` if the ID is malformed."""
-    if not is_task_id(task):
-        raise ValueError(f"{task!r} is not a task id: 26 characters of Crockford base32")
-    number = 0
-    for character in task[:10]:
-        number = number << 5 | VALUES[character]
-    return number

@@ -13,19 +13,23 @@ so every peer must always compute the same result.
 """
 
 import re
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from decimal import Decimal
+from itertools import chain
+from operator import ge, gt, le, lt
 from typing import Any, Final, Protocol, get_args
 
-from quorate.scheduling.model.options import Constraint, Operator
+from quorate.scheduling.model.options import Constraint, InvalidOptionError, Operator
 
 REGION: Final = "region"
 PEER: Final = "peer"
 CAPABILITY: Final = "capability"
 LABEL: Final = "label:"
 """Prefix of attributes that refer to a peer label."""
-COMPARISON_OPERATORS: Final = frozenset({"<", "<=", ">", ">="})
+_COMPARISONS: Final = {"<": lt, "<=": le, ">": gt, ">=": ge}
 
 _NUMBER: Final = re.compile(r"-?[0-9]{1,15}(\.[0-9]{1,9})?", re.ASCII)
+"""The numbers that can be compared. `Decimal` compares them exactly in any context."""
 
 
 class PeerAttributes(Protocol):
@@ -40,26 +44,18 @@ class PeerAttributes(Protocol):
 
 
 def satisfies_all(peer: str, attributes: PeerAttributes, constraints: Iterable[Constraint]) -> bool:
-    """Return whether the peer satisfies every constraint."""
     return all(satisfies(peer, attributes, constraint) for constraint in constraints)
 
 
-def unmet_constraints(
-    peer: str, attributes: PeerAttributes, constraints: Iterable[Constraint]
-) -> tuple[Constraint, ...]:
-    """Return the constraints that the peer does not satisfy, in their original order."""
-    return tuple([constraint for constraint in constraints if not satisfies(peer, attributes, constraint)])
-
-
 def satisfies(peer: str, attributes: PeerAttributes, constraint: Constraint) -> bool:
-    operator = constraint.operator
-    if operator in COMPARISON_OPERATORS:
-        return _compare(_attribute_values(peer, attributes, constraint.attribute), operator, constraint.values)
-    shared = any(value in constraint.values for value in _attribute_values(peer, attributes, constraint.attribute))
-    return not shared if operator in ("!=", "not in") else shared
+    values, operands = _attribute_values(peer, attributes, constraint.attribute), constraint.values
+    if compare := _COMPARISONS.get(constraint.operator):
+        are_numbers = len(values) == len(operands) == 1 and all(map(_NUMBER.fullmatch, (*values, *operands)))
+        return are_numbers and bool(compare(Decimal(values[0]), Decimal(operands[0])))
+    return any(value in operands for value in values) != (constraint.operator in ("!=", "not in"))
 
 
-def _attribute_values(peer: str, attributes: PeerAttributes, attribute: str) -> Collection[str]:
+def _attribute_values(peer: str, attributes: PeerAttributes, attribute: str) -> Sequence[str]:
     """Return the peer's values for an attribute. Only `capability` can have more than one."""
     if attribute == CAPABILITY:
         return attributes.capabilities
@@ -69,31 +65,6 @@ def _attribute_values(peer: str, attributes: PeerAttributes, attribute: str) -> 
         return (attributes.region,) if attributes.region else ()
     value = attributes.labels.get(attribute.removeprefix(LABEL))
     return () if value is None else (value,)
-
-
-def _compare(values: Collection[str], operator: str, bounds: tuple[str, ...]) -> bool:
-    if len(values) != 1 or len(bounds) != 1:
-        return False
-    value, bound = parse_decimal(next(iter(values))), parse_decimal(bounds[0])
-    if value is None or bound is None:
-        return False
-    if operator == "<":
-        return value < bound
-    if operator == "<=":
-        return value <= bound
-    return value > bound if operator == ">" else value >= bound
-
-
-def parse_decimal(text: str) -> int | None:
-    """Parse a decimal number into an exact count of billionths.
-
-    Returns None unless the text has at most 15 digits before the decimal point and 9 after it.
-    """
-    if not _NUMBER.fullmatch(text):
-        return None
-    whole, _, fraction = text.lstrip("-").partition(".")
-    size = int(whole) * 10**9 + int(fraction.ljust(9, "0"))
-    return -size if text.startswith("-") else size
 
 
 def format_constraint(constraint: Constraint) -> str:
@@ -110,28 +81,19 @@ _OPERATORS: Final[tuple[Operator, ...]] = get_args(Operator)
 _LIST_OPERATORS: Final = frozenset({"in", "not in"})
 
 
-class InvalidConstraintError(ValueError):
-    """A constraint is malformed. `field` is the path of the invalid part, such as `label:zone.in`."""
-
-    def __init__(self, field: str, message: str) -> None:
-        super().__init__(f"{field}: {message}" if field else message)
-        self.field = field
-        self.message = message
-
-
 def parse_constraints(document: Mapping[str, Any]) -> tuple[Constraint, ...]:
     """Parse constraints from their JSON form and sort them by attribute.
 
     Raises:
-        InvalidConstraintError: An attribute, operator or value is invalid.
+        InvalidOptionError: An attribute, operator or value is invalid.
     """
     constraints: list[Constraint] = []
     for attribute in sorted(document):
         if not ATTRIBUTE_PATTERN.fullmatch(attribute):
-            raise InvalidConstraintError(attribute[:80], f"got {attribute[:80]!r}, expected {ATTRIBUTE_DESCRIPTION}")
+            raise InvalidOptionError(attribute[:80], f"got {attribute[:80]!r}, expected {ATTRIBUTE_DESCRIPTION}")
         constraints += _parse_attribute(attribute, document[attribute])
     if len(constraints) > MAX_CONSTRAINTS:
-        raise InvalidConstraintError("", f"got {len(constraints)} constraints, expected at most {MAX_CONSTRAINTS}")
+        raise InvalidOptionError("", f"got {len(constraints)} constraints, expected at most {MAX_CONSTRAINTS}")
     return tuple(constraints)
 
 
@@ -139,70 +101,54 @@ def dump_constraints(constraints: Iterable[Constraint]) -> dict[str, Any]:
     """Convert constraints to their JSON form. This is the inverse of `parse_constraints`."""
     document: dict[str, Any] = {}
     for constraint in constraints:
-        attribute, operator, values = constraint.attribute, constraint.operator, constraint.values
-        by_operator = document.setdefault(attribute, {})
-        if attribute == CAPABILITY and operator == "=":
-            by_operator["="] = [*by_operator.get("=", ()), *values]
-        else:
-            by_operator[operator] = list(values) if operator in _LIST_OPERATORS else values[0]
-    return {
-        attribute: operands["="] if operands.keys() == {"="} else operands for attribute, operands in document.items()
-    }
+        _add_operands(document, constraint.attribute, constraint.operator, constraint.values)
+    return {attribute: each["="] if each.keys() == {"="} else each for attribute, each in document.items()}
+
+
+def _add_operands(document: dict[str, Any], attribute: str, operator: str, values: Sequence[str]) -> None:
+    by_operator = document.setdefault(attribute, {})
+    if attribute == CAPABILITY and operator == "=":
+        by_operator.setdefault("=", []).extend(values)
+    else:
+        by_operator[operator] = list(values) if operator in _LIST_OPERATORS else values[0]
 
 
 def _parse_attribute(attribute: str, value: Any) -> list[Constraint]:
-    if isinstance(value, str):
-        return [Constraint(attribute, "=", (_validate_string(attribute, value),))]
-    if isinstance(value, list) and attribute == CAPABILITY:
-        return _require_capabilities(attribute, value)
-    if isinstance(value, list):
-        return [Constraint(attribute, "in", _validate_strings(attribute, value))]
-    if isinstance(value, dict):
-        if not value:
-            raise InvalidConstraintError(
-                attribute, f"the constraint has no operator; use one of {', '.join(_OPERATORS)}"
-            )
-        return [item for operator in sorted(value) for item in _parse_operator(attribute, operator, value[operator])]
-    raise InvalidConstraintError(attribute, "expected a string, a list of strings, or an object of operators")
+    if isinstance(value, str | list):
+        operator = "in" if isinstance(value, list) and attribute != CAPABILITY else "="
+        return _parse_operator(attribute, attribute, operator, value)
+    if not isinstance(value, dict):
+        raise InvalidOptionError(attribute, "expected a string, a list of strings, or an object of operators")
+    if not value:
+        raise InvalidOptionError(attribute, f"the constraint has no operator; use one of {', '.join(_OPERATORS)}")
+    parsed = [_parse_operator(f"{attribute}.{name[:20]}", attribute, name, value[name]) for name in sorted(value)]
+    return list(chain.from_iterable(parsed))
 
 
-def _require_capabilities(field: str, values: Sequence[Any]) -> list[Constraint]:
-    return [Constraint(CAPABILITY, "=", (item,)) for item in _validate_strings(field, values)]
-
-
-def _parse_operator(attribute: str, operator: str, value: Any) -> list[Constraint]:
-    field = f"{attribute}.{operator[:20]}"
-    known = next((item for item in _OPERATORS if item == operator), None)
-    if known is None:
-        raise InvalidConstraintError(
-            field, f"got the operator {operator[:20]!r}, expected one of {', '.join(_OPERATORS)}"
-        )
-    if known in _LIST_OPERATORS:
-        if not isinstance(value, list):
-            raise InvalidConstraintError(field, "expected a list of strings")
-        return [Constraint(attribute, known, _validate_strings(field, value))]
-    if attribute == CAPABILITY and known == "=" and isinstance(value, list):
-        return _require_capabilities(field, value)
-    if known not in COMPARISON_OPERATORS:
-        return [Constraint(attribute, known, (_validate_string(field, value),))]
+def _parse_operator(field: str, attribute: str, operator: Any, value: Any) -> list[Constraint]:
+    if operator not in _OPERATORS:
+        raise InvalidOptionError(field, f"got the operator {operator[:20]!r}, expected one of {', '.join(_OPERATORS)}")
+    if operator in _LIST_OPERATORS:
+        return [Constraint(attribute, operator, _validate_strings(field, value))]
+    if attribute == CAPABILITY and operator == "=" and isinstance(value, list):
+        return [Constraint(CAPABILITY, "=", (item,)) for item in _validate_strings(field, value)]
+    if operator not in _COMPARISONS:
+        return [Constraint(attribute, operator, _validate_strings(field, [value]))]
     if attribute in (CAPABILITY, PEER, REGION):
-        raise InvalidConstraintError(field, f"only labels are compared with {operator}; use = or != for {attribute}")
-    text = str(value) if isinstance(value, int | float) and not isinstance(value, bool) else value
-    if not isinstance(text, str) or parse_decimal(text) is None:
-        raise InvalidConstraintError(field, "expected a number with at most 15 integer digits and 9 decimal places")
-    return [Constraint(attribute, known, (text,))]
+        raise InvalidOptionError(field, f"only labels are compared with {operator}; use = or != for {attribute}")
+    if not _NUMBER.fullmatch(str(value)):
+        raise InvalidOptionError(field, "expected a number with at most 15 integer digits and 9 decimal places")
+    return [Constraint(attribute, operator, (str(value),))]
 
 
-def _validate_strings(field: str, values: Sequence[Any]) -> tuple[str, ...]:
+def _validate_strings(field: str, values: object) -> tuple[str, ...]:
+    if not isinstance(values, list):
+        raise InvalidOptionError(field, "expected a list of strings")
     if not 1 <= len(values) <= MAX_VALUES:
-        raise InvalidConstraintError(field, f"the constraint lists {len(values)} values, expected 1 to {MAX_VALUES}")
-    return tuple(dict.fromkeys(_validate_string(field, value) for value in values))
-
-
-def _validate_string(field: str, value: Any) -> str:
-    if not isinstance(value, str) or not VALUE_PATTERN.fullmatch(value):
-        raise InvalidConstraintError(field, "expected a string of 1 to 256 characters without control characters")
-    return value
+        raise InvalidOptionError(field, f"the constraint lists {len(values)} values, expected 1 to {MAX_VALUES}")
+    if not all(isinstance(value, str) and VALUE_PATTERN.fullmatch(value) for value in values):
+        raise InvalidOptionError(field, "expected a string of 1 to 256 characters without control characters")
+    return tuple(dict.fromkeys(values))
 
 
 def parse_expressions(expressions: Iterable[str]) -> dict[str, Any]:
@@ -211,34 +157,22 @@ def parse_expressions(expressions: Iterable[str]) -> dict[str, Any]:
     `|` separates alternatives. Any name other than `region`, `peer` and `capability` refers to a label.
 
     Raises:
-        InvalidConstraintError: An expression is malformed or repeated.
+        InvalidOptionError: An expression is malformed or repeated.
     """
     document: dict[str, Any] = {}
     for expression in expressions:
-        match = _EXPRESSION.fullmatch(expression)
-        if match is None:
-            raise InvalidConstraintError(
-                expression[:80],
-                ("expected NAME=VALUE, such as region=eu-west; the operator can also be !=, <, <=, > or >="),
-            )
+        if (match := _EXPRESSION.fullmatch(expression)) is None:
+            problem = "expected NAME=VALUE, such as region=eu-west; the operator can also be !=, <, <=, > or >="
+            raise InvalidOptionError(expression[:80], problem)
         name, operator, values = match["name"], match["operator"], match["values"].split("|")
         attribute = name if name in (REGION, PEER, CAPABILITY) else LABEL + name.removeprefix(LABEL)
-        _add_expression(document, attribute, operator, values)
+        if operator in ("=", "!=") and len(values) > 1:
+            operator = "in" if operator == "=" else "not in"
+        if operator in document.get(attribute, ()) and (attribute, operator) != (CAPABILITY, "="):
+            problem = f"the operator {operator} is used twice for this attribute; separate alternative values with |"
+            raise InvalidOptionError(attribute, problem)
+        _add_operands(document, attribute, operator, values)
     return document
 
 
 _EXPRESSION: Final = re.compile(r"(?P<name>[A-Za-z0-9:._-]+?)(?P<operator><=|>=|!=|=|<|>)(?P<values>.+)", re.ASCII)
-
-
-def _add_expression(document: dict[str, Any], attribute: str, operator: str, values: list[str]) -> None:
-    by_operator = document.setdefault(attribute, {})
-    if operator in ("=", "!=") and len(values) > 1:
-        operator = "in" if operator == "=" else "not in"
-    if attribute == CAPABILITY and operator == "=":
-        by_operator["="] = [*by_operator.get("=", ()), *values]
-        return
-    if operator in by_operator:
-        raise InvalidConstraintError(
-            attribute, f"the operator {operator} is used twice for this attribute; separate alternative values with |"
-        )
-    by_operator[operator] = values if operator in _LIST_OPERATORS else values[0]

@@ -8,6 +8,8 @@ import re
 from collections.abc import Mapping
 from typing import Final
 
+from quorate.scheduling.model.options import InvalidOptionError
+
 MEMORY: Final = "memory"
 CPU: Final = "cpu"
 SCALE: Final = 1_000
@@ -20,47 +22,29 @@ AMOUNT_DESCRIPTION: Final = (
 )
 
 _SIZE: Final = re.compile(r"(?P<number>[0-9]{1,15}(\.[0-9]{1,3})?) ?(?P<unit>KiB|MiB|GiB|TiB|kB|MB|GB|TB|B)?", re.ASCII)
-_UNITS: Final = {
-    "B": 1,
-    "kB": 10**3,
-    "MB": 10**6,
-    "GB": 10**9,
-    "TB": 10**12,
-    "KiB": 1 << 10,
-    "MiB": 1 << 20,
-    "GiB": 1 << 30,
-    "TiB": 1 << 40,
-}
 
 
-class InvalidAmountError(ValueError):
-    """A resource amount is malformed or too large."""
+_DECIMAL_UNITS: Final = {"B": 1, "kB": 10**3, "MB": 10**6, "GB": 10**9, "TB": 10**12}
+_UNITS: Final = _DECIMAL_UNITS | {"KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30, "TiB": 1 << 40}
 
 
 def parse_amount(name: str, amount: object) -> int:
     """Convert a number or a string such as `1.5` or `2GiB` to thousandths. Only memory can have a unit.
 
     Raises:
-        InvalidAmountError: The amount is malformed or too large.
+        InvalidOptionError: The amount is malformed or too large.
     """
     if isinstance(amount, bool) or not isinstance(amount, int | float | str):
-        raise InvalidAmountError(f"expected {AMOUNT_DESCRIPTION}")
-    text = amount if isinstance(amount, str) else _format_number(amount)
+        raise InvalidOptionError(f"requires.{name}", f"expected {AMOUNT_DESCRIPTION}")
+    text = repr(float(amount)).removesuffix(".0") if isinstance(amount, float) else str(amount)
     match = _SIZE.fullmatch(text)
     if match is None or (match["unit"] and name != MEMORY):
-        raise InvalidAmountError(f"got {text[:40]!r}, expected {AMOUNT_DESCRIPTION}")
+        raise InvalidOptionError(f"requires.{name}", f"got {text[:40]!r}, expected {AMOUNT_DESCRIPTION}")
     whole, _, fraction = match["number"].partition(".")
     thousandths = (int(whole) * SCALE + int(fraction.ljust(3, "0") or 0)) * _UNITS[match["unit"] or "B"]
     if thousandths > MAX_AMOUNT:
-        raise InvalidAmountError(f"got {text}, expected at most {MAX_AMOUNT // SCALE:,}")
+        raise InvalidOptionError(f"requires.{name}", f"got {text}, expected at most {MAX_AMOUNT // SCALE:,}")
     return thousandths
-
-
-def _format_number(amount: float) -> str:
-    if isinstance(amount, int):
-        return str(amount)
-    text = f"{amount:.3f}"
-    return text.rstrip("0").rstrip(".") if float(text) == amount else repr(amount)
 
 
 def to_units(thousandths: int) -> int | float:

@@ -138,12 +138,8 @@ def _capability(request: PlacementRequest, candidate: Candidate) -> float:
 
 def _count_unused_features(request: PlacementRequest, candidate: Candidate) -> int:
     """Count the peer's capabilities and uncommon resources that the task does not request."""
-    requested = {
-        value
-        for constraint in (*request.where, *request.prefer)
-        if constraint.attribute == CAPABILITY
-        for value in constraint.values
-    }
+    constraints = (*request.where, *request.prefer)
+    requested = {value for each in constraints if each.attribute == CAPABILITY for value in each.values}
     rare = {name for name, amount in candidate.resources.items() if amount and name not in COMMON_RESOURCES}
     return len(set(candidate.capabilities) - requested) + len(rare - request.requires.keys())
 

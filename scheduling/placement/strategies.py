@@ -16,6 +16,8 @@ import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from heapq import heapify, heapreplace
+from itertools import takewhile
+from operator import eq
 from typing import Final
 
 import msgspec
@@ -116,12 +118,9 @@ def round_robin(request: PlacementRequest, candidates: Sequence[Candidate], _wei
 
 def load(request: PlacementRequest, candidates: Sequence[Candidate], _weights: Weights) -> Iterable[str]:
     """Prefer the peer with the lowest combined slot and CPU utilization."""
-
-    def utilization(candidate: Candidate) -> float:
-        slot_usage = candidate.running / candidate.slots if candidate.slots else 1.0
-        return slot_usage + candidate.load.cpu / 1000
-
-    return _rank_by(request, candidates, utilization)
+    return _rank_by(
+        request, candidates, lambda peer: (peer.running / peer.slots if peer.slots else 1.0) + peer.load.cpu / 1000
+    )
 
 
 def capability(request: PlacementRequest, candidates: Sequence[Candidate], weights: Weights) -> Iterable[str]:
@@ -135,7 +134,8 @@ def geographic(request: PlacementRequest, candidates: Sequence[Candidate], _weig
 
     If the task names no region, use the region of the peer that received the submission.
     """
-    target = _target_region(request)
+    regions = [each for each in request.prefer + request.where if each.attribute == REGION]
+    target = next((each.values[0] for each in regions if each.operator in ("=", "in")), request.origin)
     return _rank_by(request, candidates, lambda candidate: -region_similarity(target, candidate.region))
 
 
@@ -143,13 +143,6 @@ def cost(request: PlacementRequest, candidates: Sequence[Candidate], weights: We
     """Prefer the cheapest peer, and break ties by placement score."""
     scores = score_candidates(request, candidates, weights)
     return _rank_by(request, candidates, lambda candidate: (candidate.cost, -scores[candidate.peer].total))
-
-
-def _target_region(request: PlacementRequest) -> str:
-    for constraint in (*request.prefer, *request.where):
-        if constraint.attribute == REGION and constraint.operator in ("=", "in"):
-            return constraint.values[0]
-    return request.origin
 
 
 def region_similarity(first: str, second: str) -> float:
@@ -160,11 +153,7 @@ def region_similarity(first: str, second: str) -> float:
     if not first or not second:
         return 0.0
     first_parts, second_parts = re.split(r"[-._]", first), re.split(r"[-._]", second)
-    shared = 0
-    for left, right in zip(first_parts, second_parts, strict=False):
-        if left != right:
-            break
-        shared += 1
+    shared = sum(takewhile(bool, map(eq, first_parts, second_parts)))
     return shared / max(len(first_parts), len(second_parts))
 
 

@@ -27,17 +27,10 @@ def find_deadlock(
 
     Each element is a party and the resource that it waits for, starting with `requester`.
     """
-    waits = _reachable_waits(requester, request, waits_of)
-    if (
-        not any(requester in wait.holders for edges in waits.values() for wait in edges)
-        and requester not in request.holders
-    ):
+    blocked = _blocked_by(requester, _reachable_waits(requester, request, waits_of))
+    if (party := _blocking_holder(request, blocked, requester)) is None:
         return []
-    blocked = _blocked_by(requester, waits)
-    first = _blocking_holder(request, blocked, requester)
-    if first is None:
-        return []
-    cycle, party = [(requester, request.resource)], first
+    cycle = [(requester, request.resource)]
     while party != requester:
         resource, following = blocked[party]
         cycle.append((party, resource))

@@ -5,9 +5,10 @@ Afterwards `after` and every `{"$result": ...}` contain only task IDs, and the a
 """
 
 from collections.abc import Callable, Hashable, Iterable, Mapping
+from graphlib import CycleError, TopologicalSorter
 from typing import NamedTuple, TypeVar
 
-from quorate.conversion.references import unescape_key
+from quorate.conversion.references import is_reference, unescape_key
 from quorate.conversion.untyped import untag_container
 
 Json = None | bool | int | float | str | list["Json"] | dict[str, "Json"]
@@ -36,22 +37,15 @@ def find_cycle(after: Mapping[K, Iterable[K]]) -> list[K]:
     Returns:
         Tasks of which each depends on the next and the last on the first, or an empty list.
     """
-    done: set[K] = set()
-    for start in after:
-        if start in done:
-            continue
-        path: dict[K, Iterable[K]] = {start: iter(after[start])}
-        while path:
-            current = next(reversed(path))
-            following = next(iter(path[current]), None)
-            if following is None:
-                done.add(current)
-                del path[current]
-            elif following in path:
-                members = list(path)
-                return members[members.index(following) :]
-            elif following in after and following not in done:
-                path[following] = iter(after[following])
+    # The sorter searches along its edges in the order in which they were added, so every peer finds the same cycle.
+    sorter = TopologicalSorter[K](dict.fromkeys(after, ()))
+    for task, dependencies in after.items():
+        for dependency in dependencies:
+            sorter.add(dependency, task)
+    try:
+        sorter.prepare()
+    except CycleError as error:
+        return list(error.args[1][:-1])
     return []
 
 
@@ -91,16 +85,12 @@ def map_references(args: Json, replacement: Callable[["ResultReference"], Json])
 
 
 def _look_up_result(reference: "ResultReference", results: Mapping[str, Json]) -> Json:
-    name = reference.name
+    """Return the part of a result at the reference's dotted path of object keys and list indexes, such as `a.b.0`."""
+    name, path, _ = reference
     if name not in results:
-        raise MissingResult(
-            f"$result: task {name} has no result available; it must be listed in `after` and must have succeeded"
-        )
-    return _follow_path(results[name], name, reference.path)
-
-
-def _follow_path(value: Json, name: str, path: str) -> Json:
-    """Follow a dotted path of object keys and list indexes, such as `a.b.0`."""
+        problem = "has no result available; it must be listed in `after` and must have succeeded"
+        raise MissingResult(f"$result: task {name} {problem}")
+    value = results[name]
     for step in path.split(".") if path else ():
         value = untag_container(value)
         if isinstance(value, dict) and step in value:
@@ -108,9 +98,8 @@ def _follow_path(value: Json, name: str, path: str) -> Json:
         elif isinstance(value, list) and step.isascii() and step.isdigit() and int(step) < len(value):
             value = value[int(step)]
         else:
-            raise MissingResult(
-                f"$result: the result of task {name} has no {path!r}: the key or index {step!r} does not exist"
-            )
+            problem = f"has no {path!r}: the key or index {step!r} does not exist"
+            raise MissingResult(f"$result: the result of task {name} {problem}")
     return value
 
 
@@ -125,13 +114,6 @@ class ResultReference(NamedTuple):
     value: dict[str, Json]
 
 
-def _parse_reference(value: dict[str, Json]) -> ResultReference | None:
-    name, path = value.get("$result"), value.get("path", "")
-    if isinstance(name, str) and isinstance(path, str) and len(value) == 1 + ("path" in value) + ("or" in value):
-        return ResultReference(name, path, value)
-    return None
-
-
 def _replace_references(
     value: Json, replacement: Callable[[ResultReference], Json], depth: int, rename: Callable[[str], str] = str
 ) -> Json:
@@ -141,7 +123,7 @@ def _replace_references(
         raise NestingTooDeepError(f"the arguments are nested deeper than {MAX_DEPTH} levels")
     if isinstance(value, list):
         return [_replace_references(item, replacement, depth - 1, rename) for item in value]
-    reference = _parse_reference(value)
-    if reference is not None:
-        return replacement(reference)
+    # A handle is a subclass of `dict`, which `is_reference` does not accept.
+    if "$result" in value and is_reference(dict(value)) and isinstance(path := value.get("path", ""), str):
+        return replacement(ResultReference(str(value["$result"]), path, value))
     return {rename(key): _replace_references(item, replacement, depth - 1, rename) for key, item in value.items()}

@@ -74,26 +74,16 @@ class PriorityPolicy(Protocol):
 
 def boost_ms(inputs: PriorityInputs) -> int:
     """Return how far a task's deadline, dependents and failures move it ahead of other tasks of the same priority."""
-    return (
-        _urgency_ms(inputs)
-        + min(inputs.tail_ms, MAX_CHAIN_BOOST_MS)
-        - min(inputs.failures, MAX_PENALIZED_FAILURES) * FAILURE_PENALTY_MS
-    )
-
-
-def _urgency_ms(inputs: PriorityInputs) -> int:
     latest_ms = latest_start_ms(inputs.deadline_ms, inputs.latest_ms, inputs.run_ms)
-    if not latest_ms:
-        return 0
-    return min(DEADLINE_HORIZON_MS, max(0, DEADLINE_HORIZON_MS - (latest_ms - inputs.now_ms)))
+    urgency_ms = max(0, DEADLINE_HORIZON_MS - max(0, latest_ms - inputs.now_ms)) if latest_ms else 0
+    penalty_ms = min(inputs.failures, MAX_PENALIZED_FAILURES) * FAILURE_PENALTY_MS
+    return urgency_ms + min(inputs.tail_ms, MAX_CHAIN_BOOST_MS) - penalty_ms
 
 
 def latest_start_ms(deadline_ms: int, latest_ms: int, run_ms: int) -> int:
     """Return the latest start time that meets the deadlines of the task and its dependents, or 0 if there are none."""
     own_ms = max(1, deadline_ms - run_ms) if deadline_ms else 0
-    if not own_ms or not latest_ms:
-        return own_ms or latest_ms
-    return min(own_ms, latest_ms)
+    return min(own_ms, latest_ms) or own_ms or latest_ms
 
 
 def evaluate_policy(policy: PriorityPolicy, inputs: PriorityInputs) -> int:
@@ -129,13 +119,8 @@ class LocalQueue(Generic[T]):
     def __bool__(self) -> bool:
         return bool(self._by_priority)
 
-    def push(self, item: T, priority: int, *, is_first: bool = False) -> None:
-        """Add an item behind the others of its priority, or in front of them."""
-        items = self._by_priority.setdefault(priority, deque())
-        if is_first:
-            items.appendleft((-1, item))
-        else:
-            items.append((next(self._order), item))
+    def push(self, item: T, priority: int) -> None:
+        self._by_priority.setdefault(priority, deque()).append((next(self._order), item))
 
     def pop(self) -> T:
         queues = self._by_priority

@@ -95,9 +95,8 @@ class DefaultRecovery:
         delay_ms = _default_delay_ms(context)
         if delay_ms is not None:
             return RecoveryDecision("retry", delay_ms)
-        return RecoveryDecision(
-            "failure_handler" if context.has_failure_handler and not context.in_failure_handler else "fail"
-        )
+        can_be_handled = context.has_failure_handler and not context.in_failure_handler
+        return RecoveryDecision("failure_handler" if can_be_handled else "fail")
 
 
 def _default_delay_ms(context: FailureContext) -> int | None:

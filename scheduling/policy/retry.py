@@ -4,7 +4,6 @@ Invariant: a delay depends only on the policy, the task ID and the retry number.
 peer and every log replay computes the same delay.
 """
 
-import math
 from hashlib import blake2b
 
 from quorate.scheduling.model.task import Retry, TaskError, TaskId
@@ -27,10 +26,12 @@ def retry_delay_ms(retry: Retry, task: TaskId, nth: int) -> int:
     The last delay of a schedule repeats. Without a schedule, the delays are 1-2 s, 2-4 s and so on, up to 150-300 s.
     """
     if retry.schedule:
-        return _clamp_delay_ms(retry.schedule[min(nth, len(retry.schedule)) - 1])
+        delay_s = retry.schedule[min(nth, len(retry.schedule)) - 1]
+        return int(min(delay_s, MAX_DURATION_S) * 1000) if delay_s > 0 else 0  # The comparison also catches NaN.
     ceiling_ms = min(MAX_BACKOFF_MS, INITIAL_BACKOFF_MS << min(nth - 1, MAX_DOUBLINGS))
     half_ms = ceiling_ms // 2
-    return half_ms + _jitter(task, nth) % (half_ms + 1)
+    jitter = blake2b(f"{task}/{nth}".encode(errors="replace"), digest_size=8, person=b"retry").digest()
+    return half_ms + int.from_bytes(jitter) % (half_ms + 1)
 
 
 def is_retryable(retry: Retry, error: TaskError) -> bool:
@@ -65,15 +66,3 @@ def next_failure_handler_retry_ms(task: TaskId, failures: int, error: TaskError)
     if failures > FAILURE_HANDLER_RETRY.max or error.type in PERMANENT_ERRORS:
         return None
     return retry_delay_ms(FAILURE_HANDLER_RETRY, task, failures)
-
-
-def _clamp_delay_ms(delay_s: float) -> int:
-    if math.isnan(delay_s):
-        return 0
-    return int(min(max(delay_s, 0.0), MAX_DURATION_S) * 1000)
-
-
-def _jitter(task: TaskId, nth: int) -> int:
-    return int.from_bytes(
-        blake2b(f"{task}/{nth}".encode(errors="replace"), digest_size=8, person=b"retry").digest(), "big"
-    )

@@ -37,22 +37,13 @@ def default_quorum(rule: VoteRule, total: int) -> int:
 
 def decide_vote(rule: VoteRule, quorum: int, tally: Tally, *, is_over: bool) -> VoteDecision | None:
     """Return the decision, or None if outstanding ballots could change it. `is_over` means that voting has closed."""
-    if is_over or not tally.missing:
-        return _final_decision(rule, quorum, tally)
+    is_final = is_over or not tally.missing
     if rule == "unanimous" and tally.no:
         return "rejected"
     if tally.voted < quorum:
-        return None
+        return "undecided" if is_final else None
+    if is_final:
+        return "accepted" if tally.yes > tally.no else "rejected"
     if rule != "unanimous" and tally.yes > tally.no + tally.missing and not tally.is_veto_missing:
         return "accepted"
-    if rule != "unanimous" and tally.no >= tally.yes + tally.missing:
-        return "rejected"
-    return None
-
-
-def _final_decision(rule: VoteRule, quorum: int, tally: Tally) -> VoteDecision:
-    if tally.no and rule == "unanimous":
-        return "rejected"
-    if tally.voted < quorum:
-        return "undecided"
-    return "accepted" if tally.yes > tally.no else "rejected"
+    return "rejected" if rule != "unanimous" and tally.no >= tally.yes + tally.missing else None

@@ -14,6 +14,7 @@ import heapq
 import itertools
 from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Collection, Iterable
+from dataclasses import dataclass, field
 from hashlib import blake2b
 from typing import Any
 
@@ -50,14 +51,12 @@ class DivergenceError(Exception):
     """The code did not make a call that its journal has."""
 
 
+@dataclass(eq=False, slots=True, kw_only=True)
 class Trigger:
     """Something that happens at most once. `position` orders the triggers that have fired."""
 
-    __slots__ = ("callbacks", "position")
-
-    def __init__(self) -> None:
-        self.position = 0
-        self.callbacks: list[Callable[[], object]] = []
+    position: int = 0
+    callbacks: list[Callable[[], object]] = field(default_factory=list)
 
     @property
     def has_fired(self) -> bool:
@@ -77,26 +76,23 @@ class Trigger:
             callback()
 
 
+@dataclass(eq=False, slots=True)
 class Call(Trigger):
     """A call that the code has requested. It fires when it ends."""
 
-    __slots__ = ("has_timed_out", "is_cancelled", "number", "observed_at", "outcome", "payload", "record", "tries")
-
-    def __init__(self, record: Called) -> None:
-        super().__init__()
-        self.record = record
-        self.payload: Any = None
-        """What the caller needs to submit or run the call."""
-        self.outcome: Ended | None = None
-        self.tries: list[Ended] = []
-        """The failed or snoozed tries of a step."""
-        self.is_cancelled = False
-        self.has_timed_out = False
-        """Whether the step was due to run when an attempt timed out."""
-        self.number = 0
-        """How many calls the code had requested, including this one."""
-        self.observed_at: int | None = None
-        """How many calls the code had requested when it first saw the outcome or cancelled the call."""
+    record: Called
+    payload: Any = None
+    """What the caller needs to submit or run the call."""
+    outcome: Ended | None = None
+    tries: list[Ended] = field(default_factory=list)
+    """The failed or snoozed tries of a step."""
+    is_cancelled: bool = False
+    has_timed_out: bool = False
+    """Whether the step was due to run when an attempt timed out."""
+    number: int = 0
+    """How many calls the code had requested, including this one."""
+    observed_at: int | None = None
+    """How many calls the code had requested when it first saw the outcome or cancelled the call."""
 
     @property
     def id(self) -> TaskId:
@@ -335,9 +331,7 @@ class Replay:
 
     def repeat(self, ended: Call) -> Call:
         """Request a failed call again, with the same ID."""
-        call = Call(replace(ended.record, round=ended.record.round + 1))
-        call.payload = ended.payload
-        return self._add(call)
+        return self._add(Call(replace(ended.record, round=ended.record.round + 1), ended.payload))
 
     def _add(self, call: Call) -> Call:
         record = self._last_requested = call.record
@@ -388,8 +382,7 @@ class Replay:
         """
         dropped = {record.call for record in self.outbox if isinstance(record, Called)}
         kept = [record for record in self.outbox if getattr(record, "call", None) not in dropped]
-        self.outbox.clear()
-        self.outbox.extend(kept)
+        self.outbox = deque(kept)
         made = [call for call in self.calls.values() if self.is_recorded(call) or call.record.kind == "detached"]
         last = max([call.number for call in made], default=0)
         failed = [self.calls[TaskId(cause)] for cause in causes if cause in self.calls]

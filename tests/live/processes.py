@@ -61,7 +61,8 @@ class LiveCluster:
     def start(self, *peers: str, env: Mapping[str, str] = {}) -> None:
         for peer in peers or self.ids:
             arguments = ["peer", str(self.file_of(peer)), peer]
-            self.processes.adopt(peer, ForkedPeer(arguments, self.processes.log_path(peer), self.environment(env)))
+            forked: Any = ForkedPeer(arguments, self.processes.log_path(peer), self.environment(env))
+            self.processes[peer] = forked
 
     def start_patched(self, peer: str, patch: str, env: Mapping[str, str] = {}) -> None:
         """Start a peer in a new interpreter that first runs the Python code in `patch`."""

@@ -40,7 +40,7 @@ def peer(tmp_path: Path) -> Iterator[LiveCluster]:
 def start(peer: LiveCluster, command: list[str]) -> "subprocess.Popen[bytes]":
     """Start a command whose output goes to a pipe that nobody reads yet."""
     process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, env=peer.environment({}))
-    peer.processes.adopt("a", process)
+    peer.processes["a"] = process
     eventually(lambda: peer.is_ready("a") or process.poll() is not None, START_TIMEOUT_S)
     return process
 

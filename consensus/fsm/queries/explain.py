@@ -22,7 +22,7 @@ from quorate.consensus.fsm.store.throttles import key_of
 from quorate.consensus.fsm.store.versions import has_version, version_for, versions_of
 from quorate.consensus.fsm.tasks.eligibility import blocking_reason, class_blocking_reason
 from quorate.scheduling.model.task import Task
-from quorate.scheduling.placement.constraints import format_constraint, unmet_constraints
+from quorate.scheduling.placement.constraints import format_constraint, satisfies
 from quorate.scheduling.placement.resources import to_units
 
 BUSY = "busy"
@@ -125,7 +125,7 @@ def _missing(store: Store, task: Task, session: PeerSession) -> tuple[str, ...]:
     if task.options is None:
         return tuple(missing)
     total, held = session.info.resources, store.resource_usage.on_peer(session.peer)
-    missing += map(format_constraint, unmet_constraints(session.peer, session.info, task.options.where))
+    missing += [format_constraint(c) for c in task.options.where if not satisfies(session.peer, session.info, c)]
     for name, amount in sorted(task.options.requires.items()):
         capacity = total.get(name, 0)
         free = capacity - held.get(name, 0)

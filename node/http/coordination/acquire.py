@@ -62,7 +62,9 @@ async def acquire(service: HttpService, request: HttpRequest, query: api.LockQue
         )
     owner = await resolve_owner(service, request, body)
     key = request.idempotency_key() or NO_KEY
-    command = build_acquire(query.kind, address, body, options, (owner.session, owner.name), key, request.principal)
+    command = build_acquire(
+        (query.kind, *address[1:]), body, options, (owner.session, owner.name), key, request.principal
+    )
     if body.wait:
         service.waiters.require_capacity(1)
     outcome = await _propose_acquire(service, request, owner, body, command)
@@ -304,9 +306,7 @@ class _BatchAcquisition:
             return None
         address = (entry.kind, entry.namespace, entry.name)
         owner = (self._session, body.owner or "")
-        return _BatchItem(
-            entry.key, build_acquire(entry.kind, address, body, options, owner, entry.key, self._request.principal)
-        )
+        return _BatchItem(entry.key, build_acquire(address, body, options, owner, entry.key, self._request.principal))
 
     def _on_outcome(self, item: _BatchItem, outcome: Outcome) -> None:
         """Handle the result of one acquire command. This runs in the same `Peer.step()` call that applied it."""

@@ -18,7 +18,7 @@ import weakref
 from collections import deque
 from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator, Mapping, Sequence
 from random import Random
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -42,14 +42,10 @@ from quorate.scheduling.model.task import NO_ROOM, Failed
 from quorate.scheduling.model.types import TaskError, TaskId
 from quorate.scheduling.workflows.replay import Call, DivergenceError, Replay, Trigger, describe_call
 
+if TYPE_CHECKING:
+    from quorate.workflows import Signal
+
 log = logging.getLogger("quorate.workflow")  # A replay drops its records, unlike those of "quorate.worker".
-
-
-class SignalType(Protocol):
-    @property
-    def name(self) -> str: ...
-
-    def decode(self, data: bytes, load: Callable[[bytes, Callable[[bytes], Any]], Any]) -> Any: ...
 
 
 class ChildHandle(HasOutput[Any]):
@@ -351,11 +347,8 @@ class Body:
 
         return start
 
-    def submit(self, request: Mapping[str, Any]) -> Any:
-        return self.prepare(request)()
-
     def submit_async(self, request: Mapping[str, Any]) -> Any:
-        return AsyncChildHandle(self.submit(request))
+        return AsyncChildHandle(self.prepare(request)())
 
     def call(self, handler: Handler, request: Mapping[str, Any], *, is_step: bool) -> Any:
         """Call a task or step. Return its result or, if both it and the body are async, a coroutine."""
@@ -394,7 +387,7 @@ class Body:
 
     # --- Signals and races ---
 
-    def _find_signal(self, signal: SignalType) -> list[Any]:
+    def _find_signal(self, signal: "Signal[Any]") -> list[Any]:
         """Return a list with the next value of a signal, or an empty one. Skip the values that do not convert."""
         self.check_active()
         while unread := self.replay.signals[signal.name]:
@@ -405,7 +398,7 @@ class Body:
                 log.warning("Skipped a value of the signal %s: %s", signal.name, problem)
         return []
 
-    def get_signal(self, signal: SignalType, timeout: Duration | None) -> Any:
+    def get_signal(self, signal: "Signal[Any]", timeout: Duration | None) -> Any:
         self.require_sync("`signal.get()`", "`await signal`, inside `asyncio.timeout` if needed")
         with self.timeout(timeout, f"the signal {signal.name} did not arrive") as wait:
             while not (found := self._find_signal(signal)):
@@ -414,7 +407,7 @@ class Body:
         self.replay.take_signal(signal.name)
         return found[0]
 
-    async def await_signal(self, signal: SignalType) -> Any:
+    async def await_signal(self, signal: "Signal[Any]") -> Any:
         self.check_awaited()
         while not (found := self._find_signal(signal)):
             await self.until(self.replay.wait_for_signal(signal.name, find_source_line()))
@@ -453,20 +446,16 @@ class Body:
                     change = Trigger()
                     with contextlib.ExitStack() as stack:
                         for signal in signals:
-                            stack.enter_context(
-                                _listening(self.replay.wait_for_signal(signal.name, find_source_line()), on_change)
-                            )
+                            arrival = self.replay.wait_for_signal(signal.name, find_source_line())
+                            stack.enter_context(_listening(arrival, on_change))
                         wait(change)
-                first = min(arrived, key=self._position_of, default=None)
-                if ended and (first is None or ended[0]._call.position <= self._position_of(first)):
+                positions = {self.replay.signals[signal.name][0][0]: signal for signal in reversed(arrived)}
+                if ended and ended[0]._call.position <= min(positions, default=math.inf):
                     ended[0].done()
                     yield ended.popleft()
                 else:
-                    signals.remove(first)
+                    signals.remove(first := positions[min(positions)])
                     yield first
-
-    def _position_of(self, signal: SignalType) -> int:
-        return self.replay.signals[signal.name][0][0]
 
     # --- Sagas ---
 

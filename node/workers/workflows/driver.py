@@ -11,8 +11,8 @@ import contextvars
 import itertools
 import sys
 from collections import deque
-from collections.abc import Coroutine, Sequence
-from typing import Any, NamedTuple, NoReturn
+from collections.abc import Sequence
+from typing import NamedTuple, NoReturn
 
 import msgspec
 
@@ -41,7 +41,7 @@ from quorate.scheduling.model.journal import (
     Tick,
     WorkflowStatus,
 )
-from quorate.scheduling.model.task import Attempt, AttemptOutcome, Failed, NewTask, Returned, Snoozed, Succeeded
+from quorate.scheduling.model.task import AttemptOutcome, Failed, NewTask, Returned, Snoozed, Succeeded
 from quorate.scheduling.model.types import TaskError
 from quorate.scheduling.policy.retry import next_retry_ms
 from quorate.scheduling.workflows.replay import Call, Replay
@@ -81,9 +81,7 @@ class StepPayload(NamedTuple):
 class Driver:
     """Connects the replay of one attempt with the peer."""
 
-    def __init__(
-        self, replay: Replay, attempt: Attempt, context: Context, result_max_bytes: int, run: CoroutineRunner | None
-    ) -> None:
+    def __init__(self, replay: Replay, context: Context, run: CoroutineRunner | None) -> None:
         self.outcome: AttemptOutcome | None = None
         """Set when the attempt starts to unwind."""
         self.progress: tuple[float, float | None, str] | None = None
@@ -92,9 +90,8 @@ class Driver:
         self.page = JournalPage((), 0, 0)
         self.values = context.open_values()
         self._replay = replay
-        self._attempt = attempt
+        self._attempt = context.assignment
         self._context = context
-        self._result_max_bytes = result_max_bytes
         self._runner = asyncio.Runner(loop_factory=context.loop_factory)
         self._run = run or self._runner.run
         self._buffer: EffectBuffer | None = None
@@ -177,17 +174,16 @@ class Driver:
 
     def _write_or_suspend(self, records: Sequence[Record]) -> None:
         if (rejection := self._write(records)) is not None:
-            self._suspend(self._now_ms + CAPACITY_DELAY_MS, rejection.detail, _hold_for(rejection))
+            hold: Hold = "journal_full" if rejection.reason == "journal_full" else ""
+            self._suspend(self._now_ms + CAPACITY_DELAY_MS, rejection.detail, hold)
 
     def _write(
         self, records: Sequence[Record], tasks: Sequence[NewTask] = (), effects: Sequence[Effect] = ()
     ) -> Refused | None:
         self._writes += 1
-        attempt, status, sent_ms = self._attempt, self.status, self._context.cluster_time_ms()
-        stage = StageTasks(tuple(tasks)) if tasks else None
-        command = AppendJournal(
-            attempt.task, attempt.fence, self._writes, status, tuple(records), stage, tuple(effects)
-        )
+        task, fence, status = self._attempt.task, self._attempt.fence, self.status
+        sent_ms, stage = self._context.cluster_time_ms(), StageTasks(tuple(tasks)) if tasks else None
+        command = AppendJournal(task, fence, self._writes, status, tuple(records), stage, tuple(effects))
         if (rejection := self._request(command)) is None:
             self._reported, self._written_at_ms = status, self._context.elapsed_ms
             self._lag_ms = max(0, sent_ms - self._replay.entries[-1].at_ms) if records else self._lag_ms
@@ -205,7 +201,8 @@ class Driver:
         for call in [call for call in replay.steps.values() if call.is_cancelled or call.has_timed_out]:
             del replay.steps[call.id]
             if call not in self._running:
-                error = self._timeout_error(call)
+                limit = f"the workflow's timeout of {self._attempt.timeout_ms / 1000:g} s for one attempt"
+                error = to_task_error(TimeoutError(f"step {call.record.name} exceeded {limit}"))
                 self._record_step(call, Failed(error) if call.has_timed_out else Returned("cancelled"))
         room = self.page.room - sum([isinstance(record, Called) for record in replay.outbox])
         is_full = room < (1 if replay.children else 0) or (bool(replay.steps) and not self.page.room)
@@ -306,7 +303,7 @@ class Driver:
         if not count:
             return False
         rejection = self._append(records, buffer.take_tasks())
-        if rejection is not None and _hold_for(rejection):
+        if rejection is not None and rejection.reason == "journal_full":
             self._suspend(None, rejection.detail, "journal_full")
         elif rejection is not None and count > 1:
             self._batch_size = count // 2  # Find the child that was rejected, or submit as many as fit.
@@ -341,8 +338,8 @@ class Driver:
         starting = list(itertools.islice(replay.steps.values(), window))
         if (call := next((call for call in starting if not call.payload.handler.is_async), None)) is not None:
             del replay.steps[call.id]
-            variables, arguments = self._prepare_step(call)
-            self._record_step(call, variables.run(invoke_handler, *arguments, self._run))
+            handler, _, variables = call.payload
+            self._record_step(call, variables.copy().run(invoke_handler, handler, self._step_context(call), self._run))
             self._append(())
             return
         for call in starting:
@@ -359,18 +356,13 @@ class Driver:
         else:
             self._request(ReadJournal(self._attempt.task, len(replay.entries)))
 
-    def _prepare_step(self, call: Call) -> tuple[contextvars.Context, tuple[Handler, Attempt, Context, int]]:
-        handler, args, variables = call.payload
-        attempt = msgspec.structs.replace(
-            self._attempt, handler=handler.name, args=args, attempt=len(call.tries) + 1, results={}, checkpoints=()
-        )
-        return variables.copy(), (handler, attempt, self._context.for_step(call.id, attempt), self._result_max_bytes)
+    def _step_context(self, call: Call) -> Context:
+        return self._context.for_step(call.id, call.payload.handler.name, call.payload.args, len(call.tries) + 1)
 
     async def _await_steps(self, starting: Sequence[Call], timeout_s: float | None) -> None:
         for call in starting:
-            variables, arguments = self._prepare_step(call)
-            step: Coroutine[Any, Any, AttemptOutcome] = invoke_async_handler(*arguments)
-            self._running[call] = asyncio.create_task(step, context=variables)
+            step = invoke_async_handler(call.payload.handler, self._step_context(call))
+            self._running[call] = asyncio.create_task(step, context=call.payload.variables.copy())
         for call, task in self._running.items():
             if call.is_cancelled and call not in self._cancelled_steps:
                 self._cancelled_steps.add(call)
@@ -411,11 +403,6 @@ class Driver:
         """Treat a step whose side effects wait for capacity as running, so that it need not be repeated."""
         self._running[call] = asyncio.create_task(asyncio.sleep(CAPACITY_DELAY_MS / 1000, outcome))
 
-    def _timeout_error(self, call: Call) -> TaskError:
-        limit_s = self._attempt.timeout_ms / 1000
-        message = f"step {call.record.name} exceeded the workflow's timeout of {limit_s:g} s for one attempt"
-        return to_task_error(TimeoutError(message))
-
     def stop_steps(self) -> None:
         """Cancel the async steps that are still running, and wait for them."""
         for call in self._running:
@@ -442,10 +429,6 @@ def _count_batch(records: Sequence[Record]) -> int:
     """Return how many of the records fit into one write."""
     sizes = itertools.accumulate(len(msgspec.msgpack.encode(each)) for each in itertools.islice(records, BATCH_RECORDS))
     return min(len(records), max(1, sum(1 for _ in itertools.takewhile(lambda size: size <= BATCH_BYTES, sizes))))
-
-
-def _hold_for(rejection: Refused) -> Hold:
-    return "journal_full" if rejection.reason == "journal_full" else ""
 
 
 def _to_staging_error(rejection: Refused) -> TaskError:

@@ -22,18 +22,8 @@ from quorate.node.handlers.context import current_or_none
 from quorate.scheduling.workflows.replay import Call, Replay, Trigger
 
 CLOSE_ROUNDS = 100
-_IO_EVENTS = frozenset(
-    {
-        "socket.getaddrinfo",
-        "socket.connect",
-        "http.client.send",
-        "smtplib.send",
-        "subprocess.Popen",
-        "os.system",
-        "quorate.client",
-        "quorate.django.query",
-    }
-)
+_NETWORK_EVENTS = frozenset({"socket.getaddrinfo", "socket.connect", "http.client.send", "smtplib.send"})
+_IO_EVENTS = _NETWORK_EVENTS | {"subprocess.Popen", "os.system", "quorate.client", "quorate.django.query"}
 _IO_ADVICE = "because every replay would repeat it; move it into a @quorate.step or a task"
 
 SAGAS = contextvars.ContextVar[tuple[list[Any], ...]]("quorate_sagas", default=())
@@ -163,9 +153,8 @@ def watch_task(task: asyncio.Task[Any]) -> Trigger:
 def end_tasks(items: Collection[object]) -> Iterator[Trigger]:
     """Cancel the other tasks among the items, after those in their cleanup. The caller must wait for each trigger."""
     while tasks := [t for t in items if isinstance(t, _Task) and not t.done() and t is not asyncio.current_task()]:
-        yield from map(
-            watch_task, [t for t in tasks if t.cancelling() > t.survived] or [t for t in tasks if t.cancel()]
-        )
+        cleaning_up = [task for task in tasks if task.cancelling() > task.survived]
+        yield from map(watch_task, cleaning_up or [task for task in tasks if task.cancel()])
 
 
 def _create_set(items: Iterable[Any] = ()) -> Collection[Any]:

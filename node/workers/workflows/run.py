@@ -21,10 +21,10 @@ from quorate.errors import TaskFailedError
 from quorate.node.handlers.context import Context, reset_current, set_current
 from quorate.node.handlers.effects import DEFAULT_STAGING
 from quorate.node.handlers.values import DetachedFiles, NoRoomError
-from quorate.node.workers.arguments import encode_result
+from quorate.node.workers.arguments import encode_result, prepare_arguments
 from quorate.node.workers.errors import flatten_group, skip_own_frames, to_task_error
 from quorate.node.workers.interruption import call_interruptibly
-from quorate.node.workers.invocation import CoroutineRunner, log_failure, prepare_context
+from quorate.node.workers.invocation import CoroutineRunner, log_failure
 from quorate.node.workers.output import finish_printed_lines
 from quorate.node.workers.workflows.body import Body, find_causes, find_restart
 from quorate.node.workers.workflows.driver import Driver, Unwind
@@ -38,25 +38,21 @@ from quorate.scheduling.workflows.replay import DivergenceError, Replay, Trigger
 log = logging.getLogger("quorate.worker")
 
 
-def invoke_workflow(
-    handler: Handler, attempt: Attempt, context: Context, result_max_bytes: int, run: CoroutineRunner | None = None
-) -> AttemptOutcome:
+def invoke_workflow(handler: Handler, context: Context, run: CoroutineRunner | None = None) -> AttemptOutcome:
     """Like `invoke_handler`. Middleware wraps each step. Only that with `wraps_workflows` wraps the body too."""
-    if attempt.failure is not None or not attempt.fence:
+    if context.phase == "failure" or not context.fence:
         problem = f"the workflow {handler.name} cannot run as a failure handler or without a quorum"
         return Failed(TaskError("BadArguments", problem), retry_override="fail")
-    replay = Replay(attempt.task, compare_arguments=handler.compare_arguments)
-    body = Body(handler, replay, Driver(replay, attempt, context, result_max_bytes, run))
-    context.workflow = body
+    replay = Replay(context.task, compare_arguments=handler.compare_arguments)
+    body = context.workflow = Body(handler, replay, Driver(replay, context, run))
     with contextlib.ExitStack() as stack:
         for middleware in context.hooks.attempt_middleware:
             if middleware.wraps_workflows:
                 stack.enter_context(middleware(context))
-        outcome = body.driver.outcome = _run_attempt(body, attempt, context, result_max_bytes)
+        outcome = body.driver.outcome = _run_attempt(body, context)
     if isinstance(outcome, Suspend) and outcome.hold:  # Its reason may quote arguments, which are never logged.
-        log.error(
-            "Workflow %s cannot continue (%s); run `quorate task why %s`", handler.name, outcome.hold, attempt.task
-        )
+        advice = f"run `quorate task why {context.task}`"
+        log.error("Workflow %s cannot continue (%s); %s", handler.name, outcome.hold, advice)
     return outcome
 
 
@@ -81,11 +77,11 @@ def check_replay(
     replay.load(entries)
     if not replay.seed:
         return ""
-    outcome = _run_attempt(Body(handler, replay, _DryDriver(replay, attempt, context, 0, None)), attempt, context, 0)
+    outcome = _run_attempt(Body(handler, replay, _DryDriver(replay, context, None)), context)
     return outcome.reason if isinstance(outcome, Suspend) else ""
 
 
-def _run_attempt(body: Body, attempt: Attempt, context: Context, result_max_bytes: int) -> AttemptOutcome:
+def _run_attempt(body: Body, context: Context) -> AttemptOutcome:
     install_guards()
     driver, context.workflow = body.driver, body
     token = set_current(context)
@@ -94,10 +90,10 @@ def _run_attempt(body: Body, attempt: Attempt, context: Context, result_max_byte
             driver.open()
             body.replayed = driver.page.seen
             body.replay.start()
-            if (error := prepare_context(body.handler, attempt, context)) is not None:
+            if (error := prepare_arguments(body.handler, context)) is not None:
                 _skip_rest(body, f"rejected its arguments: {error.message}")
                 return _fail(body, context, error)
-            return _conclude(body, context, *_call(body, context), result_max_bytes)
+            return _conclude(body, context, *_call(body, context))
     except Unwind:
         assert driver.outcome is not None
         return driver.outcome
@@ -117,10 +113,9 @@ def _run_attempt(body: Body, attempt: Attempt, context: Context, result_max_byte
 
 def _call(body: Body, context: Context) -> tuple[Any, BaseException | None]:
     """Run the function to its end. Return its value or its exception."""
-    args, kwargs = split_arguments(context.args)
     body.is_in_body = True
     try:
-        value = call_interruptibly(context, body.handler.function, args, kwargs)
+        value = call_interruptibly(context, body.handler.function, *split_arguments(context.args))
         if body.loop is not None:
             return _run_loop(body, context, value), None
         if inspect.iscoroutine(value):
@@ -181,9 +176,7 @@ def _skip_rest(body: Body, how: str) -> None:
         body.diverge(error)
 
 
-def _conclude(
-    body: Body, context: Context, value: Any, exception: BaseException | None, result_max_bytes: int
-) -> AttemptOutcome:
+def _conclude(body: Body, context: Context, value: Any, exception: BaseException | None) -> AttemptOutcome:
     driver = body.driver
     driver.check_active()
     if exception is not None:
@@ -198,21 +191,16 @@ def _conclude(
         driver.finish([body.replay.describe_failure(())])
         return AcceptCancel()
     if exception is not None and (restart := find_restart(exception)):
-        limit = context.args_max_bytes
+        limit = context.settings.limits.args_bytes
         args, size = context.open_values().dump(decode_exact(restart.arguments), limit, is_arguments=True)
         if size > limit:
-            return _fail(
-                body,
-                context,
-                TaskError("BadArguments", f"the arguments of the restart have {size:,} bytes; the limit is {limit:,}"),
-            )
+            problem = f"the arguments of the restart have {size:,} bytes; the limit is {limit:,}"
+            return _fail(body, context, TaskError("BadArguments", problem))
         driver.finish()
         return Restart(driver.status, args)
     if error is not None:
         return _fail(body, context, error, exception)
-    if isinstance(
-        result := encode_result(value, body.handler, context.open_values(), result_max_bytes or 1 << 32), TaskError
-    ):
+    if isinstance(result := encode_result(value, body.handler, context), TaskError):
         return _fail(body, context, result)
     driver.finish()
     return Succeeded(result, ran_ms=context.elapsed_ms)

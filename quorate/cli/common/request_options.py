@@ -15,8 +15,9 @@ from msgspec import inspect
 from quorate.api.tasks import TaskRequest
 from quorate.cli.common.options import Seconds, parse_pairs, with_options
 from quorate.conversion.plain import decode_exact
+from quorate.scheduling.model.options import InvalidOptionError
 from quorate.scheduling.model.task import RETRY_PRESETS
-from quorate.scheduling.placement.constraints import InvalidConstraintError, parse_constraints, parse_expressions
+from quorate.scheduling.placement.constraints import parse_constraints, parse_expressions
 
 
 def _parse_handler_call(given: str) -> dict[str, Any]:
@@ -45,8 +46,8 @@ def _parse_constraints(_ctx: click.Context, _param: click.Parameter, given: tupl
     try:
         document = parse_expressions(given)
         parse_constraints(document)
-    except InvalidConstraintError as error:
-        raise click.BadParameter(str(error)) from None
+    except InvalidOptionError as error:
+        raise click.BadParameter(f"{error.field}: {error}" if error.field else str(error)) from None
     return document
 
 

@@ -2,7 +2,6 @@
 
 import sys
 from collections.abc import Iterable, Sequence
-from functools import partial
 from typing import Any
 
 import click
@@ -16,7 +15,7 @@ from quorate.cli.common.output import format_result, format_text, warn
 from quorate.client.handle import Handle, as_completed
 from quorate.client.protocol.responses import task_error
 from quorate.conversion.formats import parse_formatted
-from quorate.conversion.plain import require_plain
+from quorate.conversion.plain import convert_named
 from quorate.errors import TaskFailedError
 from quorate.scheduling.model.task import State
 
@@ -71,7 +70,7 @@ def print_results(
     if len(ended) != 1:
         connection.output.rows(COLUMNS, ended)
     elif is_binary and ended[0].state is State.SUCCEEDED:
-        click.echo(require_plain("result", ended[0].result, partial(parse_formatted, "bytes")), nl=False)
+        click.echo(convert_named("result", parse_formatted, "bytes", ended[0].result), nl=False)
     elif connection.output.is_json and not is_binary:
         connection.output.document(ended[0])
     elif ended[0].state is State.SUCCEEDED:

@@ -11,7 +11,7 @@ from quorate.client.core import AsyncResource
 from quorate.client.protocol.filters import DEFAULT_NAMESPACE, Consistency
 from quorate.client.protocol.messages import format_seconds
 from quorate.conversion.durations import Duration, to_seconds
-from quorate.conversion.plain import require_plain
+from quorate.conversion.plain import convert_named, to_plain
 
 
 class AsyncKeyValues(AsyncResource):
@@ -64,7 +64,7 @@ class AsyncKeyValues(AsyncResource):
             ConflictError: The current version differs from `expect`.
         """
         query = {"namespace": namespace, "ttl": format_seconds(to_seconds(ttl)), "session": session or None}
-        body = msgspec.json.encode(require_plain("value", value))
+        body = msgspec.json.encode(convert_named("value", to_plain, value))
         written = await self._transport.call(kv_api.PUT, key, body=body, query=query, headers=_precondition(expect))
         return written.version
 

@@ -13,10 +13,10 @@ import pytest
 from quorate.consensus.fsm import ApplyResult, StateMachine
 from quorate.consensus.protocol.commands import Refused
 from quorate.consensus.protocol.events import TaskEvent
-from quorate.scheduling.model.lifecycle import TRANSITIONS
 from quorate.scheduling.model.task import State, TaskId
 from tests.consensus.fsm.harness import check_invariants, copy_of
 from tests.consensus.fsm.traffic.generator import Traffic
+from tests.scheduling.model.transitions import TRANSITIONS
 
 ROOT = Path(__file__).resolve().parents[3]
 SEEDS = range(16)

@@ -6,9 +6,11 @@ import msgspec
 import pytest
 
 from quorate.api.tasks import TaskRequest
-from quorate.node.admission.defaults import TaskDefaults, apply_defaults
+from quorate.node.admission.defaults import TaskDefaults
+from quorate.node.admission.tasks import SubmissionContext, build_task
+from quorate.node.security.authorization import identify_task
 from quorate.scheduling.model.declaration import ClusterDefaults, Declaration
-from quorate.scheduling.model.task import Retry
+from quorate.scheduling.model.task import Retry, TaskId
 
 TASK_RETRY, HANDLER_RETRY, NAMESPACE_RETRY, CLUSTER_RETRY = ({"max": n, "on": f"E{n}:{n}"} for n in (1, 2, 3, 4))
 RULES = [Retry(max=n, on=(f"E{n}:{n}",)) for n in (2, 3, 4)]
@@ -39,5 +41,6 @@ def test_retry_policy_precedence_is_task_then_handler_then_namespace_then_cluste
         namespace_retry={"shop": namespace_retry}.get,
         cluster=ClusterDefaults(retry=cluster_retry),
     )
-    rule = apply_defaults(task_request(**({"retry": own} if own else {})), defaults).retry
+    context = SubmissionContext(identify_task({}, "", "shop"), "", 1_000, defaults)
+    rule = build_task(task_request(**({"retry": own} if own else {})), TaskId("t"), "", context, {}).retry
     assert (None if rule is None else (rule.max, rule.on)) == (expected and (expected, (f"E{expected}:{expected}",)))

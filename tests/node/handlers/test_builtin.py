@@ -8,6 +8,7 @@ from typing import Any, ClassVar
 
 import pytest
 
+from quorate.consensus.protocol.config import LimitsConfig
 from quorate.netsim.world.blobs import SimBlobFiles
 from quorate.node.handlers.builtin import builtin_handlers
 from quorate.node.handlers.context import Context
@@ -27,7 +28,7 @@ def run(registry: HandlerRegistry, name: str, args: Any = None, **fields: Any) -
     attempt = make_attempt(name, args, **fields)
     handler = registry.get(name)
     assert handler is not None
-    return invoke_handler(handler, attempt, Context(attempt, StagingSettings()), 256 * 1024)
+    return invoke_handler(handler, Context(attempt, StagingSettings(LimitsConfig(result_bytes=256 * 1024))))
 
 
 def message_of(outcome: AttemptOutcome) -> str:
@@ -103,7 +104,7 @@ def test_shell_keeps_tail_of_long_output() -> None:
     context, handler = Context(attempt, StagingSettings()), builtin_registry(with_shell=True).get("builtin.shell")
     context.blob_files = SimBlobFiles()
     assert handler is not None
-    outcome = invoke_handler(handler, attempt, context, 256 * 1024)
+    outcome = invoke_handler(handler, context)
     assert isinstance(outcome, Succeeded)
     result = context.open_values().load(outcome.result)
     assert len(result["stdout"]) == 64 * 1024

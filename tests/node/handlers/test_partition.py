@@ -43,7 +43,7 @@ def test_lost_lease_stops_handler_only_if_on_partition_option_is_stop(
 ) -> None:
     context = Context(attempt(mode), DEFAULT_STAGING)
     context.lost.set("lost")
-    actual = invoke_handler(Handler("h", function), context._attempt, context, 1_000)  # type: ignore[arg-type]
+    actual = invoke_handler(Handler("h", function), context)  # type: ignore[arg-type]
     assert (actual.result if isinstance(actual, Succeeded) else actual) == expected
 
 

@@ -107,7 +107,7 @@ def test_import_error_reports_file_and_line(write: Write, code: str, message: st
     assert message in str(caught.value)
     assert "'brokenx'" in str(caught.value)
     assert str(caught.value).endswith(f"brokenx.py, line {line})")
-    assert len(registry) == 0
+    assert not registry.names()
 
 
 def test_missing_or_empty_module_is_rejected(write: Write) -> None:

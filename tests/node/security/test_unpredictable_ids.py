@@ -38,7 +38,7 @@ def clusters(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[LiveClu
 
 
 def random_bits(task: str) -> int:
-    return sum(ulid.VALUES[character] << 5 * n for n, character in enumerate(reversed(task[10:])))
+    return sum(ulid.ALPHABET.index(character) << 5 * n for n, character in enumerate(reversed(task[10:])))
 
 
 def undo_shift(value: int, shift: int, mask: int = 0xFFFFFFFF) -> int:

@@ -4,6 +4,7 @@ from typing import Any
 
 import pytest
 
+from quorate.consensus.protocol.config import LimitsConfig
 from quorate.node.handlers.context import Context
 from quorate.node.handlers.effects import StagingSettings
 from quorate.node.handlers.registry import HandlerRegistry
@@ -27,7 +28,7 @@ def run(registry: HandlerRegistry, name: str, args: Any = None, **fields: Any) -
     attempt = make_attempt(name, args, **fields)
     handler = registry.get(name)
     assert handler is not None
-    return invoke_handler(handler, attempt, Context(attempt, StagingSettings()), 256 * 1024)
+    return invoke_handler(handler, Context(attempt, StagingSettings(LimitsConfig(result_bytes=256 * 1024))))
 
 
 def test_json_object_becomes_kwargs_and_array_becomes_args(registry: HandlerRegistry) -> None:
@@ -121,4 +122,4 @@ def test_exception_after_cancellation_is_not_a_failure(registry: HandlerRegistry
     context.cancelled.set("cancelled")
     handler = registry.get("t.wait")
     assert handler is not None
-    assert invoke_handler(handler, attempt, context, 1024) == Returned("cancelled")
+    assert invoke_handler(handler, context) == Returned("cancelled")

@@ -20,8 +20,8 @@ from quorate.conversion.plain import decode_exact
 from quorate.conversion.requests import find_converter, normalize_request
 from quorate.conversion.schema import NODES_MAX, Budget, TypeNode
 from quorate.conversion.untyped import encode_untyped
-from quorate.node.handlers.rpc import NullChannel
-from quorate.node.handlers.values import NO_FILES, ValueStore
+from quorate.node.handlers.context import Context
+from quorate.node.handlers.effects import StagingSettings
 from quorate.node.workers.arguments import encode_result, prepare_arguments
 from quorate.scheduling.model.declaration import Declaration, Signature, declare, find_mismatch
 from quorate.scheduling.model.task import Attempt, TaskError
@@ -42,14 +42,16 @@ def make_identity(annotation: Any) -> Task:
 Json = m.Json  # The recursive alias is looked up in the handler's module.
 
 
-VALUES = ValueStore(NO_FILES, "default", NullChannel().call, str)
+def make_context(args: bytes = b"", **results: bytes) -> Context:
+    fields: dict[str, Any] = {field.name: 0 for field in msgspec.structs.fields(Attempt) if field.required}
+    fields.update(args=args, results=results, namespace="default")
+    return Context(Attempt(**fields), StagingSettings())
 
 
 def receive(task: Task, args: bytes, **results: bytes) -> Any:
     """Convert arguments as a worker does."""
-    fields: dict[str, Any] = {field.name: 0 for field in msgspec.structs.fields(Attempt) if field.required}
-    fields.update(args=args, results=results)
-    return prepare_arguments(Attempt(**fields), task.handler, VALUES)
+    context = make_context(args, **results)
+    return prepare_arguments(task.handler, context) or context.args
 
 
 def check_on_peer(task: Task, args: bytes) -> Any:
@@ -67,7 +69,7 @@ def send(task: Task, /, *args: Any, **kwargs: Any) -> Any:
 @pytest.mark.parametrize(("annotation", "value"), m.PRESERVED)
 def test_argument_and_result_keep_value_and_type(annotation: Any, value: Any) -> None:
     task = make_identity(annotation)
-    result = encode_result(value, task.handler, VALUES, 10_000)
+    result = encode_result(value, task.handler, make_context())
     assert isinstance(result, bytes)
     for arrived in (send(task, value)["value"], task.handler.converter.decode_result(msgspec.json.decode(result))):
         assert arrived == value
@@ -153,7 +155,7 @@ def test_value_that_would_change_is_rejected(annotation: Any, value: Any, messag
     task = make_identity(annotation)
     with pytest.raises(quorate.ConversionError, match=f"identity: argument (?=value).*{message}"):
         task.request(value)
-    error = encode_result(value, task.handler, VALUES, 10_000)
+    error = encode_result(value, task.handler, make_context())
     assert isinstance(error, TaskError)
     assert error.type == "ResultNotSerializable"
 

@@ -7,12 +7,11 @@ import pytest
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.islands import (
     EMPTY_PARTITION_RULE,
-    InvalidPartitionRuleError,
     PartitionRule,
-    check_queue_rule,
+    check_partition_rule,
     resolve_partition_options,
 )
-from quorate.scheduling.model.options import Compensation, PartitionOptions
+from quorate.scheduling.model.options import Compensation, InvalidOptionError, PartitionOptions
 
 UNDO = Compensation("refund", b"{}")
 
@@ -36,7 +35,7 @@ def test_task_options_override_handler_options_which_override_queue_options() ->
 
 def test_running_in_minority_partition_requires_idempotency_or_compensation() -> None:
     run = PartitionRule(island="run")
-    with pytest.raises(InvalidPartitionRuleError, match="not declared idempotent") as raised:
+    with pytest.raises(InvalidOptionError, match="not declared idempotent") as raised:
         resolve_partition_options(run, (), None, idempotent=False)
     assert raised.value.field == "island"
     assert resolve_partition_options(run, (), None, idempotent=True) == PartitionOptions(run=True)
@@ -55,11 +54,11 @@ def test_running_in_minority_partition_requires_idempotency_or_compensation() ->
     ],
 )
 def test_incomplete_conflict_options_are_rejected(rule: dict[str, Any], field: str) -> None:
-    with pytest.raises(InvalidPartitionRuleError) as raised:
+    with pytest.raises(InvalidOptionError) as raised:
         resolve_partition_options(PartitionRule(**rule), (), None, idempotent=True)
     assert raised.value.field == field
-    with pytest.raises(InvalidPartitionRuleError):
-        check_queue_rule(PartitionRule(**rule))
+    with pytest.raises(InvalidOptionError):
+        check_partition_rule(PartitionRule(**rule))
     with pytest.raises(ValueError, match="of handler"):
         Handler("orders.add", print, partition=PartitionRule(**rule))
 

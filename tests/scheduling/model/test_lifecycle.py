@@ -1,7 +1,8 @@
 """Tests for the task state transition table."""
 
-from quorate.scheduling.model.lifecycle import EVENT_DESCRIPTIONS, TRANSITIONS
+from quorate.scheduling.model.lifecycle import EVENT_DESCRIPTIONS
 from quorate.scheduling.model.task import TERMINAL_STATES, State
+from tests.scheduling.model.transitions import TRANSITIONS
 
 
 def test_table_covers_all_states_and_events() -> None:

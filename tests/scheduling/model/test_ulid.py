@@ -5,7 +5,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorate.scheduling.model import ulid
-from quorate.scheduling.model.task import TaskId
 
 WALL = st.integers(0, (1 << 48) - 1)
 RANDOMNESS = st.integers(0, (1 << 80) - 1)
@@ -15,7 +14,7 @@ RANDOMNESS = st.integers(0, (1 << 80) - 1)
 def test_id_is_valid_and_preserves_its_timestamp(wall_ms: int, randomness: int) -> None:
     task = ulid.make(wall_ms, randomness)
     assert ulid.is_task_id(task)
-    assert ulid.wall_ms_of(task) == wall_ms
+    assert sum(ulid.ALPHABET.index(each) << 5 * n for n, each in enumerate(reversed(task[:10]))) == wall_ms
 
 
 @given(st.tuples(WALL, RANDOMNESS), st.tuples(WALL, RANDOMNESS))
@@ -38,8 +37,6 @@ def test_derived_ids_are_deterministic_and_distinct() -> None:
 )
 def test_malformed_id_is_rejected(text: str) -> None:
     assert not ulid.is_task_id(text)
-    with pytest.raises(ValueError, match="Crockford"):
-        ulid.wall_ms_of(TaskId(text))
 
 
 @pytest.mark.parametrize(("wall_ms", "randomness"), [(-1, 0), (1 << 48, 0), (0, -1), (0, 1 << 80)])

@@ -8,14 +8,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorate.scheduling.model.options import Constraint
+from quorate.scheduling.model.options import Constraint, InvalidOptionError
 from quorate.scheduling.placement.constraints import (
-    InvalidConstraintError,
     dump_constraints,
     parse_constraints,
     parse_expressions,
+    satisfies,
     satisfies_all,
-    unmet_constraints,
 )
 
 
@@ -72,9 +71,8 @@ def test_evaluation_matches_reference_model(peer: str, attributes: Peer, constra
     assert satisfies_all(peer, attributes, constraints) is all(
         naive(peer, attributes, constraint) for constraint in constraints
     )
-    assert unmet_constraints(peer, attributes, constraints) == tuple(
-        constraint for constraint in constraints if not naive(peer, attributes, constraint)
-    )
+    for constraint in constraints:
+        assert satisfies(peer, attributes, constraint) == naive(peer, attributes, constraint)
 
 
 def test_comparisons_are_numeric() -> None:
@@ -125,10 +123,10 @@ def test_peer_must_have_all_listed_capabilities_but_may_be_in_any_listed_region(
     ],
 )
 def test_invalid_constraint_error_names_the_field(form: dict[str, Any], field: str, words: str) -> None:
-    with pytest.raises(InvalidConstraintError) as raised:
+    with pytest.raises(InvalidOptionError) as raised:
         parse_constraints(form)
     assert raised.value.field == field
-    assert words in raised.value.message
+    assert words in str(raised.value)
 
 
 def test_command_line_expressions_match_json_form() -> None:
@@ -145,5 +143,5 @@ def test_command_line_expressions_match_json_form() -> None:
 
 @pytest.mark.parametrize("words", [["region"], ["=a"], ["region="], ["zone=a", "zone=b"]])
 def test_invalid_expressions_are_rejected(words: list[str]) -> None:
-    with pytest.raises(InvalidConstraintError):
+    with pytest.raises(InvalidOptionError):
         parse_constraints(parse_expressions(words))

@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from quorate.scheduling.model.options import InvalidOptionError
 from quorate.scheduling.placement.resources import (
-    InvalidAmountError,
     fits,
     free_resources,
     parse_amount,
@@ -43,7 +43,7 @@ def test_numbers_and_sizes_parse_exactly(name: str, amount: object, exact: int) 
     ],
 )
 def test_invalid_amount_is_rejected(name: str, amount: object) -> None:
-    with pytest.raises(InvalidAmountError):
+    with pytest.raises(InvalidOptionError):
         parse_amount(name, amount)
 
 
